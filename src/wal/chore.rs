@@ -108,7 +108,8 @@ pub(super) fn prepare(fs: &dyn Fs, dir: &Path, name: &str, length: u64) -> Resul
         return Err(WalError::no_space("make", &staged));
     }
     let filled = (|| {
-        let file = fs.create(&staged).map_err(|error| io("create", error))?;
+        let mut file = fs.create(&staged).map_err(|error| io("create", error))?;
+        file.bypass_cache();
         let zeros = vec![0; ZEROS_BYTES.min(length) as usize];
         let mut at = 0;
         while at < length {

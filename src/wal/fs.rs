@@ -1,6 +1,8 @@
 //! The seam between the log and the disk.
 //!
-//! Only this file touches the file system of the operating system.
+//! Only this module touches the file system of the operating system.
+
+mod direct;
 
 use std::{
     fmt,
@@ -8,12 +10,15 @@ use std::{
     io,
     os::unix::fs::FileExt,
     path::Path,
+    sync::Mutex,
 };
 
 use rustix::{
     fs::{FlockOperation, flock, statvfs},
     io::Errno,
 };
+
+use self::direct::Direct;
 
 /// A file system, as much of it as a log needs: real ([`OsFs`]) or in memory ([`MemoryFs`]).
 ///
@@ -116,6 +121,10 @@ pub trait FsFile: Send + Sync + fmt::Debug {
         Ok(())
     }
 
+    /// A hint: from now on the file is written from front to back, and each write is synced, so a
+    /// cache is of no use. What lies after the newest write may then turn into zeros.
+    fn bypass_cache(&mut self) {}
+
     /// Whether it has no bytes.
     ///
     /// # Errors
@@ -147,12 +156,12 @@ impl Fs for OsFs {
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn FsFile>> {
         let file = OpenOptions::new().read(true).write(true).open(path)?;
-        Ok(Box::new(OsFile(file)))
+        Ok(Box::new(OsFile::new(file)))
     }
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn FsFile>> {
         let file = OpenOptions::new().read(true).write(true).create_new(true).open(path)?;
-        Ok(Box::new(OsFile(file)))
+        Ok(Box::new(OsFile::new(file)))
     }
 
     #[expect(clippy::disallowed_methods, reason = "this is the seam")]
@@ -179,18 +188,36 @@ impl Fs for OsFs {
         let file =
             OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
         flock(&file, FlockOperation::NonBlockingLockExclusive)?;
-        Ok(Box::new(OsFile(file)))
+        Ok(Box::new(OsFile::new(file)))
     }
 }
 
 #[derive(Debug)]
-struct OsFile(File);
+struct OsFile {
+    file: File,
+    /// As long as writes go past the cache.
+    direct: Mutex<Option<Direct>>,
+}
+
+impl OsFile {
+    fn new(file: File) -> Self {
+        Self { file, direct: Mutex::new(None) }
+    }
+
+    /// The file, for what goes through the cache.
+    fn cached(&self) -> io::Result<&File> {
+        if let Some(direct) = self.direct.lock().ok().and_then(|mut it| it.take()) {
+            direct.end(&self.file)?;
+        }
+        Ok(&self.file)
+    }
+}
 
 impl FsFile for OsFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let mut done = 0;
         while done < buffer.len() {
-            match self.0.read_at(&mut buffer[done..], offset + done as u64) {
+            match self.cached()?.read_at(&mut buffer[done..], offset + done as u64) {
                 Ok(0) => break,
                 Ok(count) => done += count,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -201,26 +228,36 @@ impl FsFile for OsFile {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.0.write_all_at(bytes, offset)
+        if let Ok(Some(direct)) = self.direct.lock().as_deref_mut() {
+            match direct.write_at(&self.file, bytes, offset) {
+                Err(error) if error.kind() == io::ErrorKind::InvalidInput => {}
+                written => return written,
+            }
+        }
+        self.cached()?.write_all_at(bytes, offset)
+    }
+
+    fn bypass_cache(&mut self) {
+        self.direct = Mutex::new(Direct::begin(&self.file));
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data()
+        self.file.sync_data()
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
+        Ok(self.file.metadata()?.len())
     }
 
     #[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]
     fn drop_cached(&self) -> io::Result<()> {
         use rustix::fs::{Advice, fadvise};
-        unless_unknown(fadvise(&self.0, 0, None, Advice::DontNeed))
+        unless_unknown(fadvise(&self.file, 0, None, Advice::DontNeed))
     }
 
     #[cfg(target_vendor = "apple")]
     fn drop_cached(&self) -> io::Result<()> {
-        unless_unknown(rustix::fs::fcntl_nocache(&self.0, true))
+        unless_unknown(rustix::fs::fcntl_nocache(&self.file, true))
     }
 }
 
@@ -272,6 +309,49 @@ mod tests {
         sync_entries(&dir, sync).expect("what may not be read is left out");
         assert_eq!(synced.borrow()[..2], [root.join("a"), root]);
         sync_entries(&dir, |_| Err(io::ErrorKind::Other.into())).expect_err("not durable");
+    }
+
+    /// A file of sevens that is written past the cache, if the file system can do that.
+    fn sevens(length: usize) -> OsFile {
+        let mut file = OsFile::new(tempfile::tempfile().expect("a file"));
+        file.write_at(&vec![7; length], 0).expect("there is room");
+        file.bypass_cache();
+        file
+    }
+
+    fn content(file: &OsFile) -> Vec<u8> {
+        let mut bytes = vec![0; file.len().expect("it has one") as usize];
+        assert_eq!(file.read_at(&mut bytes, 0).expect("it is read"), bytes.len());
+        bytes
+    }
+
+    #[test]
+    fn a_write_past_the_cache_keeps_all_that_stands_before_it() {
+        let (file, mut expected) = (sevens(1 << 20), vec![7; 1536]);
+        let is_direct = || file.direct.lock().expect("nobody has panicked").is_some();
+        let can_be_direct = is_direct();
+        for (byte, length) in (10..).zip([512, 2048, 4096, 512, 600_064, 1024, 3584]) {
+            let (bytes, offset) = (vec![byte; length], expected.len() as u64);
+            // Some are repeated, as after a lack of memory.
+            for _ in 0..=byte % 2 {
+                file.write_at(&bytes, offset).expect("it is written");
+            }
+            expected.extend(bytes);
+        }
+        assert_eq!(is_direct(), can_be_direct, "all were aligned");
+        if can_be_direct {
+            expected.resize(expected.len().next_multiple_of(4096), 0);
+        }
+        expected.resize(1 << 20, 7);
+        assert!(content(&file) == expected);
+    }
+
+    #[test]
+    fn a_write_past_the_cache_makes_no_file_longer_than_it_says() {
+        let file = sevens(4096 + 1024);
+        file.write_at(&[1; 512], 0).expect("it is written");
+        file.write_at(&[2; 4096], 512).expect("it is written");
+        assert_eq!(content(&file), [&[1; 512][..], &[2; 4096], &[7; 512]].concat());
     }
 
     #[test]

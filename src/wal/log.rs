@@ -91,8 +91,15 @@ pub struct Wal {
 /// The segment that is written to.
 #[derive(Debug)]
 pub(super) struct Active {
-    pub(super) file: Box<dyn FsFile>,
-    pub(super) offset: u64,
+    file: Box<dyn FsFile>,
+    offset: u64,
+}
+
+impl Active {
+    pub(super) fn new(mut file: Box<dyn FsFile>, offset: u64) -> Self {
+        file.bypass_cache();
+        Self { file, offset }
+    }
 }
 
 /// A segment file that waits for its next life.
@@ -253,11 +260,8 @@ impl Wal {
     /// when nothing is at rest yet.
     /// After a lack of space, descriptors or memory it first tries again what lacked them.
     pub fn scrub(&mut self) -> Option<Chore> {
-        self.measure();
-        if std::mem::take(&mut self.rests) {
-            if let Some(chore) = self.chore() {
-                return Some(chore);
-            }
+        if let Some(chore) = self.try_again() {
+            return Some(chore);
         }
         let busy = self.out.iter().any(|work| matches!(work, Work::Scrub(_)));
         if busy || self.poisoned.is_some() {
@@ -494,7 +498,7 @@ impl Wal {
             return Err(error);
         }
         self.spares.swap_remove(at);
-        self.active = Some(Active { file, offset: 0 });
+        self.active = Some(Active::new(file, 0));
         self.segments.push_back(Segment {
             sequence,
             length,

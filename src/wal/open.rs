@@ -68,10 +68,10 @@ pub(super) fn open(
     restored.tail_cut = manifest.tail_cut_lsn != 0;
     restored.entries = std::mem::take(&mut recovered.entries);
     let active = match recovered.segments.last() {
-        Some(segment) => Some(Active {
-            file: reopen(&*fs, &dir.join(segment_name(segment.sequence)))?,
-            offset: recovered.offset,
-        }),
+        Some(segment) => {
+            let file = reopen(&*fs, &dir.join(segment_name(segment.sequence)))?;
+            Some(Active::new(file, recovered.offset))
+        }
         None => None,
     };
     let log = Wal::assemble(

@@ -5,7 +5,7 @@
 
 use crate::{
     node::{SnapshotWrite, Write},
-    wal::{WalError, log::Wal},
+    wal::{Chore, WalError, log::Wal},
 };
 
 /// A write that lacked something.
@@ -59,6 +59,12 @@ impl Wal {
         (progress.steps, progress.without_snapshot) = (write.snapshot.len(), true);
         self.discard();
         true
+    }
+
+    /// Asks how much the disk has left, and hands out again what has lacked something.
+    pub(crate) fn try_again(&mut self) -> Option<Chore> {
+        self.measure();
+        if std::mem::take(&mut self.rests) { self.chore() } else { None }
     }
 
     /// Asks how much the disk has left.

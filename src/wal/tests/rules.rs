@@ -393,3 +393,28 @@ fn entries_after_the_last_index_are_a_misuse() {
         refused.expect_err("no entry follows the last one");
     }
 }
+
+/// Direct I/O is not simulated: it writes blocks, into segments that hold older sectors.
+#[test]
+fn s8_real_segments_hold_all_batches_when_they_are_used_again() {
+    let temp = tempfile::tempdir().expect("a folder");
+    let open = || open_in(Arc::new(crate::wal::OsFs), temp.path()).expect("it opens");
+    let (mut wal, mut kept) = (open().0, Vec::new());
+    for index in 1..=150 {
+        let next = entry(index, 1, &vec![index as u8; index as usize * 997 % 3_000]);
+        wal.persist(&Write { entries: vec![next.clone()], ..Write::default() }).expect("room");
+        kept.push(next);
+        if index % 20 == 0 {
+            let snapshot = Write { compact_to: Some(index), ..installed(index, 1, b"s", false) };
+            wal.persist(&snapshot).expect("room");
+            kept.clear();
+        }
+        run_chores(&mut wal);
+        if index % 7 == 0 {
+            drop(wal);
+            let restored;
+            (wal, restored) = open();
+            assert!(restored.entries.ends_with(&kept) && !restored.tail_cut, "at {index}");
+        }
+    }
+}
