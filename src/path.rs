@@ -288,14 +288,14 @@ fn check(text: &str) -> Result<(), PathError> {
         return Err(PathError::TrailingSlash);
     }
     let mut at = 1;
-    for component in text[1..].split('/') {
+    for component in text.as_bytes()[1..].split(|&byte| byte == b'/') {
         match component {
-            "" => return Err(PathError::EmptyComponent { at }),
-            "." | ".." => return Err(PathError::RelativeComponent { at }),
+            b"" => return Err(PathError::EmptyComponent { at }),
+            b"." | b".." => return Err(PathError::RelativeComponent { at }),
             _ => {}
         }
-        if !component.bytes().all(|byte| (0x20..0x7f).contains(&byte)) {
-            check_characters(component, at)?;
+        if !component.iter().all(|byte| (0x20..0x7f).contains(byte)) {
+            check_characters(&text[at..at + component.len()], at)?;
         }
         at += component.len() + 1;
     }

@@ -8,7 +8,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::{encode_varint, encoded_len_varint};
 
 use super::{
-    Command, session,
+    Command, make_room, session,
     txn::{mode_code, mode_from_code},
 };
 use crate::{
@@ -16,8 +16,8 @@ use crate::{
     path::{Path, PathPrefix},
 };
 
-/// A session's transaction without guards as a `CommandRecord` behind its length.
-pub(super) fn encode(command: &Command) -> Option<Bytes> {
+/// Appends a session's transaction without guards, as a `CommandRecord` behind its length.
+pub(super) fn encode(command: &Command, out: &mut BytesMut) -> Option<()> {
     let Command::SessionTxn { session, epoch, seq, acked, txn } = command else {
         return None;
     };
@@ -55,30 +55,39 @@ pub(super) fn encode(command: &Command) -> Option<Bytes> {
     let present = numbers.into_iter().filter(|&value| value != 0);
     let session = present.map(number_len).sum::<usize>() + 1 + encoded_len_varint(txn as u64) + txn;
     let record = 1 + encoded_len_varint(session as u64) + session;
-    let mut out = BytesMut::with_capacity(record + encoded_len_varint(record as u64));
-    encode_varint(record as u64, &mut out);
-    put_head(1, session, &mut out);
+    make_room(out, record + encoded_len_varint(record as u64));
+    encode_varint(record as u64, out);
+    put_head(1, session, out);
     for (n, value) in (1..).zip(numbers) {
-        put_number(n, value, &mut out);
+        put_number(n, value, out);
     }
-    put_head(5, txn, &mut out);
-    put_head(number, op, &mut out);
-    put_bytes(1, path.as_bytes(), &mut out);
+    put_head(5, txn, out);
+    put_head(number, op, out);
+    put_bytes(1, path.as_bytes(), out);
     if let Some(data) = data {
-        put_head(2, data.len(), &mut out);
+        put_head(2, data.len(), out);
         out.put_slice(data);
     }
     for (number, value) in last() {
-        out.put_u8(number << 3);
-        encode_varint(value, &mut out);
+        put_field(number << 3, value, out);
     }
-    put_number(7, zookeeper, &mut out);
-    Some(out.freeze())
+    put_number(7, zookeeper, out);
+    Some(())
+}
+
+/// In one piece: a `BytesMut` takes as long for each byte.
+fn put_field(key: u8, mut value: u64, out: &mut BytesMut) {
+    let (mut field, mut last) = ([key; 11], 1);
+    while value >= 0x80 {
+        field[last] = value as u8 | 0x80;
+        (value, last) = (value >> 7, last + 1);
+    }
+    field[last] = value as u8;
+    out.extend_from_slice(&field[..=last]);
 }
 
 fn put_head(number: u8, length: usize, out: &mut BytesMut) {
-    out.put_u8(number << 3 | LENGTH_DELIMITED);
-    encode_varint(length as u64, out);
+    put_field(number << 3 | LENGTH_DELIMITED, length as u64, out);
 }
 
 fn put_bytes(number: u8, bytes: &[u8], out: &mut BytesMut) {
@@ -90,8 +99,7 @@ fn put_bytes(number: u8, bytes: &[u8], out: &mut BytesMut) {
 
 fn put_number(number: u8, value: u64, out: &mut BytesMut) {
     if value != 0 {
-        out.put_u8(number << 3);
-        encode_varint(value, out);
+        put_field(number << 3, value, out);
     }
 }
 
@@ -108,9 +116,10 @@ fn number_len(value: u64) -> usize {
     1 + encoded_len_varint(value)
 }
 
-/// The transaction in a `CommandRecord`, if it is one without guards, in canonical form.
-pub(super) fn session_txn(record: &Bytes) -> Option<Command> {
-    let mut command = Fields::new(record);
+/// The transaction in the `CommandRecord` that the first `length` bytes are, if it is one without
+/// guards, in canonical form.
+pub(super) fn session_txn(record: &Bytes, length: usize) -> Option<Command> {
+    let mut command = Fields::new(record.get(..length)?);
     let mut fields = Fields::new(command.bytes(1)?);
     command.end()?;
     let session = session(fields.number(1)).ok()?;
@@ -227,6 +236,10 @@ mod tests {
         proto,
     };
 
+    fn session_txn(record: &Bytes) -> Option<Command> {
+        super::session_txn(record, record.len())
+    }
+
     fn generated(record: &Bytes) -> Option<Command> {
         let record = proto::CommandRecord::decode(record.clone()).ok()?;
         Command::from_record(record).ok()
@@ -309,7 +322,7 @@ mod tests {
         quick.extend(slow);
         for (record, is_quick) in quick {
             let command = generated(&record).expect("valid");
-            let written = encode(&command);
+            let written = encode(&command, &mut BytesMut::new());
             assert_eq!(written.is_some(), is_quick, "{command:?}");
             let mut expected = BytesMut::new();
             crate::record::put_delimited(&mut expected, &command.to_record());

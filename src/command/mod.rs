@@ -203,11 +203,11 @@ impl Batch {
             self.0.clear();
             return Some(Err(CommandError::Malformed("command")));
         };
-        let record = self.0.split_to(length);
-        if let Some(command) = fast::session_txn(&record) {
+        if let Some(command) = fast::session_txn(&self.0, length) {
+            self.0.advance(length);
             return Some(Ok(command));
         }
-        let record = proto::CommandRecord::decode(record);
+        let record = proto::CommandRecord::decode(self.0.split_to(length));
         Some(record.map_err(|_| CommandError::Malformed("command")).and_then(Command::from_record))
     }
 }
@@ -215,13 +215,17 @@ impl Batch {
 impl Command {
     /// This command behind its length, as it stands in a [`Batch`].
     pub(crate) fn encode(&self) -> Bytes {
-        if let Some(quick) = fast::encode(self) {
-            return quick;
+        self.encode_in(&mut BytesMut::new())
+    }
+
+    /// The same, cut off the room of an empty `block`, if that has enough.
+    pub(crate) fn encode_in(&self, block: &mut BytesMut) -> Bytes {
+        if fast::encode(self, block).is_none() {
+            let record = self.to_record();
+            make_room(block, record.encoded_len() + LENGTH_BYTES_MAX);
+            put_delimited(block, &record);
         }
-        let record = self.to_record();
-        let mut out = BytesMut::with_capacity(record.encoded_len() + LENGTH_BYTES_MAX);
-        put_delimited(&mut out, &record);
-        out.freeze()
+        block.split().freeze()
     }
 
     fn to_record(&self) -> proto::CommandRecord {
@@ -415,6 +419,13 @@ fn keep_alives(mut bytes: Bytes) -> Result<Vec<KeepAlive>, CommandError> {
 
 fn path(bytes: &[u8]) -> Result<Path, CommandError> {
     Path::from_bytes(bytes).map_err(|_| CommandError::Field("path"))
+}
+
+/// A new block is no larger than it has to be.
+fn make_room(block: &mut BytesMut, bytes: usize) {
+    if block.capacity() < bytes {
+        *block = BytesMut::with_capacity(bytes);
+    }
 }
 
 fn session(id: u64) -> Result<SessionId, CommandError> {

@@ -48,7 +48,7 @@ pub(super) fn entry(data: &[u8]) {
             let mut again = Batch(command.encode());
             assert_eq!(again.next_command(), Some(Ok(command.clone())), "encoded alike again");
             namespace.apply(command);
-            namespace.forget_changes();
+            namespace.drain_changes();
         }
     }
     round_trip(&namespace);

@@ -232,7 +232,7 @@ fn dense_snapshots(bytes: usize) -> Vec<Reading> {
         let txn = Op::Create { path, data, mode, acl: None }.into();
         let origin = Origin { node: NODE, boot_nonce: 5, counter: number };
         namespace.apply(Command::PlainTxn { origin, identities: Identities::none(), txn });
-        namespace.forget_changes();
+        namespace.drain_changes();
     });
     vec![nodes, sessions, empty]
 }

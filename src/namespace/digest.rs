@@ -341,9 +341,10 @@ impl Hash {
 
 /// At most eight bytes; what is missing is 0, for the length is hashed before them.
 fn word_of(chunk: &[u8]) -> u64 {
-    let mut word = [0; 8];
-    word[..chunk.len()].copy_from_slice(chunk);
-    u64::from_le_bytes(word)
+    match chunk.try_into() {
+        Ok(whole) => u64::from_le_bytes(whole),
+        Err(_) => chunk.iter().rfold(0, |word, &byte| word << 8 | u64::from(byte)),
+    }
 }
 
 /// Odd, so that multiplying can be undone.

@@ -67,9 +67,8 @@ impl Namespace {
         let at = self.stamp();
         for path in paths {
             let change = self.state.tree.remove_leaf(path, at);
-            self.publish(change);
+            self.changes.push(change);
         }
         self.state.zxid = at.zxid;
-        self.state.history.trim(&self.state.parameters);
     }
 }

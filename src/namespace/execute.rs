@@ -49,15 +49,13 @@ impl Namespace {
         };
         let state = &self.state;
         let (indexes, sessions) = (state.tree.indexes(), state.sessions.clone());
-        let changes = self.changes.len();
         let all_powerful = || Actor { session: actor.session, who: Identities::superuser() };
         let all_powerful = Mutant::RightsOnlyAlone.active().then(all_powerful);
         let actor = all_powerful.as_ref().unwrap_or(actor);
         let result = Run::new(self, (actor, txn.is_for_zookeeper())).all(steps, held);
         if result.is_err() && !Mutant::RefusedStays.active() {
             // Rather than to keep the tree as it was, for then each change copies what it changes.
-            for change in self.changes.drain(changes..).rev() {
-                self.state.history.pop();
+            for change in self.changes.drain(..).rev() {
                 self.state.tree.undo(&change);
             }
             self.state.tree.put_back(indexes);
@@ -85,7 +83,7 @@ struct Run<'a> {
 impl<'a> Run<'a> {
     fn new(namespace: &'a mut Namespace, (actor, zookeeper): (&'a Actor, bool)) -> Self {
         let at = namespace.stamp();
-        let Namespace { state, changes, lists_replaced } = namespace;
+        let Namespace { state, changes, lists_replaced, .. } = namespace;
         let nodes_left = state.parameters.subtree_nodes_max;
         let wrote = false;
         Self { state, changes, lists_replaced, actor, zookeeper, at, nodes_left, wrote }
@@ -279,7 +277,6 @@ impl<'a> Run<'a> {
 
     fn changed(&mut self, (outcome, change): (Outcome, Change)) -> Outcome {
         self.wrote = true;
-        self.state.history.push(change.clone());
         self.changes.push(change);
         outcome
     }
@@ -288,7 +285,6 @@ impl<'a> Run<'a> {
     fn commit(self) {
         if self.wrote {
             self.state.zxid = self.at.zxid;
-            self.state.history.trim(&self.state.parameters);
         }
     }
 }

@@ -9,6 +9,8 @@
 //! - The changes of one transaction are all here, or none of them is.
 //! - What they hold is enough to take them back, newest first.
 
+use std::{hint::black_box, sync::Arc};
+
 use imbl::Vector;
 
 use crate::{
@@ -118,13 +120,6 @@ impl History {
         self.changes.push_back(change);
     }
 
-    /// Takes the newest change away, which then never happened.
-    pub(super) fn pop(&mut self) {
-        if let Some(change) = self.changes.pop_back() {
-            self.forget(&change);
-        }
-    }
-
     /// Adds what happened before all that is here, as a snapshot tells it.
     pub(super) fn push_front(&mut self, change: Change) {
         self.bytes += change.weight();
@@ -154,14 +149,18 @@ impl History {
         self.sum.remove(change.hash);
     }
 
-    /// Reads what the oldest changes hold, for they go when others come.
-    pub(super) fn look_ahead(&self, count: usize) -> u64 {
-        let look = |change: &Change| {
-            let values = [&change.before, &change.after].into_iter().flatten();
-            let path = change.path.as_str().as_bytes().last().copied().map_or(0, u64::from);
-            values.fold(path, |all, value| all ^ value.version)
+    /// Reads what the oldest changes hold: they go when others come, which then get their memory.
+    pub(super) fn look_ahead(&self, count: usize) {
+        let mut oldest = Vec::with_capacity(count);
+        oldest.extend(self.changes.leaves().flatten().take(count));
+        let counts = |change: &Change| {
+            let count = |value: &Option<Value>| value.as_ref().map_or(0, Value::look_at_count);
+            let path = Arc::strong_count(change.path.shared()) as u64;
+            count(&change.before) ^ count(&change.after) ^ path
         };
-        self.changes.iter().take(count).fold(0, |all, change| all ^ look(change))
+        black_box(oldest.iter().fold(0, |all, change| all ^ counts(change)));
+        let freed = oldest.iter().filter_map(|change| change.before.as_ref());
+        black_box(freed.fold(0, |all, value| all ^ value.look_ahead()));
     }
 
     /// What the changes come to.

@@ -69,7 +69,7 @@ impl Sessions {
             granted,
             ephemerals: OrdSet::new(),
         };
-        if let Some(session) = self.by_id.get_mut(&id).map(Arc::make_mut) {
+        if let Some(session) = self.by_id.get_mut(&id).map(triomphe::Arc::make_mut) {
             session.leases.insert(lease);
         }
         self.insert_lease(lease, granted);
@@ -86,7 +86,7 @@ impl Sessions {
     /// Ends a lease; gives its session, and its ephemeral nodes in path order.
     pub(super) fn remove_lease(&mut self, id: LeaseId) -> Option<(SessionId, OrdSet<Arc<str>>)> {
         let (session, ephemerals) = self.take_lease(id)?;
-        if let Some(owner) = self.by_id.get_mut(&session).map(Arc::make_mut) {
+        if let Some(owner) = self.by_id.get_mut(&session).map(triomphe::Arc::make_mut) {
             owner.leases.remove(&id);
             owner.owned -= ephemerals.len() as u64;
         }
@@ -161,12 +161,12 @@ impl Sessions {
 
     fn change_owner(&mut self, id: LeaseId, change: impl FnOnce(&mut OrdSet<Arc<str>>, &mut u64)) {
         let Some(lease) = self.leases.get_mut(&id).map(Arc::make_mut) else {
-            if let Some(owner) = self.by_id.get_mut(&id.session()).map(Arc::make_mut) {
+            if let Some(owner) = self.by_id.get_mut(&id.session()).map(triomphe::Arc::make_mut) {
                 change(&mut owner.ephemerals, &mut owner.owned);
             }
             return;
         };
-        if let Some(session) = self.by_id.get_mut(&lease.session).map(Arc::make_mut) {
+        if let Some(session) = self.by_id.get_mut(&lease.session).map(triomphe::Arc::make_mut) {
             change(&mut lease.ephemerals, &mut session.owned);
         }
     }

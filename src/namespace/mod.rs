@@ -25,6 +25,7 @@ mod past;
 mod quota;
 mod record;
 mod replica;
+mod replies;
 mod session;
 mod sessions;
 mod snapshot;
@@ -39,7 +40,7 @@ mod znode;
 #[allow(clippy::unwrap_used, reason = "what does not hold fails the test")]
 pub(crate) mod tests;
 
-use std::{fmt, hint::black_box, sync::Arc};
+use std::{fmt, sync::Arc};
 
 #[cfg(feature = "driver")]
 pub(crate) use self::contents::Contents;
@@ -83,10 +84,13 @@ use self::{
 /// The state of one replica.
 ///
 /// It is fed entries in log order: [`begin_entry`](Self::begin_entry), then each command to
-/// [`apply`](Self::apply), then [`changes`](Self::changes).
+/// [`apply_telling`](Self::apply_telling).
 pub(crate) struct Namespace {
     state: Frozen,
+    /// Of the command that is being applied.
     changes: Vec<Change>,
+    #[cfg(any(test, fuzzing))]
+    told: Vec<Change>,
     /// No access control list was replaced after this transaction. Not part of the state: after a
     /// restart it may be later than it need be.
     lists_replaced: Zxid,
@@ -111,7 +115,13 @@ impl Namespace {
 
     /// The state goes on from here.
     pub(crate) fn thaw(state: Frozen) -> Self {
-        Self { lists_replaced: state.zxid, state, changes: Vec::new() }
+        Self {
+            lists_replaced: state.zxid,
+            state,
+            changes: Vec::new(),
+            #[cfg(any(test, fuzzing))]
+            told: Vec::new(),
+        }
     }
 
     /// The state that a cluster begins with that is founded from this one.
@@ -158,50 +168,79 @@ impl Namespace {
     /// Reads what these commands will need, and changes nothing. A processor fetches from memory at
     /// once what does not depend on each other, and waits for each where one change follows the
     /// other.
-    pub(crate) fn look_ahead<'a>(&self, commands: impl Iterator<Item = &'a Command> + Clone) {
-        let Frozen { tree, sessions, history, .. } = &self.state;
-        let of_session = |it: &Command| match it {
-            Command::SessionTxn { session, acked, .. } => sessions.look_ahead(*session, *acked),
-            _ => 0,
-        };
-        let replies = commands.clone().map(of_session).fold(0, |all, it| all ^ it);
-        let ops = commands.clone().filter_map(|it| match it {
+    pub(crate) fn look_ahead<'a>(&self, commands: impl Iterator<Item = &'a Command>) {
+        let ops = commands.filter_map(|it| match it {
             Command::SessionTxn { txn, .. } | Command::PlainTxn { txn, .. } => Some(txn.ops()),
             _ => None,
         });
         let paths = ops.flatten().filter_map(|it| match it {
-            Op::Set { path, .. } | Op::Delete { path, .. } => Some(path.as_str().as_bytes()),
+            Op::Set { path, .. } | Op::Delete { path, .. } => Some(path.as_str()),
+            Op::Create { path, .. } => Some(path.as_str()),
             _ => None,
         });
         // More would not stay in its caches until they are needed.
-        let nodes = tree.look_ahead(paths.take(PATHS_AHEAD));
-        black_box(replies ^ nodes ^ history.look_ahead(commands.count()));
+        let mut ahead = [""; PATHS_AHEAD];
+        let count = ahead.iter_mut().zip(paths).map(|(place, path)| *place = path).count();
+        if count > 1 {
+            self.state.tree.look_ahead(&ahead[..count]);
+            self.state.history.look_ahead(count);
+        }
     }
 
-    /// Applies one command; checks are made here, alike on every replica.
+    /// Applies a command, and keeps its changes for a test to look at.
+    #[cfg(any(test, fuzzing))]
     pub(crate) fn apply(&mut self, command: Command) -> Applied {
-        match command {
-            Command::SessionTxn { session, epoch, seq, acked, txn } => Applied::Sequenced {
+        let mut told = std::mem::take(&mut self.told);
+        let applied = self.apply_telling(&command, |changes, _| told.extend_from_slice(changes));
+        self.told = told;
+        applied
+    }
+
+    /// Applies one command; checks are made here, alike on every replica. What it has changed, if
+    /// anything, is shown to `tell` on its way into the history.
+    pub(crate) fn apply_telling(
+        &mut self,
+        command: &Command,
+        tell: impl FnOnce(&[Change], &Self),
+    ) -> Applied {
+        let applied = self.carry_out(command);
+        if !self.changes.is_empty() {
+            tell(&self.changes, self);
+            self.keep_changes();
+        }
+        applied
+    }
+
+    /// Moves those of a command into the history.
+    fn keep_changes(&mut self) {
+        let Frozen { history, parameters, .. } = &mut self.state;
+        self.changes.drain(..).for_each(|change| history.push(change));
+        history.trim(parameters);
+    }
+
+    fn carry_out(&mut self, command: &Command) -> Applied {
+        match *command {
+            Command::SessionTxn { session, epoch, seq, acked, ref txn } => Applied::Sequenced {
                 session,
                 epoch,
                 seq,
                 reply: self.apply_session_txn(session, epoch, seq, acked, txn),
                 ended: false,
             },
-            Command::PlainTxn { origin, identities, txn } => {
-                let result = self.execute(&txn, &Actor { session: None, who: identities });
+            Command::PlainTxn { origin, ref identities, ref txn } => {
+                let result = self.execute(txn, &Actor { session: None, who: identities.clone() });
                 let reply = self.reply(result);
                 Applied::Plain { origin, reply }
             }
-            Command::OpenSession { origin, secret, ttl_us, identities } => {
-                match self.open_session(&origin, (secret, identities), ttl_us) {
+            Command::OpenSession { origin, secret, ttl_us, ref identities } => {
+                match self.open_session(&origin, (secret, identities.clone()), ttl_us) {
                     Ok((opened, old)) => self.session_applied(origin, Ok(opened), old),
                     Err(error) => self.session_applied(origin, Err(error), None),
                 }
             }
-            Command::AttachSession { origin, session, secret, epoch, identities } => {
+            Command::AttachSession { origin, session, secret, epoch, ref identities } => {
                 let (deadline_us, sessions) = (self.deadline_base(), &mut self.state.sessions);
-                match sessions.attach(session, secret, (epoch, identities), deadline_us) {
+                match sessions.attach(session, secret, (epoch, identities.clone()), deadline_us) {
                     Ok((attached, old)) => self.session_applied(origin, Ok(attached), Some(old)),
                     Err(error) => self.session_applied(origin, Err(error), None),
                 }
@@ -210,9 +249,9 @@ impl Namespace {
                 let (reply, ended) = self.close_session(session, epoch, seq);
                 Applied::Sequenced { session, epoch, seq, reply, ended }
             }
-            Command::KeepAlives(items) => self.apply_keep_alives(items),
+            Command::KeepAlives(ref items) => self.apply_keep_alives(items),
             Command::Expire { lease } => self.expire(lease),
-            Command::ReapNode { path, czxid } => self.reap_node(path, czxid),
+            Command::ReapNode { ref path, czxid } => self.reap_node(path.clone(), czxid),
             Command::PinStore { store, .. } => {
                 if self.state.lineage == Lineage::NONE {
                     self.state.lineage = Lineage::of(store);
@@ -234,20 +273,10 @@ impl Namespace {
         }
     }
 
-    /// What the commands changed that were applied since the last were forgotten, in zxid order.
-    pub(crate) fn changes(&self) -> &[Change] {
-        &self.changes
-    }
-
-    /// They were told to whom they belong.
-    pub(crate) fn forget_changes(&mut self) {
-        self.changes.clear();
-    }
-
-    /// Takes them.
+    /// What the commands have changed since the last call.
     #[cfg(any(test, fuzzing))]
     pub(crate) fn drain_changes(&mut self) -> Vec<Change> {
-        std::mem::take(&mut self.changes)
+        std::mem::take(&mut self.told)
     }
 
     /// How much somebody may learn of a change (docs/design/watches.md, "Who may learn of a
@@ -417,16 +446,16 @@ impl Namespace {
         epoch: u64,
         seq: u64,
         acked: u64,
-        txn: Txn,
+        txn: &Txn,
     ) -> Reply {
         let state = &mut self.state;
-        let room_bytes = session::room_bytes(&txn, &state.parameters);
+        let room_bytes = session::room_bytes(txn, &state.parameters);
         let window = ReplyWindow { acked, room_bytes };
         match state.sessions.begin(id, epoch, seq, window, &state.parameters) {
             (Admission::Refuse(error), _) => self.reply(Err(error)),
             (Admission::Cached(reply), _) => reply,
             (Admission::Next, who) => {
-                let result = self.execute(&txn, &Actor { session: Some(id), who });
+                let result = self.execute(txn, &Actor { session: Some(id), who });
                 let reply = self.reply(result);
                 self.state.sessions.record(id, reply.clone());
                 reply
@@ -454,16 +483,11 @@ impl Namespace {
         Ok((opened, None))
     }
 
-    fn apply_keep_alives(&mut self, items: Vec<KeepAlive>) -> Applied {
+    fn apply_keep_alives(&mut self, items: &[KeepAlive]) -> Applied {
         let base_us = self.deadline_base();
         let (accepted, refused) =
-            items.into_iter().partition(|item| self.state.sessions.keep_alive(item, base_us));
+            items.iter().copied().partition(|item| self.state.sessions.keep_alive(item, base_us));
         Applied::KeepAlives { accepted, refused }
-    }
-
-    fn publish(&mut self, change: Change) {
-        self.state.history.push(change.clone());
-        self.changes.push(change);
     }
 
     /// When the next transaction happens.
@@ -566,7 +590,7 @@ pub(crate) enum Applied {
 }
 
 /// Nodes that are read ahead at once.
-const PATHS_AHEAD: usize = 64;
+const PATHS_AHEAD: usize = 32;
 /// Zxids, and ids of sessions and leases, that a restored cluster leaves to the one before it.
 const RESTORE_JUMP: u64 = 1 << 40;
 

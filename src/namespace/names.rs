@@ -99,6 +99,7 @@ impl Names {
 
     fn put(&mut self, key: Option<Arc<str>>, text: &str) {
         match key {
+            None if text.is_empty() => self.first = Arc::default(),
             None => self.first = Arc::from(text),
             Some(key) if text.is_empty() => drop(self.rest.remove(&key)),
             Some(key) => drop(self.rest.insert(key, Arc::from(text))),

@@ -33,7 +33,7 @@ impl Replica {
         let secret = Secret::from_bytes(u128::from(number).to_le_bytes()).hash();
         let (origin, identities) = (self.origin, Identities::none());
         let command = Command::OpenSession { origin, secret, ttl_us: 0, identities };
-        match self.namespace.apply(command) {
+        match self.carry_out(&command) {
             Applied::Session { result, .. } => result.ok().map(|state| state.id),
             _ => None,
         }
@@ -43,8 +43,8 @@ impl Replica {
     pub fn apply(&mut self, session: SessionId, seq: u64, txn: Txn) -> bool {
         let acked = seq.saturating_sub(1);
         let command = Command::SessionTxn { session, epoch: 1, seq, acked, txn };
-        let applied = self.namespace.apply(command);
-        self.namespace.forget_changes();
+        self.namespace.look_ahead([&command].into_iter());
+        let applied = self.carry_out(&command);
         matches!(applied, Applied::Sequenced { reply, .. } if reply.result.is_ok())
     }
 
@@ -55,9 +55,8 @@ impl Replica {
         let command = |(seq, txn)| Command::SessionTxn { session, epoch: 1, seq, acked, txn };
         let commands: Vec<_> = (seq..).zip(txns).map(command).collect();
         self.namespace.look_ahead(commands.iter());
-        let applied = commands.into_iter().map(|command| {
-            let applied = self.namespace.apply(command);
-            self.namespace.forget_changes();
+        let applied = commands.iter().map(|command| {
+            let applied = self.carry_out(command);
             matches!(applied, Applied::Sequenced { reply, .. } if reply.result.is_ok())
         });
         applied.filter(|succeeded| *succeeded).count()
@@ -74,7 +73,7 @@ impl Replica {
     pub fn keep_alives(&mut self, sessions: &[SessionId], number: u64) -> usize {
         let item = |&session| KeepAlive { session, lease: None, epoch: 1, number, acked: 0 };
         self.namespace.begin_entry(1, 0);
-        match self.namespace.apply(Command::KeepAlives(sessions.iter().map(item).collect())) {
+        match self.carry_out(&Command::KeepAlives(sessions.iter().map(item).collect())) {
             Applied::KeepAlives { accepted, .. } => accepted.len(),
             _ => 0,
         }
@@ -83,6 +82,10 @@ impl Replica {
     /// The tree as it is now.
     pub fn view(&self) -> View {
         self.namespace.view()
+    }
+
+    fn carry_out(&mut self, command: &Command) -> Applied {
+        self.namespace.apply_telling(command, |_, _| {})
     }
 }
 

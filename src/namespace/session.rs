@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use imbl::{OrdSet, Vector};
+use imbl::OrdSet;
 
 use crate::{
     config::Parameters,
@@ -17,6 +17,7 @@ use crate::{
     namespace::{
         digest::{self, Sum},
         list::child_bytes,
+        replies::Replies,
     },
     op::{Identities, LimitName, OpError, Outcome, Reply, Txn},
     release::Release,
@@ -52,7 +53,7 @@ pub(super) struct Session {
     pub(super) leases: OrdSet<LeaseId>,
     /// Ephemeral nodes of the session and of its leases.
     pub(super) owned: u64,
-    replies: Vector<Arc<Reply>>,
+    replies: Replies,
     reply_bytes: u64,
     /// Of the replies that are kept.
     kept: Sum,
@@ -74,7 +75,7 @@ impl Session {
             ephemerals: OrdSet::new(),
             leases: OrdSet::new(),
             owned: 0,
-            replies: Vector::new(),
+            replies: Replies::default(),
             reply_bytes: 0,
             kept: Sum::default(),
         }
@@ -137,11 +138,19 @@ impl Session {
         let acked = acked.min(self.last_seq);
         while self.acked < acked {
             self.acked += 1;
-            if let Some(reply) = self.replies.pop_front() {
-                self.reply_bytes -= weight(&reply);
-                self.kept.remove(digest::of_reply(self.acked, &reply));
+            if let Some(reply) = self.replies.get(0) {
+                self.reply_bytes -= weight(reply);
+                self.kept.remove(digest::of_reply(self.acked, reply));
+                self.replies.drop_oldest();
             }
         }
+    }
+
+    /// Takes a keep-alive. A session that only lives needs no room for replies.
+    pub(super) fn kept_alive(&mut self, number: u64, acked: u64) {
+        self.keep_alive = number;
+        self.acknowledge(acked);
+        self.replies.shrink();
     }
 
     /// Keeps the reply to the next number.
@@ -158,14 +167,13 @@ impl Session {
         self.reply_bytes += weight(&reply);
         let seq = self.acked + self.replies.len() as u64 + 1;
         self.kept.add(digest::of_reply(seq, &reply));
-        self.replies.push_back(Arc::new(reply));
+        self.replies.push(reply);
     }
 
     /// The kept reply to a number.
     pub(super) fn cached(&self, seq: u64) -> Option<&Reply> {
         let index = seq.checked_sub(self.acked)?.checked_sub(1)?;
-        let reply = self.replies.get(usize::try_from(index).ok()?)?;
-        Some(reply)
+        self.replies.get(usize::try_from(index).ok()?)
     }
 
     pub(super) fn kept(&self) -> Sum {
@@ -218,7 +226,7 @@ impl Session {
     /// Changes the oldest kept reply as a broken memory would.
     #[cfg(test)]
     pub(super) fn corrupt(&mut self) {
-        let reply = Arc::make_mut(self.replies.front_mut().expect("there is one"));
+        let reply = self.replies.oldest_mut().expect("there is one");
         reply.zxid = Zxid::new(reply.zxid.as_u64() ^ 1);
     }
 }

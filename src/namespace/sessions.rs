@@ -25,7 +25,7 @@ use crate::{
 /// All sessions; a clone is O(1).
 #[derive(Clone)]
 pub(super) struct Sessions {
-    pub(super) by_id: OrdMap<SessionId, Arc<Session>>,
+    pub(super) by_id: OrdMap<SessionId, triomphe::Arc<Session>>,
     pub(super) leases: OrdMap<LeaseId, Arc<Lease>>,
     pub(super) by_deadline: OrdSet<(u64, LeaseId)>,
     by_secret: OrdMap<SecretHash, SessionId>,
@@ -81,7 +81,7 @@ impl Sessions {
     /// Changes the oldest kept reply of a session as a broken memory would.
     #[cfg(test)]
     pub(super) fn corrupt(&mut self, id: SessionId) {
-        Arc::make_mut(self.by_id.get_mut(&id).expect("it lives")).corrupt();
+        triomphe::Arc::make_mut(self.by_id.get_mut(&id).expect("it lives")).corrupt();
     }
 
     /// The answer to a repeated open: the same session, renewed. Repeated elsewhere, or
@@ -165,10 +165,7 @@ impl Sessions {
             .get(item.session)
             .is_some_and(|session| session.epoch == item.epoch && session.keep_alive < item.number);
         if newest {
-            self.renew(item.session, base_us, |session| {
-                session.keep_alive = item.number;
-                session.acknowledge(item.acked);
-            });
+            self.renew(item.session, base_us, |it| it.kept_alive(item.number, item.acked));
         }
         newest
     }
@@ -196,7 +193,7 @@ impl Sessions {
         window: ReplyWindow,
         parameters: &Parameters,
     ) -> (Admission, Identities) {
-        let Some(session) = self.by_id.get_mut(&id).map(Arc::make_mut) else {
+        let Some(session) = self.by_id.get_mut(&id).map(triomphe::Arc::make_mut) else {
             let ended = OpError::SessionEnded { session: id };
             return (Admission::Refuse(ended), Identities::none());
         };
@@ -211,15 +208,10 @@ impl Sessions {
     /// Keeps the reply to a transaction that was [begun](Self::begin), and thereby consumes its
     /// number.
     pub(super) fn record(&mut self, id: SessionId, reply: Reply) {
-        if let Some(session) = self.by_id.get_mut(&id).map(Arc::make_mut) {
+        if let Some(session) = self.by_id.get_mut(&id).map(triomphe::Arc::make_mut) {
             session.record(reply);
             self.sum.add(digest::of_session(id, session));
         }
-    }
-
-    /// Reads a session, and the reply that goes when it is acknowledged up to `acked`.
-    pub(super) fn look_ahead(&self, id: SessionId, acked: u64) -> u64 {
-        self.get(id).and_then(|it| it.cached(acked)).map_or(0, |reply| reply.zxid.as_u64())
     }
 
     /// Ends a session with its leases; gives the ephemeral nodes of all in path order.
@@ -240,7 +232,7 @@ impl Sessions {
         self.by_deadline.insert((session.deadline_us, id.lease()));
         self.by_secret.insert(session.secret, id);
         self.sum.add(digest::of_session(id, &session));
-        self.by_id.insert(id, Arc::new(session));
+        self.by_id.insert(id, triomphe::Arc::new(session));
     }
 
     /// Changes a session, and keeps the sum.
@@ -249,7 +241,7 @@ impl Sessions {
         id: SessionId,
         change: impl FnOnce(&mut Session) -> T,
     ) -> Option<T> {
-        let session = Arc::make_mut(self.by_id.get_mut(&id)?);
+        let session = triomphe::Arc::make_mut(self.by_id.get_mut(&id)?);
         self.sum.remove(digest::of_session(id, session));
         let result = change(session);
         self.sum.add(digest::of_session(id, session));
@@ -298,7 +290,7 @@ impl Sessions {
     }
 
     fn renew(&mut self, id: SessionId, base_us: u64, change: impl FnOnce(&mut Session)) {
-        let Some(session) = self.by_id.get_mut(&id).map(Arc::make_mut) else {
+        let Some(session) = self.by_id.get_mut(&id).map(triomphe::Arc::make_mut) else {
             return;
         };
         self.sum.remove(digest::of_session(id, session));

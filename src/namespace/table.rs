@@ -7,10 +7,11 @@
 //! It is never iterated, so nothing depends on where a node is: the hash has a seed of its own in
 //! each process, which nobody who chooses paths knows.
 
-use std::{hash::BuildHasher, sync::Arc};
+use std::{hash::BuildHasher, hint::black_box, iter};
 
 use foldhash::fast::RandomState;
 use imbl::Vector;
+use triomphe::Arc;
 
 use crate::namespace::znode::Znode;
 
@@ -18,36 +19,37 @@ use crate::namespace::znode::Znode;
 #[derive(Clone)]
 pub(super) struct Table {
     /// Invariant: there is one.
-    buckets: Vector<Arc<Vec<Slot>>>,
+    buckets: Vector<Bucket>,
     len: usize,
     hasher: RandomState,
 }
 
+/// Slots in the order of their hashes, then some free ones. Hashes are spread evenly, so one says
+/// about where its slot is, and a look-up reads a line of memory or two.
+#[derive(Clone)]
+struct Bucket(Arc<[Slot]>);
+
 #[derive(Clone)]
 struct Slot {
-    znode: Znode,
+    znode: Option<Znode>,
     hash: u32,
 }
 
 impl Table {
     pub(super) fn new() -> Self {
-        Self { buckets: Vector::unit(Arc::default()), len: 0, hasher: RandomState::default() }
+        let buckets = Vector::unit(Bucket::new(Vec::new()));
+        Self { buckets, len: 0, hasher: RandomState::default() }
     }
 
     /// Puts a node in the place of the one with its path, if there is one.
     pub(super) fn insert(&mut self, znode: Znode) {
         let hash = self.hash(znode.path_bytes());
-        let Some(bucket) = self.bucket_mut(hash) else {
-            return;
-        };
-        if let Some(slot) = bucket.iter_mut().find(|slot| slot.is(hash, znode.path_bytes())) {
-            slot.znode = znode;
+        let bucket = self.bucket_mut(hash);
+        if let Some(at) = bucket.find(hash, znode.path_bytes()) {
+            bucket.slots_mut()[at].znode = Some(znode);
             return;
         }
-        if bucket.len() == bucket.capacity() {
-            bucket.reserve_exact(ROOM);
-        }
-        bucket.push(Slot { znode, hash });
+        bucket.insert(hash, znode);
         self.len += 1;
         if self.len > self.buckets.len() * FILL {
             self.split();
@@ -56,39 +58,48 @@ impl Table {
 
     pub(super) fn remove(&mut self, path: &str) -> Option<Znode> {
         let hash = self.hash(path.as_bytes());
-        let bucket = self.bucket_mut(hash)?;
-        let at = bucket.iter().position(|slot| slot.is(hash, path.as_bytes()))?;
-        let znode = bucket.swap_remove(at).znode;
+        let bucket = self.bucket_mut(hash);
+        let at = bucket.find(hash, path.as_bytes())?;
+        let slots = &mut bucket.slots_mut()[at..];
+        let znode = slots[0].take().znode;
+        slots.rotate_left(1);
         self.len -= 1;
         if self.len < self.buckets.len() * FILL / 4 {
             self.join();
         }
-        Some(znode)
+        znode
     }
 
     pub(super) fn get_mut(&mut self, path: &str) -> Option<&mut Znode> {
         let hash = self.hash(path.as_bytes());
-        let bucket = self.bucket_mut(hash)?;
-        let slot = bucket.iter_mut().find(|slot| slot.is(hash, path.as_bytes()));
-        slot.map(|slot| &mut slot.znode)
+        let bucket = self.bucket_mut(hash);
+        let at = bucket.find(hash, path.as_bytes())?;
+        bucket.slots_mut()[at].znode.as_mut()
     }
 
     pub(super) fn get(&self, path: &str) -> Option<&Znode> {
         let hash = self.hash(path.as_bytes());
-        let bucket = self.buckets.get(self.place(hash))?;
-        let slot = bucket.iter().find(|slot| slot.is(hash, path.as_bytes()));
-        slot.map(|slot| &slot.znode)
+        let bucket = self.bucket(hash);
+        bucket.0[bucket.find(hash, path.as_bytes())?].znode.as_ref()
     }
 
-    /// Reads the nodes of these paths, each step for all of them before the next one.
-    pub(super) fn look_ahead<'a>(&self, paths: impl Iterator<Item = &'a [u8]>) -> u64 {
-        let hashes = paths.map(|path| self.hash(path));
-        let buckets = hashes.filter_map(|it| Some((it, self.buckets.get(self.place(it))?)));
-        let buckets: Vec<_> = buckets.collect();
-        let slots = buckets.iter().flat_map(|(_, bucket)| bucket.iter());
-        let slots = slots.fold(0, |all, slot| all ^ slot.hash);
-        let nodes = buckets.iter().filter_map(|(hash, its)| its.iter().find(|it| it.hash == *hash));
-        nodes.fold(slots.into(), |all, slot| all ^ slot.znode.look_ahead())
+    /// Reads the nodes of these paths, each step for all of them before the next one. The loops
+    /// that wait for memory are short, so that a processor has many rounds of them under way.
+    pub(super) fn look_ahead(&self, paths: &[&str]) {
+        let hashes = paths.iter().map(|path| self.hash(path.as_bytes()));
+        let buckets: Vec<_> = hashes.map(|hash| (hash, self.bucket(hash))).collect();
+        for (hash, bucket) in &buckets {
+            let guess = bucket.guess(*hash);
+            let near = [guess.saturating_sub(2), guess].map(|at| bucket.0[at].hash);
+            black_box((near, bucket.0.is_unique()));
+        }
+        let slots = buckets.iter().filter_map(|(hash, bucket)| {
+            bucket.0.get(bucket.first_from(*hash)).filter(|slot| slot.hash == *hash)
+        });
+        let mut znodes = Vec::with_capacity(buckets.len());
+        znodes.extend(slots.filter_map(|slot| slot.znode.as_ref()));
+        black_box(znodes.iter().fold(0, |all, znode| all ^ znode.data().len()));
+        black_box(znodes.iter().fold(0, |all, znode| all ^ znode.look_ahead()));
     }
 
     pub(super) fn len(&self) -> usize {
@@ -109,25 +120,23 @@ impl Table {
         if place < count { place } else { place - half }
     }
 
-    fn bucket_mut(&mut self, hash: u32) -> Option<&mut Vec<Slot>> {
+    fn bucket(&self, hash: u32) -> &Bucket {
+        &self.buckets[self.place(hash)]
+    }
+
+    fn bucket_mut(&mut self, hash: u32) -> &mut Bucket {
         let place = self.place(hash);
-        self.buckets.get_mut(place).map(Arc::make_mut)
+        &mut self.buckets[place]
     }
 
     /// Adds a bucket, for half of what is in another one.
     fn split(&mut self) {
         let count = self.buckets.len();
         let bit = (count + 1).next_power_of_two() / 2;
-        let Some(bucket) = self.buckets.get_mut(count - bit) else {
-            return;
-        };
-        let all = Arc::unwrap_or_clone(std::mem::take(bucket));
-        let (mut moves, mut stays): (Vec<_>, Vec<_>) =
-            all.into_iter().partition(|slot| slot.hash as usize & bit != 0);
-        moves.shrink_to_fit();
-        stays.shrink_to_fit();
-        *bucket = Arc::new(stays);
-        self.buckets.push_back(Arc::new(moves));
+        let bucket = &mut self.buckets[count - bit];
+        let (moves, stays) = bucket.drain().partition(|slot| slot.hash as usize & bit != 0);
+        *bucket = Bucket::new(stays);
+        self.buckets.push_back(Bucket::new(moves));
     }
 
     /// Puts the last bucket back into the one that it came from.
@@ -137,17 +146,69 @@ impl Table {
         if count == 0 {
             return;
         }
-        if let Some(last) = self.buckets.pop_back() {
-            if let Some(bucket) = self.buckets.get_mut(count - bit) {
-                Arc::make_mut(bucket).extend(Arc::unwrap_or_clone(last));
-            }
+        if let Some(mut last) = self.buckets.pop_back() {
+            let bucket = &mut self.buckets[count - bit];
+            let mut slots: Vec<Slot> = bucket.drain().chain(last.drain()).collect();
+            slots.sort_by_key(|slot| slot.hash);
+            *bucket = Bucket::new(slots);
         }
     }
 }
 
+impl Bucket {
+    /// Of slots that are in order.
+    fn new(slots: Vec<Slot>) -> Self {
+        Self(slots.into_iter().chain(iter::repeat_n(Slot::FREE, ROOM)).collect())
+    }
+
+    fn insert(&mut self, hash: u32, znode: Znode) {
+        if self.0.last().is_some_and(|slot| slot.znode.is_some()) {
+            *self = Self::new(self.slots_mut().iter_mut().map(Slot::take).collect());
+        }
+        let at = self.first_from(hash);
+        let slots = &mut self.slots_mut()[at..];
+        slots.rotate_right(1);
+        slots[0] = Slot { znode: Some(znode), hash };
+    }
+
+    /// Takes out the slots that are in use.
+    fn drain(&mut self) -> impl Iterator<Item = Slot> {
+        self.slots_mut().iter_mut().map(Slot::take).filter(|slot| slot.znode.is_some())
+    }
+
+    fn slots_mut(&mut self) -> &mut [Slot] {
+        if !self.0.is_unique() {
+            self.0 = self.0.iter().cloned().collect();
+        }
+        Arc::get_mut(&mut self.0).expect("nobody else has it")
+    }
+
+    fn find(&self, hash: u32, path: &[u8]) -> Option<usize> {
+        let first = self.first_from(hash);
+        let mut alike = self.0[first..].iter().take_while(|slot| slot.hash == hash);
+        let has_path = |znode: &Znode| znode.path_bytes() == path;
+        Some(first + alike.position(|slot| slot.znode.as_ref().is_some_and(has_path))?)
+    }
+
+    /// The first slot whose hash is not below this one.
+    fn first_from(&self, hash: u32) -> usize {
+        let (before, after) = self.0.split_at(self.guess(hash));
+        let back = before.iter().rev().take_while(|slot| slot.hash >= hash).count();
+        before.len() - back + after.iter().take_while(|slot| slot.hash < hash).count()
+    }
+
+    /// By the high bits of the hash: the low ones have chosen the bucket.
+    fn guess(&self, hash: u32) -> usize {
+        ((u64::from(hash) * self.0.len() as u64) >> u32::BITS) as usize
+    }
+}
+
 impl Slot {
-    fn is(&self, hash: u32, path: &[u8]) -> bool {
-        self.hash == hash && self.znode.path_bytes() == path
+    /// No hash is greater.
+    const FREE: Self = Self { znode: None, hash: u32::MAX };
+
+    fn take(&mut self) -> Self {
+        std::mem::replace(self, Self::FREE)
     }
 }
 
@@ -155,3 +216,42 @@ impl Slot {
 const FILL: usize = 16;
 /// Slots by which a full bucket grows.
 const ROOM: usize = 2;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::namespace::znode::{Attributes, Listing, Value};
+
+    fn znode(path: &str) -> Znode {
+        Znode::new(Value::new(path, Attributes::default(), None), Listing::default())
+    }
+
+    #[test]
+    fn nodes_with_the_same_hash_are_told_apart_also_if_it_is_that_of_free_slots() {
+        let hashes = [u32::MAX, 0, 1 << 31, u32::MAX - 1].into_iter().cycle();
+        let all: Vec<_> = hashes.zip(0..21).map(|(hash, n)| (hash, format!("/{n}"))).collect();
+        let mut bucket = Bucket::new(Vec::new());
+        for (hash, path) in &all {
+            assert_eq!(bucket.find(*hash, path.as_bytes()), None);
+            bucket.insert(*hash, znode(path));
+        }
+        for (hash, path) in &all {
+            let at = bucket.find(*hash, path.as_bytes()).expect("it is there");
+            assert_eq!(bucket.0[at].znode.as_ref().map(|it| it.path()), Some(&path[..]));
+        }
+    }
+
+    #[test]
+    fn a_clone_stays_as_it_was_while_the_table_grows_and_shrinks() {
+        let paths: Vec<String> = (0..2_000).map(|n| format!("/{n}")).collect();
+        let (first, second) = paths.split_at(500);
+        let mut table = Table::new();
+        first.iter().for_each(|path| table.insert(znode(path)));
+        let clone = table.clone();
+        second.iter().for_each(|path| table.insert(znode(path)));
+        assert!(paths.iter().all(|path| table.remove(path).is_some()));
+        assert_eq!((table.len(), table.buckets.len()), (0, 1));
+        assert!(first.iter().all(|path| clone.get(path).is_some()));
+        assert!(second.iter().all(|path| clone.get(path).is_none()));
+    }
+}

@@ -191,11 +191,11 @@ impl Tree {
         self.check_quotas(path.as_str(), quota::data(more), who)?;
         let hash = digest::of_path(path.as_str());
         let data_hash = digest::of_data(hash, znode.payload());
-        let changed = self.change_hashed(path.as_str(), hash, |znode| {
-            let before = znode.replace(data, at);
-            (znode.stat(), before, znode.value.clone(), znode.listing())
-        });
-        let Some(((stat, before, after, listing), znode_hash)) = changed else {
+        let (listing, children) = (znode.listing(), znode.children());
+        let after = znode.replaced(path.as_str(), data, at);
+        let stat = after.stat(listing, children);
+        let replace = |znode: &mut Znode| std::mem::replace(&mut znode.value, after.clone());
+        let Some((before, znode_hash)) = self.change_hashed(path.as_str(), hash, replace) else {
             return Err(OpError::NoNode { path });
         };
         self.count(path.as_str(), quota::data(bytes), quota::data(before.data().len()));
@@ -209,7 +209,7 @@ impl Tree {
             before: Some(before),
             after: Some(after),
             listing,
-            children: stat.children,
+            children,
             parent: Parent::default(),
             metered: None,
             hash: 0,
@@ -319,8 +319,8 @@ impl Tree {
     /// Reads the nodes of these paths; see [`Namespace::look_ahead`].
     ///
     /// [`Namespace::look_ahead`]: crate::namespace::Namespace::look_ahead
-    pub(super) fn look_ahead<'a>(&self, paths: impl Iterator<Item = &'a [u8]>) -> u64 {
-        self.nodes.look_ahead(paths)
+    pub(super) fn look_ahead(&self, paths: &[&str]) {
+        self.nodes.look_ahead(paths);
     }
 
     /// How many nodes there are, the root included.

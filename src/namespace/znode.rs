@@ -1,7 +1,7 @@
 //! One node of the tree: what it is, and what it counts.
 
 use std::{
-    fmt, mem,
+    fmt,
     ops::{Bound, Deref},
     sync::Arc,
 };
@@ -24,7 +24,7 @@ pub(super) struct Znode {
     /// Shared with the history, which keeps it when it is replaced: it is never changed in place.
     pub(super) value: Value,
     /// None as long as its children have changed nothing, for most nodes never have any.
-    family: Option<Arc<Family>>,
+    family: Option<triomphe::Arc<Family>>,
 }
 
 /// What the children of a node make of it.
@@ -143,12 +143,12 @@ impl Znode {
 
     fn family_mut(&mut self) -> &mut Family {
         let listing = self.listing();
-        let family = || Arc::new(Family { listing, names: Names::default() });
-        Arc::make_mut(self.family.get_or_insert_with(family))
+        let family = || triomphe::Arc::new(Family { listing, names: Names::default() });
+        triomphe::Arc::make_mut(self.family.get_or_insert_with(family))
     }
 
-    /// Gives the value that other data replaced.
-    pub(super) fn replace(&mut self, data: Option<&[u8]>, at: Stamp) -> Value {
+    /// Its value once its data is replaced.
+    pub(super) fn replaced(&self, path: &str, data: Option<&[u8]>, at: Stamp) -> Value {
         let old = &self.value;
         let mut attributes = Attributes {
             mzxid: at.zxid,
@@ -160,8 +160,7 @@ impl Znode {
         if lasts && !Mutant::RewriteForgotten.active() {
             attributes.count_from(at.clock_us);
         }
-        let value = Value::new(old.path(), attributes, data);
-        mem::replace(&mut self.value, value)
+        Value::new(path, attributes, data)
     }
 
     /// The lifetime starts anew.
@@ -260,12 +259,15 @@ impl Value {
     /// Reads a part of each line of memory that it takes, up to the 32nd: a processor sees by
     /// itself that somebody reads on.
     pub(super) fn look_ahead(&self) -> u64 {
-        self.0
-            .slice
-            .iter()
-            .step_by(64)
-            .take(32)
-            .fold(self.version, |all, &byte| all ^ u64::from(byte))
+        let bytes = &self.0.slice[..self.0.slice.len().min(32 * 64)];
+        let last = bytes.last().copied().unwrap_or(0);
+        let lines = bytes.chunks(64).fold(last, |all, line| all ^ line[0]);
+        self.look_at_count() ^ u64::from(lines)
+    }
+
+    /// Reads what it takes to drop it, unless this is the last one.
+    pub(super) fn look_at_count(&self) -> u64 {
+        ThinArc::strong_count(&self.0) as u64
     }
 
     /// What is read of it: of null, nothing.

@@ -174,14 +174,13 @@ impl Node {
         }
         let (mut changes, mut next) = (batch.0.is_empty(), Vec::new());
         loop {
+            next.clear();
             next.extend(iter::from_fn(|| batch.next_command()).take(COMMANDS_AHEAD));
             if next.is_empty() {
                 return changes;
             }
-            if next.len() > 1 {
-                self.namespace.look_ahead(next.iter().flatten());
-            }
-            for command in next.drain(..) {
+            self.namespace.look_ahead(next.iter().flatten());
+            for command in &next {
                 match command {
                     // Of a known kind, and no member may ever apply it: all go past it alike.
                     Err(error @ CommandError::Field(_)) => {
@@ -192,7 +191,7 @@ impl Node {
                         );
                     }
                     Err(error) => {
-                        self.end(cannot_apply(error));
+                        self.end(cannot_apply(error.clone()));
                         return false;
                     }
                     Ok(command) => changes |= self.take_command(command, covered),
@@ -203,12 +202,12 @@ impl Node {
 
     /// Does what a command of an entry says; the state may have `covered` it. Returns whether it
     /// does more than to ask for a comparison of states.
-    fn take_command(&mut self, command: Command, covered: bool) -> bool {
-        match command {
+    fn take_command(&mut self, command: &Command, covered: bool) -> bool {
+        match *command {
             Command::PinStore { node, store } => {
                 self.membership.pin(node, store);
                 if !covered {
-                    self.namespace.apply(command);
+                    self.apply_command(command);
                 }
                 false
             }
@@ -218,23 +217,25 @@ impl Node {
                 self.compare_states(DigestReport { index, version, digest });
                 false
             }
-            command => {
+            _ => {
                 self.apply_command(command);
                 true
             }
         }
     }
 
-    fn apply_command(&mut self, command: Command) {
+    fn apply_command(&mut self, command: &Command) {
         let before = self.namespace.zxid();
-        let applied = self.namespace.apply(command);
+        let applied = self.namespace.apply_telling(command, |changes, namespace| {
+            self.watches.fire(changes, namespace, &mut self.drain.outputs);
+        });
         let zxid = self.namespace.zxid();
         if zxid != before {
             self.integrity.digests.push_mark(zxid, self.namespace.mark());
         }
-        self.watches.fire(self.namespace.changes(), &self.namespace, &mut self.drain.outputs);
-        self.namespace.forget_changes();
         match applied {
+            // Its client is at another member.
+            Applied::Sequenced { session, .. } if self.pending.session(session).is_none() => {}
             Applied::Sequenced { session, epoch, seq, reply, ended } => {
                 self.answer_seq(session, epoch, seq, reply);
                 if ended {
@@ -299,9 +300,7 @@ impl Node {
             // It is answered from there, behind the events that come before it.
             return;
         }
-        if self.pending.session(session).is_some() {
-            revoked(&reply, |lease| self.end_lease(session, lease));
-        }
+        revoked(&reply, |lease| self.end_lease(session, lease));
         let (zxid, result) = (reply.zxid, reply.result.map_err(RequestError::Op));
         let answer = self.pending.answer_seq(session, epoch, seq, zxid, result);
         self.drain.outputs.extend(answer);
@@ -351,6 +350,9 @@ impl Node {
     }
 
     pub(super) fn unblock(&mut self, session: SessionId) {
+        if self.reads.len() == 0 {
+            return;
+        }
         let position = self.pending.session(session).map(|it| it.position());
         self.reads.unblock(session, position.map_or(u64::MAX, |it| it.answered));
     }

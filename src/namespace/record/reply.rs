@@ -10,7 +10,7 @@ use crate::{
     command::access::{acl_from_bytes, acl_to_bytes},
     id::{LeaseId, SessionId, Zxid},
     namespace::znode::own,
-    op::{Child, LimitName, OpError, Outcome, Page, Reply, Rights},
+    op::{Child, LimitName, OpError, Outcome, Page, Reply, Rights, Stat},
     path::Path,
     proto::{self, outcome_record, reply_record},
     record::put_delimited,
@@ -87,11 +87,11 @@ fn outcome_to_record(outcome: &Outcome) -> proto::OutcomeRecord {
         }
         Outcome::Listed(page) => Some(Record::Listed(page_to_record(page))),
         Outcome::Txn { held, results } => {
-            let mut bytes = BytesMut::new();
+            let mut bytes = Vec::with_capacity(results.len() * size_of::<Stat>() / 2);
             for result in results {
                 put_delimited(&mut bytes, &outcome_to_record(result));
             }
-            Some(Record::Txn(proto::TxnOutcome { held: *held, results: bytes.freeze() }))
+            Some(Record::Txn(proto::TxnOutcome { held: *held, results: bytes.into() }))
         }
         // The reply that ends a session is not kept.
         Outcome::Closed => None,

@@ -349,7 +349,7 @@ fn an_impossible_lease_is_refused() {
 #[test]
 fn sizes_of_what_there_are_millions_of() {
     assert!(size_of::<Znode>() + size_of::<Value>() <= 152, "{}", size_of::<Value>());
-    assert!(size_of::<Session>() <= 256, "{}", size_of::<Session>());
+    assert!(size_of::<Session>() <= 280, "{}", size_of::<Session>());
 }
 
 fn busy(seed: u64, steps: u64) -> Namespace {

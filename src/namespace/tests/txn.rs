@@ -140,11 +140,12 @@ fn what_was_done_before_a_refusal_is_taken_back() {
         let refused = fixture.ns.execute(&Txn::all(ops).then(delete("/none", None)), &actor);
         let (index, cause) = (count as u64, Box::new(OpError::NoNode { path: path("/none") }));
         assert_eq!(refused, Err(OpError::InTxn { index, cause }));
-        assert!(fixture.ns.drain_changes().is_empty());
+        assert!(fixture.ns.changes.is_empty());
         assert!(fixture.ns.digest() == digest && snapshot(&fixture.ns) == before, "after {count}");
         check_indexes(&fixture.ns);
     }
     fixture.ns.execute(&Txn::all(done(lease)), &actor).unwrap();
+    fixture.ns.keep_changes();
     check_indexes(&restored(&fixture.ns, 1000));
 }
 
