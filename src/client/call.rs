@@ -145,6 +145,15 @@ pub(crate) struct GivenUp {
 }
 
 impl Call {
+    /// How many requests it stands for.
+    pub(crate) fn requests(&self) -> usize {
+        match self {
+            Self::Gateway { requests, .. } => requests.len(),
+            Self::Remote { knocks, .. } => knocks.len(),
+            _ => 1,
+        }
+    }
+
     /// Gives up the wait for its answer.
     pub(crate) fn give_up(self) -> GivenUp {
         let (stays, answered) = match self {

@@ -6,12 +6,16 @@
 //! On the thread, all that came while the last fsync ran becomes durable with the next one.
 //! Invariant: jobs are done, and their ends told, in the order in which they came.
 
+mod queue;
+
 use std::{collections::VecDeque, mem, sync::Arc, time::Duration};
 
-use parking_lot::{Condvar, Mutex};
+use crossbeam_channel::Sender;
 
+pub(super) use self::queue::Queue;
+#[cfg(feature = "sim")]
+pub(crate) use self::queue::Writer;
 use crate::{
-    client::mailbox::Mailbox,
     driver::{DiskTimer, Log},
     id::NodeId,
     node::{DiskError, DiskUse, Token, Write},
@@ -27,7 +31,11 @@ pub(super) enum Disk {
 
 /// The queue of the thread that writes, which ends with it.
 #[derive(Debug)]
-pub(super) struct Away(Arc<Queue>);
+pub(super) struct Away {
+    queue: Arc<Queue>,
+    /// Frames and requests since the last job.
+    inputs: usize,
+}
 
 /// What the log is to do.
 #[derive(Debug)]
@@ -57,22 +65,10 @@ pub(super) struct Worker {
     disk_use: DiskUse,
     /// A write that lacked something, with its tokens, and those after it.
     waiting: VecDeque<(Write, Vec<Token>)>,
-}
-
-/// Between a host and the thread that writes for it.
-#[derive(Debug)]
-pub(super) struct Queue {
-    state: Mutex<State>,
-    changed: Condvar,
-}
-
-#[derive(Debug, Default)]
-struct State {
-    /// Bounded by the writes that a node has out, and by the chores that a log hands out.
-    jobs: Vec<Job>,
-    ends: VecDeque<End>,
-    disk_use: DiskUse,
-    closed: bool,
+    /// How many it was given.
+    scrubs: u64,
+    /// Goes after the log, and so tells that it is closed.
+    open: Option<Sender<()>>,
 }
 
 impl Disk {
@@ -80,13 +76,14 @@ impl Disk {
         Self::Here(Worker::new(log, member), VecDeque::new())
     }
 
-    /// From now on somebody else does the jobs: calls [`Queue::work`] with the worker.
-    pub(super) fn move_away(&mut self) -> Option<(Arc<Queue>, Worker)> {
-        let disk_use = self.disk_use();
-        let state = Mutex::new(State { disk_use, ..State::default() });
-        let queue = Arc::new(Queue { state, changed: Condvar::new() });
-        match mem::replace(self, Self::Away(Away(Arc::clone(&queue)))) {
-            Self::Here(worker, _) if !matches!(worker.log, Log::Memory) => Some((queue, worker)),
+    /// From now on somebody else does the jobs: calls [`Queue::work`].
+    pub(super) fn move_away(&mut self, tick_interval: Duration) -> Option<Arc<Queue>> {
+        let queue = Arc::new(Queue::new(tick_interval));
+        match mem::replace(self, Self::Away(Away { queue: Arc::clone(&queue), inputs: 0 })) {
+            Self::Here(worker, _) if !matches!(worker.log, Log::Memory) => {
+                queue.employ(worker);
+                Some(queue)
+            }
             before => {
                 *self = before;
                 None
@@ -94,13 +91,20 @@ impl Disk {
         }
     }
 
+    /// The host has taken so many frames or requests.
+    pub(super) fn count_inputs(&mut self, count: usize) {
+        if let Self::Away(Away { inputs, .. }) = self {
+            *inputs = inputs.saturating_add(count);
+        }
+    }
+
     /// Gives a job; its end comes out of [`ended`](Self::ended).
     pub(super) fn give(&mut self, job: Job) {
         match self {
             Self::Here(worker, ends) => worker.run([job], ends),
-            Self::Away(Away(queue)) => {
-                queue.state.lock().jobs.push(job);
-                queue.changed.notify_one();
+            Self::Away(Away { queue, inputs }) => {
+                let is_lone = mem::take(inputs) <= LONE_INPUTS_MAX && job.is_small();
+                queue.give(job, is_lone);
             }
         }
     }
@@ -114,7 +118,7 @@ impl Disk {
                 }
                 mem::take(ends)
             }
-            Self::Away(Away(queue)) => mem::take(&mut queue.state.lock().ends),
+            Self::Away(away) => away.queue.ended(),
         }
     }
 
@@ -122,8 +126,12 @@ impl Disk {
     pub(super) fn disk_use(&self) -> DiskUse {
         match self {
             Self::Here(worker, _) => worker.disk_use,
-            Self::Away(Away(queue)) => queue.state.lock().disk_use,
+            Self::Away(away) => away.queue.disk_use(),
         }
+    }
+
+    pub(super) fn is_away(&self) -> bool {
+        matches!(self, Self::Away(_))
     }
 
     #[cfg(test)]
@@ -135,87 +143,25 @@ impl Disk {
     }
 }
 
-/// The thread that writes, as a simulator plays it: what waits is done at one moment, and told at a
-/// later one.
-#[cfg(feature = "sim")]
-#[derive(Debug)]
-pub(crate) struct Writer {
-    queue: Arc<Queue>,
-    worker: Worker,
-    ends: VecDeque<End>,
-}
-
-#[cfg(feature = "sim")]
-impl Writer {
-    pub(super) fn new((queue, worker): (Arc<Queue>, Worker)) -> Self {
-        Self { queue, worker, ends: VecDeque::new() }
-    }
-
-    /// Does what waits; says whether there was anything.
-    pub(crate) fn work(&mut self) -> bool {
-        let jobs = mem::take(&mut self.queue.state.lock().jobs);
-        let any = !jobs.is_empty() || self.worker.is_waiting();
-        self.worker.run(jobs, &mut self.ends);
-        any
-    }
-
-    /// How long it rests before it tries again what lacked something.
-    pub(crate) fn rests(&self) -> Duration {
-        if self.worker.is_waiting() { AGAIN } else { Duration::ZERO }
-    }
-
-    /// The host can know of it from here on.
-    pub(crate) fn tell(&mut self) {
-        self.queue.tell(&mut self.ends, &self.worker);
-    }
-}
-
 impl Drop for Away {
     fn drop(&mut self) {
-        self.0.state.lock().closed = true;
-        self.0.changed.notify_one();
+        self.queue.close();
     }
 }
 
-impl Queue {
-    /// Does what comes, until the host is gone; `mailbox` is nudged when there is news for it.
-    pub(super) fn work(&self, mut worker: Worker, mailbox: &Mailbox) {
-        let mut ends = VecDeque::new();
-        loop {
-            if self.tell(&mut ends, &worker) {
-                mailbox.nudge();
-            }
-            let mut state = self.state.lock();
-            while state.jobs.is_empty() && !state.closed {
-                if !worker.is_waiting() {
-                    self.changed.wait(&mut state);
-                } else if self.changed.wait_for(&mut state, AGAIN).timed_out() {
-                    break;
-                }
-            }
-            // What was given before the end is still done: it may say why.
-            if state.jobs.is_empty() && state.closed {
-                return;
-            }
-            let jobs = mem::take(&mut state.jobs);
-            drop(state);
-            worker.run(jobs, &mut ends);
-        }
-    }
-
-    /// Says what was done, and whether there is anything that the host has not taken.
-    fn tell(&self, ends: &mut VecDeque<End>, worker: &Worker) -> bool {
-        let mut state = self.state.lock();
-        state.ends.append(ends);
-        state.disk_use = worker.disk_use;
-        !state.ends.is_empty()
+impl Job {
+    /// Whether it is a write of a few bytes of entries, and of nothing else.
+    fn is_small(&self) -> bool {
+        let Self::Write(write, _) = self else { return false };
+        let bytes: usize = write.entries.iter().map(|entry| entry.data.len()).sum();
+        write.only_stages() && write.snapshot.is_empty() && (1..=SMALL_BYTES_MAX).contains(&bytes)
     }
 }
 
 impl Worker {
     fn new(log: Log, member: NodeId) -> Self {
         let (disk_use, timer) = (log.disk_use(), DiskTimer::new(member));
-        Self { log, timer, disk_use, waiting: VecDeque::new() }
+        Self { log, timer, disk_use, waiting: VecDeque::new(), scrubs: 0, open: None }
     }
 
     /// Whether a write lacks something.
@@ -252,7 +198,11 @@ impl Worker {
                     let result = self.log.chore_done(done);
                     ends.extend(result.err().map(End::Broken));
                 }
-                Job::Scrub => ends.extend(self.log.scrub().map(End::Chore)),
+                Job::Scrub => {
+                    let reads = self.scrubs < EAGER_SCRUBS || self.scrubs % SCRUBS_PER_READ == 0;
+                    self.scrubs += 1;
+                    ends.extend(self.log.scrub(reads).map(End::Chore));
+                }
             }
         }
         while let Some(chore) = self.log.chore() {
@@ -284,8 +234,15 @@ impl Worker {
     }
 }
 
-/// How often a write is tried again that lacked something.
-const AGAIN: Duration = Duration::from_millis(500);
+/// After an opening so many scrubs read, and then one in [`SCRUBS_PER_READ`]: bits rot slowly, and
+/// to read all the time would be much of what a quiet member costs.
+const EAGER_SCRUBS: u64 = 10;
+const SCRUBS_PER_READ: u64 = 10;
+/// Frames and requests between two writes of a member that has nothing else to do: a request, and
+/// the acknowledgements of six others.
+const LONE_INPUTS_MAX: usize = 7;
+/// Bytes of entries that take a disk no longer than one does.
+const SMALL_BYTES_MAX: usize = 2 << 10;
 
 #[cfg(test)]
 mod tests {
@@ -368,6 +325,23 @@ mod tests {
         let mut ends = VecDeque::new();
         worker.run([job(11, entries(10, 11)), job(12, entries(11, 11))], &mut ends);
         assert_eq!((syncs(&worker), told(ends).len()), (6, 2));
+    }
+
+    #[test]
+    fn s12_files_are_read_back_at_once_after_an_opening_and_then_slowly() {
+        let (mut worker, mut ends) = (worker(&MemoryFs::new()), VecDeque::new());
+        let large = LogEntry::new(2, 2, EntryKind::Normal, vec![7; 1 << 20].into());
+        let large = Write { entries: vec![large], ..Write::default() };
+        worker.run([job(1, entries(1, 1)), Job::Scrub, job(2, large)], &mut ends);
+        assert_eq!(told(ends).len(), 2, "the first segment is full");
+        let reads = (1..40).filter(|_| {
+            let mut ends = VecDeque::new();
+            worker.run([Job::Scrub], &mut ends);
+            let Some(End::Chore(chore)) = ends.pop_front() else { return false };
+            worker.run([Job::ChoreDone(chore.run())], &mut ends);
+            true
+        });
+        assert!(reads.eq((1..=10).chain([20, 30])));
     }
 
     #[test]

@@ -4,6 +4,8 @@
 //! drained node and never made up for; no turn takes more than its share of what has arrived, and
 //! none takes anything while the node waits for its disk.
 
+mod drain;
+
 use std::{collections::BTreeSet, fmt, io, path::Path, sync::Arc, thread, time::Duration};
 
 use thiserror::Error;
@@ -17,7 +19,7 @@ use crate::{
     config::Config,
     driver::{
         BackgroundTask, BackgroundTaskDone, Differs, Inbox, Log, Meter, SystemClock, Transport,
-        disk::{Disk, End, Job, Queue, Worker},
+        disk::{Disk, Job, Queue},
         dispatcher::{Dispatcher, Entropy},
         seat::Seat,
         transport::Sockets,
@@ -341,14 +343,14 @@ impl Host {
     }
 
     /// From now on its writes are done by who calls [`Queue::work`].
-    pub(super) fn move_disk_away(&mut self) -> Option<(Arc<Queue>, Worker)> {
-        self.disk.move_away()
+    pub(super) fn move_disk_away(&mut self) -> Option<Arc<Queue>> {
+        self.disk.move_away(self.tick_interval)
     }
 
     /// The same, of a simulator.
     #[cfg(feature = "sim")]
     pub(crate) fn simulated_writer(&mut self) -> Option<crate::driver::Writer> {
-        self.disk.move_away().map(crate::driver::Writer::new)
+        self.move_disk_away().and_then(crate::driver::Writer::new)
     }
 
     fn tick(&mut self, now: Now) {
@@ -411,85 +413,15 @@ impl Host {
         if calls > 0 {
             self.renew_view();
         }
+        self.disk.count_inputs(frames);
         for (_, call) in self.arrivals.calls.drain(..calls) {
+            self.disk.count_inputs(call.requests());
             match call {
                 Call::Local(call) => call.answer(&mut self.node),
                 call => self.dispatcher.call(call, &mut self.node),
             }
         }
         !(self.arrivals.frames.is_empty() && self.arrivals.calls.is_empty())
-    }
-
-    /// Returns whether there is more to drain.
-    fn drain(&mut self, now: Now) -> bool {
-        let more = self.drain_node(now);
-        self.hand_over();
-        more
-    }
-
-    /// What was sent and answered leaves: in one go, before this thread does something long.
-    fn hand_over(&mut self) {
-        self.transport.flush();
-        self.dispatcher.wake(&mut self.node);
-    }
-
-    /// A recipe that is answered at once may ask again: so often in one turn, and then others have
-    /// theirs.
-    fn drain_node(&mut self, now: Now) -> bool {
-        for _ in 0..ROUNDS_PER_TURN {
-            while let Some(ready) = self.meter.drain(&mut self.node, &self.shared.clock) {
-                self.send(ready.messages);
-                if let Some((write, token)) = ready.write {
-                    // Followers write at the same time.
-                    self.hand_over();
-                    self.disk.give(Job::Write(write, token));
-                    self.settle_disk();
-                }
-                self.told |= !ready.outputs.is_empty();
-                if !ready.outputs.is_empty() {
-                    self.renew_view();
-                }
-                for output in ready.outputs {
-                    self.dispatcher.deliver(output, &mut self.node, now.mono);
-                }
-                if !ready.garbage.is_empty() {
-                    self.background.push(BackgroundTask::drop(ready.garbage));
-                }
-            }
-            if self.node.is_blocked() || !self.dispatcher.pump(&mut self.node) {
-                return false;
-            }
-        }
-        true
-    }
-
-    /// Takes what the disk has done. Returns whether the node has to be drained.
-    fn settle_disk(&mut self) -> bool {
-        let mut settled = false;
-        for end in self.disk.ended() {
-            settled = true;
-            match end {
-                End::Durable(token) => {
-                    if let Ok(messages) = self.node.persisted(token) {
-                        self.send(messages);
-                    }
-                }
-                End::Failed(token, why) => self.node.failed(token, why),
-                End::Broken(why) => self.node.disk_failed(why),
-                End::SnapshotDropped => self.node.snapshot_dropped(),
-                End::Chore(chore) => {
-                    self.log_tasks_out += 1;
-                    self.background.push(BackgroundTask::log(chore));
-                }
-            }
-        }
-        settled
-    }
-
-    fn send(&mut self, messages: Vec<crate::node::Message>) {
-        for message in messages {
-            self.transport.send(message);
-        }
     }
 
     /// Shares the tree with readers, as long as there are any: sharing makes writes dearer.
@@ -618,8 +550,6 @@ fn random_bytes() -> Result<[u8; 16], String> {
 
 /// Frames that one turn takes.
 const FRAMES_PER_TURN: usize = 4096;
-/// Times that recipes are answered in one turn.
-const ROUNDS_PER_TURN: usize = 64;
 /// Requests that one turn takes.
 const CALLS_PER_TURN: usize = 8192;
 /// From one scrub, of at most 4 MiB, to the next; also how often a full disk is tried again.

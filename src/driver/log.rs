@@ -58,9 +58,11 @@ impl Log {
         }
     }
 
-    pub(super) fn scrub(&mut self) -> Option<Chore> {
+    /// Tries again what has lacked something; else, if it `reads`, checks a piece of its files.
+    pub(super) fn scrub(&mut self, reads: bool) -> Option<Chore> {
         match self {
-            Self::Wal(wal) => wal.scrub(),
+            Self::Wal(wal) if reads => wal.scrub(),
+            Self::Wal(wal) => wal.try_again(),
             Self::Memory => None,
         }
     }

@@ -56,9 +56,14 @@ impl Meter {
     }
 
     /// Drains the node once, and looks at what that does.
-    pub(super) fn drain(&mut self, node: &mut Node, clock: &Clock) -> Option<Ready> {
-        let (began, applied) = (clock.now(), node.applied_index());
-        let ready = node.ready();
+    pub(super) fn drain(
+        &mut self,
+        node: &mut Node,
+        clock: &Clock,
+        drain: impl FnOnce(&mut Node) -> Option<Ready>,
+    ) -> Option<Ready> {
+        let (began, applied, last) = (clock.now(), node.applied_index(), node.last_index());
+        let ready = drain(node);
         if node.applied_index() > applied {
             self.apply.record(clock.now().saturating_sub(began));
         }
@@ -70,12 +75,10 @@ impl Meter {
             self.commit.record(began.saturating_sub(*at));
             self.proposed.pop_front();
         }
-        let ready = ready?;
-        let last = ready.write.as_ref().and_then(|(write, _)| write.entries.last());
-        if let Some(last) = last.filter(|_| node.is_leader() && self.proposed.len() < PROPOSED_MAX)
-        {
-            self.proposed.push_back((last.index, began));
+        if node.is_leader() && node.last_index() > last && self.proposed.len() < PROPOSED_MAX {
+            self.proposed.push_back((node.last_index(), began));
         }
+        let ready = ready?;
         ready.outputs.iter().for_each(|output| self.count(output));
         Some(ready)
     }

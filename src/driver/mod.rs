@@ -1,11 +1,12 @@
 //! One turn of the run loop over a node, a log and a transport; and the thread around it.
 //!
 //! [`Host::turn`] is the whole loop, once, without blocking but for the disk: a simulator calls it
-//! by hand. [`Driver`] is a thread that calls it, beside one that writes. Everything here stands on
-//! the public loop of [`Node`](crate::node::Node) and could be written by an application.
+//! by hand. [`Driver`] is a thread that calls it, beside one that writes. An application can write
+//! its own on the public loop of [`Node`](crate::node::Node).
 
 mod background;
 mod clock;
+mod crew;
 mod disk;
 mod dispatcher;
 mod follows;
@@ -35,6 +36,8 @@ mod vacancy;
 
 pub use background::{BackgroundTask, BackgroundTaskDone};
 pub use clock::SystemClock;
+#[cfg(feature = "tcp")]
+pub(crate) use crew::Hosts;
 #[cfg(feature = "sim")]
 pub(crate) use disk::Writer;
 pub use host::{Host, HostError, Turn};
@@ -49,8 +52,6 @@ pub(crate) use remote_host::RemoteHost;
 #[cfg(any(feature = "sim", feature = "tcp"))]
 pub(crate) use seat::Seat;
 pub use thread::Driver;
-#[cfg(feature = "tcp")]
-pub(crate) use thread::Hosts;
 #[cfg(feature = "tcp")]
 pub(crate) use transport::Sockets;
 pub use transport::{Differs, Inbox, MadeFor, Transport};

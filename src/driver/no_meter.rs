@@ -17,8 +17,13 @@ impl Meter {
         Self
     }
 
-    pub(super) fn drain(&self, node: &mut Node, _: &Clock) -> Option<Ready> {
-        node.ready()
+    pub(super) fn drain(
+        &self,
+        node: &mut Node,
+        _: &Clock,
+        drain: impl FnOnce(&mut Node) -> Option<Ready>,
+    ) -> Option<Ready> {
+        drain(node)
     }
 
     pub(super) fn gave_up(&self, _: usize) {}

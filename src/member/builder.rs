@@ -198,7 +198,9 @@ impl Builder {
         transport.move_to(hosts.sockets()).map_err(MemberError::Thread)?;
         let runtime = Runtime { instance, hosts, transport: transport.clone(), clock };
         let thread = thread::Builder::new().name(format!("quorate-{}-steward", self.cluster));
-        let thread = thread.spawn(move || runtime.run(&arrived)).map_err(MemberError::Thread)?;
+        let wake = news.clone();
+        let thread =
+            thread.spawn(move || runtime.run(&arrived, wake)).map_err(MemberError::Thread)?;
         let running = Mutex::new(Some(Running { thread, driver, socket }));
         let service = Service::with_ttl(client.clone(), self.session_ttl);
         let (leaves, is_back) = (self.leaves, AtomicBool::new(false));

@@ -152,6 +152,11 @@ impl Instance {
         Ok(todo)
     }
 
+    /// Turns were left out: nothing is to be decided on a status from before.
+    pub(super) fn forget_status(&mut self) {
+        self.status = None;
+    }
+
     /// Does what an operator asks for when a majority is lost for good, and ends a node whose
     /// cluster has a successor.
     fn settle_succession(&mut self, now: Duration) {

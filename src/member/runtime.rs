@@ -1,8 +1,14 @@
 //! The thread of an instance, which does what its steward decides.
 
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 use slog::{error, warn};
 
 use super::{
@@ -18,7 +24,7 @@ use crate::{
 /// Why the thread looks at everything now.
 #[derive(Debug)]
 pub(super) enum News {
-    /// Somebody has asked or answered.
+    /// Somebody has asked or answered, or something has changed.
     Heard,
     Stop,
 }
@@ -33,11 +39,25 @@ pub(super) struct Runtime {
 
 impl Runtime {
     /// Goes on until the instance is stopped. Returns why it has ended, if it has before.
-    pub(super) fn run(mut self, news: &Receiver<News>) -> Result<(), MemberError> {
+    pub(super) fn run(
+        mut self,
+        news: &Receiver<News>,
+        wake: Sender<News>,
+    ) -> Result<(), MemberError> {
+        let resting = self.post_lookout(wake);
+        let mut awake_until = Duration::ZERO;
         loop {
-            match news.recv_timeout(TURN) {
+            let now = self.clock.now().mono;
+            let rests = now >= awake_until && self.instance.steward.lock().may_rest(now);
+            resting.store(rests, Ordering::Relaxed);
+            match news.recv_timeout(if rests { REST } else { TURN }) {
                 Ok(News::Heard) | Err(RecvTimeoutError::Timeout) => {}
                 Ok(News::Stop) | Err(RecvTimeoutError::Disconnected) => return Ok(()),
+            }
+            if rests {
+                self.instance.forget_status();
+                // One turn asks for a status, and the next one has it.
+                awake_until = self.clock.now().mono + TURN;
             }
             if let Err(why) = self.turn() {
                 error!(self.instance.logger, "the instance ends"; "why" => %why);
@@ -46,6 +66,27 @@ impl Runtime {
                 return Err(why);
             }
         }
+    }
+
+    /// While the flag is set, the member's loop looks whether the steward is needed: that thread
+    /// wakes for its ticks anyway.
+    fn post_lookout(&self, wake: Sender<News>) -> Arc<AtomicBool> {
+        let resting = Arc::new(AtomicBool::new(false));
+        let (rests, steward) = (Arc::clone(&resting), Arc::clone(&self.instance.steward));
+        let (clock, mut look_at) = (self.clock.handle(), Duration::ZERO);
+        self.hosts.show_to(move |node| {
+            let now = clock.now();
+            if node.is_some() && (now < look_at || !rests.load(Ordering::Relaxed)) {
+                return;
+            }
+            look_at = now + TURN;
+            let both = node.zip(steward.try_lock());
+            if !both.is_some_and(|(node, it)| it.may_rest(now) && it.knows(&node.status())) {
+                // If there is no room, it is woken anyway.
+                let _ = wake.try_send(News::Heard);
+            }
+        });
+        resting
     }
 
     fn turn(&mut self) -> Result<(), MemberError> {
@@ -77,3 +118,5 @@ impl Runtime {
 
 /// How often it is looked what is to be done, though there is no news.
 const TURN: Duration = Duration::from_millis(100);
+/// The same while all is well.
+const REST: Duration = Duration::from_secs(2);

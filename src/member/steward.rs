@@ -67,7 +67,7 @@ pub(crate) struct Steward {
     /// When each address is to be asked next.
     ask_at: BTreeMap<String, Duration>,
     /// The directory that everybody was asked about.
-    spread: u64,
+    spread: Option<u64>,
     /// The node's id, and how often its store was opened.
     own: Option<(NodeId, u64)>,
     /// This instance's place among the founders, once it has met itself there.
@@ -123,7 +123,7 @@ impl Steward {
             search: Search::default(),
             directory,
             ask_at: BTreeMap::new(),
-            spread: 0,
+            spread: None,
             own: None,
             founder: None,
             seen: None,
@@ -263,7 +263,7 @@ impl Steward {
 
     /// Asks everybody again.
     pub(crate) fn ask_all(&mut self) {
-        self.ask_at.clear();
+        self.spread = None;
     }
 
     /// The members that keep up, as the leader has said since that moment.
@@ -315,6 +315,28 @@ impl Steward {
             }
         }
         errands
+    }
+
+    /// Whether all is well and nothing is due, so that turns can be left out.
+    pub(crate) fn may_rest(&self, now: Duration) -> bool {
+        let is_well = |it: &Status| {
+            let is_settled = it.role != Role::Leader || it.applied >= self.settled.1;
+            it.belongs && it.leader.is_some() && it.waiting.is_none() && is_settled
+        };
+        self.status.as_ref().is_some_and(is_well)
+            && !(self.leaves || self.has_successor || self.rescue.is_under_way())
+            && (self.joining.is_empty() && self.silent.is_empty())
+            && self.spread == Some(self.directory.version)
+            && now >= self.change_at
+    }
+
+    /// Whether this status has nothing new that it would act on.
+    pub(crate) fn knows(&self, status: &Status) -> bool {
+        self.status.as_ref().is_some_and(|known| {
+            (known.term, known.leader, &known.waiting)
+                == (status.term, status.leader, &status.waiting)
+                && (&known.members, &known.synced) == (&status.members, &status.synced)
+        })
     }
 
     fn seek(&mut self, now: Duration) -> Option<Errand> {

@@ -107,7 +107,8 @@ fn an_instance_joins_and_leaves_and_a_voter_stays_until_it_has_an_heir() {
     ready(&[&third]);
     third.stop().expect("it runs");
     // The leader gives its vote to the other one that is up, then the leadership, and goes.
-    first.leave(Duration::from_secs(30)).expect("it has an heir");
+    let left = first.leave(Duration::from_secs(30));
+    assert!(left.is_ok(), "it has an heir: {:?}", second.client().status().wait());
     until("one votes", || (members(&second).0 == 1).then_some(()));
     assert!(matches!(second.leave(Duration::from_secs(1)), Err(MemberError::StillNeeded)));
 }
@@ -179,6 +180,25 @@ fn one_of_three_that_ask_together_may_stop() {
     let other = all.remove((may[0] + 1) % 3);
     other.stop().expect("it runs");
     until("a majority would be lost", || all.iter().all(|it| it.may_stop().is_err()).then_some(()));
+}
+
+#[test]
+fn a_steward_rests_while_all_is_well_and_is_woken_when_it_is_needed() {
+    let at: [String; 3] = addresses();
+    let world = World::new(&at);
+    let [first, second, third] = at.each_ref().map(|it| world.start(it, it));
+    let rests = || first.steward.lock().may_rest(first.clock.now().mono);
+    ready(&[&first, &second, &third]);
+    for _ in 0..3 {
+        until("it rests", || rests().then_some(()));
+        thread::sleep(Duration::from_millis(400));
+        // This has less patience than a rest is long.
+        assert_eq!(first.may_stop(), Ok(()));
+    }
+    let before = first.client().status().wait().expect("it runs");
+    drop((second, third));
+    until("it says that it is alone", || first.waiting());
+    assert!(!rests() && !first.steward.lock().knows(&before));
 }
 
 #[test]

@@ -50,6 +50,11 @@ impl Node {
         self.consensus.commit()
     }
 
+    /// The last entry of its log.
+    pub(crate) fn last_index(&self) -> u64 {
+        self.consensus.last_index()
+    }
+
     /// The last entry that it has applied.
     pub(crate) fn applied_index(&self) -> u64 {
         self.log.applied

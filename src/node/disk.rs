@@ -180,6 +180,10 @@ impl Disk {
         tick >= self.stages_at && self.usage.free_bytes.is_none_or(|free| free > bytes as u64)
     }
 
+    pub(super) fn writes_out(&self) -> usize {
+        self.out.len()
+    }
+
     pub(super) fn writes_own_snapshot(&self) -> bool {
         self.out.iter().any(|out| out.effects.own_snapshot)
     }

@@ -2,10 +2,12 @@
 
 use std::mem;
 
+use bytes::BytesMut;
+
 use super::{
     DiskError, Ended, Misuse, Node,
     disk::Effects,
-    ready::{Garbage, Message, Ready, SnapshotWrite, Token},
+    ready::{Garbage, Message, Ready, SnapshotWrite, Token, Write},
 };
 #[cfg(feature = "tcp")]
 use crate::id::NodeId;
@@ -22,9 +24,14 @@ pub(super) struct Drain {
     /// In apply order; the events of a transaction come before its reply.
     pub(super) outputs: Vec<Output>,
     pub(super) garbage: Garbage,
+    /// Room for the bytes of the next commands.
+    pub(super) block: BytesMut,
     /// Whether an input came since the last drain ended: the next tick waits for another one.
     pub(super) is_due: bool,
 }
+
+/// Takes messages and a write, as of a [`Ready`].
+pub(crate) type Ahead<'a> = &'a mut dyn FnMut(Vec<Message>, Option<(Write, Token)>);
 
 impl Node {
     /// Takes what the node has to say, or `None` when it is drained.
@@ -32,6 +39,12 @@ impl Node {
     /// Returns `None` while the node [is blocked](Self::is_blocked). A drain is bounded: see
     /// [`has_more`](Self::has_more).
     pub fn ready(&mut self) -> Option<Ready> {
+        self.ready_ahead(None)
+    }
+
+    /// The same for a caller whose writes do not block it. New entries and messages may go to
+    /// `ahead` before committed ones are applied, so that disks and peers work meanwhile.
+    pub(crate) fn ready_ahead(&mut self, ahead: Option<Ahead<'_>>) -> Option<Ready> {
         if self.disk.is_token_dropped() {
             self.disk.forget_writes();
             self.end(Ended::TokenDropped);
@@ -51,7 +64,9 @@ impl Node {
             self.lead();
             self.follow();
         }
-        let raft = self.drain_consensus();
+        let writes_out = self.disk.writes_out();
+        let raft = self.drain_consensus(ahead);
+        let went_ahead = self.disk.writes_out() > writes_out;
         self.answer_reads();
         if !self.is_out() {
             self.watches.catch_up(&self.namespace, &mut self.drain.outputs);
@@ -66,7 +81,7 @@ impl Node {
         let garbage = mem::take(&mut self.drain.garbage);
         let quiet =
             messages.is_empty() && write.is_none() && outputs.is_empty() && garbage.is_empty();
-        if quiet && !self.may_answer_from_snapshot() {
+        if quiet && !went_ahead && !self.may_answer_from_snapshot() {
             self.drain.is_due = false;
             self.watches.caught_up = 0;
             return None;
@@ -184,11 +199,11 @@ impl Node {
     }
 
     /// Drains consensus once: sends, applies, and returns what raft wants to be durable.
-    fn drain_consensus(&mut self) -> Option<RaftWrite> {
+    fn drain_consensus(&mut self, ahead: Option<Ahead<'_>>) -> Option<RaftWrite> {
         if self.is_out() || !self.identity.takes_part() {
             return None;
         }
-        let Some(batch) = self.consensus.drain() else {
+        let Some(mut batch) = self.consensus.drain() else {
             self.check_consensus();
             return None;
         };
@@ -197,6 +212,10 @@ impl Node {
         }
         for (to, meta) in batch.snapshots_needed {
             self.offer_snapshot(to, &meta);
+        }
+        if let Some(ahead) = ahead.filter(|_| !batch.committed.is_empty() && self.may_go_ahead()) {
+            self.collect_write(batch.write.take_if(|it| !it.barrier && it.install.is_none()));
+            ahead(mem::take(&mut self.drain.messages), self.disk.hand_out(self.clock.tick));
         }
         self.apply_all(batch.committed);
         for (context, index) in batch.reads {
@@ -207,6 +226,14 @@ impl Node {
         }
         self.check_consensus();
         batch.write
+    }
+
+    /// Whether a write would have nothing but raft's part, and one more does not block the node.
+    fn may_go_ahead(&self) -> bool {
+        self.identity.speaks()
+            && !self.identity.has_record()
+            && self.disk.next.is_empty()
+            && self.disk.has_room()
     }
 
     /// Puts together what must be durable.

@@ -481,6 +481,11 @@ impl Identity {
         self.founded || Mutant::FounderHurries.active()
     }
 
+    /// Whether the member's own record is to be written.
+    pub(crate) fn has_record(&self) -> bool {
+        self.changed
+    }
+
     pub(crate) fn is_recovering(&self) -> bool {
         self.recovering
     }

@@ -1,6 +1,6 @@
 //! Taking commands for the cluster: what may be asked, and what goes into the log for it.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use crate::{
     command::{Batch, Command},
@@ -134,7 +134,7 @@ impl Node {
         if limited {
             queue.check_rate(session, &self.config, self.clock.tick)?;
         }
-        let command = encode(&command(&seq));
+        let command = encode(&command(&seq), &mut self.drain.block);
         self.check_length(&command)?;
         self.pending.check_room(command.len(), &self.config.limits)?;
         if limited {
@@ -151,7 +151,7 @@ impl Node {
         session: bool,
         command: &Command,
     ) -> Result<(), SubmitError> {
-        let command = encode(command);
+        let command = encode(command, &mut self.drain.block);
         self.check_length(&command)?;
         self.pending.check_room(command.len(), &self.config.limits)?;
         let session = session.then_some(self.clock.now.mono);
@@ -204,9 +204,19 @@ fn refuse_above(max: usize, value: usize) -> Result<(), SubmitError> {
 }
 
 /// A command's bytes. What goes into the log must be readable for every member.
-pub(super) fn encode(command: &Command) -> Bytes {
-    let bytes = command.encode();
+fn encode(command: &Command, block: &mut BytesMut) -> Bytes {
+    if block.capacity() < BLOCK_BYTES / 8 {
+        *block = BytesMut::with_capacity(BLOCK_BYTES);
+    }
+    let bytes = command.encode_in(block);
+    if bytes.len() > BLOCK_BYTES {
+        // What is left of its memory would keep all of it.
+        *block = BytesMut::new();
+    }
     let readable = || Batch(bytes.clone()).next_command().is_some_and(|read| read.is_ok());
     debug_assert!(readable(), "what was checked can be read: {command:?}");
     bytes
 }
+
+/// Commands that follow each other share so much memory: they are answered together, too.
+const BLOCK_BYTES: usize = 4 << 10;

@@ -1,7 +1,9 @@
 //! Who may speak to this server: members that know a secret or have a certificate, and clients that
 //! speak TLS on a port of their own.
 
-use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::net::SocketAddr;
+#[cfg(feature = "tls")]
+use std::net::ToSocketAddrs as _;
 
 use quorate::{
     DigestId, Identity,

@@ -31,6 +31,8 @@ struct Oddity {
     goes_on: Condvar,
     waited: AtomicU64,
     panics: AtomicBool,
+    /// Syncs on other threads than the loop's do nothing, and so are quick.
+    only_on_loop: AtomicBool,
 }
 
 impl fmt::Debug for Oddity {
@@ -101,6 +103,10 @@ impl FsFile for OddFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
+        let is_loop = thread::current().name() == Some("quorate-1");
+        if self.oddity.only_on_loop.load(Ordering::SeqCst) && !is_loop {
+            return Ok(());
+        }
         let mut stalled = self.oddity.stalled.lock();
         if *stalled {
             self.oddity.waited.fetch_add(1, Ordering::SeqCst);
@@ -257,6 +263,87 @@ fn a_disk_thread_that_panics_ends_its_node() {
     assert!(matches!(late, Error::Closed { .. }), "{late:?}");
     let other = drivers[0].client();
     until("a successor", || make(other, "/after").wait().ok());
+}
+
+/// A member that is alone, and a disk that is odd to the thread of its loop.
+fn odd_to_the_loop() -> (Driver, OddFs) {
+    let (cluster, disk, inbox) = (ClusterId::named("alone"), OddFs::default(), Inbox::new());
+    disk.oddity.only_on_loop.store(true, Ordering::SeqCst);
+    let config = Config::founding(cluster, id(1), [id(1)]).found_at_once(true);
+    let line = MemoryNetwork::new().connect(id(1), inbox.clone());
+    let opened = Log::open(Arc::new(disk.clone()), FsPath::new("/data"), cluster, id(1));
+    let (log, restored) = opened.expect("it opens");
+    let host = Host::new(config.build().expect("in range"), log, restored, line, inbox);
+    (Driver::spawn(host.expect("it opens")).expect("threads"), disk)
+}
+
+/// Writes one after the other until the loop's thread is stuck in one, and gives that.
+fn stall_lone_write(client: &Client, disk: &OddFs) -> Completion<Written> {
+    let waited = || disk.oddity.waited.load(Ordering::SeqCst);
+    let before = waited();
+    disk.stall(true);
+    until("a write on the loop's thread", || {
+        (0..100).find_map(|_| {
+            let mut write = client.set(&Path::root(), "x", None);
+            while write.wait_timeout(Duration::from_millis(1)).is_none() {
+                if waited() > before {
+                    return Some(write);
+                }
+            }
+            None
+        })
+    })
+}
+
+#[test]
+fn the_loop_goes_on_beside_a_lone_write_that_stalls_and_then_returns_to_its_thread() {
+    let (driver, disk) = odd_to_the_loop();
+    for _ in 0..20 {
+        let stuck = stall_lone_write(driver.client(), &disk);
+        let status = driver.client().status().wait_timeout(Duration::from_secs(10));
+        assert!(status.expect("the other thread runs the loop").is_ok());
+        assert!(!stuck.is_done(), "answered before it was durable");
+        disk.stall(false);
+        stuck.wait().expect("it is durable now");
+    }
+    assert_eq!(driver.stop(), None);
+}
+
+#[test]
+fn a_lone_write_that_hangs_holds_up_no_stop_and_its_log_is_closed_after_it() {
+    let (driver, disk) = odd_to_the_loop();
+    let stuck = stall_lone_write(driver.client(), &disk);
+    assert_eq!(driver.stop(), None);
+    assert!(stuck.wait().expect_err("it has stopped").outcome_unknown());
+    let lock = || disk.lock(FsPath::new("/data/LOCK")).ok();
+    assert!(lock().is_none(), "it may still write");
+    disk.stall(false);
+    until("the log is closed", lock);
+}
+
+#[test]
+fn a_lone_write_that_panics_ends_its_node() {
+    let (driver, disk) = odd_to_the_loop();
+    let stuck = stall_lone_write(driver.client(), &disk);
+    disk.oddity.panics.store(true, Ordering::SeqCst);
+    disk.stall(false);
+    assert!(stuck.wait().expect_err("it is not durable").outcome_unknown());
+    until("the end of the node", || (!driver.is_running()).then_some(()));
+    assert_eq!(driver.stop(), Some(Ended::TokenDropped));
+}
+
+#[test]
+fn the_loop_of_a_member_with_readers_waits_for_no_write() {
+    let (driver, disk) = odd_to_the_loop();
+    let (client, root) = (driver.client(), Path::root());
+    make(client, "/a").wait().expect("it leads");
+    disk.stall(true);
+    for _ in 0..200 {
+        let reads = [(); 8].map(|()| client.exists(&root, Consistency::Linearizable));
+        assert!(reads.into_iter().all(|read| read.wait().is_ok()));
+        client.set(&root, "x", None).wait().expect("the disk's thread writes it");
+    }
+    assert_eq!(disk.oddity.waited.load(Ordering::SeqCst), 0);
 }
 
 /// A line that panics when it is told to.

@@ -121,9 +121,9 @@ impl Steward {
     /// Asks those whose turn it is.
     pub(super) fn questions(&mut self, now: Duration) -> Vec<Errand> {
         let own = self.address();
-        if self.spread != self.directory.version {
+        if self.spread != Some(self.directory.version) {
             // Everybody is to hear of it.
-            self.spread = self.directory.version;
+            self.spread = Some(self.directory.version);
             self.ask_at.clear();
         }
         let members = self.directory.iter().filter(|it| it.1.opening > 0).map(|it| &it.1.address);

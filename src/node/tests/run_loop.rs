@@ -346,3 +346,35 @@ fn a_write_that_nobody_hands_out_is_not_joined_to_another() {
     assert!(write(1).takes(&write(2)));
     assert!(!write(u64::MAX).takes(&write(0)));
 }
+
+/// A member that is alone, with an entry to apply and a command to propose.
+fn between_two_entries(cluster: &mut Cluster) -> &mut Node {
+    let node = cluster.node(id(1));
+    node.submit(plain(create("/a"))).expect("taken");
+    let (_, token) = node.ready().and_then(|it| it.write).expect("its entry");
+    node.persisted(token).expect("its own");
+    node.submit(plain(create("/b"))).expect("taken");
+    node
+}
+
+#[test]
+fn the_next_entry_goes_to_the_disk_before_the_last_one_is_applied() {
+    let mut cluster = Cluster::elected(1);
+    let (node, mut early) = (between_two_entries(&mut cluster), None);
+    let ready = node.ready_ahead(Some(&mut |_, write| early = write)).expect("an answer");
+    let (write, token) = early.expect("it went ahead");
+    assert_eq!((write.entries.len(), ready.outputs.len()), (1, 1));
+    assert!(node.ready().is_none(), "the second answer waits for its write");
+    node.persisted(token).expect("its own");
+    assert_eq!(node.ready().expect("an answer").outputs.len(), 1);
+}
+
+/// Whoever takes an answer may ask for more at once, which a node refuses behind a barrier.
+#[test]
+fn a_barrier_goes_ahead_of_no_answer() {
+    let mut cluster = Cluster::elected(1);
+    let (node, mut early) = (between_two_entries(&mut cluster), None);
+    node.disk.next.snapshot.push(SnapshotWrite::Discard);
+    let ready = node.ready_ahead(Some(&mut |_, write| early = write)).expect("an answer");
+    assert!(early.is_none() && ready.outputs.len() == 1 && !node.is_blocked());
+}

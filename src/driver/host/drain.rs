@@ -1,0 +1,104 @@
+//! What comes out of the node goes to the transport, to the disk, and to those who wait for it.
+
+use super::Host;
+use crate::{
+    driver::{
+        BackgroundTask,
+        disk::{End, Job},
+    },
+    node::{Message, Ready},
+    time::Now,
+};
+
+impl Host {
+    /// Returns whether there is more to drain.
+    pub(super) fn drain(&mut self, now: Now) -> bool {
+        let more = self.drain_node(now);
+        self.hand_over();
+        more
+    }
+
+    /// What was sent and answered leaves: in one go, before this thread does something long.
+    fn hand_over(&mut self) {
+        self.transport.flush();
+        self.dispatcher.wake(&mut self.node);
+    }
+
+    /// A recipe that is answered at once may ask again: so often in one turn, and then others have
+    /// theirs.
+    fn drain_node(&mut self, now: Now) -> bool {
+        for _ in 0..ROUNDS_PER_TURN {
+            while let Some(ready) = self.ready() {
+                self.send(ready.messages);
+                if let Some((write, token)) = ready.write {
+                    // Followers write at the same time.
+                    self.hand_over();
+                    self.disk.give(Job::Write(write, token));
+                    self.settle_disk();
+                }
+                self.told |= !ready.outputs.is_empty();
+                if !ready.outputs.is_empty() {
+                    self.renew_view();
+                }
+                for output in ready.outputs {
+                    self.dispatcher.deliver(output, &mut self.node, now.mono);
+                }
+                if !ready.garbage.is_empty() {
+                    self.background.push(BackgroundTask::drop(ready.garbage));
+                }
+            }
+            if self.node.is_blocked() || !self.dispatcher.pump(&mut self.node) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// A disk on another thread, and the other members, go to work before the node applies.
+    fn ready(&mut self) -> Option<Ready> {
+        let is_away = self.disk.is_away();
+        let mut ahead = |messages: Vec<Message>, write: Option<_>| {
+            messages.into_iter().for_each(|message| self.transport.send(message));
+            self.transport.flush();
+            if let Some((write, token)) = write {
+                self.disk.give(Job::Write(write, token));
+            }
+        };
+        self.meter.drain(&mut self.node, &self.shared.clock, |node| match is_away {
+            true => node.ready_ahead(Some(&mut ahead)),
+            false => node.ready(),
+        })
+    }
+
+    /// Takes what the disk has done. Returns whether the node has to be drained.
+    pub(super) fn settle_disk(&mut self) -> bool {
+        let mut settled = false;
+        for end in self.disk.ended() {
+            settled = true;
+            match end {
+                End::Durable(token) => {
+                    if let Ok(messages) = self.node.persisted(token) {
+                        self.send(messages);
+                    }
+                }
+                End::Failed(token, why) => self.node.failed(token, why),
+                End::Broken(why) => self.node.disk_failed(why),
+                End::SnapshotDropped => self.node.snapshot_dropped(),
+                End::Chore(chore) => {
+                    self.log_tasks_out += 1;
+                    self.background.push(BackgroundTask::log(chore));
+                }
+            }
+        }
+        settled
+    }
+
+    fn send(&mut self, messages: Vec<Message>) {
+        for message in messages {
+            self.transport.send(message);
+        }
+    }
+}
+
+/// Times that recipes are answered in one turn.
+const ROUNDS_PER_TURN: usize = 64;
