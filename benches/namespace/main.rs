@@ -1,7 +1,7 @@
 //! The state machine alone: no log, no codec, one thread; 256-byte values in directories of 1,000.
 //! Then one write that 100,000 watches of a running node look at.
 //!
-//! `cargo bench --bench namespace -- [--quick] [--huge] [--json FILE]
+//! `cargo bench --bench namespace -- [--quick] [--huge] [--value-bytes N] [--json FILE]
 //! [--only SCENARIO,..] [--beside PROGRAM [--rounds N]]`
 
 #![expect(clippy::disallowed_methods, reason = "a benchmark measures time and memory")]
@@ -12,6 +12,8 @@ mod beside;
 mod machine;
 #[path = "../measure/numbers.rs"]
 mod measure;
+#[path = "../measure/resident.rs"]
+mod resident;
 #[path = "../cluster/table.rs"]
 mod table;
 mod watches;
@@ -19,10 +21,10 @@ mod watches;
 use std::{
     collections::{BTreeSet, HashMap},
     error::Error,
-    fs,
     hint::black_box,
     path::PathBuf,
     process::ExitCode,
+    sync::OnceLock,
     time::{Duration, Instant},
 };
 
@@ -30,10 +32,10 @@ use quorate::{
     Acl, CreateMode, Grant, List, Op, Path, Principal, Replica, Rights, SessionId, Subject, Txn,
 };
 
-use crate::table::Row;
+use crate::{resident::resident_bytes, table::Row};
 
 pub(crate) const BENCH: &str = "namespace";
-const VALUE: [u8; 256] = [7; 256];
+static VALUE: OnceLock<Vec<u8>> = OnceLock::new();
 const DIRECTORY: usize = 1_000;
 /// Operations that are timed together.
 const BATCH: usize = 64;
@@ -181,6 +183,10 @@ fn arguments() -> Result<Arguments, Box<dyn Error>> {
         match word.as_str() {
             "--quick" => this.quick = true,
             "--huge" => this.huge = true,
+            "--value-bytes" => {
+                let bytes = words.next().ok_or("--value-bytes needs a number")?.parse()?;
+                VALUE.set(vec![7; bytes]).map_err(|_| "--value-bytes is given twice")?;
+            }
             "--json" => this.json = Some(words.next().ok_or("--json needs a file")?.into()),
             "--only" => {
                 let only = words.next().ok_or("--only needs scenarios")?;
@@ -197,7 +203,7 @@ fn run(mut bench: Bench<'_>) -> Vec<Row> {
     hash_map(&mut bench);
     bench.measure("set_tree", "hash_map_set", |state| {
         let path = state.any();
-        black_box(state.replica.set_in_tree(path, &VALUE));
+        black_box(state.replica.set_in_tree(path, value()));
     });
     bench.measure("set", "hash_map_set", |state| {
         let path = state.any();
@@ -263,7 +269,7 @@ fn bytes_per_node(nodes: usize, arguments: &Arguments) -> Result<(), Box<dyn Err
     let mut bench = Bench::new(nodes, arguments)?;
     bench.paths = Vec::new();
     let taken = resident_bytes()?.saturating_sub(before);
-    let (each, data) = (taken as f64 / nodes as f64, VALUE.len());
+    let (each, data) = (taken as f64 / nodes as f64, value().len());
     let beyond = each - data as f64;
     println!(
         "{nodes} nodes take {each:.0} bytes each, of which {data} are data: {beyond:.0} beyond"
@@ -272,26 +278,19 @@ fn bytes_per_node(nodes: usize, arguments: &Arguments) -> Result<(), Box<dyn Err
     Ok(())
 }
 
-/// Memory that this process has in pages, as Linux counts it.
-fn resident_bytes() -> Result<u64, Box<dyn Error>> {
-    let statm = fs::read_to_string("/proc/self/statm")?;
-    let pages: u64 = statm.split(' ').nth(1).ok_or("statm has a second field")?.parse()?;
-    Ok(pages * 4096)
-}
-
 /// The least that a tree costs: a map from paths to values, and sets of children, without views.
 fn hash_map(bench: &mut Bench<'_>) {
     let mut values: HashMap<String, (Vec<u8>, u64)> = HashMap::new();
     let mut children: HashMap<String, BTreeSet<String>> = HashMap::new();
     for path in &bench.paths {
-        values.insert(path.to_string(), (VALUE.to_vec(), 0));
+        values.insert(path.to_string(), (value().to_vec(), 0));
         let parent = path.parent_str().unwrap_or("/").to_string();
         children.entry(parent).or_default().insert(path.name().to_string());
     }
     bench.measure("hash_map_set", "", |state| {
         let path = state.any();
-        if let Some((value, version)) = values.get_mut(path.as_str()) {
-            *value = VALUE.to_vec();
+        if let Some((data, version)) = values.get_mut(path.as_str()) {
+            *data = value().to_vec();
             *version += 1;
         }
     });
@@ -306,11 +305,15 @@ fn long_list() -> Acl {
     Acl::new(all.map(|principal| Grant { principal, rights: Rights::ALL })).expect("64 grants")
 }
 
+fn value() -> &'static [u8] {
+    VALUE.get_or_init(|| vec![7; 256])
+}
+
 fn create(path: &Path) -> Op {
-    let (data, mode) = (VALUE.to_vec().into(), CreateMode::Persistent);
+    let (data, mode) = (value().to_vec().into(), CreateMode::Persistent);
     Op::Create { path: path.clone().into(), data, mode, acl: None }
 }
 
 fn set(path: Path) -> Op {
-    Op::Set { path, data: VALUE.to_vec().into(), version: None }
+    Op::Set { path, data: value().to_vec().into(), version: None }
 }

@@ -14,21 +14,24 @@ mod crowd;
 mod disk;
 #[path = "../measure/numbers.rs"]
 mod measure;
+#[path = "../measure/members.rs"]
+mod members;
 
 use std::{
     collections::VecDeque,
     error::Error,
-    net::TcpListener,
     path::{Path, PathBuf},
     process::ExitCode,
     time::{Duration, Instant},
 };
 
 use quorate::{
-    CreateMode, Member,
+    CreateMode,
     client::{Client, Session},
-    node::{Consistency, Role},
+    node::Consistency,
 };
+
+use crate::members::{leader, members};
 
 const VALUE_BYTES: usize = 256;
 const KEYS: usize = 1_000;
@@ -104,33 +107,6 @@ fn run(arguments: &Arguments, dir: &Path) -> Result<(), Box<dyn Error>> {
         crowd::run(dir, if arguments.quick { 1_000 } else { 10_000 })?;
     }
     Ok(())
-}
-
-/// Members that have founded a cluster of their own.
-fn members(dir: &Path, count: usize) -> Result<Vec<Member>, Box<dyn Error>> {
-    let held =
-        (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<Vec<_>, _>>()?;
-    let places = held.iter().map(|it| Ok(it.local_addr()?.to_string()));
-    let places = places.collect::<std::io::Result<Vec<String>>>()?;
-    drop(held);
-    let start = |at: usize| {
-        let builder = Member::builder("bench").data(dir.join(at.to_string()));
-        builder.listen(&places[at]).founders(&places).found_at_once(count == 1).start()
-    };
-    Ok((0..count).map(start).collect::<Result<_, _>>()?)
-}
-
-fn leader(members: &[Member]) -> Result<usize, Box<dyn Error>> {
-    let start = Instant::now();
-    while start.elapsed() < Duration::from_secs(30) {
-        for (at, member) in members.iter().enumerate() {
-            if member.client().status().wait()?.role == Role::Leader {
-                return Ok(at);
-            }
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    Err("no leader within 30 s".into())
 }
 
 fn write_keys(client: &Client) -> Result<Vec<quorate::Path>, Box<dyn Error>> {

@@ -1,0 +1,128 @@
+//! What members cost when they are quiet, when they run for long, and when they hold much.
+//!
+//! `cargo bench --bench growth -- [--quick] [--only SCENARIO,..] [--minutes N] [--dir DIR]`
+
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "a benchmark measures time and memory, and finds ports"
+)]
+
+#[path = "../cluster/machine.rs"]
+mod machine;
+#[path = "../measure/members.rs"]
+mod members;
+#[path = "../measure/resident.rs"]
+mod resident;
+mod size;
+mod time;
+
+use std::{
+    collections::VecDeque,
+    error::Error,
+    path::PathBuf,
+    process::{Command, ExitCode},
+    time::Duration,
+};
+
+use quorate::{
+    CreateMode, Path,
+    client::{Client, Completion},
+};
+
+type Outcome<T = ()> = Result<T, Box<dyn Error>>;
+
+struct Arguments {
+    quick: bool,
+    minutes: u32,
+    dir: PathBuf,
+    only: Vec<String>,
+}
+
+fn main() -> ExitCode {
+    let Err(error) = benchmark() else { return ExitCode::SUCCESS };
+    eprintln!("error: {error}");
+    ExitCode::FAILURE
+}
+
+fn benchmark() -> Outcome {
+    let Arguments { quick, minutes, dir, only } = arguments()?;
+    let [scenario] = &only[..] else {
+        return only.iter().try_for_each(|scenario| in_a_process(scenario));
+    };
+    let dir = tempfile::tempdir_in(dir)?;
+    let (dir, part) = (dir.path(), if quick { 10 } else { 1 });
+    match scenario.as_str() {
+        "quiet" => time::quiet(dir, Duration::from_secs(30) / part),
+        "steady" => time::steady(dir, Duration::from_secs(60) * minutes / part),
+        "sessions" => size::sessions(dir, 100_000 / part as usize),
+        "watches" => size::watches(dir, 1_000_000 / part as usize),
+        "znodes" => size::znodes(dir, 10_000_000 / part as usize),
+        other => Err(format!("there is no scenario {other}; there are {SCENARIOS}").into()),
+    }
+}
+
+/// What another scenario has freed would hide what this one takes.
+fn in_a_process(scenario: &str) -> Outcome {
+    let mut command = Command::new(std::env::current_exe()?);
+    let status = command.args(std::env::args().skip(1)).args(["--only", scenario]).status()?;
+    if status.success() { Ok(()) } else { Err(format!("{scenario} failed: {status}").into()) }
+}
+
+fn arguments() -> Outcome<Arguments> {
+    let list = |text: &str| text.split(',').map(|it| it.trim().to_owned()).collect();
+    let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR"));
+    let mut this = Arguments { quick: false, minutes: 1, dir, only: list(SCENARIOS) };
+    let mut words = std::env::args().skip(1);
+    while let Some(word) = words.next() {
+        let mut value = || words.next().ok_or(format!("{word} needs a value"));
+        match word.as_str() {
+            "--quick" => this.quick = true,
+            "--minutes" => this.minutes = value()?.parse()?,
+            "--dir" => this.dir = value()?.into(),
+            "--only" => this.only = list(&value()?),
+            "--bench" => {}
+            other => return Err(format!("unknown argument {other}").into()),
+        }
+    }
+    Ok(this)
+}
+
+/// Processor time of the members so far.
+fn cpu() -> Duration {
+    machine::cpu_of("quorate")
+}
+
+/// Waits for all answers, with 512 requests under way.
+fn pipeline<T>(requests: impl Iterator<Item = Completion<T>>, mut take: impl FnMut(T)) -> Outcome {
+    let (mut requests, mut under_way) = (requests.fuse(), VecDeque::new());
+    loop {
+        under_way.extend(requests.by_ref().take(512 - under_way.len()));
+        let Some(oldest) = under_way.pop_front() else { return Ok(()) };
+        take(oldest.wait()?);
+    }
+}
+
+/// The path of a znode; each thousandth one is the parent of those that follow.
+fn path(number: usize) -> Path {
+    let text = match (number / 1_000, number % 1_000) {
+        (parent, 0) => format!("/d{parent:05}"),
+        (parent, child) => format!("/d{parent:05}/n{child:04}"),
+    };
+    text.parse().expect("it is a path")
+}
+
+/// The paths of the first znodes, without end and in no order.
+fn any_paths(znodes: usize) -> impl Iterator<Item = Path> {
+    let draw = |n: u64| (n.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as usize;
+    (0..).map(move |n| path(draw(n) % znodes))
+}
+
+fn create(client: &Client, numbers: std::ops::Range<usize>, value: &'static [u8]) -> Outcome {
+    let session = client.open_session(TTL).wait()?;
+    pipeline(numbers.map(|n| session.create(&path(n), value, CreateMode::Persistent)), drop)?;
+    Ok(session.close().wait()?)
+}
+
+const SCENARIOS: &str = "quiet,sessions,watches,znodes,steady";
+const TTL: Duration = Duration::from_secs(30);
