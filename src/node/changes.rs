@@ -231,15 +231,26 @@ impl Node {
                 let behind = self.consensus.last_index();
                 return refused(MembershipError::NotCaughtUp { node: id, behind });
             }
+            // Once in an election timeout raft forgets who is active, until the next heartbeat.
+            MembershipChange::Promote(id)
+                if self.keeps_up(id)
+                    && self.consensus.progress(id).is_some_and(|it| !it.active) =>
+            {
+                return Err(None);
+            }
             _ => {}
         }
         self.consensus.check_change(change).map_err(refusal)?;
         if let Some(silent) = self.lost_majority(change).filter(|_| !force) {
+            self.heard.roll_call = None;
             // Whoever has only begun to lead may not have heard all that are there.
             let has_begun = self.leadership.as_ref().is_some_and(|it| {
                 self.clock.tick - it.since_tick <= u64::from(self.config.election_ticks)
             });
             return Err((!has_begun).then_some(RequestError::NoMajorityLeft { silent }));
+        }
+        if !force && !self.has_called_roll(change) {
+            return Err(None);
         }
         self.consensus.propose_change(change, context).map_err(refusal)
     }

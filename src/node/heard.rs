@@ -12,6 +12,8 @@ use crate::{consensus::MembershipChange, id::NodeId, mutant::Mutant};
 #[derive(Debug, Default)]
 pub(super) struct Heard {
     last: BTreeMap<NodeId, u64>,
+    /// Since when a change of the voters waits for them to be heard.
+    pub(super) roll_call: Option<u64>,
 }
 
 impl Heard {
@@ -58,5 +60,25 @@ impl Node {
         missing.retain(|id| !self.keeps_up(*id));
         let stops = (voters - missing.len()) * 2 <= voters && !Mutant::MajorityUnchecked.active();
         stops.then_some(missing)
+    }
+
+    /// Whether a majority of the voters after a change was heard since this leader was asked for
+    /// one. Until then a member that has just stopped looks like one that lives.
+    pub(super) fn has_called_roll(&mut self, change: MembershipChange) -> bool {
+        let (mut after, tick) = (self.membership.clone(), self.clock.tick);
+        after.apply(change);
+        let voters = after.voters();
+        if voters == self.membership.voters() || Mutant::MajorityUnchecked.active() {
+            return true;
+        }
+        // Who still waits for a change asks again with each tick.
+        let is_open = |since: &u64| tick - since <= 2 * u64::from(self.config.election_ticks);
+        let since = self.heard.roll_call.filter(is_open).unwrap_or(tick);
+        let has_answered = |id: &NodeId| self.heard.last.get(id).is_some_and(|last| *last > since);
+        let lives =
+            |id: &&NodeId| **id == self.config.id || has_answered(id) && self.keeps_up(**id);
+        let is_over = voters.iter().filter(lives).count() * 2 > voters.len();
+        self.heard.roll_call = (!is_over).then_some(since);
+        is_over
     }
 }

@@ -78,6 +78,40 @@ fn rule_14_no_change_takes_away_the_last_majority() {
     cluster.write(leader, create("/alone")).expect("written");
 }
 
+#[test]
+fn a_learner_that_keeps_up_is_promoted_at_any_tick() {
+    let (mut cluster, leader, _) = three();
+    cluster.run(3);
+    for learner in 4..24 {
+        cluster.join(learner);
+        assert_eq!(cluster.change(leader, Request::AddLearner(id(learner))), Ok(()));
+        cluster.run(30 + learner as usize);
+        assert_eq!(cluster.change(leader, Request::Promote(id(learner))), Ok(()));
+        assert_eq!(cluster.change(leader, Request::Remove(id(learner))), Ok(()));
+        cluster.kill(id(learner));
+    }
+}
+
+/// It was heard a moment ago, as one is that lives.
+#[test]
+fn rule_14_a_member_that_has_just_stopped_is_no_majority() {
+    let mut cluster = Cluster::elected(1);
+    cluster.join(2);
+    assert_eq!(cluster.change(id(1), Request::AddLearner(id(2))), Ok(()));
+    let (three, leader, [healthy, down]) = three();
+    for (mut cluster, leader, down, request) in [
+        (cluster, id(1), id(2), Request::Promote(id(2))),
+        (three, leader, down, Request::Remove(healthy)),
+    ] {
+        cluster.run(30);
+        cluster.kill(down);
+        let ticket = cluster.submit(leader, request);
+        cluster.run(15);
+        cluster.changed(leader, ticket).expect("answered").expect_err("refused");
+        cluster.write(leader, create("/it-goes-on")).expect("written");
+    }
+}
+
 /// A voter that is heard and lacks what was written counts as a silent one does.
 #[test]
 fn rule_14_a_voter_that_lags_is_no_majority() {

@@ -425,6 +425,10 @@ impl Cluster {
     pub(super) fn change(&mut self, at: NodeId, request: Request) -> Result<(), RequestError> {
         let ticket = self.submit(at, request);
         self.run(3);
+        if self.changed(at, ticket).is_none() {
+            // It waits for a heartbeat.
+            self.run(3);
+        }
         self.changed(at, ticket).expect("answered")
     }
 
