@@ -552,7 +552,7 @@ fn random_bytes() -> Result<[u8; 16], String> {
 const FRAMES_PER_TURN: usize = 4096;
 /// Requests that one turn takes.
 const CALLS_PER_TURN: usize = 8192;
-/// From one scrub, of at most 4 MiB, to the next; also how often a full disk is tried again.
+/// From one scrub, which may read 4 MiB, to the next; also how often a full disk is tried again.
 const SCRUB_INTERVAL: Duration = Duration::from_secs(1);
 /// The transport is asked so often how it reaches the others.
 const PEERS_INTERVAL: Duration = Duration::from_secs(1);

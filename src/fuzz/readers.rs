@@ -219,20 +219,25 @@ fn dense_snapshots(bytes: usize) -> Vec<Reading> {
         read_snapshot(snapshot_of(&namespace))
     };
     let nodes = of(|namespace, number| {
-        namespace.apply(create(&format!("/b/{number}"), 10 + number));
+        namespace.apply_telling(&create(&format!("/b/{number}"), 10 + number), |_, _| {});
     });
     let sessions = of(|namespace, number| {
         let origin = Origin { node: NODE, boot_nonce: 5, counter: number };
         let (secret, identities) = (Secret::from_bytes(seeded(number)).hash(), Identities::none());
-        namespace.apply(Command::OpenSession { origin, secret, ttl_us: 1_000_000, identities });
+        namespace.apply_telling(
+            &Command::OpenSession { origin, secret, ttl_us: 1_000_000, identities },
+            |_, _| {},
+        );
     });
     let empty = of(|namespace, number| {
         let path = Path::new(&format!("/b/{number}")).unwrap_or_else(|_| Path::root()).into();
         let (mode, data) = (CreateMode::Persistent, Bytes::new());
         let txn = Op::Create { path, data, mode, acl: None }.into();
         let origin = Origin { node: NODE, boot_nonce: 5, counter: number };
-        namespace.apply(Command::PlainTxn { origin, identities: Identities::none(), txn });
-        namespace.drain_changes();
+        namespace.apply_telling(
+            &Command::PlainTxn { origin, identities: Identities::none(), txn },
+            |_, _| {},
+        );
     });
     vec![nodes, sessions, empty]
 }

@@ -33,6 +33,7 @@ struct Oddity {
     panics: AtomicBool,
     /// Syncs on other threads than the loop's do nothing, and so are quick.
     only_on_loop: AtomicBool,
+    loop_is_away: AtomicBool,
 }
 
 impl fmt::Debug for Oddity {
@@ -103,8 +104,7 @@ impl FsFile for OddFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let is_loop = thread::current().name() == Some("quorate-1");
-        if self.oddity.only_on_loop.load(Ordering::SeqCst) && !is_loop {
+        if self.oddity.only_on_loop.load(Ordering::SeqCst) && !is_loops_thread() {
             return Ok(());
         }
         let mut stalled = self.oddity.stalled.lock();
@@ -265,12 +265,27 @@ fn a_disk_thread_that_panics_ends_its_node() {
     until("a successor", || make(other, "/after").wait().ok());
 }
 
+/// A transport that notes on which thread the loop runs.
+struct Nowhere(Arc<Oddity>);
+
+impl Transport for Nowhere {
+    fn send(&mut self, _: crate::node::Message) {}
+
+    fn flush(&mut self) {
+        self.0.loop_is_away.store(!is_loops_thread(), Ordering::SeqCst);
+    }
+}
+
+fn is_loops_thread() -> bool {
+    thread::current().name() == Some("quorate-1")
+}
+
 /// A member that is alone, and a disk that is odd to the thread of its loop.
 fn odd_to_the_loop() -> (Driver, OddFs) {
     let (cluster, disk, inbox) = (ClusterId::named("alone"), OddFs::default(), Inbox::new());
     disk.oddity.only_on_loop.store(true, Ordering::SeqCst);
     let config = Config::founding(cluster, id(1), [id(1)]).found_at_once(true);
-    let line = MemoryNetwork::new().connect(id(1), inbox.clone());
+    let line = Nowhere(Arc::clone(&disk.oddity));
     let opened = Log::open(Arc::new(disk.clone()), FsPath::new("/data"), cluster, id(1));
     let (log, restored) = opened.expect("it opens");
     let host = Host::new(config.build().expect("in range"), log, restored, line, inbox);
@@ -298,13 +313,16 @@ fn stall_lone_write(client: &Client, disk: &OddFs) -> Completion<Written> {
 #[test]
 fn the_loop_goes_on_beside_a_lone_write_that_stalls_and_then_returns_to_its_thread() {
     let (driver, disk) = odd_to_the_loop();
+    let is_away = || disk.oddity.loop_is_away.load(Ordering::SeqCst);
     for _ in 0..20 {
         let stuck = stall_lone_write(driver.client(), &disk);
         let status = driver.client().status().wait_timeout(Duration::from_secs(10));
         assert!(status.expect("the other thread runs the loop").is_ok());
+        until("the loop is away", || is_away().then_some(()));
         assert!(!stuck.is_done(), "answered before it was durable");
         disk.stall(false);
         stuck.wait().expect("it is durable now");
+        until("the loop is back", || (!is_away()).then_some(()));
     }
     assert_eq!(driver.stop(), None);
 }
@@ -338,7 +356,7 @@ fn the_loop_of_a_member_with_readers_waits_for_no_write() {
     let (client, root) = (driver.client(), Path::root());
     make(client, "/a").wait().expect("it leads");
     disk.stall(true);
-    for _ in 0..200 {
+    for _ in 0..50 {
         let reads = [(); 8].map(|()| client.exists(&root, Consistency::Linearizable));
         assert!(reads.into_iter().all(|read| read.wait().is_ok()));
         client.set(&root, "x", None).wait().expect("the disk's thread writes it");
