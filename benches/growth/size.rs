@@ -22,7 +22,8 @@ pub(crate) fn watches(dir: &Path, most: usize) -> Outcome {
     let mut watchers = Vec::new();
     grow("watches", dir, most, |client, numbers| {
         let watch = |n| client.watch(Filter::Node(path(ZNODES + n)), None);
-        pipeline(numbers.map(watch), |it| watchers.push(it))?;
+        // The member has one of its own, and a million is the limit.
+        pipeline(numbers.filter(|n| *n > 0).map(watch), |it| watchers.push(it))?;
         Ok(0)
     })
 }

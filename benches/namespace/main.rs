@@ -200,7 +200,8 @@ fn arguments() -> Result<Arguments, Box<dyn Error>> {
 }
 
 fn run(mut bench: Bench<'_>) -> Vec<Row> {
-    hash_map(&mut bench);
+    // Kept: an allocator takes seconds to sort out what it would free, during the next scenario.
+    let _map = bench.arguments.wants("hash_map_set").then(|| hash_map(&mut bench));
     bench.measure("set_tree", "hash_map_set", |state| {
         let path = state.any();
         black_box(state.replica.set_in_tree(path, value()));
@@ -251,6 +252,9 @@ fn run(mut bench: Bench<'_>) -> Vec<Row> {
     bench.measure("freeze_view", "", |state| {
         black_box(state.replica.view());
     });
+    if !bench.arguments.wants("keep_alives_of_100") {
+        return bench.rows;
+    }
     let more = 2..bench.paths.len().min(1_000_000) as u64;
     let sessions: Vec<SessionId> = more.filter_map(|n| bench.replica.open_session(n)).collect();
     let mut number = 0;
@@ -279,7 +283,7 @@ fn bytes_per_node(nodes: usize, arguments: &Arguments) -> Result<(), Box<dyn Err
 }
 
 /// The least that a tree costs: a map from paths to values, and sets of children, without views.
-fn hash_map(bench: &mut Bench<'_>) {
+fn hash_map(bench: &mut Bench<'_>) -> impl Sized + use<> {
     let mut values: HashMap<String, (Vec<u8>, u64)> = HashMap::new();
     let mut children: HashMap<String, BTreeSet<String>> = HashMap::new();
     for path in &bench.paths {
@@ -294,7 +298,7 @@ fn hash_map(bench: &mut Bench<'_>) {
             *version += 1;
         }
     });
-    black_box(children.len());
+    (values, children)
 }
 
 /// As long as a list may be, and open to everybody.
