@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use super::{
     DiskError, Ended, Misuse, Node,
     disk::Effects,
-    ready::{Garbage, Message, Ready, SnapshotWrite, Token, Write},
+    ready::{Garbage, Message, Ready, SnapshotWrite, Token},
 };
 #[cfg(feature = "tcp")]
 use crate::id::NodeId;
@@ -30,9 +30,6 @@ pub(super) struct Drain {
     pub(super) is_due: bool,
 }
 
-/// Takes messages and a write, as of a [`Ready`].
-pub(crate) type Ahead<'a> = &'a mut dyn FnMut(Vec<Message>, Option<(Write, Token)>);
-
 impl Node {
     /// Takes what the node has to say, or `None` when it is drained.
     ///
@@ -44,7 +41,7 @@ impl Node {
 
     /// The same for a caller whose writes do not block it. New entries and messages may go to
     /// `ahead` before committed ones are applied, so that disks and peers work meanwhile.
-    pub(crate) fn ready_ahead(&mut self, ahead: Option<Ahead<'_>>) -> Option<Ready> {
+    pub(crate) fn ready_ahead(&mut self, ahead: Option<&mut dyn FnMut(Ready)>) -> Option<Ready> {
         if self.disk.is_token_dropped() {
             self.disk.forget_writes();
             self.end(Ended::TokenDropped);
@@ -199,7 +196,7 @@ impl Node {
     }
 
     /// Drains consensus once: sends, applies, and returns what raft wants to be durable.
-    fn drain_consensus(&mut self, ahead: Option<Ahead<'_>>) -> Option<RaftWrite> {
+    fn drain_consensus(&mut self, ahead: Option<&mut dyn FnMut(Ready)>) -> Option<RaftWrite> {
         if self.is_out() || !self.identity.takes_part() {
             return None;
         }
@@ -215,7 +212,12 @@ impl Node {
         }
         if let Some(ahead) = ahead.filter(|_| !batch.committed.is_empty() && self.may_go_ahead()) {
             self.collect_write(batch.write.take_if(|it| !it.barrier && it.install.is_none()));
-            ahead(mem::take(&mut self.drain.messages), self.disk.hand_out(self.clock.tick));
+            let messages = mem::take(&mut self.drain.messages);
+            ahead(Ready {
+                messages,
+                write: self.disk.hand_out(self.clock.tick),
+                ..Ready::default()
+            });
         }
         self.apply_all(batch.committed);
         for (context, index) in batch.reads {

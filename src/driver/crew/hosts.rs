@@ -37,9 +37,8 @@ struct Next {
 }
 
 /// Is shown the node after each turn, and nothing when that has gone.
-struct Lookout(Box<Look>);
-
-type Look = dyn FnMut(Option<&Node>) + Send;
+#[expect(clippy::type_complexity, reason = "this is its name")]
+struct Lookout(Box<dyn FnMut(Option<&Node>) + Send>);
 
 impl Hosts {
     /// Runs this one next.

@@ -57,7 +57,7 @@ impl Host {
     /// A disk on another thread, and the other members, go to work before the node applies.
     fn ready(&mut self) -> Option<Ready> {
         let is_away = self.disk.is_away();
-        let mut ahead = |messages: Vec<Message>, write: Option<_>| {
+        let mut ahead = |Ready { messages, write, .. }| {
             messages.into_iter().for_each(|message| self.transport.send(message));
             self.transport.flush();
             if let Some((write, token)) = write {

@@ -361,7 +361,7 @@ fn between_two_entries(cluster: &mut Cluster) -> &mut Node {
 fn the_next_entry_goes_to_the_disk_before_the_last_one_is_applied() {
     let mut cluster = Cluster::elected(1);
     let (node, mut early) = (between_two_entries(&mut cluster), None);
-    let ready = node.ready_ahead(Some(&mut |_, write| early = write)).expect("an answer");
+    let ready = node.ready_ahead(Some(&mut |it| early = it.write)).expect("an answer");
     let (write, token) = early.expect("it went ahead");
     assert_eq!((write.entries.len(), ready.outputs.len()), (1, 1));
     assert!(node.ready().is_none(), "the second answer waits for its write");
@@ -375,6 +375,6 @@ fn a_barrier_goes_ahead_of_no_answer() {
     let mut cluster = Cluster::elected(1);
     let (node, mut early) = (between_two_entries(&mut cluster), None);
     node.disk.next.snapshot.push(SnapshotWrite::Discard);
-    let ready = node.ready_ahead(Some(&mut |_, write| early = write)).expect("an answer");
+    let ready = node.ready_ahead(Some(&mut |it| early = it.write)).expect("an answer");
     assert!(early.is_none() && ready.outputs.len() == 1 && !node.is_blocked());
 }
