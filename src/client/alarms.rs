@@ -23,6 +23,8 @@ pub(crate) struct Alarms {
     waiting: Mutex<BTreeMap<u64, Waiting>>,
     /// The host has ended: nobody looks any more.
     over: AtomicBool,
+    /// One was set, or may have become due, since the host looked.
+    stale: AtomicBool,
 }
 
 /// Somebody who waits.
@@ -36,6 +38,7 @@ impl Alarms {
     /// Wakes those that are due, and says whether there were any; with the earliest moment at which
     /// another one may be.
     pub(crate) fn ring(&self) -> (bool, Option<Duration>) {
+        self.stale.store(false, Ordering::SeqCst);
         let (mut next, mut due) = (None::<Duration>, Vec::new());
         self.waiting.lock().retain(|_, it| match (it.until)() {
             Some(until) => {
@@ -50,6 +53,15 @@ impl Alarms {
         let rang = !due.is_empty();
         due.into_iter().for_each(wake);
         (rang, next)
+    }
+
+    /// What `ring` said last holds no more. Returns whether it did until now.
+    pub(crate) fn mark_stale(&self) -> bool {
+        !self.stale.swap(true, Ordering::SeqCst)
+    }
+
+    pub(crate) fn is_stale(&self) -> bool {
+        self.stale.load(Ordering::SeqCst)
     }
 
     /// The host has ended: wakes everybody.
@@ -87,6 +99,10 @@ impl Alarm {
         let (shared, id) = (Arc::clone(&client.shared), client.next_id());
         let waiting = Waiting { until: Box::new(until), waker: waker.clone() };
         shared.alarms.waiting.lock().insert(id, waiting);
+        if shared.alarms.mark_stale() {
+            // An idle host would sleep past its next tick.
+            shared.mailbox.nudge();
+        }
         if shared.alarms.is_over() {
             wake(waker.clone());
         }

@@ -72,6 +72,18 @@ impl Consensus {
         NodeId::new(self.raw.raft.leader_id)
     }
 
+    /// The ticks that pass before the next heartbeat is sent, or should have come.
+    #[cfg(feature = "driver")]
+    pub(crate) fn idle_ticks(&self) -> u32 {
+        let raft = &self.raw.raft;
+        let passed = match self.role() {
+            Role::Leader => raft.heartbeat_elapsed() + 1,
+            Role::Follower if self.may_vote && self.leader().is_some() => raft.election_elapsed,
+            _ => return 0,
+        };
+        self.options.heartbeat_ticks.saturating_sub(u32::try_from(passed).unwrap_or(u32::MAX))
+    }
+
     pub(crate) fn commit(&self) -> u64 {
         self.raw.raft.raft_log.committed
     }

@@ -197,7 +197,7 @@ impl Crew {
         }
         Some(match turn.more {
             true => Duration::ZERO,
-            false => turn.next_tick.saturating_sub(self.clock.now().mono),
+            false => host.sleep_until(turn.next_tick).saturating_sub(self.clock.now().mono),
         })
     }
 

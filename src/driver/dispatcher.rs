@@ -260,9 +260,13 @@ impl Dispatcher {
     }
 
     /// Whether something is put off until the next tick.
-    #[cfg(any(feature = "sim", feature = "tcp"))]
     pub(super) fn waits_for_a_tick(&self) -> bool {
         self.recipes.waits_for_a_tick() || self.follows.waits_for_a_tick()
+    }
+
+    /// When the next keep-alive of a handle is due.
+    pub(super) fn next_keep_alive(&self) -> Option<Duration> {
+        self.routes.sessions.next_keep_alive()
     }
 
     /// Does what the recipes ask for, and what clients of gateways have waited for. Returns whether

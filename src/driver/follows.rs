@@ -65,7 +65,6 @@ impl Follows {
         self.unarmed.push(cell);
     }
 
-    #[cfg(any(feature = "sim", feature = "tcp"))]
     pub(super) fn waits_for_a_tick(&self) -> bool {
         !self.unarmed.is_empty()
     }

@@ -1,10 +1,11 @@
 //! One turn of the run loop.
 //!
 //! Invariants: what must be durable first is sent only after its fsync; a tick is taken on a
-//! drained node and never made up for; no turn takes more than its share of what has arrived, and
-//! none takes anything while the node waits for its disk.
+//! drained node; no turn takes more than its share of what has arrived, and none
+//! takes anything while the node waits for its disk.
 
 mod drain;
+mod ticks;
 
 use std::{collections::BTreeSet, fmt, io, path::Path, sync::Arc, thread, time::Duration};
 
@@ -69,6 +70,8 @@ pub struct Host {
     clock: SystemClock,
     tick_interval: Duration,
     next_tick: Duration,
+    /// For how many ticks it has not asked to be woken.
+    deferred_ticks: u32,
     /// How long a call waits for its answer.
     patience: Duration,
     id: NodeId,
@@ -197,6 +200,7 @@ impl Host {
             clock,
             tick_interval,
             next_tick: Duration::ZERO,
+            deferred_ticks: 0,
             patience,
             id,
             arrivals: Arrivals::default(),
@@ -353,26 +357,6 @@ impl Host {
         self.move_disk_away().and_then(crate::driver::Writer::new)
     }
 
-    fn tick(&mut self, now: Now) {
-        if now.mono < self.next_tick {
-            return;
-        }
-        if self.node.tick(now).is_err() {
-            return;
-        }
-        // A tick that comes late moves the next one: missed ones are not made up for.
-        let due = self.next_tick.saturating_add(self.tick_interval);
-        self.next_tick = match due > now.mono {
-            true => due,
-            false => now.mono.saturating_add(self.tick_interval),
-        };
-        self.dispatcher.tick(&mut self.node);
-        if now.mono >= self.next_peers {
-            self.next_peers = now.mono.saturating_add(PEERS_INTERVAL);
-            self.node.set_peers(self.transport.peers());
-        }
-    }
-
     /// Answers whoever has waited for too long. While the node's time goes on it does so itself,
     /// and knows more; a node that waits for its disk can take nothing, and its time stands still.
     fn give_up(&mut self, now: Duration) {
@@ -509,6 +493,9 @@ impl Host {
             true => self.next_tick.max(now.saturating_add(self.tick_interval)),
             false => self.next_tick,
         };
+        if self.told {
+            self.shared.alarms.mark_stale();
+        }
         let due_at = self.due_at.filter(|due| *due > now);
         Turn {
             more,
@@ -554,7 +541,5 @@ const FRAMES_PER_TURN: usize = 4096;
 const CALLS_PER_TURN: usize = 8192;
 /// From one scrub, which may read 4 MiB, to the next; also how often a full disk is tried again.
 const SCRUB_INTERVAL: Duration = Duration::from_secs(1);
-/// The transport is asked so often how it reaches the others.
-const PEERS_INTERVAL: Duration = Duration::from_secs(1);
 /// For how many ticks views are published after the last one was read.
 const PUBLISH_TICKS: u32 = 4;

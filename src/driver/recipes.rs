@@ -224,7 +224,6 @@ impl Recipes {
         }
     }
 
-    #[cfg(any(feature = "sim", feature = "tcp"))]
     pub(super) fn waits_for_a_tick(&self) -> bool {
         !(self.deferred.is_empty() && self.suspended.is_empty())
     }

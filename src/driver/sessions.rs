@@ -248,6 +248,10 @@ impl Sessions {
         }
     }
 
+    pub(super) fn next_keep_alive(&self) -> Option<Duration> {
+        self.keep_alives.first().map(|(at, ..)| *at)
+    }
+
     /// Submits the keep-alives of handles that are due.
     pub(super) fn tick(&mut self, endpoint: &mut dyn Endpoint, now: Duration) {
         // Each once, also when the next one is due at once.

@@ -4,6 +4,7 @@ pub(crate) mod failures;
 mod gateways;
 mod going;
 mod handles;
+mod idle;
 mod lacking;
 mod leases;
 mod rights;

@@ -69,7 +69,7 @@ impl Runtime {
     }
 
     /// While the flag is set, the member's loop looks whether the steward is needed: that thread
-    /// wakes for its ticks anyway.
+    /// wakes for heartbeats anyway.
     fn post_lookout(&self, wake: Sender<News>) -> Arc<AtomicBool> {
         let resting = Arc::new(AtomicBool::new(false));
         let (rests, steward) = (Arc::clone(&resting), Arc::clone(&self.instance.steward));

@@ -152,7 +152,7 @@ impl EventLoop {
             let left = timeout.saturating_sub(start.elapsed());
             let had_news = self.wait(left, &has_news);
             self.serve();
-            if had_news || left.is_zero() || has_news() {
+            if had_news || start.elapsed() >= timeout || has_news() {
                 return;
             }
         }

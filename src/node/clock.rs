@@ -10,6 +10,8 @@ pub(super) struct Clock {
     pub(super) now: Now,
     /// How many ticks there were: what waits, waits for a number of them.
     pub(super) tick: u64,
+    /// Where the log ended at the last of them.
+    pub(super) last_index: u64,
 }
 
 impl Clock {

@@ -33,7 +33,7 @@ pub(crate) struct Leadership {
     buffer_bytes: usize,
     /// The newest keep-alive of each session and lease since the last renewal.
     held: BTreeMap<(SessionId, Option<LeaseId>), KeepAlive>,
-    since_renewal_us: u64,
+    pub(super) since_renewal_us: u64,
     /// Whose rules it has proposed to put into force.
     raised: Option<Release>,
     /// Stores of members that the log does not know yet, already proposed.

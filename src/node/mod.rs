@@ -46,6 +46,8 @@ mod full_disks;
 mod heard;
 mod identity;
 #[cfg(feature = "driver")]
+mod idle;
+#[cfg(feature = "driver")]
 mod inquiry;
 mod install;
 mod integrity;
@@ -186,6 +188,7 @@ impl Node {
             return Ok(());
         }
         let passed_us = self.clock.advance(now, self.config.tick_interval);
+        self.clock.last_index = self.consensus.last_index();
         self.drain.is_due = true;
         if self.disk.waited(self.clock.tick) == u64::from(self.config.election_ticks) {
             slog::warn!(

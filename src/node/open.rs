@@ -156,7 +156,7 @@ impl Node {
         let snapshot_bytes = restored.snapshot.as_ref().map_or(0, RestoredSnapshot::bytes);
         let owner = (config.id, identity.own.boot);
         Ok(Self {
-            clock: Clock { now: Now { mono: Duration::ZERO, wall_ms: 0 }, tick: 0 },
+            clock: Clock { now: Now { mono: Duration::ZERO, wall_ms: 0 }, tick: 0, last_index: 0 },
             disk: Disk::new(owner, config.election_ticks, next_write),
             drain: Drain { is_due: true, ..Drain::default() },
             refusals: Refusals::default(),

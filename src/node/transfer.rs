@@ -406,6 +406,12 @@ pub(crate) struct Transfers {
 }
 
 impl Transfers {
+    #[cfg(feature = "driver")]
+    pub(crate) fn is_empty(&self) -> bool {
+        let Self { outgoing, states, incoming, local } = self;
+        outgoing.is_empty() && states.is_empty() && incoming.is_none() && local.is_none()
+    }
+
     /// The log is needed from behind this index on, for transfers that are under way.
     pub(crate) fn pinned(&self) -> Option<u64> {
         let awaited = self.outgoing.values().filter(|outgoing| outgoing.awaited);

@@ -220,7 +220,7 @@ impl Member {
         up.write(now, &self.disk);
         up.turn_at = match turn.more || up.has_mail() {
             true => now + HOP,
-            false => self.clock.when(turn.next_tick),
+            false => self.clock.when(up.host.sleep_until(turn.next_tick)),
         };
         if turn.told {
             up.poll_at = now;

@@ -109,6 +109,7 @@ impl Outside {
             self.dial(world);
         }
         if told || self.turns_at <= world.now || !self.client.mailbox().is_quiet() {
+            self.client.mailbox().heed();
             let turn = self.host.turn(world.shown);
             let next = (world.when)(turn.next);
             self.turns_at = if turn.more { world.now + HOP } else { next.max(world.now + HOP) };

@@ -348,7 +348,9 @@ impl Connection {
         if now >= silent_at {
             return Err(DialFault::Silent);
         }
-        if now >= self.probed.saturating_add(options.probe_interval) && !self.batch.is_begun() {
+        // A little early if the thread is awake anyway: that saves waking it.
+        let earliest = self.probed.saturating_add(options.probe_interval / 8 * 7);
+        if now >= earliest && !self.batch.is_begun() {
             self.batch.push(Bytes::new());
             self.probed = now;
         }

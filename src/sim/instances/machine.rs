@@ -230,7 +230,7 @@ impl Process {
             return None;
         }
         let has_mail = !host.node().is_blocked() && !self.seat.client().mailbox().is_quiet();
-        (!turn.more && !has_mail).then_some(turn.next_tick)
+        (!turn.more && !has_mail).then(|| host.sleep_until(turn.next_tick))
     }
 
     fn look(&mut self, now: Duration, sent: &mut Vec<Sent>) {

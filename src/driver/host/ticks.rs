@@ -1,0 +1,66 @@
+//! When the node is ticked (docs/design/run-loop.md, "Idle members").
+//!
+//! Invariants: ticks that were missed are never made up for; those that were deferred are taken
+//! before any input that came after they were due.
+
+use std::{mem, time::Duration};
+
+use super::Host;
+use crate::{request::Endpoint, time::Now};
+
+impl Host {
+    /// When to wake up, for a caller that turns the host as soon as anything arrives: at the
+    /// `next_tick` of the last turn, or later if the member is idle.
+    pub(crate) fn sleep_until(&mut self, next_tick: Duration) -> Duration {
+        let is_awaited = self.shared.alarms.is_stale() || self.dispatcher.waits_for_a_tick();
+        self.deferred_ticks = if is_awaited { 0 } else { self.node.idle_ticks().min(DEFERRED_MAX) };
+        if self.deferred_ticks == 0 {
+            return next_tick;
+        }
+        let due = self.due_at.into_iter().chain(self.dispatcher.next_keep_alive());
+        due.fold(self.tick_after(self.deferred_ticks), Duration::min).max(next_tick)
+    }
+
+    pub(super) fn tick(&mut self, now: Now) {
+        let deferred = mem::take(&mut self.deferred_ticks);
+        let was_held_up = now.mono >= self.tick_after(deferred + 1);
+        for _ in 0..deferred {
+            if was_held_up || now.mono < self.next_tick || self.node.idle_ticks() == 0 {
+                break;
+            }
+            // The node counts one interval at most, so a later time would make leases run slow.
+            let on_time = self.node.now().saturating_add(self.tick_interval);
+            self.tick_node(Now { mono: now.mono.min(on_time), ..now });
+            self.drain(now);
+        }
+        if now.mono >= self.next_tick {
+            self.tick_node(now);
+        }
+    }
+
+    fn tick_node(&mut self, now: Now) {
+        if self.node.tick(now).is_err() {
+            return;
+        }
+        // A tick that comes late moves the next one.
+        self.next_tick = match self.tick_after(1) {
+            due if due > now.mono => due,
+            _ => now.mono.saturating_add(self.tick_interval),
+        };
+        self.dispatcher.tick(&mut self.node);
+        if now.mono >= self.next_peers {
+            self.next_peers = now.mono.saturating_add(PEERS_INTERVAL);
+            self.node.set_peers(self.transport.peers());
+        }
+    }
+
+    /// When the tick is due that comes so many after the next one.
+    fn tick_after(&self, ticks: u32) -> Duration {
+        self.next_tick.saturating_add(self.tick_interval.saturating_mul(ticks))
+    }
+}
+
+/// Ticks in a row that an idle host sleeps through, however rare heartbeats are.
+const DEFERRED_MAX: u32 = 2;
+/// The transport is asked so often how it reaches the others.
+const PEERS_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,0 +1,145 @@
+//! Hosts that are turned as a driver turns them: when something arrives, and when they ask for it.
+
+use std::{
+    pin::pin,
+    sync::atomic::{AtomicBool, Ordering},
+    task::{Context, Wake, Waker},
+};
+
+use super::*;
+use crate::request::Endpoint;
+
+const MS: Duration = Duration::from_millis(1);
+const TICK: Duration = Duration::from_millis(10);
+
+struct Sleepers {
+    trio: Trio,
+    wake_at: [Duration; 3],
+    /// At how many moments each was awake.
+    wakes: [u32; 3],
+}
+
+impl Sleepers {
+    fn new(trio: Trio) -> Self {
+        Self { trio, wake_at: [Duration::ZERO; 3], wakes: [0; 3] }
+    }
+
+    fn run(&mut self, ms: u32) {
+        for _ in 0..ms {
+            *self.trio.now.lock().unwrap() += MS;
+            let mut woke = [false; 3];
+            for at in (0..3).cycle().take(24) {
+                woke[at] |= self.turn(at);
+            }
+            self.wakes.iter_mut().zip(woke).for_each(|(sum, woke)| *sum += u32::from(woke));
+        }
+    }
+
+    fn turn(&mut self, at: usize) -> bool {
+        let mono = *self.trio.now.lock().unwrap();
+        let Some(host) = &mut self.trio.hosts[at] else { return false };
+        if mono < self.wake_at[at] && !host.client().mailbox().has_news(false) {
+            return false;
+        }
+        host.client().mailbox().heed();
+        let turn = host.turn(Now { mono, wall_ms: 7 });
+        self.wake_at[at] = if turn.more { mono } else { host.sleep_until(turn.next_tick) };
+        true
+    }
+
+    /// The milliseconds until something is so.
+    fn until(&mut self, mut is_so: impl FnMut(&mut Trio) -> bool) -> u32 {
+        let found = (1..10_000).find(|_| {
+            self.run(1);
+            is_so(&mut self.trio)
+        });
+        found.expect("within ten seconds")
+    }
+}
+
+fn host_of(trio: &mut Trio, n: u64) -> &mut Host {
+    trio.hosts[n as usize - 1].as_mut().expect("it runs")
+}
+
+#[test]
+fn an_idle_member_wakes_once_for_each_heartbeat() {
+    let mut all = Sleepers::new(Trio::new());
+    all.run(100);
+    all.wakes = [0; 3];
+    all.run(1_000);
+    assert_eq!(all.wakes, [50; 3]);
+}
+
+#[test]
+fn members_that_sleep_miss_their_leader_as_soon_as_those_that_do_not() {
+    let [awake, asleep] = [true, false].map(|is_kept_awake| {
+        let mut all = Sleepers::new(Trio::new());
+        let leader = all.trio.leader();
+        all.run(100);
+        all.trio.hosts[leader as usize - 1] = None;
+        all.until(|trio| {
+            let hosts = || trio.hosts.iter().flatten();
+            hosts().filter(|_| is_kept_awake).for_each(|it| it.client().mailbox().nudge());
+            hosts().any(|it| it.node().status().leader != Some(id(leader)))
+        })
+    });
+    assert_eq!(asleep, awake);
+}
+
+#[test]
+fn a_session_ends_at_the_same_moment_whenever_its_leader_wakes() {
+    let lives = [1, 7, 17, u32::MAX].map(|woken_each_ms| {
+        let mut trio = Trio::new();
+        let leader = trio.leader();
+        let other = leader % 3 + 1;
+        let (session, mine) = (trio.session(other), path("/mine"));
+        trio.wait(session.create(&mine, "", CreateMode::Ephemeral)).expect("made");
+        trio.hosts[other as usize - 1] = None;
+        let (zxid, mut ms) = (host_of(&mut trio, leader).node().zxid(), 0);
+        Sleepers::new(trio).until(|trio| {
+            ms += 1;
+            if ms % woken_each_ms == 0 {
+                trio.client(leader).mailbox().nudge();
+            }
+            host_of(trio, leader).node().zxid() > zxid
+        })
+    });
+    assert!((2_980..3_150).contains(&lives[0]), "{lives:?}");
+    assert_eq!(lives, [lives[0]; 4]);
+}
+
+/// The thread may have stood still between its look at the clock and that entry.
+#[test]
+fn the_first_tick_after_an_entry_has_the_true_time() {
+    for ms in 100..120 {
+        let mut all = Sleepers::new(Trio::new());
+        let leader = all.trio.leader();
+        all.run(ms);
+        let write = all.trio.client(leader % 3 + 1).create(&path("/a"), "", CreateMode::Persistent);
+        all.until(|_| write.is_done());
+        let host = host_of(&mut all.trio, leader);
+        let mono = host.next_due() + TICK / 2;
+        host.turn(Now { mono, wall_ms: 7 });
+        assert_eq!(host.node().now(), mono, "at {ms} ms");
+    }
+}
+
+#[test]
+fn an_alarm_that_is_set_while_the_member_sleeps_is_a_tick_late_at_most() {
+    struct Rung(AtomicBool);
+    impl Wake for Rung {
+        fn wake(self: Arc<Self>) {
+            self.0.store(true, Ordering::SeqCst);
+        }
+    }
+    let mut all = Sleepers::new(Trio::new());
+    for ms in 1..50 {
+        all.run(60 + ms * 7 % 20);
+        let rung = Arc::new(Rung(AtomicBool::new(false)));
+        let waker = Waker::from(Arc::clone(&rung));
+        let mut sleep = pin!(all.trio.client(1).sleep(MS * ms));
+        assert!(sleep.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+        let took = all.until(|_| rung.0.load(Ordering::SeqCst));
+        assert!((ms..=ms.max(10)).contains(&took), "{took} ms for {ms}");
+    }
+}
