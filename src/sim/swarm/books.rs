@@ -43,6 +43,8 @@ pub(super) struct Books {
     pub(super) lapses: Leases,
     /// Those of them that were left just now, and how long they live.
     pub(super) lapsing: Vec<(LeaseId, Duration)>,
+    /// The same, behind the last index of the log at that moment.
+    lapsing_after: Vec<(u64, LeaseId, Duration)>,
     pub(super) transactions: Transactions,
     pub(super) moves: Moves,
     pub(super) leaks: Leaks,
@@ -100,6 +102,7 @@ impl Books {
             leases: Leases::new(),
             lapses: Leases::new(),
             lapsing: Vec::new(),
+            lapsing_after: Vec::new(),
             transactions: Transactions::new(),
             moves: Moves::new(),
             leaks: Leaks::new(),
@@ -187,9 +190,7 @@ impl Books {
         self.clock = self.clock.max(view.clock());
         self.fade(&view).map_err(|why| ("lifetimes", why))?;
         subtrees::check(&view).map_err(|why| ("quotas", why))?;
-        for (lease, ttl) in self.lapsing.drain(..) {
-            self.lapses.left(lease, view.clock() + ttl);
-        }
+        self.lapse(cluster, &view);
         // A client outside may have been promised something by a member that has died since, before
         // the others have applied it.
         let lives = |id| !view.has_begun(id) || view.lease(id).is_some();
@@ -197,6 +198,23 @@ impl Books {
             let early = leases.check(lives, |node| cluster.clock(node));
             early.map_err(|why| ("leases", why))
         })
+    }
+
+    /// The time of a session that was left runs once all is applied that was in the log then: an
+    /// opening that was repeated for want of an answer renews it.
+    fn lapse(&mut self, cluster: &Cluster, view: &View) {
+        for (lease, ttl) in self.lapsing.drain(..) {
+            let leader = cluster.leader().and_then(|node| cluster.status(node));
+            self.lapsing_after.push((leader.map_or(0, |it| it.last_index), lease, ttl));
+        }
+        self.lapsing_after.retain(|&(index, lease, ttl)| {
+            let furthest = cluster.most_applied().and_then(|node| cluster.status(node));
+            let is_applied = furthest.is_some_and(|it| it.applied >= index);
+            if is_applied {
+                self.lapses.left(lease, view.clock() + ttl);
+            }
+            !is_applied
+        });
     }
 
     /// No node goes before its time; from then on it is due.
