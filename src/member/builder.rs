@@ -135,9 +135,22 @@ impl Builder {
         self
     }
 
-    /// Other bounds and deadlines of the connections. It replaces what was said of the secret and
-    /// the certificates.
-    pub fn transport(mut self, options: TcpOptions) -> Self {
+    /// For the time in which a running cluster changes over to a secret or to certificates: see
+    /// [`TcpOptions::accept_unproven`]. Default: false.
+    pub fn accept_unproven(mut self, accepts: bool) -> Self {
+        self.transport.accept_unproven = accepts;
+        self
+    }
+
+    /// Other bounds and deadlines of the connections. The secret, the certificates and
+    /// `accept_unproven` stay as they were given, unless `options` sets them.
+    pub fn transport(mut self, mut options: TcpOptions) -> Self {
+        options.secret = options.secret.or(self.transport.secret);
+        #[cfg(feature = "tls")]
+        {
+            options.certificates = options.certificates.or(self.transport.certificates);
+        }
+        options.accept_unproven |= self.transport.accept_unproven;
         self.transport = options;
         self
     }

@@ -339,3 +339,23 @@ fn what_is_followed_before_there_is_a_cluster_is_there_once_it_is_founded() {
     others[0].put("/a", "1").wait().expect("all is well");
     until("the value", || value.get().filter(|it| it == "1"));
 }
+
+#[test]
+fn options_of_the_transport_do_not_take_the_secret_away() {
+    use crate::tcp::{ClusterSecret, TcpOptions, TcpRefusal};
+    for accepts_unproven in [false, true] {
+        let at: [String; 2] = addresses();
+        let world = World::new(&at[..1]);
+        let secret = ClusterSecret::new("0123456789abcdef").expect("long enough");
+        let first = world.builder("1", &at[0]).found_at_once(true);
+        let first = first.secret(secret).accept_unproven(accepts_unproven);
+        let first = first.transport(TcpOptions::default()).start().expect("the options are right");
+        let stranger = world.start("2", &at[1]);
+        let has_joined = until("it joins, or is refused", || {
+            let refused = first.transport().status().inbound.refused;
+            let refused = refused.contains_key(&TcpRefusal::Unproven).then_some(false);
+            refused.or(stranger.health().ready.is_ok().then_some(true))
+        });
+        assert_eq!(has_joined, accepts_unproven);
+    }
+}
