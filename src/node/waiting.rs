@@ -53,7 +53,7 @@ impl fmt::Display for Waiting {
             Self::Founders(ids) => write!(
                 f,
                 "waiting for {} to found the cluster: start what is down, and check that all \
-                 founders reach each other",
+                 founders reach each other and accept each other's secret or certificates",
                 listed(ids)
             ),
             Self::OtherBootstrap(id) => write!(
@@ -79,7 +79,7 @@ impl fmt::Display for Waiting {
             Self::Voters(ids) => write!(
                 f,
                 "no leader can be elected without {}: start what is down, and check that the \
-                 members reach each other",
+                 members reach each other and accept each other's secret or certificates",
                 listed(ids)
             ),
             Self::CatchUp => f.write_str(

@@ -88,10 +88,19 @@ impl Default for TcpOptions {
 }
 
 impl TcpOptions {
-    /// Says it when strangers could reach this address, and members prove nothing.
+    /// Says it when strangers could reach this address and members prove nothing, or when this
+    /// member cannot prove that it is one.
     pub(super) fn warn(&self, address: SocketAddr) {
         #[cfg(feature = "tls")]
-        if self.certificates.is_some() {
+        if let Some(certificates) = &self.certificates {
+            if let Some(name) = certificates.missing_name() {
+                slog::warn!(
+                    self.logger,
+                    "the others will refuse this member: give it a \
+                    certificate with the DNS name {}",
+                    name
+                );
+            }
             return;
         }
         if self.secret.is_none() && !address.ip().is_loopback() {

@@ -95,6 +95,7 @@ impl PemFiles {
             server: server(false)?,
             open_server: server(true)?,
             ends_at,
+            own: chain.into_iter().next(),
         })
     }
 }

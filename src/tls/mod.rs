@@ -56,6 +56,8 @@ pub(crate) struct Current {
     /// Takes clients without a certificate, too.
     open_server: Arc<ServerConfig>,
     ends_at: Option<SystemTime>,
+    /// The certificate, if it came from a file.
+    own: Option<CertificateDer<'static>>,
 }
 
 impl Certificates {
@@ -79,7 +81,7 @@ impl Certificates {
     /// are made from here, and `server` for those that come. A member's must ask for a certificate.
     pub fn from_configs(client: Arc<ClientConfig>, server: Arc<ServerConfig>) -> Self {
         let open_server = Arc::clone(&server);
-        let current = Current { client, server, open_server, ends_at: None };
+        let current = Current { client, server, open_server, ends_at: None, own: None };
         Self { files: None, current: Arc::new(Mutex::new(current)) }
     }
 
@@ -159,6 +161,12 @@ impl MemberCertificates {
 
     pub(crate) fn connect(&self) -> io::Result<Connection> {
         self.certificates.connect(self.name.clone()).map(Connection::from)
+    }
+
+    /// The name of members, if its own certificate lacks it.
+    pub(crate) fn missing_name(&self) -> Option<String> {
+        let own = self.certificates.current.lock().own.clone()?;
+        (!self.is_member(&own)).then(|| self.name.to_str().into_owned())
     }
 
     /// Whether this certificate, which an authority has signed, is a member's.

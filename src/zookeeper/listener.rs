@@ -239,7 +239,7 @@ impl Server {
         #[cfg(feature = "tls")]
         let renewal = options.secure.as_ref().map(|it| {
             // The transport of the member tells its log.
-            Renewal::new(it.certificates.clone(), slog::Logger::root(slog::Discard, slog::o!()))
+            Renewal::new(it.certificates.clone(), it.logger.clone())
         });
         Self {
             ports,

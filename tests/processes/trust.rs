@@ -27,6 +27,16 @@ struct Servers {
 }
 
 impl Servers {
+    fn new() -> Self {
+        Self {
+            program: executable("zookeeper_server"),
+            data: tempfile::tempdir().expect("a directory"),
+            clients: addresses(),
+            members: addresses(),
+            running: vec![None, None, None],
+        }
+    }
+
     /// Starts a member with these files, in a directory of that name.
     fn start(&mut self, member: usize, data: &str, [certificate, key, authorities]: &[PathBuf; 3]) {
         let peers: Vec<_> = (1..).zip(&self.members).map(|(id, at)| format!("{id}={at}")).collect();
@@ -44,8 +54,21 @@ impl Servers {
             .arg("--authorities")
             .arg(authorities)
             .stdout(Stdio::null())
+            .stderr(fs::File::create(self.log(member)).expect("made"))
             .spawn();
         self.running[member] = Some(child.expect("it starts"));
+    }
+
+    fn log(&self, member: usize) -> PathBuf {
+        self.data.path().join(format!("log-{member}"))
+    }
+
+    fn wait_for_log(&self, member: usize, text: &str) {
+        let (since, log) = (Instant::now(), || fs::read_to_string(self.log(member)).expect("text"));
+        while !log().contains(text) {
+            assert!(since.elapsed() < PATIENCE, "never: {text}, in {}", log());
+            thread::sleep(Duration::from_millis(50));
+        }
     }
 
     fn kill(&mut self, member: usize) {
@@ -86,13 +109,7 @@ impl Drop for Servers {
 fn servers_with_certificates_go_on_while_files_change_and_take_no_client_for_a_member() {
     let authority = Authority::new();
     let member = |n: usize, year| authority.write(&["member.zookeeper"], &format!("m{n}"), year);
-    let mut servers = Servers {
-        program: executable("zookeeper_server"),
-        data: tempfile::tempdir().expect("a directory"),
-        clients: addresses(),
-        members: addresses(),
-        running: vec![None, None, None],
-    };
+    let mut servers = Servers::new();
     fs::write(servers.data.path().join("secret"), "0123456789abcdef\n").expect("written");
     for n in 0..3 {
         servers.start(n, &n.to_string(), &member(n, 2040));
@@ -106,6 +123,8 @@ fn servers_with_certificates_go_on_while_files_change_and_take_no_client_for_a_m
         assert_eq!(servers.mode(2), None, "a client's certificate is taken for a member's");
         thread::sleep(Duration::from_millis(100));
     }
+    servers.wait_for_log(2, "the DNS name member.zookeeper");
+    servers.wait_for_log(0, "warning: connection refused");
     servers.wait_for(&[0, 1], "the others go on");
     servers.kill(2);
     // What the files say now counts for new connections: those of before have ended long ago.
@@ -119,4 +138,18 @@ fn servers_with_certificates_go_on_while_files_change_and_take_no_client_for_a_m
     servers.wait_for(&[1, 2], "two are a majority");
     servers.start(0, "0", &member(0, 2040));
     servers.wait_for(&[0, 1, 2], "all serve again");
+}
+
+#[test]
+fn a_server_alone_warns_of_the_end_of_the_certificate_that_its_clients_see() {
+    let authority = Authority::new();
+    let [certificate, key, authorities] = authority.write(&["localhost"], "server", 2021);
+    let mut servers = Servers::new();
+    let mut command = Command::new(&servers.program);
+    command.args(["--id", "1", "--client", "127.0.0.1:0", "--secure-client", "127.0.0.1:0"]);
+    command.arg("--data").arg(servers.data.path().join("0")).arg("--key").arg(key);
+    command.arg("--certificate").arg(certificate).arg("--authorities").arg(authorities);
+    command.stdout(Stdio::null()).stderr(fs::File::create(servers.log(0)).expect("made"));
+    servers.running[0] = Some(command.spawn().expect("it starts"));
+    servers.wait_for_log(0, "warning: the certificate ends");
 }

@@ -4,6 +4,7 @@
 mod arguments;
 mod limits;
 mod listen;
+mod log;
 mod options;
 mod peers;
 mod trust;
@@ -54,6 +55,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     while driver.is_running() && !stop.load(Ordering::Acquire) {
         thread::park_timeout(Duration::from_millis(250));
         waits.look();
+        options.log.print();
         if let Some(peers) = &mut peers {
             peers.follow(&listener.servers(), driver.client().now());
         }

@@ -12,6 +12,7 @@ use quorate::{
 use super::{
     Failure, arguments,
     listen::{listen, look_up},
+    log::Log,
     peers::Peers,
     values,
 };
@@ -19,11 +20,12 @@ use super::{
 /// The command line.
 pub(crate) struct Options<'a> {
     pub(crate) values: BTreeMap<&'a str, &'a str>,
+    pub(crate) log: Log,
 }
 
 impl<'a> Options<'a> {
     pub(crate) fn of(arguments: &'a [String]) -> Result<Self, Failure> {
-        Ok(Self { values: arguments::options(arguments, &super::usage())? })
+        Ok(Self { values: arguments::options(arguments, &super::usage())?, log: Log::new() })
     }
 
     pub(crate) fn need(&self, name: &str) -> Result<&'a str, Failure> {
@@ -63,6 +65,7 @@ impl<'a> Options<'a> {
         // Who has no address was never reached by anybody.
         let alone = !self.values.contains_key("--peer");
         let at_once = alone || self.yes("--found-at-once", false)?;
+        let config = config.logger(self.log.logger.clone());
         let config = config.limits(self.limits()?).found_at_once(at_once).build()?;
         peers.extend(members);
         let data = self.need("--data")?.as_ref();
@@ -79,7 +82,6 @@ impl<'a> Options<'a> {
             })
         };
         let transport = listen(("--peer", self.address("--peer")?), stop, look_up, bind)?;
-        self.warn(transport.local_addr());
         peers.remove(&id);
         for (peer, address) in &peers {
             transport.connect(*peer, address)?;

@@ -1,9 +1,8 @@
 //! Who may speak to this server: members that know a secret or have a certificate, and clients that
 //! speak TLS on a port of their own.
 
-use std::net::SocketAddr;
 #[cfg(feature = "tls")]
-use std::net::ToSocketAddrs as _;
+use std::net::{SocketAddr, ToSocketAddrs as _};
 
 use quorate::{
     DigestId, Identity,
@@ -16,6 +15,7 @@ impl Options<'_> {
     /// What members prove to each other.
     pub(crate) fn trust(&self) -> Result<TcpOptions, Failure> {
         let mut options = TcpOptions::default();
+        options.logger = self.log.logger.clone();
         let secret = self.values.get("--secret-file").map(ClusterSecret::from_file);
         options.secret = secret.transpose()?;
         // Who may do everything over ZooKeeper's protocol may do so over that of the crate.
@@ -33,17 +33,7 @@ impl Options<'_> {
         Ok(options)
     }
 
-    /// Says once that anybody who reaches the port is taken for a member.
-    pub(crate) fn warn(&self, address: SocketAddr) {
-        let proves = ["--secret-file", "--certificate"].iter().any(|it| self.has(it));
-        if !proves && !address.ip().is_loopback() {
-            eprintln!(
-                "warning: whoever reaches {address} can pose as a member: give all members \
-                 --secret-file or --certificate, or keep that port inside a private network"
-            );
-        }
-    }
-
+    #[cfg(feature = "tls")]
     fn has(&self, name: &str) -> bool {
         self.values.contains_key(name)
     }
@@ -69,6 +59,7 @@ impl Options<'_> {
         let certificates = self.certificates()?.ok_or("--secure-client needs --certificate")?;
         let mut port = quorate::zookeeper::SecurePort::new(addresses, certificates);
         port.takes_anybody = self.yes("--clients-without-certificate", false)?;
+        port.logger = self.log.logger.clone();
         Ok(Some(port))
     }
 }
