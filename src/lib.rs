@@ -188,6 +188,9 @@ mod manual {
     pub struct Members;
     #[doc = include_str!("../docs/service.md")]
     pub struct AService;
+    #[cfg(feature = "tls")]
+    #[doc = include_str!("../docs/securing.md")]
+    pub struct Securing;
     #[cfg(feature = "zookeeper")]
     #[doc = include_str!("../docs/sharing.md")]
     pub struct Sharing;

@@ -134,6 +134,17 @@ mod certificates {
     }
 
     #[test]
+    fn a_cluster_changes_over_from_a_secret_to_certificates_by_way_of_both() {
+        let authority = Authority::new();
+        let new = |n: &str| with(Certificates::sample(&authority, &["member.tests"], n, 2040));
+        let old = || secret("0123456789abcdef");
+        let both = |n| changing(TcpOptions { secret: old().secret, ..new(n) });
+        assert_talk("old and both", old(), both("one"));
+        assert_talk("both and both", both("one"), both("two"));
+        assert_talk("both and new", both("one"), new("two"));
+    }
+
+    #[test]
     fn large_frames_pass_in_order_through_tls() {
         let authority = Authority::new();
         let member_with = |id, n: &str| {
