@@ -132,7 +132,8 @@ impl Member {
         let mut host = host.simulated(self.clock.handle(), move || secrets.bytes());
         let writer = self.disk_thread.then(|| host.simulated_writer()).flatten();
         let client = host.client();
-        let mut outside = || Outside::new(self.clock.handle(), Rng::new(rng.next()), now);
+        let mut outside =
+            || Outside::new(self.clock.handle(), Rng::new(rng.next()), now, self.lives);
         let outside = if is_outside { Some(Box::new(outside())) } else { None };
         // An opening takes no time, unless the disk is slow.
         let opened = if self.disk.is_slow() { now + self.disk.busy() } else { now };

@@ -66,13 +66,15 @@ pub(super) enum Way {
 }
 
 impl Outside {
-    pub(super) fn new(clock: Clock, mut rng: Rng, now: Duration) -> Self {
+    pub(super) fn new(clock: Clock, mut rng: Rng, now: Duration, life: u64) -> Self {
         let seat = Seat::simulated_outside(clock);
         let options = LinkOptions { max_drift_ppm: MAX_DRIFT_PPM, patience: PATIENCE };
         let secrets = Arc::new(Mutex::new(Rng::new(rng.next())));
         let host = RemoteHost::new(options, &seat, move || Ok(secrets.lock().bytes()));
         let (client, line, ended) = (seat.client(), None, Vec::new());
-        Self { host, client, rng, line, lines: 0, dials_at: now, turns_at: now, ended }
+        // Members still know the connections of earlier lives by their numbers.
+        let lines = life << 20;
+        Self { host, client, rng, line, lines, dials_at: now, turns_at: now, ended }
     }
 
     pub(super) fn client(&self) -> &Client {

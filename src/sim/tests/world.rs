@@ -226,3 +226,25 @@ fn faults_are_as_strong_as_they_are_set() {
     assert!((ms(85)..ms(190)).contains(&slow), "a write and a sync: {slow:?}");
     assert_eq!(write_under(FaultKind::Loss, 3, &strengths), None);
 }
+
+/// Members still know the connections of its earlier lives, and must not answer on those.
+#[test]
+fn a_client_outside_is_answered_at_once_after_each_restart() {
+    let answered = Rc::new(Cell::new(0));
+    let count = Rc::clone(&answered);
+    let builder = Cluster::builder().outside(true).application(move |_| {
+        let count = Rc::clone(&count);
+        Program::new(move |client| async move {
+            let read = client.exists(&Path::root(), Consistency::Linearizable).await;
+            count.set(count.get() + u32::from(read.is_ok()));
+        })
+    });
+    let mut cluster = builder.build().expect("possible");
+    cluster.run_until(LONG, |_| (answered.get() == 3).then_some(())).expect("all are answered");
+    let follower = cluster.nodes().into_iter().find(|it| Some(*it) != cluster.leader());
+    for restart in 1..=10 {
+        cluster.crash(follower.expect("two follow"), None, Duration::from_millis(1));
+        cluster.run_for(Duration::from_secs(2)).expect("nothing breaks");
+        assert_eq!(answered.get(), 3 + restart, "restart {restart}");
+    }
+}
