@@ -79,6 +79,7 @@ mutants! {
     TreeStaysOwned, "tree-stays-owned", "sessions", "what goes with its subtree keeps its owner";
     RewriteForgotten, "rewrite-forgotten", "sessions", "a write does not prolong a time to live";
     TokenReused, "token-reused", "sessions", "a new node has the czxid of its parent";
+    PutKeepsContainer, "put-keeps-container", "tree", "a put leaves a container a container";
     // Sessions and commands.
     GapTaken, "gap-taken", "sessions", "a command is applied before those that it follows";
     RepeatApplied, "repeat-applied", "sessions", "a command that was applied is applied again";

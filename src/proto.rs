@@ -99,7 +99,7 @@ pub struct TxnRecord {
     /// A client of ZooKeeper asks: counters are 32 bits wide.
     #[prost(bool, tag = "7")]
     pub zookeeper: bool,
-    #[prost(oneof = "txn_record::Op", tags = "2, 3, 4, 5, 6")]
+    #[prost(oneof = "txn_record::Op", tags = "2, 3, 4, 5, 6, 8, 9")]
     pub op: ::core::option::Option<txn_record::Op>,
 }
 /// Nested message and enum types in `TxnRecord`.
@@ -117,6 +117,12 @@ pub mod txn_record {
         Other(super::OpRecord),
         #[prost(message, tag = "6")]
         Branches(super::BranchesRecord),
+        /// Since release 0.3.
+        #[prost(message, tag = "8")]
+        Put(super::PutRecord),
+        /// Since release 0.3.
+        #[prost(message, tag = "9")]
+        DeleteIfPresent(super::DeleteIfPresentRecord),
     }
 }
 /// Several operations, and what happens instead if the guards do not hold.
@@ -130,7 +136,7 @@ pub struct BranchesRecord {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OpRecord {
-    #[prost(oneof = "op_record::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
+    #[prost(oneof = "op_record::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
     pub kind: ::core::option::Option<op_record::Kind>,
 }
 /// Nested message and enum types in `OpRecord`.
@@ -166,7 +172,27 @@ pub mod op_record {
         /// The lease.
         #[prost(uint64, tag = "13")]
         Revoke(u64),
+        /// Since release 0.3.
+        #[prost(message, tag = "14")]
+        Put(super::PutRecord),
+        /// Since release 0.3.
+        #[prost(message, tag = "15")]
+        DeleteIfPresent(super::DeleteIfPresentRecord),
     }
+}
+/// Sets the data of a znode, creating it and its missing parents if necessary.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PutRecord {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub path: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub data: ::prost::bytes::Bytes,
+}
+/// Deletes a childless znode if it exists.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteIfPresentRecord {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub path: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetAclRecord {
@@ -529,7 +555,7 @@ pub mod reply_record {
 pub struct OutcomeRecord {
     #[prost(
         oneof = "outcome_record::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15"
     )]
     pub kind: ::core::option::Option<outcome_record::Kind>,
 }
@@ -565,6 +591,9 @@ pub mod outcome_record {
         Granted(super::GrantedRecord),
         #[prost(message, tag = "14")]
         Revoked(super::RevokedRecord),
+        /// Since release 0.3.
+        #[prost(bool, tag = "15")]
+        Absent(bool),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

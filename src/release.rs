@@ -16,7 +16,13 @@ impl Release {
     /// The first one, which tells nobody what it is.
     pub(crate) const FIRST: Self = Self { major: 0, minor: 1 };
 
-    /// This one.
+    /// Adds long paths, long transactions and changeable limits.
+    pub(crate) const V0_2: Self = Self { major: 0, minor: 2 };
+
+    /// Adds [`Op::Put`](crate::Op::Put) and [`Op::DeleteIfPresent`](crate::Op::DeleteIfPresent).
+    pub(crate) const V0_3: Self = Self { major: 0, minor: 3 };
+
+    /// The release of this build. A rule must name the release that introduced it, never this one.
     pub(crate) const OWN: Self = Self {
         major: number(env!("CARGO_PKG_VERSION_MAJOR")),
         minor: number(env!("CARGO_PKG_VERSION_MINOR")),

@@ -1,7 +1,7 @@
 //! A quick way to write and read sessions' transactions, which are nearly all of a log.
 //!
 //! It knows transactions without guards, and reads the bytes only as the encoder writes them: each
-//! field once, in ascending order. For anything else it says nothing, and the generated codec
+//! field once, in a fixed order. For anything else it says nothing, and the generated codec
 //! decides; tests compare the two.
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -43,6 +43,11 @@ pub(super) fn encode(command: &Command, out: &mut BytesMut) -> Option<()> {
         Op::Delete { path, version } => {
             (4, path.as_str(), None, [version.map(|version| (2, version)), None])
         }
+        // A put has no null data, so empty data is omitted like any default value.
+        Op::Put { path, data } => {
+            (8, path.as_str(), Some(data).filter(|data| !data.is_empty()), [None, None])
+        }
+        Op::DeleteIfPresent { path } => (9, path.as_str(), None, [None, None]),
         _ => return None,
     };
     let last = || last.into_iter().flatten();
@@ -157,13 +162,26 @@ fn step(record: &Bytes, txn: &mut Fields<'_>) -> Option<Step> {
         let (null, data) = (data.is_none(), record.slice_ref(data.unwrap_or_default()));
         return Some(Step { op: Op::Set { path, data, version }, null });
     }
+    if let Some(put) = txn.bytes(8) {
+        let mut fields = Fields::new(put);
+        let path = Path::from_bytes(fields.bytes(1)?).ok()?;
+        let data = record.slice_ref(fields.bytes(2).unwrap_or_default());
+        fields.end()?;
+        return Some(Op::Put { path, data }.into());
+    }
+    if let Some(delete) = txn.bytes(9) {
+        let mut fields = Fields::new(delete);
+        let path = Path::from_bytes(fields.bytes(1)?).ok()?;
+        fields.end()?;
+        return Some(Op::DeleteIfPresent { path }.into());
+    }
     let mut fields = Fields::new(txn.bytes(4)?);
     let (path, version) = (fields.bytes(1)?, fields.maybe_number(2));
     fields.end()?;
     Some(Op::Delete { path: Path::from_bytes(path).ok()?, version }.into())
 }
 
-/// The fields of one record, taken in ascending order of their numbers, all below 16.
+/// The fields of one record, taken in the order of the encoder; their numbers are below 16.
 struct Fields<'a> {
     rest: &'a [u8],
 }
@@ -267,6 +285,9 @@ mod tests {
             Op::Set { path: path.clone(), data: Bytes::new(), version: Some(0) },
             Op::Delete { path: path.clone(), version: None },
             Op::Delete { path: path.clone(), version },
+            Op::Put { path: path.clone(), data: data.clone() },
+            Op::Put { path: path.clone(), data: Bytes::new() },
+            Op::DeleteIfPresent { path: path.clone() },
             Op::Create { path: path.into(), data, mode: CreateMode::Ephemeral, acl: None },
             Op::Create {
                 path: prefix,

@@ -33,6 +33,8 @@ pub(crate) fn txn_to_record(txn: &Txn) -> proto::TxnRecord {
             op_record::Kind::Create(it) => txn_record::Op::Create(it),
             op_record::Kind::Set(it) => txn_record::Op::Set(it),
             op_record::Kind::Delete(it) => txn_record::Op::Delete(it),
+            op_record::Kind::Put(it) => txn_record::Op::Put(it),
+            op_record::Kind::DeleteIfPresent(it) => txn_record::Op::DeleteIfPresent(it),
             other => txn_record::Op::Other(proto::OpRecord { kind: Some(other) }),
         },
         Body::Many { then, otherwise } => txn_record::Op::Branches(proto::BranchesRecord {
@@ -51,9 +53,17 @@ pub(crate) fn txn_from_record(record: Option<proto::TxnRecord>) -> Result<Txn, C
         Record::Create(it) => Body::One(create(it)?),
         Record::Set(it) => Body::One(set(it)?),
         Record::Delete(it) => Body::One(step_from_record(op_record::Kind::Delete(it))?),
+        Record::Put(it) => Body::One(step_from_record(op_record::Kind::Put(it))?),
+        Record::DeleteIfPresent(it) => {
+            Body::One(step_from_record(op_record::Kind::DeleteIfPresent(it))?)
+        }
         Record::Other(it) => match it.kind.ok_or(CommandError::UnknownKind)? {
             // There is one way to write each transaction.
-            op_record::Kind::Create(_) | op_record::Kind::Set(_) | op_record::Kind::Delete(_) => {
+            op_record::Kind::Create(_)
+            | op_record::Kind::Set(_)
+            | op_record::Kind::Delete(_)
+            | op_record::Kind::Put(_)
+            | op_record::Kind::DeleteIfPresent(_) => {
                 return Err(CommandError::Field("op"));
             }
             other => Body::One(step_from_record(other)?),
@@ -124,6 +134,12 @@ pub(crate) fn step_to_record(step: &Step) -> op_record::Kind {
         Op::Delete { path, version } => {
             Record::Delete(proto::DeleteRecord { path: text(path.as_str()), version: *version })
         }
+        Op::Put { path, data } => {
+            Record::Put(proto::PutRecord { path: text(path.as_str()), data: data.clone() })
+        }
+        Op::DeleteIfPresent { path } => {
+            Record::DeleteIfPresent(proto::DeleteIfPresentRecord { path: text(path.as_str()) })
+        }
         Op::DeleteTree { path } => Record::DeleteTree(text(path.as_str())),
         Op::Check(guard) => Record::Check(guard_to_record(guard)),
         Op::Get { path } => Record::Get(text(path.as_str())),
@@ -162,6 +178,8 @@ pub(crate) fn step_from_record(record: op_record::Kind) -> Result<Step, CommandE
         Record::Create(it) => return create(it),
         Record::Set(it) => return set(it),
         Record::Delete(it) => Op::Delete { path: path(&it.path)?, version: it.version },
+        Record::Put(it) => Op::Put { path: path(&it.path)?, data: it.data },
+        Record::DeleteIfPresent(it) => Op::DeleteIfPresent { path: path(&it.path)? },
         Record::DeleteTree(it) => Op::DeleteTree { path: path(&it)? },
         Record::Check(it) => Op::Check(guard_from_record(it)?),
         Record::Get(it) => Op::Get { path: path(&it)? },
@@ -348,6 +366,9 @@ mod tests {
         let mut ops = vec![
             Op::Set { path: path(), data: data.clone(), version: Some(0) },
             Op::Delete { path: path(), version: None },
+            Op::Put { path: path(), data: data.clone() },
+            Op::Put { path: path(), data: Bytes::new() },
+            Op::DeleteIfPresent { path: path() },
             Op::DeleteTree { path: path() },
             Op::Get { path: path() },
             Op::Exists { path: path() },
@@ -389,6 +410,7 @@ mod tests {
                 Op::SetAcl { .. } | Op::GetAcl { .. } | Op::SetQuota { .. } => {}
                 Op::Get { .. } | Op::Exists { .. } | Op::List(_) => {}
                 Op::Grant { .. } | Op::Revoke { .. } => {}
+                Op::Put { .. } | Op::DeleteIfPresent { .. } => {}
             }
         }
         ops
@@ -449,9 +471,14 @@ mod tests {
         let other = |kind| record(Some(txn_record::Op::Other(proto::OpRecord { kind })));
         assert_eq!(txn_from_record(Some(other(None))), Err(CommandError::UnknownKind));
         // A second way to write what has a first one.
-        let delete = step_to_record(&Op::Delete { path: path("/a"), version: None }.into());
-        let refused = txn_from_record(Some(other(Some(delete))));
-        assert_eq!(refused, Err(CommandError::Field("op")));
+        for op in [
+            Op::Delete { path: path("/a"), version: None },
+            Op::Put { path: path("/a"), data: Bytes::new() },
+            Op::DeleteIfPresent { path: path("/a") },
+        ] {
+            let refused = txn_from_record(Some(other(Some(step_to_record(&op.into())))));
+            assert_eq!(refused, Err(CommandError::Field("op")));
+        }
         let create = proto::CreateRecord { path: "/a".into(), mode: 9, ..Default::default() };
         let later = other(Some(op_record::Kind::Create(create)));
         assert!(txn_from_record(Some(later)).is_err());

@@ -112,6 +112,15 @@ pub(super) fn entries() -> Vec<Vec<u8>> {
         Command::SessionTxn { session, epoch, seq, acked, txn: set(path).into() }
     }));
     commands.extend(session.map(|it| Command::Expire { lease: it.lease() }));
+    commands.extend(session.zip(Path::new("/a/p/q").ok()).into_iter().flat_map(
+        |(session, path)| {
+            let put = Op::Put { path: path.clone(), data: Bytes::from_static(b"new") };
+            let delete = Op::DeleteIfPresent { path };
+            let txns =
+                [put.clone().into(), delete.clone().into(), Txn::all([put]).or_else([delete])];
+            txns.map(|txn| Command::SessionTxn { session, epoch: 1, seq: 2, acked: 0, txn })
+        },
+    ));
     commands.push(Command::CompareStates { index: 9, version: 1, digest: 5 });
     let parts: Vec<Bytes> = commands.iter().map(Command::encode).collect();
     let one = |part: &Bytes| Entry::encode(1, 2, std::slice::from_ref(part)).to_vec();

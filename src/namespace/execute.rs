@@ -11,9 +11,10 @@ use crate::{
         access::Actor,
         history::Change,
         numbering::Numbering,
+        put::ParentBudget,
         session::{in_txn_bytes, outcome_bytes},
         tree::{New, Tree},
-        znode::{Stamp, Znode},
+        znode::{Stamp, Write, Znode},
     },
     op::{
         Acl, Body, Check, CreateMode, Field, Guard, Identities, LimitName, Op, OpError, Outcome,
@@ -74,8 +75,11 @@ struct Run<'a> {
     /// Counters are 32 bits wide.
     zookeeper: bool,
     at: Stamp,
-    /// Nodes that may still be removed as subtrees, or counted: a bound of all operations together.
+    /// Znodes that the remaining operations may remove as subtrees, count for a new quota, or
+    /// create as missing parents.
     nodes_left: u64,
+    /// Total length of the paths of the missing parents created so far.
+    parent_path_bytes: usize,
     /// Whether anything was written.
     wrote: bool,
 }
@@ -85,8 +89,17 @@ impl<'a> Run<'a> {
         let at = namespace.stamp();
         let Namespace { state, changes, lists_replaced, .. } = namespace;
         let nodes_left = state.parameters.subtree_nodes_max;
-        let wrote = false;
-        Self { state, changes, lists_replaced, actor, zookeeper, at, nodes_left, wrote }
+        Self {
+            state,
+            changes,
+            lists_replaced,
+            actor,
+            zookeeper,
+            at,
+            nodes_left,
+            parent_path_bytes: 0,
+            wrote: false,
+        }
     }
 
     /// All operations; after an error, what those before did is still there.
@@ -119,14 +132,16 @@ impl<'a> Run<'a> {
             }
             Op::Set { path, data, .. } => {
                 let data = step.given(data).map(|data| &data[..]);
-                let set = state.tree.set(path.clone(), data, version, who, self.at)?;
+                let set =
+                    state.tree.set(path.clone(), data, Write::Set { version }, who, self.at)?;
                 Ok(self.changed(set))
             }
-            Op::Delete { path, .. } => {
-                let deleted = state.tree.delete(path, version, who, self.at)?;
-                self.disown(&deleted.1);
-                Ok(self.changed(deleted))
-            }
+            Op::Put { path, data } => self.put(path, data),
+            Op::Delete { path, .. } => self.delete(path, version),
+            Op::DeleteIfPresent { path } => match self.delete(path, None) {
+                Err(OpError::NoNode { .. }) => Ok(Outcome::Absent),
+                result => result,
+            },
             Op::DeleteTree { path } => self.delete_tree(path),
             Op::SetAcl { path, acl, .. } => {
                 let set = state.tree.set_acl(path, acl, version, who, self.at)?;
@@ -225,6 +240,31 @@ impl<'a> Run<'a> {
             self.state.sessions.own(owner, created.1.path.shared());
         }
         Ok(self.changed(created))
+    }
+
+    fn put(&mut self, path: &Path, data: &[u8]) -> Result<Outcome, OpError> {
+        let who = &self.actor.who;
+        let Frozen { tree, parameters, .. } = &mut *self.state;
+        if tree.get(path.as_str()).is_some() {
+            let set = tree.set(path.clone(), Some(data), Write::Put, who, self.at)?;
+            return Ok(self.changed(set));
+        }
+        let budget =
+            ParentBudget { nodes_left: self.nodes_left, path_bytes_used: self.parent_path_bytes };
+        let parents = tree.plan_put(path, data.len(), budget, parameters, who);
+        // The plan has made every check that these creates make, so none of them fails midway.
+        for parent in parents.map_err(|error| self.of_txn(error))? {
+            self.nodes_left -= 1;
+            self.parent_path_bytes += parent.as_str().len();
+            self.create(&parent.into(), Some(&[]), CreateMode::Persistent, None)?;
+        }
+        self.create(&path.clone().into(), Some(data), CreateMode::Persistent, None)
+    }
+
+    fn delete(&mut self, path: &Path, version: Option<u64>) -> Result<Outcome, OpError> {
+        let deleted = self.state.tree.delete(path, version, &self.actor.who, self.at)?;
+        self.disown(&deleted.1);
+        Ok(self.changed(deleted))
     }
 
     fn grant(&mut self, ttl: Duration) -> Result<Outcome, OpError> {

@@ -22,6 +22,7 @@ mod list;
 mod names;
 mod numbering;
 mod past;
+mod put;
 mod quota;
 mod record;
 mod replica;
@@ -174,7 +175,10 @@ impl Namespace {
             _ => None,
         });
         let paths = ops.flatten().filter_map(|it| match it {
-            Op::Set { path, .. } | Op::Delete { path, .. } => Some(path.as_str()),
+            Op::Set { path, .. }
+            | Op::Put { path, .. }
+            | Op::Delete { path, .. }
+            | Op::DeleteIfPresent { path } => Some(path.as_str()),
             Op::Create { path, .. } => Some(path.as_str()),
             _ => None,
         });

@@ -4,7 +4,10 @@ use crate::{
     command::{Command, KeepAlive},
     config::{Config, ConfigError},
     id::{ClusterId, NodeId, Origin, Secret, SessionId},
-    namespace::{Applied, Namespace, View, znode::Stamp},
+    namespace::{
+        Applied, Namespace, View,
+        znode::{Stamp, Write},
+    },
     op::{Identities, Txn},
     path::Path,
 };
@@ -66,7 +69,10 @@ impl Replica {
     pub fn set_in_tree(&mut self, path: Path, data: &[u8]) -> bool {
         let state = &mut self.namespace.state;
         let at = Stamp { zxid: state.zxid, wall_ms: 0, clock_us: 0 };
-        state.tree.set(path, Some(data), None, &Identities::none(), at).is_ok()
+        state
+            .tree
+            .set(path, Some(data), Write::Set { version: None }, &Identities::none(), at)
+            .is_ok()
     }
 
     /// Renews sessions in one entry; how many were.

@@ -312,6 +312,7 @@ pub(super) fn outcome_bytes(outcome: &Outcome) -> u64 {
         | Outcome::Revoked { .. }
         | Outcome::Deleted
         | Outcome::DeletedTree { .. }
+        | Outcome::Absent
         | Outcome::Checked
         | Outcome::Exists(_)
         | Outcome::Closed => 0,

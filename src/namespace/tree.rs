@@ -26,7 +26,7 @@ use crate::{
         table::Table,
         walk::Walk,
         weight::Weight,
-        znode::{Attributes, Listing, Stamp, Value, Znode},
+        znode::{Attributes, Listing, Stamp, Value, Write, Znode},
     },
     op::{Acl, EventKind, Identities, Lifetime, LimitName, OpError, Outcome, Rights, Usage},
     path::{Path, PathPrefix},
@@ -177,7 +177,7 @@ impl Tree {
         &mut self,
         path: Path,
         data: Option<&[u8]>,
-        version: Option<u64>,
+        write: Write,
         who: &Identities,
         at: Stamp,
     ) -> Result<(Outcome, Change), OpError> {
@@ -185,14 +185,16 @@ impl Tree {
         // but waits at each step of a way that it takes.
         let znode = self.existing(&path)?;
         znode.require(path.as_str(), who, Rights::WRITE)?;
-        znode.check_version(&path, version, who)?;
+        if let Write::Set { version } = write {
+            znode.check_version(&path, version, who)?;
+        }
         let bytes = data.map_or(0, <[u8]>::len);
         let more = bytes.saturating_sub(znode.data().len());
         self.check_quotas(path.as_str(), quota::data(more), who)?;
         let hash = digest::of_path(path.as_str());
         let data_hash = digest::of_data(hash, znode.payload());
         let (listing, children) = (znode.listing(), znode.children());
-        let after = znode.replaced(path.as_str(), data, at);
+        let after = znode.replaced(path.as_str(), data, write, at);
         let stat = after.stat(listing, children);
         let replace = |znode: &mut Znode| std::mem::replace(&mut znode.value, after.clone());
         let Some((before, znode_hash)) = self.change_hashed(path.as_str(), hash, replace) else {
@@ -544,6 +546,6 @@ pub(super) fn is_below(path: &str, top: &str) -> bool {
 }
 
 /// The parent of a checked path is a path.
-fn checked(parent: &str) -> Path {
+pub(super) fn checked(parent: &str) -> Path {
     Path::from_shared_checked(Arc::from(parent))
 }

@@ -148,7 +148,13 @@ impl Znode {
     }
 
     /// Its value once its data is replaced.
-    pub(super) fn replaced(&self, path: &str, data: Option<&[u8]>, at: Stamp) -> Value {
+    pub(super) fn replaced(
+        &self,
+        path: &str,
+        data: Option<&[u8]>,
+        write: Write,
+        at: Stamp,
+    ) -> Value {
         let old = &self.value;
         let mut attributes = Attributes {
             mzxid: at.zxid,
@@ -159,6 +165,10 @@ impl Znode {
         let lasts = matches!(attributes.lifetime(), Lifetime::Ttl(_));
         if lasts && !Mutant::RewriteForgotten.active() {
             attributes.count_from(at.clock_us);
+        }
+        let persists = write == Write::Put && attributes.lifetime() == Lifetime::Container;
+        if persists && !Mutant::PutKeepsContainer.active() {
+            attributes.set_lifetime(Lifetime::Unlimited, 0);
         }
         Value::new(path, attributes, data)
     }
@@ -368,6 +378,21 @@ impl Attributes {
             Arc::make_mut(special).since_us = clock_us;
         }
     }
+
+    /// Replaces the lifetime, keeping the ACL and its version.
+    pub(super) fn set_lifetime(&mut self, lifetime: Lifetime, since_us: u64) {
+        let special = Special::new(self.kept_acl().cloned(), self.aversion(), lifetime, since_us);
+        self.special = special.map(Arc::new);
+    }
+}
+
+/// The operation that replaces the data of a znode.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Write {
+    /// Keeps the lifetime. If `version` is given, the znode must have that version.
+    Set { version: Option<u64> },
+    /// Makes a container persistent.
+    Put,
 }
 
 /// When a transaction happens.

@@ -294,7 +294,7 @@ fn of_refusal(refusal: ChangeRefusal) -> Option<RequestError> {
 
 const NO_MAJORITY_LEFT: u32 = 10;
 /// The first release that knows that reason.
-const NAMES_SILENT: Release = Release { major: 0, minor: 2 };
+const NAMES_SILENT: Release = Release::V0_2;
 
 #[cfg(test)]
 mod tests {

@@ -18,8 +18,15 @@ use crate::{
 #[derive(Debug, Default)]
 pub(super) struct Releases {
     told: BTreeMap<NodeId, Release>,
-    /// Since when all members can apply more than the rules in force.
-    ready_tick: Option<u64>,
+    /// Set on the leader while all members can apply later rules than those in force.
+    ready: Option<Ready>,
+}
+
+/// A release whose rules all members can apply, waiting for the upgrade delay.
+#[derive(Clone, Copy, Debug)]
+struct Ready {
+    release: Release,
+    since_tick: u64,
 }
 
 /// What an upgrade of the cluster waits for; see [`Status::upgrade`](super::Status::upgrade).
@@ -51,21 +58,35 @@ impl Node {
         if self.namespace.release() >= to {
             return None;
         }
-        let lacks = |id: &NodeId| {
-            let told = self.releases.told.get(id);
-            *id != self.config.id && told.is_none_or(|release| *release < to)
-        };
-        let held_back_by = self.membership.members.keys().copied().filter(lacks).collect();
-        Some(Upgrade { to, held_back_by })
+        Some(Upgrade { to, held_back_by: self.members_before(to) })
     }
 
-    /// Whether rules of this release are in force.
+    /// Returns the release of a member. Until it has sent a greeting, assumes the first release.
+    fn release_of(&self, member: NodeId) -> Release {
+        if member == self.config.id {
+            return self.config.release;
+        }
+        self.releases.of(member).unwrap_or(Release::FIRST)
+    }
+
+    /// Returns the members that are not known to run `release` or a later one.
+    fn members_before(&self, release: Release) -> BTreeSet<NodeId> {
+        let members = self.membership.members.keys().copied();
+        members.filter(|&member| self.release_of(member) < release).collect()
+    }
+
+    /// Returns the newest release whose rules this member and all others can apply.
+    fn common_release(&self) -> Release {
+        let releases = self.membership.members.keys().map(|&member| self.release_of(member));
+        releases.fold(self.config.release, Release::min)
+    }
+
+    /// Fails unless the rules of `needed` are in force.
     pub(super) fn check_release(&self, needed: Release) -> Result<(), SubmitError> {
         if self.namespace.release() >= needed {
             return Ok(());
         }
-        let held_back_by = self.upgrade().map_or_else(BTreeSet::new, |it| it.held_back_by);
-        Err(SubmitError::NeedsRelease { needed, held_back_by })
+        Err(SubmitError::NeedsRelease { needed, held_back_by: self.members_before(needed) })
     }
 
     /// The release whose rules can be put into force: this member's, if all run it.
@@ -79,18 +100,25 @@ impl Node {
         }
     }
 
-    /// A leader raises the rules when that is due.
+    /// On the leader, raises the rules to those of the oldest member's release when that is due.
+    ///
+    /// The target may be older than the leader's own release. Otherwise the rules in force in a
+    /// mixed cluster would depend on which member happens to lead.
     pub(super) fn tick_releases(&mut self) {
-        let is_ready = self.upgrade().is_some_and(|upgrade| upgrade.held_back_by.is_empty());
-        let Some(leadership) = self.leadership.as_mut().filter(|_| is_ready) else {
-            self.releases.ready_tick = None;
+        let target = self.common_release();
+        let can_raise = target > self.namespace.release();
+        let Some(leadership) = self.leadership.as_mut().filter(|_| can_raise) else {
+            self.releases.ready = None;
             return;
         };
         let tick = self.clock.tick;
-        let since = *self.releases.ready_tick.get_or_insert(tick);
+        // Each release gets the full delay, so that the upgrade to it can be rolled back.
+        let ready = self.releases.ready.filter(|ready| ready.release == target);
+        let ready = ready.unwrap_or(Ready { release: target, since_tick: tick });
+        self.releases.ready = Some(ready);
         let is_new = self.namespace.lineage() == Lineage::NONE;
-        if is_new || tick - since >= self.config.upgrade_delay_ticks() {
-            leadership.raise(self.config.release);
+        if is_new || tick - ready.since_tick >= self.config.upgrade_delay_ticks() {
+            leadership.raise(target);
         }
     }
 }

@@ -165,7 +165,6 @@ impl Node {
     }
 
     fn check_txn(&self, txn: &Txn) -> Result<(), SubmitError> {
-        let grows = |op: &Op| matches!(op, Op::Create { .. } | Op::Set { .. } | Op::Grant { .. });
         if self.disk.usage.is_full && txn.ops().any(grows) {
             return Err(SubmitError::DiskFull);
         }
@@ -183,7 +182,7 @@ impl Node {
         }
         // Before it is encoded: one long path may be named again and again.
         refuse_above(COMMAND_NAMES_MAX, txn.bytes())?;
-        if txn.is_for_all_releases() { Ok(()) } else { self.check_release(LONG_TXNS) }
+        self.check_release(txn.min_release())
     }
 
     fn origin_id(&self, ticket: Ticket) -> OriginId {
@@ -193,9 +192,25 @@ impl Node {
 }
 
 /// The first release that can change the limits of a cluster.
-const LIMITS_CHANGE: Release = Release { major: 0, minor: 2 };
-/// The first release that takes paths of more than 4,096 bytes, and as many operations.
-const LONG_TXNS: Release = Release { major: 0, minor: 2 };
+const LIMITS_CHANGE: Release = Release::V0_2;
+
+/// Returns whether an operation can add data, and so is refused while the disk is full.
+fn grows(op: &Op) -> bool {
+    match op {
+        Op::Create { .. } | Op::Set { .. } | Op::Put { .. } | Op::Grant { .. } => true,
+        Op::Delete { .. }
+        | Op::DeleteIfPresent { .. }
+        | Op::DeleteTree { .. }
+        | Op::Revoke { .. }
+        | Op::SetAcl { .. }
+        | Op::SetQuota { .. }
+        | Op::Check(_)
+        | Op::Get { .. }
+        | Op::GetAcl { .. }
+        | Op::Exists { .. }
+        | Op::List(_) => false,
+    }
+}
 
 fn refuse_above(max: usize, value: usize) -> Result<(), SubmitError> {
     let (limit, is_above) = (LimitName::TxnBytes, value > max);

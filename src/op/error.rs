@@ -204,7 +204,8 @@ pub enum LimitName {
     TxnBytes,
     /// Bytes of a transaction's results.
     ResultBytes,
-    /// Nodes that the operations of one transaction remove as subtrees, and count for quotas.
+    /// Nodes that the operations of one transaction remove as subtrees, count for quotas, and
+    /// create as missing parents.
     SubtreeNodes,
     /// Milliseconds that a node lives without a change.
     NodeTtl,
@@ -214,6 +215,8 @@ pub enum LimitName {
     QuotaBytes,
     /// Quotas above each other.
     NestedQuotas,
+    /// Total length of the paths of the missing parents that one transaction creates.
+    ParentPathBytes,
 }
 
 impl LimitName {
@@ -244,6 +247,7 @@ impl fmt::Display for LimitName {
             Self::QuotaNodes => "nodes",
             Self::QuotaBytes => "bytes of data",
             Self::NestedQuotas => "quotas above each other",
+            Self::ParentPathBytes => "path bytes of the parents that a transaction creates",
         })
     }
 }

@@ -6,6 +6,7 @@
 mod access;
 mod error;
 mod event;
+mod list;
 mod txn;
 
 use std::time::Duration;
@@ -15,6 +16,7 @@ use bytes::Bytes;
 use crate::{
     id::{LeaseId, SessionId, Zxid},
     path::{Path, PathPrefix},
+    release::Release,
 };
 
 pub(crate) use self::txn::{Body, Step};
@@ -25,6 +27,7 @@ pub use self::{
     },
     error::{LimitName, OpError},
     event::{Content, Detail, Event, EventKind, Filter},
+    list::{Child, Children, List, Page},
     txn::{Check, Field, Guard, Relation, Txn},
 };
 
@@ -116,6 +119,36 @@ pub enum Op {
         /// them.
         quota: Option<Quota>,
     },
+    /// Sets the data of a znode, creating the znode and its missing parents if necessary.
+    ///
+    /// If the znode exists, this is an unconditional [`Op::Set`] that also makes a container
+    /// persistent, and the outcome is [`Outcome::Set`]. An ephemeral znode keeps its owner. A TTL
+    /// znode keeps its TTL, which restarts as after any write.
+    ///
+    /// Otherwise the outcome is [`Outcome::Created`]. The new znodes are persistent and inherit the
+    /// ACL of the nearest existing ancestor, which must grant [`Rights::CREATE`]. The new parents
+    /// are empty. They count against [`subtree_nodes_max`](crate::Limits::subtree_nodes_max) and
+    /// [`Txn::PARENT_PATH_BYTES_MAX`]. If any part is refused, nothing changes.
+    ///
+    /// Requires the rules of release 0.3; see
+    /// [`SubmitError::NeedsRelease`](crate::SubmitError::NeedsRelease).
+    Put {
+        /// The znode.
+        path: Path,
+        /// The new data.
+        data: Bytes,
+    },
+    /// Deletes a childless znode, or succeeds without a change if the znode does not exist.
+    ///
+    /// The outcome is [`Outcome::Deleted`] or [`Outcome::Absent`]. In both cases the parent, if it
+    /// exists, must grant [`Rights::DELETE`].
+    ///
+    /// Requires the rules of release 0.3; see
+    /// [`SubmitError::NeedsRelease`](crate::SubmitError::NeedsRelease).
+    DeleteIfPresent {
+        /// The znode; not the root.
+        path: Path,
+    },
 }
 
 impl Op {
@@ -124,7 +157,9 @@ impl Op {
         match self {
             Self::Create { .. }
             | Self::Set { .. }
+            | Self::Put { .. }
             | Self::Delete { .. }
+            | Self::DeleteIfPresent { .. }
             | Self::DeleteTree { .. }
             | Self::SetAcl { .. }
             | Self::SetQuota { .. }
@@ -135,6 +170,29 @@ impl Op {
             | Self::Get { .. }
             | Self::Exists { .. }
             | Self::List(_) => false,
+        }
+    }
+
+    /// Returns the oldest release that can apply this kind of operation.
+    ///
+    /// A member stops at a log entry that it cannot decode, so these matches must not have a
+    /// wildcard arm: a new operation, mode or check must not compile until it names its release.
+    pub(crate) fn min_release(&self) -> Release {
+        match self {
+            Self::Create { mode, .. } => mode.min_release(),
+            Self::Check(guard) => guard.check.min_release(),
+            Self::Set { .. }
+            | Self::Delete { .. }
+            | Self::DeleteTree { .. }
+            | Self::Get { .. }
+            | Self::Exists { .. }
+            | Self::List(_)
+            | Self::SetAcl { .. }
+            | Self::GetAcl { .. }
+            | Self::Grant { .. }
+            | Self::Revoke { .. }
+            | Self::SetQuota { .. } => Release::FIRST,
+            Self::Put { .. } | Self::DeleteIfPresent { .. } => Release::V0_3,
         }
     }
 
@@ -150,6 +208,8 @@ impl Op {
             }
             Self::Check(Guard { path, .. })
             | Self::Set { path, .. }
+            | Self::Put { path, .. }
+            | Self::DeleteIfPresent { path }
             | Self::SetAcl { path, .. }
             | Self::GetAcl { path }
             | Self::SetQuota { path, .. }
@@ -165,7 +225,9 @@ impl Op {
     /// Bytes that it brings along, beside its paths.
     pub(crate) fn data_bytes(&self) -> usize {
         match self {
-            Self::Create { data, .. } | Self::Set { data, .. } => data.len(),
+            Self::Create { data, .. } | Self::Set { data, .. } | Self::Put { data, .. } => {
+                data.len()
+            }
             Self::Check(guard) => guard.check.data_bytes(),
             Self::SetAcl { acl, .. } => acl.bytes(),
             Self::GetAcl { .. }
@@ -174,6 +236,7 @@ impl Op {
             | Self::Revoke { .. }
             | Self::List(_)
             | Self::Delete { .. }
+            | Self::DeleteIfPresent { .. }
             | Self::DeleteTree { .. }
             | Self::Get { .. }
             | Self::Exists { .. } => 0,
@@ -267,6 +330,21 @@ impl CreateMode {
             | Self::SequentialLeased(_) => Lifetime::Unlimited,
         }
     }
+
+    /// Returns the oldest release that can create a znode in this mode.
+    fn min_release(self) -> Release {
+        match self {
+            Self::Persistent
+            | Self::Ephemeral
+            | Self::PersistentSequential
+            | Self::EphemeralSequential
+            | Self::Container
+            | Self::Ttl(_)
+            | Self::SequentialTtl(_)
+            | Self::Leased(_)
+            | Self::SequentialLeased(_) => Release::FIRST,
+        }
+    }
 }
 
 /// When the cluster removes a node by itself, beside the end of a lease that owns it.
@@ -280,144 +358,6 @@ pub enum Lifetime {
     Container,
     /// When it has no children and its data was not replaced for this time.
     Ttl(Duration),
-}
-
-/// A page of a node's children to be read: in byte order of their names, at one zxid.
-///
-/// ```
-/// use quorate::{Children, List, Path};
-/// let list = List::of("/locks/a".parse()?)
-///     .prefix("lock-")
-///     .only(Children::Ephemeral)
-///     .limit(100)
-///     .with_stat();
-/// assert_eq!(list.limit, 100);
-/// # Ok::<(), quorate::PathError>(())
-/// ```
-#[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub struct List {
-    /// The parent.
-    pub path: Path,
-    /// Only names after this one.
-    pub after: Option<String>,
-    /// Only names that begin so.
-    pub prefix: String,
-    /// Only children that live so.
-    pub only: Children,
-    /// At most this many; 0 and anything above mean [`List::LIMIT_MAX`].
-    pub limit: u32,
-    /// Whether each child comes with its stat.
-    pub with_stat: bool,
-    /// Whether each child comes with its data.
-    pub with_data: bool,
-}
-
-impl List {
-    /// The most children of one page.
-    pub const LIMIT_MAX: u32 = 1024;
-    /// Bytes of names, stats and data after which a page ends.
-    pub const BYTES_MAX: usize = 1 << 20;
-
-    /// The names of all children, from the first one on.
-    pub fn of(path: Path) -> Self {
-        Self {
-            path,
-            after: None,
-            prefix: String::new(),
-            only: Children::All,
-            limit: Self::LIMIT_MAX,
-            with_stat: false,
-            with_data: false,
-        }
-    }
-
-    /// Only names after this one: the next page, given [`Page::resume`].
-    #[must_use]
-    pub fn after(mut self, name: impl Into<String>) -> Self {
-        self.after = Some(name.into());
-        self
-    }
-
-    /// Only names that begin so.
-    #[must_use]
-    pub fn prefix(mut self, prefix: impl Into<String>) -> Self {
-        self.prefix = prefix.into();
-        self
-    }
-
-    /// Only children that live so.
-    #[must_use]
-    pub fn only(mut self, only: Children) -> Self {
-        self.only = only;
-        self
-    }
-
-    /// At most this many.
-    #[must_use]
-    pub fn limit(mut self, limit: u32) -> Self {
-        self.limit = limit;
-        self
-    }
-
-    /// Each child with its stat.
-    #[must_use]
-    pub fn with_stat(mut self) -> Self {
-        self.with_stat = true;
-        self
-    }
-
-    /// Each child with its data; those that may not be read come without.
-    #[must_use]
-    pub fn with_data(mut self) -> Self {
-        self.with_data = true;
-        self
-    }
-
-    /// The limit in force.
-    pub(crate) fn limit_in_force(&self) -> usize {
-        match self.limit {
-            0 => Self::LIMIT_MAX as usize,
-            limit => limit.min(Self::LIMIT_MAX) as usize,
-        }
-    }
-}
-
-/// Which children a [`List`] looks at.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Hash)]
-#[non_exhaustive]
-pub enum Children {
-    /// All of them.
-    #[default]
-    All,
-    /// Those that no lease owns.
-    Persistent,
-    /// Those that end with a session, or another lease.
-    Ephemeral,
-}
-
-/// What a [`List`] found.
-#[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub struct Page {
-    /// The children, in byte order of their names.
-    pub children: Vec<Child>,
-    /// If more may follow: the name to go on [`after`](List::after).
-    pub resume: Option<String>,
-    /// The parent's stat.
-    pub stat: Stat,
-}
-
-/// One child of a [`Page`].
-#[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub struct Child {
-    /// The last component of its path.
-    pub name: String,
-    /// Its stat, if asked for.
-    pub stat: Option<Stat>,
-    /// Its data, if asked for.
-    pub data: Option<Bytes>,
 }
 
 /// A page of the ephemeral nodes of a session.
@@ -552,6 +492,8 @@ pub enum Outcome {
     },
     /// The session is closed and its ephemeral nodes are gone.
     Closed,
+    /// [`Op::DeleteIfPresent`] found no znode and changed nothing.
+    Absent,
 }
 
 /// A reply of the replicated state machine: where it stands in the order, and what happened.

@@ -56,6 +56,18 @@ impl Check {
             _ => 0,
         }
     }
+
+    /// Returns the oldest release that can evaluate this check.
+    pub(super) fn min_release(&self) -> Release {
+        match self {
+            Self::Exists(_)
+            | Self::Version(_)
+            | Self::Czxid(_)
+            | Self::Owner(_)
+            | Self::Compare { .. }
+            | Self::Value { .. } => Release::FIRST,
+        }
+    }
 }
 
 /// A number of a [`Stat`](crate::Stat) that a [`Check`] compares.
@@ -182,6 +194,12 @@ impl Txn {
     /// The most guards of one transaction.
     pub const GUARDS_MAX: usize = 64;
 
+    /// The maximum total length of the paths of all parents that the [`Op::Put`]s of one
+    /// transaction create: 4 MiB, which is enough for any single path of up to 4,096 bytes.
+    ///
+    /// Each znode stores its full path, so this total is quadratic in the depth of a path.
+    pub const PARENT_PATH_BYTES_MAX: usize = 4 << 20;
+
     /// One operation; its outcome is the transaction's.
     pub fn new(op: Op) -> Self {
         Self::with_body(Body::One(op.into()))
@@ -297,10 +315,14 @@ impl Txn {
         self.guards.iter().map(guard).chain(self.ops().map(op)).fold(0, usize::saturating_add)
     }
 
-    /// Whether every release can take it, by its paths and the number of its operations.
-    pub(crate) fn is_for_all_releases(&self) -> bool {
-        self.path_bytes() <= Release::FIRST_PATH_BYTES_MAX
-            && self.ops().take(Release::FIRST_TXN_OPS_MAX + 1).count() <= Release::FIRST_TXN_OPS_MAX
+    /// Returns the oldest release that can apply this transaction, given its guards, the operations
+    /// of both branches, their number and the length of their paths.
+    pub(crate) fn min_release(&self) -> Release {
+        let is_long = self.path_bytes() > Release::FIRST_PATH_BYTES_MAX
+            || self.ops().count() > Release::FIRST_TXN_OPS_MAX;
+        let by_size = if is_long { Release::V0_2 } else { Release::FIRST };
+        let guards = self.guards.iter().map(|guard| guard.check.min_release());
+        guards.chain(self.ops().map(Op::min_release)).fold(by_size, Release::max)
     }
 
     /// The first limit that the transaction passes, with the value and what is allowed; looks at

@@ -64,6 +64,7 @@ fn outcome_to_record(outcome: &Outcome) -> proto::OutcomeRecord {
         Outcome::Set { stat } => Some(Record::Set(stat_to_record(stat))),
         Outcome::Deleted => Some(Record::Deleted(true)),
         Outcome::DeletedTree { nodes } => Some(Record::DeletedTree(*nodes)),
+        Outcome::Absent => Some(Record::Absent(true)),
         Outcome::Checked => Some(Record::Checked(true)),
         Outcome::AclSet { stat } => Some(Record::AclSet(stat_to_record(stat))),
         Outcome::Acl { acl, stat } => Some(Record::Acl(proto::AclOutcome {
@@ -111,6 +112,7 @@ fn outcome_from_record(record: proto::OutcomeRecord, alone: bool) -> Option<Outc
         Record::Set(stat) => Outcome::Set { stat: stat_from_record(&stat)? },
         Record::Deleted(_) => Outcome::Deleted,
         Record::DeletedTree(nodes) => Outcome::DeletedTree { nodes },
+        Record::Absent(_) => Outcome::Absent,
         Record::Checked(_) => Outcome::Checked,
         Record::AclSet(stat) => Outcome::AclSet { stat: stat_from_record(&stat)? },
         Record::Acl(record) => Outcome::Acl {
@@ -294,6 +296,7 @@ pub(crate) fn limit_name(limit: LimitName) -> &'static str {
         LimitName::Operations => "operations",
         LimitName::TxnBytes => "txn_bytes",
         LimitName::ResultBytes => "result_bytes",
+        LimitName::ParentPathBytes => "parent_path_bytes",
         LimitName::SubtreeNodes => "subtree_nodes",
         LimitName::NodeTtl => "node_ttl",
         LimitName::QuotaNodes => "quota_nodes",
@@ -310,7 +313,7 @@ pub(crate) fn limit_named(name: &[u8]) -> Option<LimitName> {
     LIMIT_NAMES.into_iter().find(|limit| limit_name(*limit).as_bytes() == name)
 }
 
-const LIMIT_NAMES: [LimitName; 18] = [
+const LIMIT_NAMES: [LimitName; 19] = [
     LimitName::PayloadBytes,
     LimitName::PathBytes,
     LimitName::WindowCount,
@@ -321,6 +324,7 @@ const LIMIT_NAMES: [LimitName; 18] = [
     LimitName::TxnBytes,
     LimitName::ResultBytes,
     LimitName::SubtreeNodes,
+    LimitName::ParentPathBytes,
     LimitName::NodeTtl,
     LimitName::QuotaNodes,
     LimitName::QuotaBytes,
@@ -396,6 +400,7 @@ mod tests {
         let lease = LeaseId::new(9).unwrap();
         let outcomes = vec![
             Outcome::DeletedTree { nodes: 3 },
+            Outcome::Absent,
             Outcome::Checked,
             Outcome::AclSet { stat },
             Outcome::Acl { acl: Acl::creator(), stat },

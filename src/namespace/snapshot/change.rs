@@ -161,7 +161,11 @@ fn replaced(
     } else {
         check(!stat.null || record.data.is_empty(), "null data has bytes")?;
         (before.mzxid, before.mtime_ms, before.version) = (stat.mzxid, stat.mtime_ms, stat.version);
-        if before.since_us() != record.since_us {
+        if (stat.lifetime, now.lifetime()) == (Lifetime::Container, Lifetime::Unlimited) {
+            // A put made the container persistent. No other write changes a lifetime.
+            check(now.owner.is_none(), "an ephemeral node was a container")?;
+            before.set_lifetime(Lifetime::Container, record.since_us);
+        } else if before.since_us() != record.since_us {
             before.count_from(record.since_us);
         }
         let data = (!stat.null).then_some(&record.data[..]);

@@ -11,7 +11,11 @@ fn needed(op: &Op) -> Option<(&'static str, Rights)> {
     match op {
         Op::Create { .. } => Some(("/p", Rights::CREATE)),
         Op::Set { .. } => Some(("/p/n", Rights::WRITE)),
-        Op::Delete { .. } | Op::DeleteTree { .. } => Some(("/p", Rights::DELETE)),
+        Op::Put { path, .. } if path.as_str() == "/p/n" => Some(("/p/n", Rights::WRITE)),
+        Op::Put { .. } => Some(("/p", Rights::CREATE)),
+        Op::Delete { .. } | Op::DeleteIfPresent { .. } | Op::DeleteTree { .. } => {
+            Some(("/p", Rights::DELETE))
+        }
         Op::Check(_) | Op::Get { .. } | Op::Exists { .. } => Some(("/p/n", Rights::READ)),
         Op::List(_) => Some(("/p/n", Rights::READ)),
         Op::SetAcl { .. } => Some(("/p/n", Rights::ADMIN)),
@@ -29,7 +33,12 @@ fn operations() -> Vec<Op> {
         create("/p/new", "", CreateMode::Persistent),
         create("/p/new-", "", CreateMode::PersistentSequential),
         set("/p/n", "x", None),
+        Op::Put { path: at(), data: "x".into() },
+        Op::Put { path: path("/p/new"), data: "x".into() },
+        Op::Put { path: path("/p/new/a/b"), data: "x".into() },
         delete("/p/n", None),
+        Op::DeleteIfPresent { path: at() },
+        Op::DeleteIfPresent { path: path("/p/none") },
         Op::DeleteTree { path: at() },
         Op::Check(Guard { path: at(), check: Check::Exists(true) }),
         Op::Get { path: at() },
