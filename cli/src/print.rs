@@ -12,7 +12,8 @@ use crate::ended::Ended;
 pub(crate) fn plain(text: &str) -> String {
     let steers = |it: char| {
         it.is_control() && !matches!(it, '\n' | '\t')
-            || matches!(it, '\u{200e}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+            || matches!(it, '\u{200e}'..='\u{200f}' | '\u{202a}'..='\u{202e}')
+            || matches!(it, '\u{2066}'..='\u{2069}')
     };
     let mut shown = String::with_capacity(text.len());
     for it in text.chars() {
@@ -104,7 +105,8 @@ mod tests {
     #[test]
     fn text_cannot_steer_a_terminal() {
         assert_eq!(plain("red\u{1b}[31m \u{202e}x"), "red\\u{1b}[31m \\u{202e}x");
-        assert_eq!(plain("Grüße\n\tan 世界"), "Grüße\n\tan 世界");
+        let harmless = "Gr\u{fc}\u{df}e\n\tan \u{4e16}\u{754c}";
+        assert_eq!(plain(harmless), harmless);
         assert_eq!(line("a\nb"), "a\\nb");
     }
 

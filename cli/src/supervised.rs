@@ -1,5 +1,5 @@
-//! The process that becomes the command of `lock` and `lead`: it ends with the one that has the lock,
-//! whatever ends that.
+//! The process that becomes the command of `lock` and `lead`: it ends with the one that has the
+//! lock, whatever ends that.
 
 use std::{ffi::OsString, io, os::unix::process::CommandExt as _, process::Command};
 

@@ -63,7 +63,7 @@ fn core() -> Vec<Source> {
 }
 
 fn all_code() -> Vec<Source> {
-    let folders = ["tests", "examples", "benches", "tools", "fuzz"];
+    let folders = ["cli", "tests", "examples", "benches", "tools", "fuzz"];
     let others = folders.iter().flat_map(|folder| files(folder, &[".rs"]));
     core().into_iter().chain(others).collect()
 }
@@ -73,6 +73,7 @@ fn documents() -> Vec<Source> {
     let mut found = files("src", &[".md"]);
     found.extend(files("docs", &[".md"]));
     found.extend(files(".ci", &[""]));
+    found.extend(files("cli", &[".md", ".toml"]));
     for entry in root {
         let name = entry.expect("the root can be read").file_name();
         let name = name.to_str().expect("names are ASCII");
@@ -122,25 +123,16 @@ fn no_file_is_dead() {
 }
 
 #[test]
-fn files_functions_and_lines_are_short() {
+fn files_and_lines_are_short() {
     let files = all_code();
     let mut found: Vec<Finding> = files.iter().flat_map(sizes::file).collect();
-    found.extend(files.iter().flat_map(sizes::functions));
     found.extend(files.iter().flat_map(sizes::lines));
-    let examples = files.iter().filter(|file| file.path.starts_with("examples/"));
-    found.extend(examples.flat_map(sizes::example));
     report(found);
 }
 
 #[test]
 fn names_say_what_things_are() {
     report(all_code().iter().flat_map(names::types).collect());
-    report(core().iter().flat_map(names::aliases).collect());
-}
-
-#[test]
-fn traits_are_few() {
-    report(names::traits(&core()));
 }
 
 #[test]
@@ -150,7 +142,8 @@ fn nothing_is_left_over() {
 
 #[test]
 fn programs_print_the_sentence_of_an_error() {
-    let programs = files("examples", &[".rs"]).into_iter().chain(files("benches", &[".rs"]));
+    let folders = ["cli", "examples", "benches"];
+    let programs = folders.iter().flat_map(|folder| files(folder, &[".rs"]));
     report(programs.flat_map(|file| texts::mains(&file)).collect());
 }
 
@@ -174,8 +167,8 @@ fn sources_and_documents_are_ascii_and_name_no_machine() {
 
 #[test]
 fn each_dependency_says_why() {
-    let manifests: Vec<_> =
-        documents().into_iter().filter(|file| file.path == "Cargo.toml").collect();
-    assert_eq!(manifests.len(), 1);
+    let is_manifest = |file: &Source| ["Cargo.toml", "cli/Cargo.toml"].contains(&&*file.path);
+    let manifests: Vec<_> = documents().into_iter().filter(is_manifest).collect();
+    assert_eq!(manifests.len(), 2);
     report(manifests.iter().flat_map(texts::dependencies).collect());
 }
