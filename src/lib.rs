@@ -188,6 +188,8 @@ mod manual {
     pub struct Members;
     #[doc = include_str!("../docs/service.md")]
     pub struct AService;
+    #[doc = include_str!("../docs/clients.md")]
+    pub struct Clients;
     #[cfg(feature = "tls")]
     #[doc = include_str!("../docs/securing.md")]
     pub struct Securing;

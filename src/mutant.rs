@@ -129,6 +129,10 @@ mutants! {
     // Recipes.
     OrderOfNames, "order-of-names", "recipes", "contenders queue by name, not by number";
     HeldPastLease, "held-past-lease", "recipes", "a holder does not look at its clock";
+    // Services.
+    WritesOvertake, "writes-overtake", "service", "writes that are queued together are reversed";
+    FollowsEmptyTree, "follows-empty-tree", "service", "a follower does not wait for the tree";
+    ClosesUnderJob, "closes-under-job", "service", "a service closes its session while jobs run";
 }
 
 impl Mutant {

@@ -10,7 +10,6 @@ use crate::{
         answer::ReadPromise,
         completion::{Adopt, Promise},
         desk::{Desk, Knock},
-        followed::FollowedCell,
         gateway::{GatewayCell, GatewayRequest},
         local::LocalCall,
         recipe::PlaceCell,
@@ -37,6 +36,7 @@ pub(crate) enum Call {
         /// What the handle had seen when it submitted.
         generation: u64,
         txn: Txn,
+        timeout: Timeout,
         promise: Promise<Written>,
     },
     /// Grants the session a lease.
@@ -111,12 +111,10 @@ pub(crate) enum Call {
         cell: Arc<Stream<Leadership>>,
     },
     Unobserve(u64),
-    /// Keeps this up to date.
-    Follow {
-        cell: Arc<FollowedCell>,
-        promise: Promise<()>,
-    },
-    Unfollow(Arc<FollowedCell>),
+    Unfollow(u64),
+    /// Completes when the sessions of a remote client have no request in flight.
+    #[cfg(feature = "tcp")]
+    Flush(Promise<()>),
     /// Changes the members.
     Change {
         request: Request,
@@ -134,6 +132,15 @@ pub(crate) enum Call {
         desk: Arc<Desk>,
         knocks: Vec<(u64, Knock)>,
     },
+}
+
+/// The time that a session's write waits for its response.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Timeout {
+    /// The request timeout.
+    Request,
+    /// Until the session ends. The caller enforces its own deadline.
+    Session,
 }
 
 /// A call that has waited too long for a host that can take nothing.
@@ -232,9 +239,9 @@ impl Call {
             Self::Lock { promise, .. } => promise.fill(Err(error)),
             Self::Campaign { promise, .. } => promise.fill(Err(error)),
             Self::Observe { cell, .. } => cell.end(error),
-            Self::Change { promise, .. } | Self::Follow { promise, .. } => {
-                promise.fill(Err(error));
-            }
+            Self::Change { promise, .. } => promise.fill(Err(error)),
+            #[cfg(feature = "tcp")]
+            Self::Flush(promise) => promise.fill(Err(error)),
             Self::Close { promise, .. } | Self::Release { promise, .. } => {
                 if let Some(promise) = promise {
                     promise.fill(Err(error));
@@ -244,8 +251,8 @@ impl Call {
             // Some of its requests are lost: nothing after them may be answered.
             Self::Gateway { gateway, .. } => gateway.end(error),
             Self::Remote { desk, .. } => desk.end(),
-            Self::Unfollow(cell) => drop(cell.drop_watch()),
-            Self::Progress(_)
+            Self::Unfollow(_)
+            | Self::Progress(_)
             | Self::Credit(..)
             | Self::Unwatch(_)
             | Self::Leave(_)

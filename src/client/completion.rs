@@ -19,19 +19,17 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::client::{Error, NodeGone, parked::Parked};
+use crate::client::{Error, NodeGone, parked::Parked, tasks::CancelOnDrop};
 
-/// The answer to a request, when it comes.
+/// The pending result of a request. Await it on any runtime, or call [`wait`](Self::wait).
 ///
-/// A request takes its course whether or not anybody waits: dropping this undoes nothing.
+/// The request is submitted by the call that returns this, and dropping this does not undo it.
 ///
-/// Tasks are woken on the node's thread, which waits meanwhile: a waker that blocks stalls the
-/// node. Those of the usual runtimes only put the task into a queue.
+/// Unless the call's documentation says otherwise, it completes within the request timeout
+/// ([`Limits::request_ticks_max`], 10 s by default) plus 5 %, even if there is no leader or the disk
+/// hangs. There is no need to wait for a leader before the first request.
 ///
-/// An answer always comes: at the latest after [`Limits::request_ticks_max`] (10 s unless set
-/// otherwise), while there is no leader for instance, or the node's disk hangs. There is no need to
-/// wait for a leader before the first request. Only what waits for others by nature waits longer: a
-/// place in a queue ([`Acquire`](crate::client::Acquire)), and streams.
+/// Wakers are called on the member's thread, so a waker that blocks stalls the member.
 ///
 /// [`Limits::request_ticks_max`]: crate::Limits::request_ticks_max
 ///
@@ -49,6 +47,7 @@ pub struct Completion<T> {
     state: Half<T>,
     /// Whoever waits keeps the answer from coming.
     simulated: bool,
+    _task: Option<CancelOnDrop>,
 }
 
 enum Half<T> {
@@ -58,7 +57,7 @@ enum Half<T> {
 
 impl<T> Completion<T> {
     pub(crate) fn ready(result: Result<T, Error>) -> Self {
-        Self { state: Half::Ready(Some(result)), simulated: false }
+        Self { state: Half::Ready(Some(result)), simulated: false, _task: None }
     }
 
     /// A completion and the promise that fills it.
@@ -66,11 +65,16 @@ impl<T> Completion<T> {
         let slot = Arc::new(Slot { state: Mutex::new(State::Waiting(None)) });
         let promise = Promise { slot: Some(Arc::clone(&slot)), submitted: false };
         let state = Half::Pending(slot);
-        (Self { state, simulated: false }, promise)
+        (Self { state, simulated: false, _task: None }, promise)
     }
 
     pub(crate) fn simulated(self, simulated: bool) -> Self {
         Self { simulated, ..self }
+    }
+
+    /// Ties a task to this completion.
+    pub(super) fn cancelling(self, task: CancelOnDrop) -> Self {
+        Self { _task: Some(task), ..self }
     }
 
     /// Blocks until the answer is there. It always comes: a node that ends answers everything.
@@ -190,9 +194,7 @@ impl<T> Promise<T> {
 impl<T> Drop for Promise<T> {
     fn drop(&mut self) {
         if let Some(slot) = self.slot.take() {
-            let submitted = self.submitted;
-            let why = "the node was stopped".into();
-            if let Some(waker) = slot.fill(Err(Error::Closed { why, submitted }), None) {
+            if let Some(waker) = slot.fill(Err(Error::stopped(self.submitted)), None) {
                 wake(waker);
             }
         }

@@ -1,4 +1,4 @@
-//! Why a request of a handle did not do what it asked.
+//! The error type of all handles.
 
 use std::time::Duration;
 
@@ -7,12 +7,15 @@ use thiserror::Error;
 use crate::{
     id::SessionId,
     op::OpError,
+    path::Path,
     recipes::Failure,
     request::{Detach, RequestError, SubmitError, Unknown, WatchEnd},
 };
 
-/// Why a request did not do what it asked. Ask it two things: may it be tried again, and may it
-/// have taken effect?
+/// The error of a call through any handle.
+///
+/// [`is_transient`](Self::is_transient) tells whether the cause can pass by itself, and
+/// [`outcome_unknown`](Self::outcome_unknown) whether the request may have been applied.
 ///
 /// ```
 /// use quorate::client::Error;
@@ -24,16 +27,15 @@ use crate::{
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The node did not take it. Nothing happened, and nothing will.
+    /// The request was refused at submission, and has no effect.
     #[error(transparent)]
     Submit(#[from] SubmitError),
-    /// The node took it, and it came to nothing, or nobody knows.
+    /// The request was submitted, and either failed or has an unknown outcome.
     #[error(transparent)]
     Request(#[from] RequestError),
-    /// Not sent, because an earlier write of this session was refused, and nobody had looked at its
-    /// answer when this one was submitted. So what was sent has no holes that the application does
-    /// not know of.
-    #[error("not sent: an earlier write was refused, and its answer was not looked at")]
+    /// The write was not sent, because an earlier write of the session was refused and its result
+    /// had not been read. This keeps the applied writes a prefix of the submitted ones.
+    #[error("not sent: an earlier write was refused and its result has not been read")]
     Withheld,
     /// Not sent: the session is over.
     #[error("session {session} is over: {cause}")]
@@ -53,6 +55,25 @@ pub enum Error {
     /// What the work has done stays done, except for what its fencing token has kept out.
     #[error("the lock was lost before the work had ended")]
     LockLost,
+    /// A write through a [`Term`](crate::service::Term) failed because the lock or leadership is no
+    /// longer held. The write is never applied after another holder has taken over.
+    #[error(
+        "the lock or leadership at {path} was lost; the write {}",
+        if *outcome_unknown { "may have been applied" } else { "was not applied" }
+    )]
+    #[non_exhaustive]
+    TermLost {
+        /// The path of the lock or election.
+        path: Path,
+        /// Whether the write had been sent and has no response.
+        outcome_unknown: bool,
+        /// The failed fencing guard, if the cluster refused the write.
+        cause: Option<Box<OpError>>,
+    },
+    /// The job has finished, but the cluster refused to release its lock or leadership. That stays
+    /// taken until the service is closed or its znode is deleted.
+    #[error("the job finished, but its lock stays taken until the service is closed: {0}")]
+    NotReleased(OpError),
     /// The [`Service`](crate::service::Service) was closed.
     #[error("the service was closed")]
     ServiceClosed,
@@ -115,8 +136,36 @@ impl Error {
             Self::Withheld | Self::Full { .. } | Self::NoRandomness { .. } => true,
             Self::PlaceLost => true,
             Self::WatchEnded(_) | Self::SessionOver { .. } | Self::Taken => false,
-            Self::LockLost | Self::ServiceClosed => false,
+            Self::LockLost | Self::TermLost { .. } | Self::NotReleased(_) => false,
+            Self::ServiceClosed => false,
         }
+    }
+
+    /// Returns whether the cause is temporary: no quorum, a timeout, overload, a full disk, or a
+    /// lost session, lock or watch. The operation can succeed later, with a new session, lock or
+    /// watch if that was lost.
+    ///
+    /// All other errors are permanent, such as an invalid path, a denied permission, an exceeded
+    /// limit or a stopped member.
+    ///
+    /// Unlike [`is_retryable`](Self::is_retryable), this includes errors whose
+    /// [outcome is unknown](Self::outcome_unknown). Repeat those only if that is harmless.
+    ///
+    /// ```
+    /// use quorate::client::Error;
+    /// assert!(Error::LockLost.is_transient());
+    /// assert!(!Error::ServiceClosed.is_transient());
+    /// ```
+    pub fn is_transient(&self) -> bool {
+        self.is_retryable()
+            || self.is_session_lost()
+            || matches!(
+                self,
+                Self::Request(RequestError::Unknown(_))
+                    | Self::WatchEnded(_)
+                    | Self::LockLost
+                    | Self::TermLost { .. }
+            )
     }
 
     /// How long to wait before the same request is taken, where that is known.
@@ -132,7 +181,8 @@ impl Error {
         match self {
             Self::Request(error) => error.outcome_unknown(),
             Self::Closed { submitted, .. } => *submitted,
-            Self::LockLost => true,
+            Self::LockLost | Self::NotReleased(_) => true,
+            Self::TermLost { outcome_unknown, .. } => *outcome_unknown,
             _ => false,
         }
     }
@@ -146,9 +196,34 @@ impl Error {
     /// ```
     pub fn op(&self) -> Option<&OpError> {
         match self {
-            Self::Request(RequestError::Op(error)) => Some(error),
+            Self::Request(RequestError::Op(error)) | Self::NotReleased(error) => Some(error),
+            Self::TermLost { cause, .. } => cause.as_deref(),
             _ => None,
         }
+    }
+
+    /// Returns the error of the failed operation, whether it was alone or in a transaction.
+    pub(crate) fn op_cause(&self) -> Option<&OpError> {
+        match self.op()? {
+            OpError::InTxn { cause, .. } => Some(cause),
+            cause => Some(cause),
+        }
+    }
+
+    /// Returns whether the znode or its parent does not exist.
+    pub(crate) fn is_no_node(&self) -> bool {
+        matches!(self.op_cause(), Some(OpError::NoNode { .. }))
+    }
+
+    /// Returns whether the request had no effect because its session had ended.
+    pub(crate) fn is_session_lost(&self) -> bool {
+        matches!(self, Self::SessionOver { .. } | Self::Submit(SubmitError::NotAttached { .. }))
+            || matches!(self.op(), Some(OpError::SessionEnded { .. } | OpError::Moved { .. }))
+    }
+
+    /// Returns the error of a request to a stopped host.
+    pub(crate) fn stopped(submitted: bool) -> Self {
+        Self::Closed { why: "the node was stopped".into(), submitted }
     }
 
     /// The outcome of a request of which nothing was heard in time.

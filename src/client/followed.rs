@@ -1,175 +1,254 @@
-//! What a handle follows: the host brings the news, whoever reads puts them together.
+//! The state that the host shares with the handles of a followed path.
 //!
-//! Invariant: the host hands over what happened before it answers whoever may know of it. So a
-//! reader that takes the news has all that handles of this member were told.
+//! The host records changes before it delivers any response that reflects them, so a reader sees
+//! every write that was acknowledged to this client. Only the newest unread state of each path is
+//! kept.
 
-use std::{mem, task::Waker};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    mem,
+    sync::atomic::{AtomicBool, Ordering},
+};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::{
-    client::{Error, completion::wake},
+    client::{Error, notify::Notify},
     id::Zxid,
-    namespace::View,
-    op::{Detail, Event, EventKind, Filter, Identities},
+    namespace::{Contents, View},
+    op::{Content, Detail, Event, EventKind, Filter, Identities, OpError},
     path::Path,
     remote::Placed,
-    request::{Caller, Watch, WatchId},
+    request::{Caller, Watch},
 };
 
-/// What the host and the handles of something that is followed share.
 #[derive(Debug)]
 pub(crate) struct FollowedCell {
-    filter: Filter,
+    pub(crate) id: u64,
+    pub(crate) path: Path,
+    pub(crate) scope: Scope,
+    pub(crate) freshness: Freshness,
+    /// Notified when [`version`](Self::version) changes.
+    pub(crate) changed: Notify,
     who: Identities,
-    news: Mutex<News>,
+    dropped: AtomicBool,
+    state: Mutex<State>,
 }
 
-/// What a reader has not taken yet, and how often something has happened.
+/// The znodes that are followed, relative to the path.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Scope {
+    Value,
+    Subtree,
+    EphemeralChildren,
+}
+
+/// The state that a follower starts from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Freshness {
+    /// The tree of a member that has caught up with the leader.
+    CaughtUp,
+    /// The member's tree as it is, which may be empty.
+    Local,
+}
+
 #[derive(Debug, Default)]
-pub(crate) struct News {
-    /// All that is there: what was known before is void.
-    pub(crate) start: Option<Start>,
-    /// What has happened since, in order.
-    pub(crate) events: Vec<Event>,
-    pub(crate) version: u64,
-    /// Why nothing more comes.
-    end: Option<Error>,
-    /// The transaction that the newest start shows: what came before it is no news.
-    since: Zxid,
-    wakers: Vec<Waker>,
-    watch: Option<WatchId>,
-    /// Nobody reads any more.
-    dropped: bool,
+struct State {
+    unread: Update,
+    version: u64,
+    /// The zxid of the newest snapshot, which already reflects all events up to it.
+    snapshot_zxid: Zxid,
+    /// The result of the first load, once there is one.
+    loaded: Option<Result<(), Error>>,
+    /// The reason why there will be no more changes.
+    ended: Option<Error>,
 }
 
-/// The znodes that are followed, at one moment.
+/// The changes that readers have not applied yet.
+#[derive(Debug, Default)]
+pub(crate) struct Update {
+    /// Replaces all earlier state.
+    pub(crate) snapshot: Option<Snapshot>,
+    /// To be applied after the snapshot.
+    pub(crate) changes: BTreeMap<Path, Change>,
+}
+
 #[derive(Debug)]
-pub(crate) enum Start {
-    /// One znode's data.
-    Node(Option<Bytes>),
-    /// Whoever reads looks for them: there may be many.
-    Tree(Box<View>),
-    /// What a client outside the cluster was told.
-    Nodes(Vec<Placed>),
+pub(crate) struct Change {
+    /// `None` if the znode was deleted.
+    pub(crate) data: Option<Bytes>,
+    /// Whether the znode was created after the last read, so that deleting it cancels the change.
+    is_new: bool,
+}
+
+/// The followed znodes at one zxid.
+#[derive(Debug)]
+pub(crate) struct Snapshot {
+    first: Vec<Placed>,
+    /// The remainder of a large subtree, which is walked by the reader instead of the host.
+    rest: Option<Box<Contents>>,
 }
 
 impl FollowedCell {
-    pub(crate) fn new(filter: Filter, who: Identities) -> Self {
-        Self { filter, who, news: Mutex::default() }
-    }
-
-    /// The filter's path.
-    pub(crate) fn path(&self) -> &Path {
-        self.filter.path()
-    }
-
-    pub(crate) fn caller(&self) -> Caller {
-        Caller::Plain(self.who.clone())
-    }
-
-    /// What keeps it up to date.
-    pub(crate) fn watch(&self) -> Watch {
-        Watch {
-            caller: self.caller(),
-            kinds: vec![EventKind::Created, EventKind::DataChanged, EventKind::Deleted],
-            detail: Detail::After,
-            // It never lags: what happens is told before any answer that shows it.
-            ..Watch::of(self.filter.clone(), u32::MAX)
+    pub(crate) fn new(
+        id: u64,
+        path: Path,
+        scope: Scope,
+        freshness: Freshness,
+        who: Identities,
+    ) -> Self {
+        Self {
+            id,
+            path,
+            scope,
+            freshness,
+            changed: Notify::default(),
+            who,
+            dropped: AtomicBool::new(false),
+            state: Mutex::default(),
         }
     }
 
-    /// The watch is armed. Returns `false` if nobody reads.
-    pub(crate) fn armed(&self, watch: WatchId) -> bool {
-        let mut news = self.news.lock();
-        news.watch = Some(watch);
-        !news.dropped
+    /// Returns the watch that keeps this cell up to date. Its credit is unlimited, because a
+    /// response could overtake the events of a watch that has run out.
+    pub(crate) fn watch(&self) -> Watch {
+        use EventKind::{AclChanged, Created, DataChanged, Deleted};
+        Watch {
+            caller: Caller::Plain(self.who.clone()),
+            // A change of the ACL carries the data of a znode that has become readable.
+            kinds: vec![Created, DataChanged, Deleted, AclChanged],
+            detail: Detail::After,
+            ..Watch::of(self.filter(), u32::MAX)
+        }
     }
 
-    /// Whoever reads begins anew, with this tree.
-    pub(crate) fn start(&self, view: View) {
-        let since = view.zxid();
-        let start = match &self.filter {
-            Filter::Node(path) => Start::Node(view.read(path).ok().map(|(data, _)| data)),
-            _ => Start::Tree(Box::new(view)),
-        };
-        self.start_with(since, start);
+    /// Replaces the state with that of a member's own tree.
+    pub(crate) fn load_view(&self, view: View) {
+        let is_hidden = matches!(view.stat(&self.path), Err(OpError::NoAuth { .. }));
+        if is_hidden && self.scope == Scope::Value && self.version() > 0 {
+            // The last known value stays.
+            self.state.lock().snapshot_zxid = view.zxid();
+            return;
+        }
+        let zxid = view.zxid();
+        let mut contents = Contents::new(view, &self.filter());
+        let first = contents.by_ref().take(EAGER_ZNODES);
+        let first: Vec<_> = first.map(|(path, content)| Placed { path, content }).collect();
+        let rest = (first.len() == EAGER_ZNODES).then(|| Box::new(contents));
+        self.load(zxid, Snapshot { first, rest });
     }
 
-    /// Whoever reads begins anew, with these znodes.
-    pub(crate) fn start_at(&self, since: Zxid, nodes: Vec<Placed>) {
-        self.start_with(since, Start::Nodes(nodes));
+    /// Replaces the state with the znodes that a member has sent.
+    pub(crate) fn load_znodes(&self, zxid: Zxid, znodes: Vec<Placed>) {
+        self.load(zxid, Snapshot { first: znodes, rest: None });
     }
 
-    fn start_with(&self, since: Zxid, start: Start) {
-        let before = self.change(|news| {
-            (news.since, news.version) = (since, news.version + 1);
-            (news.start.replace(start), mem::take(&mut news.events))
-        });
-        // Outside of the lock, for it may be the last view of an old tree.
-        drop(before);
+    /// Reports the result of loading. Only the first report counts.
+    pub(crate) fn set_loaded(&self, result: Result<(), Error>) {
+        if self.loaded().is_none() {
+            self.state.lock().loaded = Some(result);
+            self.changed.notify_all();
+        }
     }
 
-    /// Something has happened. Returns `false` if so much waits here that it is to start anew.
-    pub(crate) fn push(&self, events: Vec<Event>) -> bool {
-        self.change(|news| {
-            let since = news.since;
-            news.version += 1;
-            news.events.extend(events.into_iter().filter(|it| it.zxid > since));
-            news.events.len() <= EVENTS_MAX
-        })
+    /// Records the events of one transaction.
+    pub(crate) fn apply(&self, events: Vec<Event>) {
+        let mut state = self.state.lock();
+        let before = state.version;
+        for Event { zxid, kind, path, after, .. } in events {
+            if zxid <= state.snapshot_zxid {
+                continue;
+            }
+            state.version = before + 1;
+            let data = after.filter(|after| self.includes(&path, after)).map(|after| after.data);
+            match state.unread.changes.entry(path) {
+                Entry::Occupied(entry) if data.is_none() && entry.get().is_new => {
+                    entry.remove();
+                }
+                Entry::Occupied(mut entry) => entry.get_mut().data = data,
+                Entry::Vacant(entry) => {
+                    let is_new = kind == EventKind::Created && self.scope != Scope::Value;
+                    entry.insert(Change { data, is_new });
+                }
+            }
+        }
+        let has_changed = state.version > before;
+        drop(state);
+        if has_changed {
+            self.changed.notify_all();
+        }
     }
 
-    /// Nothing more comes.
-    pub(crate) fn end(&self, why: Error) {
-        self.change(|news| {
-            news.end.get_or_insert(why);
-        });
+    /// Reports that there will be no more changes.
+    pub(crate) fn end(&self, reason: Error) {
+        self.set_loaded(Err(reason.clone()));
+        self.state.lock().ended.get_or_insert(reason);
+        self.changed.notify_all();
     }
 
-    /// Nobody reads any more; returns the watch that is to end.
-    pub(crate) fn drop_watch(&self) -> Option<WatchId> {
-        let mut news = self.news.lock();
-        news.dropped = true;
-        news.watch.take()
+    /// Takes the unread changes, with the version that they lead to.
+    pub(crate) fn take(&self) -> (Update, u64) {
+        let mut state = self.state.lock();
+        (mem::take(&mut state.unread), state.version)
+    }
+
+    /// Reads a snapshot of this cell into a map.
+    pub(crate) fn read(&self, snapshot: Snapshot) -> BTreeMap<Path, Bytes> {
+        let first = snapshot.first.into_iter().map(|znode| (znode.path, znode.content));
+        first
+            .chain(snapshot.rest.into_iter().flatten())
+            .filter(|(path, content)| self.includes(path, content))
+            .map(|(path, content)| (path, content.data))
+            .collect()
+    }
+
+    /// Returns a number that grows with each change, and is 0 before the first load.
+    pub(crate) fn version(&self) -> u64 {
+        self.state.lock().version
+    }
+
+    pub(crate) fn loaded(&self) -> Option<Result<(), Error>> {
+        self.state.lock().loaded.clone()
+    }
+
+    pub(crate) fn ended(&self) -> Option<Error> {
+        self.state.lock().ended.clone()
+    }
+
+    /// Records that the last handle was dropped.
+    pub(crate) fn set_dropped(&self) {
+        self.dropped.store(true, Ordering::Release);
     }
 
     pub(crate) fn is_dropped(&self) -> bool {
-        self.news.lock().dropped
+        self.dropped.load(Ordering::Acquire)
     }
 
-    /// Takes what there is.
-    pub(crate) fn take(&self) -> News {
-        let mut news = self.news.lock();
-        let (start, events) = (news.start.take(), mem::take(&mut news.events));
-        News { start, events, version: news.version, ..News::default() }
+    fn load(&self, zxid: Zxid, snapshot: Snapshot) {
+        let update = Update { snapshot: Some(snapshot), changes: BTreeMap::new() };
+        let mut state = self.state.lock();
+        state.snapshot_zxid = zxid;
+        state.version += 1;
+        let outdated = mem::replace(&mut state.unread, update);
+        drop(state);
+        // Outside the lock: this may free the last view of an old tree.
+        drop(outdated);
+        self.changed.notify_all();
     }
 
-    /// Whether something has happened since this version. If not, `waker` is woken when it does.
-    pub(crate) fn is_newer(&self, than: u64, waker: &Waker) -> Result<bool, Error> {
-        let mut news = self.news.lock();
-        if news.version > than {
-            return Ok(true);
+    fn filter(&self) -> Filter {
+        match self.scope {
+            Scope::Value => Filter::Node(self.path.clone()),
+            Scope::Subtree | Scope::EphemeralChildren => Filter::Subtree(self.path.clone()),
         }
-        if let Some(end) = &news.end {
-            return Err(end.clone());
-        }
-        if !news.wakers.iter().any(|it| it.will_wake(waker)) {
-            news.wakers.push(waker.clone());
-        }
-        Ok(false)
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut News) -> T) -> T {
-        let mut news = self.news.lock();
-        let result = change(&mut news);
-        let wakers = mem::take(&mut news.wakers);
-        drop(news);
-        wakers.into_iter().for_each(wake);
-        result
+    fn includes(&self, path: &Path, content: &Content) -> bool {
+        self.scope != Scope::EphemeralChildren
+            || (content.stat.owner.is_some() && path.parent_str() == Some(self.path.as_str()))
     }
 }
 
-/// Events that wait for a reader, before it starts anew.
-const EVENTS_MAX: usize = 1024;
+/// A subtree below this size is copied at once, so that an unread follower retains no old tree.
+const EAGER_ZNODES: usize = 256;

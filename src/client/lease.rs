@@ -3,8 +3,8 @@
 use std::{
     fmt,
     sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
@@ -12,12 +12,14 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    client::{Completion, Session, States, Written, answer::ReadPromise},
+    client::{
+        Client, Completion, Session, States, Written, answer::ReadPromise, expiry::Expiry,
+        notify::Subscription, states::Observable,
+    },
     id::LeaseId,
     op::{CreateMode, LeaseStat, Op, Owned, Txn},
     path::{Path, PathPrefix},
     request::{Consistency, ReadOp},
-    time::as_micros,
 };
 
 /// A lease, kept alive as long as any clone of this handle lives; it keeps its session open, too.
@@ -80,9 +82,8 @@ impl Lease {
     /// The moment, on the clock of [`Client::now`](crate::client::Client::now), before which
     /// neither the lease nor its session can end.
     pub fn until(&self) -> Duration {
-        let LeaseCell { until_us, ttl, session, .. } = &*self.cell;
-        let own = Duration::from_micros(until_us.load(Ordering::Acquire));
-        session.client().earliest_end(own, *ttl).min(session.until())
+        let LeaseCell { expiry, session, .. } = &*self.cell;
+        expiry.until(&session.client().shared.clock).min(session.until())
     }
 
     /// Where it stands now; asks nobody.
@@ -101,9 +102,7 @@ impl Lease {
 
     /// How it stands, each time that this changes. Lost once its last handle is dropped, too.
     pub fn states(&self) -> States {
-        let cell = Arc::downgrade(&self.cell);
-        let look = move || cell.upgrade().map_or(LeaseState::Lost, |cell| Self { cell }.state());
-        States::new(self.cell.session.client(), look)
+        States::new(self.cell.session.client(), Arc::downgrade(&self.cell))
     }
 
     /// Makes a node that ends with the lease.
@@ -150,27 +149,36 @@ pub(crate) struct LeaseCell {
     pub(crate) id: LeaseId,
     pub(crate) ttl: Duration,
     session: Session,
-    until_us: AtomicU64,
+    pub(crate) expiry: Expiry,
     /// Whether it has ended, or a handle has revoked it.
     over: AtomicBool,
 }
 
 impl LeaseCell {
     pub(crate) fn new(id: LeaseId, ttl: Duration, session: Session, until: Duration) -> Self {
-        let (until_us, over) = (AtomicU64::new(as_micros(until)), AtomicBool::new(false));
-        Self { id, ttl, session, until_us, over }
-    }
-
-    pub(crate) fn renew(&self, until: Duration) {
-        self.until_us.fetch_max(as_micros(until), Ordering::AcqRel);
+        Self { id, ttl, session, expiry: Expiry::new(ttl, until), over: AtomicBool::new(false) }
     }
 
     pub(crate) fn end(&self) {
         self.over.store(true, Ordering::Release);
+        self.expiry.notify();
     }
 
     pub(crate) fn is_over(&self) -> bool {
         self.over.load(Ordering::Acquire)
+    }
+}
+
+impl Observable for Weak<LeaseCell> {
+    fn state(&self, _: &Client) -> LeaseState {
+        self.upgrade().map_or(LeaseState::Lost, |cell| Lease { cell }.state())
+    }
+
+    fn subscribe(&self, client: &Client, subscription: &mut Subscription) {
+        if let Some(cell) = self.upgrade() {
+            cell.expiry.subscribe(client, subscription);
+            cell.session.cell().subscribe(client, subscription);
+        }
     }
 }
 

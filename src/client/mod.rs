@@ -11,27 +11,34 @@
 //! library does not check: [`Client::with_identities`]. A session has those of the client that
 //! opened or attached it. A client without any is the world.
 
-pub(crate) mod alarms;
 pub(crate) mod answer;
 pub(crate) mod call;
 mod calls;
+mod clock;
 pub(crate) mod completion;
 pub(crate) mod desk;
 mod error;
+#[cfg(feature = "tcp")]
+pub(crate) mod exit;
+mod expiry;
 pub(crate) mod followed;
 pub(crate) mod gateway;
 pub(crate) mod lease;
 pub(crate) mod local;
 pub(crate) mod mailbox;
+pub(crate) mod notify;
 mod parked;
 pub(crate) mod recipe;
 pub(crate) mod session;
-mod states;
+pub(crate) mod shutdown;
+pub(crate) mod states;
 pub(crate) mod tasks;
 pub(crate) mod tenure;
+pub(crate) mod timers;
 pub(crate) mod watcher;
 
 use std::{
+    collections::BTreeMap,
     fmt, mem,
     sync::{
         Arc,
@@ -46,7 +53,6 @@ use parking_lot::Mutex;
 use crate::{
     Limits,
     client::{
-        alarms::Alarms,
         answer::ReadPromise,
         call::Call,
         calls::{WATCH_BUFFER, calls},
@@ -54,7 +60,9 @@ use crate::{
         followed::FollowedCell,
         local::LocalCall,
         mailbox::Mailbox,
+        shutdown::Services,
         tasks::Tasks,
+        timers::Timers,
         watcher::Stream,
     },
     id::{LeaseId, NodeId, Secret, Zxid},
@@ -69,6 +77,8 @@ use crate::{
 };
 
 pub use answer::Answer;
+pub use clock::Clock;
+pub(crate) use clock::Pauses;
 pub use completion::Completion;
 pub use error::Error;
 pub(crate) use error::NodeGone;
@@ -114,10 +124,13 @@ pub(crate) struct Shared {
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) clock: Clock,
     pub(crate) published: Published,
-    pub(crate) alarms: Alarms,
+    pub(crate) timers: Timers,
+    pub(crate) services: Services,
     pub(crate) tasks: Tasks,
-    /// What handles follow, from one node to the next.
-    pub(crate) followed: Mutex<Vec<Arc<FollowedCell>>>,
+    /// Followers that no node has adopted yet.
+    pub(crate) followed: Mutex<BTreeMap<u64, Arc<FollowedCell>>>,
+    /// The time after which a request fails. Set by the host.
+    pub(crate) request_timeout: Mutex<Duration>,
     next_id: AtomicU64,
     /// Handles of a client outside the cluster; `None` if they are those of a member.
     handles: Option<AtomicUsize>,
@@ -143,6 +156,8 @@ impl Clone for Hold {
 
 impl Drop for Hold {
     fn drop(&mut self) {
+        #[cfg(feature = "tcp")]
+        exit::install();
         if self.0.handles.as_ref().is_some_and(|it| it.fetch_sub(1, Ordering::AcqRel) == 1) {
             self.0.mailbox.nudge();
         }
@@ -357,11 +372,6 @@ impl Client {
         self.shared.clock.now()
     }
 
-    /// See [`Clock::earliest_end`].
-    fn earliest_end(&self, until: Duration, ttl: Duration) -> Duration {
-        self.shared.clock.earliest_end(until, ttl)
-    }
-
     /// The newest view that the host has published, which sees everything.
     pub(crate) fn published_view(&self) -> Option<View> {
         self.shared.published.view()
@@ -369,9 +379,26 @@ impl Client {
 
     /// Makes a call that is answered.
     pub(crate) fn ask<T>(&self, call: impl FnOnce(Promise<T>) -> Call) -> Completion<T> {
-        let (completion, promise) = Completion::pair();
+        let (completion, promise) = self.promise();
         self.call(call(promise));
-        completion.simulated(self.shared.mailbox.is_simulated())
+        completion
+    }
+
+    /// Returns a completion and the promise that fills it.
+    pub(crate) fn promise<T>(&self) -> (Completion<T>, Promise<T>) {
+        let (completion, promise) = Completion::pair();
+        (completion.simulated(self.shared.mailbox.is_simulated()), promise)
+    }
+
+    /// Returns the timeout of a call that consists of several requests. It is slightly longer than
+    /// theirs, so that a more precise error of the first request arrives before it.
+    pub(crate) fn call_timeout(&self) -> Duration {
+        let timeout = *self.shared.request_timeout.lock();
+        timeout.saturating_add(timeout / 20)
+    }
+
+    pub(crate) fn shared(&self) -> &Shared {
+        &self.shared
     }
 
     pub(crate) fn call(&self, call: Call) {
@@ -381,7 +408,7 @@ impl Client {
     /// Whether it is a client outside the cluster.
     #[cfg(feature = "sim")]
     pub(crate) fn is_outside(&self) -> bool {
-        self.shared.handles.is_some()
+        self.shared.is_remote()
     }
 
     pub(crate) fn next_id(&self) -> u64 {
@@ -413,7 +440,9 @@ impl Shared {
             mailbox,
             clock,
             published: Published::default(),
-            alarms: Alarms::default(),
+            timers: Timers::default(),
+            services: Services::default(),
+            request_timeout: Mutex::new(Duration::from_secs(10)),
             tasks: Tasks::default(),
             followed: Mutex::default(),
             next_id: AtomicU64::new(1),
@@ -427,6 +456,11 @@ impl Shared {
         Self { handles: Some(AtomicUsize::new(0)), ..Self::new(mailbox, clock) }
     }
 
+    /// Returns whether the handles are those of a remote client.
+    pub(crate) fn is_remote(&self) -> bool {
+        self.handles.is_some()
+    }
+
     /// Whether anybody has a handle.
     #[cfg(any(feature = "sim", feature = "tcp"))]
     pub(crate) fn has_handles(&self) -> bool {
@@ -438,91 +472,11 @@ impl Shared {
         let gone = NodeGone::Closed(why.to_owned());
         self.mailbox.vacate(&gone);
         let followed = mem::take(&mut *self.followed.lock());
-        followed.into_iter().for_each(|it| it.end(gone.error(false)));
-        self.alarms.end();
-        // Those that have just heard of it say why.
-        self.tasks.run(self);
-        self.tasks.end();
-    }
-}
-
-/// The monotonic clock of the handles: the same as the one of the node's ticks.
-#[derive(Clone)]
-pub struct Clock {
-    read: Arc<dyn Fn() -> Duration + Send + Sync>,
-    /// How long the pauses were in all that were noticed after a moment.
-    paused_since: Arc<dyn Fn(Duration) -> Duration + Send + Sync>,
-}
-
-/// Times that the clock did not count, as far as they have been noticed.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Pauses {
-    /// Newest first. The last one stands for all before it, too.
-    last: [Pause; PAUSES_MAX],
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Pause {
-    seen_at: Duration,
-    length: Duration,
-}
-
-impl Pauses {
-    pub(crate) const NONE: Self =
-        Self { last: [Pause { seen_at: Duration::ZERO, length: Duration::ZERO }; PAUSES_MAX] };
-
-    /// One more was noticed.
-    pub(crate) fn add(&mut self, seen_at: Duration, length: Duration) {
-        let [.., later, oldest] = &mut self.last;
-        later.length = later.length.saturating_add(oldest.length);
-        self.last.rotate_right(1);
-        self.last[0] = Pause { seen_at, length };
-    }
-
-    /// How long those were in all that were noticed after this moment.
-    pub(crate) fn since(&self, moment: Duration) -> Duration {
-        let later = self.last.iter().filter(|it| it.seen_at > moment);
-        later.fold(Duration::ZERO, |sum, it| sum.saturating_add(it.length))
-    }
-}
-
-/// Pauses that are told apart. A lease hardly lives through as many.
-const PAUSES_MAX: usize = 8;
-
-impl Clock {
-    /// The clock that this function reads; it must never go back, and may only run fast.
-    ///
-    /// ```
-    /// use std::time::Duration;
-    /// let stopped = quorate::client::Clock::new(|| Duration::from_secs(7));
-    /// assert_eq!(stopped.now(), Duration::from_secs(7));
-    /// ```
-    pub fn new(read: impl Fn() -> Duration + Send + Sync + 'static) -> Self {
-        Self { read: Arc::new(read), paused_since: Arc::new(|_| Duration::ZERO) }
-    }
-
-    pub(crate) fn with_pauses(
-        self,
-        since: impl Fn(Duration) -> Duration + Send + Sync + 'static,
-    ) -> Self {
-        Self { paused_since: Arc::new(since), ..self }
-    }
-
-    /// What it shows.
-    pub fn now(&self) -> Duration {
-        (self.read)()
-    }
-
-    /// Before when a lease cannot end that was renewed until then, for a time to live: a pause
-    /// after the renewal has taken its part of that.
-    fn earliest_end(&self, until: Duration, ttl: Duration) -> Duration {
-        until.saturating_sub((self.paused_since)(until.saturating_sub(ttl)))
-    }
-}
-
-impl fmt::Debug for Clock {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Clock({:?})", self.now())
+        followed.into_values().for_each(|it| it.end(gone.error(false)));
+        self.timers.stop();
+        // Lets the tasks that were just woken report the reason.
+        self.tasks.run();
+        self.tasks.stop();
     }
 }
 
@@ -554,24 +508,5 @@ impl Published {
     /// Replaces the view, and gives back the old one to be dropped outside the lock.
     pub(crate) fn publish(&self, view: Option<View>) -> Option<View> {
         std::mem::replace(&mut *self.view.lock(), view)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_pause_takes_its_part_of_what_was_renewed_before_it() {
-        let second = Duration::from_secs(1);
-        let clock = Clock::new(move || 20 * second);
-        let mut pauses = Pauses::NONE;
-        // A wall clock that is corrected now and then looks like pauses, and they add up.
-        (1..=100).for_each(|_| pauses.add(9 * second, second / 5));
-        pauses.add(15 * second, 7 * second);
-        let clock = clock.with_pauses(move |moment| pauses.since(moment));
-        assert_eq!(clock.earliest_end(24 * second, 10 * second), 17 * second);
-        assert_eq!(clock.earliest_end(25 * second, 10 * second), 25 * second);
-        assert_eq!(clock.earliest_end(38 * second, 30 * second), 11 * second, "it saw all");
     }
 }

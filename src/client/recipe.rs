@@ -16,7 +16,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::{
-    client::{Completion, Error, Session, States, Written, call::Call, tenure::Tenure},
+    client::{
+        Completion, Error, Session, States, Written, call::Call, completion::Promise,
+        notify::Notify, tenure::Tenure,
+    },
     id::Zxid,
     op::{Guard, Op, OpError, Txn},
     path::Path,
@@ -287,12 +290,18 @@ impl Held {
         &self.tenure
     }
 
-    pub(crate) fn give_up(mut self) -> Completion<()> {
+    fn give_up(self) -> Completion<()> {
+        let (released, promise) = self.place.session.client().promise();
+        self.release(Some(promise));
+        released
+    }
+
+    /// Releases the lock, and fills `promise` when its znode has been deleted.
+    pub(crate) fn release(mut self, promise: Option<Promise<()>>) {
         self.place.given_up = true;
         self.place.cell.give_up();
         let cell = Arc::clone(&self.place.cell);
-        let release = |promise| Call::Release { cell, promise: Some(promise) };
-        self.place.session.client().ask(release)
+        self.place.session.client().call(Call::Release { cell, promise });
     }
 }
 
@@ -333,6 +342,8 @@ pub(crate) struct PlaceCell {
     phase: Mutex<PlacePhase>,
     /// The handle has given it up: whatever the host says yet, it is held no more.
     given_up: AtomicBool,
+    /// Notified when the phase changes.
+    pub(super) changed: Notify,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -346,8 +357,8 @@ pub(crate) enum PlacePhase {
 
 impl PlaceCell {
     pub(crate) fn new(id: u64) -> Self {
-        let (phase, given_up) = (Mutex::new(PlacePhase::Waiting(None)), AtomicBool::new(false));
-        Self { id, phase, given_up }
+        let phase = Mutex::new(PlacePhase::Waiting(None));
+        Self { id, phase, given_up: AtomicBool::new(false), changed: Notify::default() }
     }
 
     pub(super) fn phase(&self) -> PlacePhase {
@@ -359,10 +370,12 @@ impl PlaceCell {
 
     fn give_up(&self) {
         self.given_up.store(true, Ordering::Release);
+        self.changed.notify_all();
     }
 
     pub(crate) fn set(&self, phase: PlacePhase) {
         *self.phase.lock() = phase;
+        self.changed.notify_all();
     }
 }
 

@@ -15,11 +15,14 @@ use crate::{
     client::{
         Acquire, Answer, Client, Completion, Error, Lease, LeaseState, States, Watcher, Written,
         answer::ReadPromise,
-        call::Call,
+        call::{Call, Timeout},
         calls::{WATCH_BUFFER, calls},
         completion::{Adopt, Promise},
+        expiry::Expiry,
         local::LocalCall,
+        notify::Subscription,
         recipe::{LeaderGuard, LockGuard, PlaceCell, QueuePlace},
+        states::Observable,
     },
     id::{LeaseId, Secret, SessionId, Zxid},
     namespace::{Past, View},
@@ -27,7 +30,6 @@ use crate::{
     path::{Path, PathPrefix},
     recipes::Layout,
     request::{Caller, Consistency, Detach, Read, ReadOp, Watch},
-    time::as_micros,
 };
 
 /// A session, kept alive as long as any clone of this handle, or any guard made with it, lives.
@@ -84,7 +86,7 @@ impl Session {
     /// What it reads, it reads after all writes that this session has submitted before; so do the
     /// other calls that read, and they see what the session may.
     pub fn txn(&self, txn: Txn) -> Completion<Written> {
-        self.client().txn_of(&self.handle.cell, txn)
+        self.client().txn_of(&self.handle.cell, txn, Timeout::Request)
     }
 
     calls!();
@@ -177,7 +179,7 @@ impl Session {
     /// Ends the session after everything submitted before; its ephemeral nodes go.
     pub fn close(self) -> Completion<()> {
         let session = Arc::clone(&self.handle.cell);
-        session.closing.store(1, Ordering::Release);
+        session.begin_closing();
         self.client().ask(|promise| Call::Close { session, promise: Some(promise) })
     }
 
@@ -185,7 +187,7 @@ impl Session {
     /// live is over.
     pub fn leave(self) -> SessionKey {
         let cell = &self.handle.cell;
-        cell.closing.store(1, Ordering::Release);
+        cell.begin_closing();
         self.client().call(Call::Leave(Arc::clone(cell)));
         self.key()
     }
@@ -224,8 +226,7 @@ impl Session {
 
     /// How it stands, each time that this changes.
     pub fn states(&self) -> States {
-        let (cell, client) = (Arc::clone(self.cell()), self.client().clone());
-        States::new(self.client(), move || cell.state(&client))
+        States::new(self.client(), Arc::clone(self.cell()))
     }
 
     /// Why the session is over, once that is known.
@@ -279,7 +280,7 @@ struct SessionHandle {
 
 impl Drop for SessionHandle {
     fn drop(&mut self) {
-        if self.cell.closing.swap(1, Ordering::AcqRel) == 0 && self.cell.over().is_none() {
+        if self.cell.begin_closing() && self.cell.over().is_none() {
             let session = Arc::clone(&self.cell);
             let promise = None;
             self.client.call(Call::Close { session, promise });
@@ -298,7 +299,7 @@ pub(crate) struct SessionCell {
     /// Writes that the inbox refused, and how many of these refusals the application has seen.
     overflows: AtomicU64,
     overflows_seen: Arc<AtomicU64>,
-    until_us: AtomicU64,
+    pub(crate) expiry: Expiry,
     /// 0, or why it is over.
     over: AtomicU8,
     /// 1 once a handle has closed or left it.
@@ -315,7 +316,7 @@ impl SessionCell {
             generation: Arc::default(),
             overflows: AtomicU64::new(0),
             overflows_seen: Arc::default(),
-            until_us: AtomicU64::new(as_micros(until)),
+            expiry: Expiry::new(ttl, until),
             over: AtomicU8::new(0),
             closing: AtomicU8::new(0),
         }
@@ -346,8 +347,11 @@ impl SessionCell {
         self.closing.load(Ordering::Acquire) != 0
     }
 
-    pub(crate) fn renew(&self, until: Duration) {
-        self.until_us.fetch_max(as_micros(until), Ordering::AcqRel);
+    /// Marks the session as closed or left. Returns `false` if it already was.
+    fn begin_closing(&self) -> bool {
+        let was_open = self.closing.swap(1, Ordering::AcqRel) == 0;
+        self.expiry.notify();
+        was_open
     }
 
     pub(crate) fn end(&self, cause: Detach) {
@@ -358,11 +362,12 @@ impl SessionCell {
             Detach::NodeEnded => 4,
         };
         let _ = self.over.compare_exchange(0, code, Ordering::AcqRel, Ordering::Acquire);
+        self.expiry.notify();
     }
 
     /// The moment, on the clock of this client, before which it cannot end.
     pub(crate) fn until(&self, client: &Client) -> Duration {
-        client.earliest_end(self.renewed_until(), self.ttl)
+        self.expiry.until(&client.shared.clock)
     }
 
     /// Where it stands, by the clock of this client.
@@ -376,10 +381,6 @@ impl SessionCell {
             true => LeaseState::Held { until },
             false => LeaseState::Suspended,
         }
-    }
-
-    fn renewed_until(&self) -> Duration {
-        Duration::from_micros(self.until_us.load(Ordering::Acquire))
     }
 
     pub(crate) fn over(&self) -> Option<Detach> {
@@ -399,12 +400,22 @@ impl SessionCell {
     }
 }
 
+impl Observable for Arc<SessionCell> {
+    fn state(&self, client: &Client) -> LeaseState {
+        SessionCell::state(self, client)
+    }
+
+    fn subscribe(&self, client: &Client, subscription: &mut Subscription) {
+        self.expiry.subscribe(client, subscription);
+    }
+}
+
 impl fmt::Debug for SessionCell {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Session")
             .field("id", &self.id)
             .field("epoch", &self.epoch)
-            .field("until", &self.renewed_until())
+            .field("until", &self.expiry.renewed_until())
             .field("over", &self.over())
             .finish()
     }
@@ -412,10 +423,15 @@ impl fmt::Debug for SessionCell {
 
 impl Client {
     /// Submits a transaction of a session that this client has attached, without keeping it open.
-    pub(super) fn txn_of(&self, session: &Arc<SessionCell>, txn: Txn) -> Completion<Written> {
+    pub(crate) fn txn_of(
+        &self,
+        session: &Arc<SessionCell>,
+        txn: Txn,
+        timeout: Timeout,
+    ) -> Completion<Written> {
         let session = Arc::clone(session);
         let generation = session.generation.load(Ordering::Acquire);
-        self.ask(|promise| Call::SessionTxn { session, generation, txn, promise })
+        self.ask(|promise| Call::SessionTxn { session, generation, txn, timeout, promise })
     }
 }
 

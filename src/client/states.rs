@@ -4,21 +4,27 @@ use std::{
     fmt,
     future::{Future, poll_fn},
     mem::{Discriminant, discriminant},
-    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
 
-use crate::client::{Client, LeaseState, alarms::Alarm};
+use crate::client::{Client, LeaseState, notify::Subscription};
 
-/// How something that is held stands, each time that this changes: a session, a lease, a lock, a
-/// leadership, a registration.
+/// Something that has a [`LeaseState`].
+pub(crate) trait Observable: Send + Sync {
+    fn state(&self, client: &Client) -> LeaseState;
+
+    /// Subscribes to everything that can change the state.
+    fn subscribe(&self, client: &Client, subscription: &mut Subscription);
+}
+
+/// A stream of the state changes of a session, lease, lock, leadership or registration.
 ///
-/// The first state is the present one. Whoever looks late sees the newest state only, never an
-/// older one after a newer one, and a renewal is no change. [`LeaseState::Lost`] is the last.
+/// The first item is the current state, and [`LeaseState::Lost`] is the last. A slow reader sees
+/// only the newest state. A renewal is not a change.
 ///
-/// The clock decides: the reader is woken when the time is over, also if the member hears nothing
-/// from the others. It keeps nothing alive of what it looks at.
+/// The reader is woken when the lease's deadline passes, even if the member is partitioned. The
+/// stream does not keep the observed handle alive.
 ///
 /// ```no_run
 /// # fn example(session: quorate::client::Session) -> Result<(), Box<dyn std::error::Error>> {
@@ -37,17 +43,15 @@ use crate::client::{Client, LeaseState, alarms::Alarm};
 #[must_use = "it tells nothing until it is asked"]
 pub struct States {
     client: Client,
-    look: Arc<dyn Fn() -> LeaseState + Send + Sync>,
-    told: Option<Discriminant<LeaseState>>,
-    alarm: Option<Alarm>,
+    source: Box<dyn Observable>,
+    reported: Option<Discriminant<LeaseState>>,
+    subscription: Subscription,
 }
 
 impl States {
-    pub(crate) fn new(
-        client: &Client,
-        look: impl Fn() -> LeaseState + Send + Sync + 'static,
-    ) -> Self {
-        Self { client: client.clone(), look: Arc::new(look), told: None, alarm: None }
+    pub(crate) fn new(client: &Client, source: impl Observable + 'static) -> Self {
+        let subscription = Subscription::default();
+        Self { client: client.clone(), source: Box::new(source), reported: None, subscription }
     }
 
     /// Blocks until the next state, at most for `timeout`. `None` when none came in time, and after
@@ -68,25 +72,13 @@ impl States {
 
     /// The next state, for a `Stream` of any library; `None` after the last.
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<LeaseState>> {
-        if self.told == Some(discriminant(&LeaseState::Lost)) {
+        if self.reported == Some(discriminant(&LeaseState::Lost)) {
             return Poll::Ready(None);
         }
-        if let Some(state) = self.news() {
-            return Poll::Ready(Some(state));
-        }
-        if !self.alarm.as_ref().is_some_and(|it| it.pass_to(cx.waker())) {
-            let (look, told) = (Arc::clone(&self.look), self.told);
-            let until = move || {
-                let state = look();
-                (Some(discriminant(&state)) == told).then_some(match state {
-                    LeaseState::Held { until } => until,
-                    _ => Duration::MAX,
-                })
-            };
-            self.alarm = Some(Alarm::set(&self.client, cx.waker(), until));
-        }
-        // It may have changed before the alarm was set.
-        self.news().map_or(Poll::Pending, |state| Poll::Ready(Some(state)))
+        self.subscription.reset(cx.waker());
+        self.subscription.add(&self.client.shared.timers.on_stop);
+        self.source.subscribe(&self.client, &mut self.subscription);
+        self.changed_state().map_or(Poll::Pending, |state| Poll::Ready(Some(state)))
     }
 
     /// Ends when it is lost, for good.
@@ -100,17 +92,19 @@ impl States {
         while self.next_async().await.is_some() {}
     }
 
-    /// The present state, unless it was told.
-    fn news(&mut self) -> Option<LeaseState> {
-        let state = match self.client.is_over() {
-            true => LeaseState::Lost,
-            false => (self.look)(),
+    /// Returns the current state, unless it was the last one reported.
+    fn changed_state(&mut self) -> Option<LeaseState> {
+        let state = if self.client.is_stopped() {
+            LeaseState::Lost
+        } else {
+            self.source.state(&self.client)
         };
         let kind = Some(discriminant(&state));
-        if self.told == kind {
+        if self.reported == kind {
             return None;
         }
-        (self.told, self.alarm) = (kind, None);
+        self.reported = kind;
+        self.subscription = Subscription::default();
         Some(state)
     }
 }
@@ -127,6 +121,6 @@ impl Iterator for States {
 
 impl fmt::Debug for States {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "States(now {:?})", (self.look)())
+        write!(f, "States(now {:?})", self.source.state(&self.client))
     }
 }

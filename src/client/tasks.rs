@@ -1,7 +1,6 @@
-//! Steps that go on by themselves, without a runtime: the host polls them in its turns.
+//! A minimal executor for the crate's own background work. The host polls it in its turns.
 //!
-//! They are the crate's own, make calls like any handle, and never block or take long. What they
-//! hold is dropped when the host ends.
+//! Tasks make calls like any handle, and must not block. They are dropped when the host stops.
 
 use std::{
     collections::BTreeMap,
@@ -10,15 +9,12 @@ use std::{
     mem,
     pin::Pin,
     sync::{Arc, Weak},
-    task::{Context, Wake},
+    task::{Context, Wake, Waker},
 };
 
 use parking_lot::Mutex;
 
-use crate::client::{
-    Client, Completion, Error, Shared,
-    completion::{Promise, guarded},
-};
+use crate::client::{Client, Completion, Error, Shared, completion::guarded};
 
 #[derive(Debug, Default)]
 pub(crate) struct Tasks {
@@ -27,42 +23,56 @@ pub(crate) struct Tasks {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Those that wait; one that is being polled is not among them.
+    /// All tasks except the one that is being polled.
     waiting: BTreeMap<u64, Task>,
     woken: Vec<u64>,
-    /// The host has ended.
-    over: bool,
+    cancelled: Vec<u64>,
+    stopped: bool,
 }
 
-struct Task(Pin<Box<dyn Future<Output = ()> + Send>>);
+struct Task {
+    future: Pin<Box<dyn Future<Output = ()> + Send>>,
+    waker: Waker,
+}
 
 impl Tasks {
-    /// Polls those that were woken, each once. Returns whether there were any.
-    pub(crate) fn run(&self, shared: &Arc<Shared>) -> bool {
-        let woken = mem::take(&mut self.state.lock().woken);
+    /// Drops cancelled tasks and polls woken ones. Returns whether there were any.
+    pub(crate) fn run(&self) -> bool {
+        let mut state = self.state.lock();
+        let woken = mem::take(&mut state.woken);
+        let cancelled = mem::take(&mut state.cancelled);
+        drop(state);
+        for &id in &cancelled {
+            drop(self.take(id));
+        }
         for &id in &woken {
-            let Some(mut task) = self.state.lock().waiting.remove(&id) else {
-                continue;
-            };
-            let waker = Arc::new(TaskWaker { shared: Arc::downgrade(shared), id }).into();
+            let Some(mut task) = self.take(id) else { continue };
+            let mut cx = Context::from_waker(&task.waker);
             let mut is_pending = false;
-            guarded(|| {
-                is_pending = task.0.as_mut().poll(&mut Context::from_waker(&waker)).is_pending()
-            });
+            guarded(|| is_pending = task.future.as_mut().poll(&mut cx).is_pending());
             if is_pending {
                 self.state.lock().waiting.insert(id, task);
             }
         }
-        !woken.is_empty()
+        !(woken.is_empty() && cancelled.is_empty())
     }
 
-    /// The host has ended: drops them, and takes no more.
-    pub(crate) fn end(&self) {
+    /// Drops all tasks, and accepts no more.
+    pub(crate) fn stop(&self) {
         let mut state = self.state.lock();
-        state.over = true;
+        state.stopped = true;
         let waiting = mem::take(&mut state.waiting);
         drop(state);
         drop(waiting);
+    }
+
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
+        self.state.lock().waiting.len()
+    }
+
+    fn take(&self, id: u64) -> Option<Task> {
+        self.state.lock().waiting.remove(&id)
     }
 }
 
@@ -72,40 +82,74 @@ impl fmt::Debug for Task {
     }
 }
 
-struct TaskWaker {
+struct TaskHandle {
     shared: Weak<Shared>,
     id: u64,
 }
 
-impl Wake for TaskWaker {
-    fn wake(self: Arc<Self>) {
-        if let Some(shared) = self.shared.upgrade() {
-            shared.tasks.state.lock().woken.push(self.id);
+impl TaskHandle {
+    fn enqueue(&self, list: fn(&mut State) -> &mut Vec<u64>) {
+        let Some(shared) = self.shared.upgrade() else { return };
+        let mut state = shared.tasks.state.lock();
+        if !state.stopped {
+            list(&mut state).push(self.id);
+            drop(state);
             shared.mailbox.nudge();
         }
     }
 }
 
+impl Wake for TaskHandle {
+    fn wake(self: Arc<Self>) {
+        self.enqueue(|state| &mut state.woken);
+    }
+}
+
+/// Cancels a task when it is dropped.
+pub(super) struct CancelOnDrop(Arc<TaskHandle>);
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        self.0.enqueue(|state| &mut state.cancelled);
+    }
+}
+
 impl Client {
-    /// Does this in the turns of the host, whether or not anybody waits for it.
+    /// Runs `work` on the host, even if the returned completion is dropped.
     pub(crate) fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, Error>> + Send + 'static,
     ) -> Completion<T> {
-        let (completion, promise): (_, Promise<T>) = Completion::pair();
-        let task = Task(Box::pin(async move { promise.fill(work.await) }));
+        let (completion, promise) = self.promise();
+        self.spawn(async move { promise.fill(work.await) });
+        completion
+    }
+
+    /// Runs `work` on the host until it completes or the returned completion is dropped.
+    pub(crate) fn run_cancellable<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T, Error>> + Send + 'static,
+    ) -> Completion<T> {
+        let (completion, promise) = self.promise();
+        let handle = self.start_task(Box::pin(async move { promise.fill(work.await) }));
+        completion.cancelling(CancelOnDrop(handle))
+    }
+
+    /// Runs `work` on the host, or drops it if the host has stopped.
+    pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        self.start_task(Box::pin(work));
+    }
+
+    fn start_task(&self, future: Pin<Box<dyn Future<Output = ()> + Send>>) -> Arc<TaskHandle> {
+        let id = self.next_id();
+        let handle = Arc::new(TaskHandle { shared: Arc::downgrade(&self.shared), id });
         let mut state = self.shared.tasks.state.lock();
-        if state.over {
-            drop(state);
-            // Its promise says that nobody does it.
-            drop(task);
-        } else {
-            let id = self.next_id();
-            state.waiting.insert(id, task);
+        if !state.stopped {
+            state.waiting.insert(id, Task { future, waker: Arc::clone(&handle).into() });
             state.woken.push(id);
-            drop(state);
-            self.mailbox().nudge();
         }
-        completion.simulated(self.mailbox().is_simulated())
+        drop(state);
+        self.mailbox().nudge();
+        handle
     }
 }

@@ -5,8 +5,11 @@ use std::sync::Arc;
 use crate::{
     client::{
         Client, Completion, Error, LeaseState, Session, States, Written,
+        call::Timeout,
+        notify::Subscription,
         recipe::{PlaceCell, PlacePhase},
         session::SessionCell,
+        states::Observable,
     },
     id::Zxid,
     mutant::Mutant,
@@ -41,8 +44,12 @@ impl Tenure {
         &self.client
     }
 
-    /// The own znode.
-    pub(super) fn path(&self) -> &Path {
+    pub(crate) fn session(&self) -> &Arc<SessionCell> {
+        &self.session
+    }
+
+    /// Returns the path of the holder's own znode.
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
@@ -77,8 +84,7 @@ impl Tenure {
     }
 
     pub(crate) fn states(&self) -> States {
-        let tenure = self.clone();
-        States::new(&self.client, move || tenure.lease_state())
+        States::new(&self.client, self.clone())
     }
 
     pub(crate) fn fence(&self) -> Guard {
@@ -87,7 +93,7 @@ impl Tenure {
 
     pub(crate) fn txn(&self, txn: Txn) -> Completion<Written> {
         let (txn, is_first) = txn.fenced(self.fence());
-        let done = self.client.txn_of(&self.session, txn);
+        let done = self.client.txn_of(&self.session, txn, Timeout::Request);
         match is_first {
             true => self.client.run(async move { without_fence(done.await) }),
             false => done,
@@ -95,8 +101,19 @@ impl Tenure {
     }
 }
 
-/// What the application's own operations have done, or why not.
-fn without_fence(done: Result<Written, Error>) -> Result<Written, Error> {
+impl Observable for Tenure {
+    fn state(&self, _: &Client) -> LeaseState {
+        self.lease_state()
+    }
+
+    fn subscribe(&self, client: &Client, subscription: &mut Subscription) {
+        subscription.add(&self.place.changed);
+        self.session.subscribe(client, subscription);
+    }
+}
+
+/// Removes the fence from the result of a transaction that has it as its first operation.
+pub(crate) fn without_fence(done: Result<Written, Error>) -> Result<Written, Error> {
     match done {
         Ok(Written { zxid, outcome: Outcome::Txn { held, results } }) => {
             let results = results.into_iter().skip(1).collect();

@@ -1,6 +1,9 @@
 //! The clocks of this machine: no other file of this module reads them.
 
-use std::time::{Duration, SystemTime};
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use parking_lot::Mutex;
 
@@ -27,12 +30,14 @@ use crate::{
 #[derive(Clone, Copy, Debug)]
 pub struct SystemClock {
     start: Duration,
+    /// The reading of this clock at `start`.
+    origin: Duration,
 }
 
 impl SystemClock {
     /// Starts at zero.
     pub fn start() -> Self {
-        Self { start: monotonic() }
+        Self { start: monotonic(), origin: Duration::ZERO }
     }
 
     /// The time since the start, and the wall clock.
@@ -43,17 +48,56 @@ impl SystemClock {
             WALL_CLOCK.lock().compare(mono, wall);
         }
         let wall_ms = u64::try_from(wall.as_millis()).unwrap_or(u64::MAX);
-        Now { mono: mono.saturating_sub(self.start), wall_ms }
+        Now { mono: self.reading(mono), wall_ms }
     }
 
     /// The monotonic clock, as handles read it.
     pub fn handle(&self) -> Clock {
         let clock = *self;
-        let paused_since = move |moment: Duration| {
-            clock.now();
-            WALL_CLOCK.lock().pauses.since(clock.start.saturating_add(moment))
-        };
-        Clock::new(move || monotonic().saturating_sub(clock.start)).with_pauses(paused_since)
+        Clock::new(move || clock.reading(monotonic())).with_pauses(move |at| clock.paused_since(at))
+    }
+
+    fn reading(&self, monotonic: Duration) -> Duration {
+        monotonic.saturating_sub(self.start).saturating_add(self.origin)
+    }
+
+    fn paused_since(&self, moment: Duration) -> Duration {
+        // Reading the clocks is what detects a pause.
+        self.now();
+        let moment = self.start.saturating_add(moment).saturating_sub(self.origin);
+        WALL_CLOCK.lock().pauses.since(moment)
+    }
+}
+
+/// The handles' clock of a host whose caller supplies the time.
+///
+/// Lease deadlines are computed from the caller's readings, whose origin is arbitrary. This clock
+/// reads zero until the first turn. From then on it is never behind the time of a turn, and it
+/// advances with the machine's clock, so a lease also runs out while the host is not turned.
+#[derive(Clone, Debug, Default)]
+pub(super) struct TurnClock(Arc<Mutex<Option<SystemClock>>>);
+
+impl TurnClock {
+    /// Advances the clock to `now`, if it is behind.
+    pub(super) fn align(&self, now: Duration) {
+        let mut clock = self.0.lock();
+        let start = monotonic();
+        if clock.is_none_or(|clock| clock.reading(start) < now) {
+            *clock = Some(SystemClock { start, origin: now });
+        }
+    }
+
+    /// Returns a clock that continues this one, and needs no further alignment.
+    pub(super) fn into_system(self) -> SystemClock {
+        *self.0.lock().get_or_insert_with(SystemClock::start)
+    }
+
+    pub(super) fn handle(&self) -> Clock {
+        let for_time = Arc::clone(&self.0);
+        let for_pauses = Arc::clone(&self.0);
+        let read = move || for_time.lock().map_or(Duration::ZERO, |it| it.reading(monotonic()));
+        let paused = move |at| for_pauses.lock().map_or(Duration::ZERO, |it| it.paused_since(at));
+        Clock::new(read).with_pauses(paused)
     }
 }
 

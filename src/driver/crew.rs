@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 #[cfg(feature = "tcp")]
 pub(crate) use self::hosts::Hosts;
 use crate::{
-    client::mailbox::Mailbox,
+    client::{mailbox::Mailbox, timers::HOST_SLEEP_MAX},
     driver::{BackgroundTask, BackgroundTaskDone, Host, SystemClock, disk::Queue},
     net::{EventLoop, LoopHandle},
     node::Ended,
@@ -155,7 +155,7 @@ impl Crew {
             let (queue, is_writer) = (hosted.queue.clone(), hosted.writer == thread);
             let has_write = queue.as_ref().is_some_and(|it| it.has_lone_write());
             let (mailbox, takes_nothing) = (&self.helpers.mailbox, hosted.host.node().is_blocked());
-            let pause = if has_write { Duration::ZERO } else { pause };
+            let pause = if has_write { Duration::ZERO } else { pause.min(HOST_SLEEP_MAX) };
             self.sockets.serve_until(pause, || mailbox.has_news(takes_nothing));
             let kept = match &queue {
                 // Allocators keep memory by thread, so the tree is best changed by one.
@@ -252,10 +252,14 @@ impl Threads {
         self.loop_runs.try_recv() == Err(TryRecvError::Empty)
     }
 
+    /// Returns `false` on the loop's own thread, where a waker may drop the last handle.
+    pub(super) fn may_wait(&self) -> bool {
+        self.course.lock().thread != Some(thread::current().id())
+    }
+
     /// Waits for the end of a member that was stopped. Returns why its node had ended, if it had.
     pub(super) fn join(self) -> Option<Ended> {
-        // A waker may hold the last handle, and the loop cannot wait for itself.
-        if self.course.lock().thread != Some(thread::current().id()) {
+        if self.may_wait() {
             let _ = self.loop_runs.recv();
             // What they were given last may be half of a file: let them finish.
             let _ = self.any_runs.recv_timeout(DISK_PATIENCE);

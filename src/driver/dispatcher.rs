@@ -4,21 +4,21 @@
 //! Whoever waits for an answer is woken when all are filled that came together, or each would be
 //! awake before the next one is: two switches of threads for every answer.
 
-use std::{mem, sync::Arc, task::Waker, time::Duration};
+mod watches;
+
+use std::{sync::Arc, task::Waker, time::Duration};
 
 use bytes::Bytes;
 
 use crate::{
     client::{
-        Answer, Changes, Client, Error, Lease, NodeGone, Session, SessionKey, Shared, Watcher,
-        Written,
-        call::Call,
+        Answer, Changes, Client, Error, Lease, NodeGone, Session, SessionKey, Shared, Written,
+        call::{Call, Timeout},
         completion::{Promise, wake},
         gateway::GatewayAnswer,
         lease::LeaseCell,
         recipe::PlaceCell,
         session::SessionCell,
-        watcher::Stream,
     },
     driver::{
         follows::Follows,
@@ -29,14 +29,13 @@ use crate::{
         sessions::{Owner, over},
     },
     id::{LeaseId, Secret, SessionId},
-    namespace::View,
     op::{Identities, Op, Outcome, Txn},
     path::Path,
     recipes::{Observer, contender::Contender},
     remote::Telling,
     request::{
         Attachment, Caller, Consistency, Detach, Endpoint, Output, Read, ReadOp, ReadOutcome,
-        Request, SubmitError, Ticket, Watch, WatchEnd, WatchId,
+        Request, Ticket,
     },
 };
 
@@ -69,9 +68,8 @@ impl Entropy {
 
 impl Dispatcher {
     pub(super) fn new(shared: Arc<Shared>, entropy: Entropy) -> Self {
-        let followed = mem::take(&mut *shared.followed.lock());
         Self {
-            follows: Follows::new(followed),
+            follows: Follows::new(Arc::clone(&shared)),
             shared,
             entropy,
             routes: Routes::default(),
@@ -88,10 +86,15 @@ impl Dispatcher {
         match call {
             Call::Txn { identities, txn, promise } => {
                 let request = Request::Txn { identities, txn };
-                self.submit(request, promise, Waiter::Written, endpoint);
+                let waiter = |promise| Waiter::Written(promise, Timeout::Request);
+                self.submit(request, promise, waiter, endpoint);
             }
-            Call::SessionTxn { session, generation, txn, promise } => {
-                self.write(&session, generation, txn, promise, Waiter::Written, endpoint);
+            Call::SessionTxn { session, generation, txn, timeout, promise } => {
+                let waiter = |promise| Waiter::Written(promise, timeout);
+                let ticket = self.write(&session, generation, txn, promise, waiter, endpoint);
+                if let (Some(ticket), Timeout::Session) = (ticket, timeout) {
+                    endpoint.disable_timeout(session.id, ticket);
+                }
             }
             Call::Read { read, promise } => match endpoint.read(read) {
                 Ok(ticket) => self.routes.expect(ticket, None, Waiter::Answer(promise)),
@@ -113,14 +116,7 @@ impl Dispatcher {
             Call::Progress(watch) => endpoint.progress(watch),
             Call::Credit(watch, events) => endpoint.credit(watch, events),
             Call::Unwatch(watch) => self.routes.unwatch(watch, endpoint),
-            Call::Follow { cell, promise } => {
-                self.follows.begin(&cell, promise, endpoint, &mut self.routes);
-            }
-            Call::Unfollow(cell) => {
-                if let Some(watch) = cell.drop_watch() {
-                    self.routes.unwatch(watch, endpoint);
-                }
-            }
+            Call::Unfollow(id) => self.follows.remove(id, endpoint, &mut self.routes),
             Call::Gateway { gateway, requests } => {
                 self.gateways.request(gateway, requests, endpoint, &mut self.routes);
             }
@@ -130,13 +126,6 @@ impl Dispatcher {
             Call::Remote { desk, knocks } => {
                 self.remotes.knock(&desk, knocks, endpoint, &mut self.routes);
             }
-            call => self.call_of_session(call, endpoint),
-        }
-    }
-
-    /// Opens and ends sessions, and takes places in queues.
-    fn call_of_session(&mut self, call: Call, endpoint: &mut dyn Endpoint) {
-        match call {
             Call::Open { secret, ttl, identities, promise } => {
                 let is_own = secret.is_some();
                 let drawn = secret.map_or_else(|| self.entropy.draw().map(Secret::from_bytes), Ok);
@@ -192,7 +181,9 @@ impl Dispatcher {
             | Output::Session { ticket, .. } => self.answer(ticket, output, endpoint, now),
             Output::Renewed { session, epoch, until } => {
                 match self.routes.sessions.owner(session, epoch) {
-                    Some(Owner::Handle(handle)) => handle.cell.renew(until),
+                    Some(Owner::Handle(handle)) => {
+                        handle.cell.expiry.renew(until, &self.shared.clock)
+                    }
                     Some(&Owner::Gateway(client)) => {
                         self.gateways.tell(client, GatewayAnswer::Renewed(until));
                     }
@@ -208,7 +199,7 @@ impl Dispatcher {
                 if let Some(client) = owner.and_then(Owner::remote) {
                     self.remotes.renewed(client, session, Some(lease), until);
                 } else if let Some(cell) = owner.and(sessions.lease(session, lease)) {
-                    cell.renew(until);
+                    cell.expiry.renew(until, &self.shared.clock);
                 }
             }
             Output::LeaseEnded { session, epoch, lease } => {
@@ -229,6 +220,7 @@ impl Dispatcher {
                 Some(Watching::Handle(stream)) => {
                     stream.push(Changes { zxid, events: Vec::new() });
                 }
+                Some(Watching::Follower(cell)) => cell.set_loaded(Ok(())),
                 Some(&Watching::Remote(client, number)) => {
                     self.remotes.tell(client, number, Telling::Progress(zxid));
                 }
@@ -273,7 +265,8 @@ impl Dispatcher {
     /// the endpoint has something to do because of it.
     pub(super) fn pump(&mut self, endpoint: &mut dyn Endpoint) -> bool {
         let recipes = self.recipes.pump(endpoint, &mut self.routes);
-        self.gateways.pump(endpoint, &mut self.routes) || recipes
+        let follows = self.follows.adopt(endpoint, &mut self.routes);
+        self.gateways.pump(endpoint, &mut self.routes) || recipes || follows
     }
 
     /// Answers those who have waited since before `late`. The endpoint does so itself while its own
@@ -290,11 +283,11 @@ impl Dispatcher {
 
     /// Answers everything that waits: the endpoint is gone.
     pub(super) fn end(&mut self, gone: &NodeGone) {
-        let followed = self.routes.end(gone);
+        self.routes.end(gone);
         self.recipes.end(gone);
         self.gateways.end(gone);
         self.remotes.end();
-        self.shared.followed.lock().extend(self.follows.end(followed, gone));
+        self.follows.end();
     }
 
     /// Submits a command outside of any sequence, and keeps who waits for its answer.
@@ -328,15 +321,19 @@ impl Dispatcher {
         mut promise: Promise<T>,
         waiter: impl FnOnce(Promise<T>) -> Waiter,
         endpoint: &mut dyn Endpoint,
-    ) {
+    ) -> Option<Ticket> {
         let request = |seq| Request::SessionTxn { seq, txn };
         let sessions = &mut self.routes.sessions;
         match sessions.submit_of_handle(endpoint, session, generation, request) {
             Ok((ticket, write)) => {
                 promise.submitted();
                 self.routes.expect(ticket, Some(write), waiter(promise));
+                Some(ticket)
             }
-            Err(refusal) => promise.fill_adopting(Err(refusal.error), refusal.adopt),
+            Err(refusal) => {
+                promise.fill_adopting(Err(refusal.error), refusal.adopt);
+                None
+            }
         }
     }
 
@@ -380,93 +377,6 @@ impl Dispatcher {
         }
     }
 
-    fn watch(&mut self, watch: Watch, promise: Promise<Watcher>, endpoint: &mut dyn Endpoint) {
-        let (caller, buffer) = (watch.caller.clone(), watch.credit);
-        match endpoint.arm(watch.clone(), false) {
-            Err(SubmitError::Behind { from, .. }) => {
-                let (op, consistency) = (ReadOp::Barrier, Consistency::AtLeast(from));
-                match endpoint.read(Read { caller, op, consistency }) {
-                    Ok(ticket) => {
-                        let waiter = Waiter::Watch(Box::new(watch), promise);
-                        self.routes.expect(ticket, None, waiter);
-                    }
-                    Err(error) => promise.fill(Err(error.into())),
-                }
-            }
-            Err(error) => promise.fill(Err(error.into())),
-            Ok((id, None)) => self.routes.watch(id, Watching::Arming(promise, buffer)),
-            Ok((id, Some(view))) => self.watcher(id, view, promise, buffer),
-        }
-    }
-
-    /// A watch stands, and is handed out.
-    pub(super) fn watcher(
-        &mut self,
-        id: WatchId,
-        view: View,
-        promise: Promise<Watcher>,
-        buffer: u32,
-    ) {
-        let stream = Arc::new(Stream::new());
-        self.routes.watch(id, Watching::Handle(Arc::clone(&stream)));
-        let mailbox = Arc::clone(&self.shared.mailbox);
-        promise.fill(Ok(Watcher::new(id, view, stream, mailbox, buffer)));
-    }
-
-    fn events(&mut self, watch: WatchId, changes: Changes, endpoint: &mut dyn Endpoint) {
-        let Some(watching) = self.routes.watching(watch) else {
-            return;
-        };
-        let taken = u32::try_from(changes.events.len()).unwrap_or(u32::MAX);
-        match *watching {
-            // Its reader gives credit back.
-            Watching::Handle(ref stream) => stream.push(changes),
-            Watching::Recipe(id) => {
-                endpoint.credit(watch, taken);
-                self.recipes.events(id, changes.events);
-            }
-            Watching::Gateway(id) => {
-                endpoint.credit(watch, taken);
-                self.gateways.changed(id, changes);
-            }
-            Watching::Follower(ref cell) => {
-                endpoint.credit(watch, taken);
-                if !cell.push(changes.events) {
-                    let cell = Arc::clone(cell);
-                    self.routes.unwatch(watch, endpoint);
-                    self.follows.watch_ended(cell, endpoint, &mut self.routes);
-                }
-            }
-            Watching::Remote(client, number) => {
-                let Changes { zxid, events } = changes;
-                self.remotes.tell(client, number, Telling::Events { zxid, events });
-            }
-            // Nothing is told before it stands.
-            Watching::Arming(..) => {}
-        }
-    }
-
-    fn watch_ended(&mut self, watch: WatchId, cause: WatchEnd, endpoint: &mut dyn Endpoint) {
-        match self.routes.watch_ended(watch) {
-            Some(Watching::Handle(stream)) if cause == WatchEnd::Fired => stream.finish(),
-            Some(Watching::Handle(stream)) => stream.end(Error::WatchEnded(cause)),
-            Some(Watching::Recipe(id)) => self.recipes.watch_ended(id, watch),
-            Some(Watching::Gateway(id)) => {
-                let why = Error::WatchEnded(cause);
-                self.gateways.end_one(id, why, endpoint, &mut self.routes);
-            }
-            Some(Watching::Follower(cell)) => {
-                self.follows.watch_ended(cell, endpoint, &mut self.routes);
-            }
-            Some(Watching::Remote(client, number)) => {
-                self.remotes.watch_ended(client, number);
-                self.remotes.tell(client, number, Telling::WatchEnded(cause));
-            }
-            Some(Watching::Arming(promise, _)) => promise.fill(Err(Error::WatchEnded(cause))),
-            None => {}
-        }
-    }
-
     fn answer(
         &mut self,
         ticket: Ticket,
@@ -477,9 +387,19 @@ impl Dispatcher {
         let Some(waiter) = self.routes.answered(ticket) else {
             return;
         };
+        if matches!(
+            output,
+            Output::Reply { result: Ok(_), .. } | Output::Session { result: Ok(_), .. }
+        ) {
+            self.follows.set_caught_up(endpoint, &mut self.routes);
+        }
         let wakers = &mut self.wakers;
         match waiter {
-            Waiter::Written(promise) => promise.fill_quietly(written(output), wakers),
+            Waiter::Barrier => {
+                let result = found(output).map(drop);
+                self.follows.barrier_done(ticket, result, endpoint, &mut self.routes);
+            }
+            Waiter::Written(promise, _) => promise.fill_quietly(written(output), wakers),
             Waiter::Answer(promise) => promise.fill_quietly(found(output), wakers),
             Waiter::Recipe(id, question) => self.recipes.answer(id, question, output),
             Waiter::Gateway(client) => self.answer_gateway(client, output, endpoint),

@@ -20,6 +20,7 @@ use crate::{
     config::Config,
     driver::{
         BackgroundTask, BackgroundTaskDone, Differs, Inbox, Log, Meter, SystemClock, Transport,
+        clock::TurnClock,
         disk::{Disk, Job, Queue},
         dispatcher::{Dispatcher, Entropy},
         seat::Seat,
@@ -68,6 +69,8 @@ pub struct Host {
     shared: Arc<Shared>,
     dispatcher: Dispatcher,
     clock: SystemClock,
+    /// The handles' clock, while the application supplies the time of each turn.
+    turn_clock: Option<TurnClock>,
     tick_interval: Duration,
     next_tick: Duration,
     /// For how many ticks it has not asked to be woken.
@@ -88,9 +91,6 @@ pub struct Host {
     next_scrub: Duration,
     /// When the transport is asked next how it reaches the others.
     next_peers: Duration,
-    /// When those are looked at next who wait for what no packet tells, and when one is due.
-    look_at: Duration,
-    due_at: Option<Duration>,
     meter: Meter,
     /// Whether this turn has told handles something.
     told: bool,
@@ -164,9 +164,12 @@ impl Host {
         transport: impl Transport + 'static,
         inbox: Inbox,
     ) -> Result<Self, HostError> {
-        let seat = Seat::new(inbox);
+        let turn_clock = TurnClock::default();
+        let shared = Arc::new(Shared::new(Arc::clone(&inbox.mailbox), turn_clock.handle()));
+        let seat = Seat { inbox, shared, clock: SystemClock::start() };
         let mut host = Self::on_seat(config, log, restored, transport, &seat)?;
         host.has_successor = false;
+        host.turn_clock = Some(turn_clock);
         Ok(host)
     }
 
@@ -187,6 +190,7 @@ impl Host {
         }
         let tick_interval = config.tick_interval();
         let patience = tick_interval.saturating_mul(config.limits().request_ticks_max);
+        *shared.request_timeout.lock() = patience;
         let id = config.id();
         let node = Node::open(config, restored)?;
         let meter = Meter::new(id, &transport);
@@ -198,6 +202,7 @@ impl Host {
             shared,
             dispatcher,
             clock,
+            turn_clock: None,
             tick_interval,
             next_tick: Duration::ZERO,
             deferred_ticks: 0,
@@ -211,8 +216,6 @@ impl Host {
             log_tasks_out: 0,
             next_scrub: Duration::ZERO,
             next_peers: Duration::ZERO,
-            look_at: Duration::ZERO,
-            due_at: None,
             meter,
             told: false,
             over: false,
@@ -234,6 +237,8 @@ impl Host {
         let mailbox = Arc::clone(&self.shared.mailbox);
         mailbox.simulate();
         self.shared = Arc::new(Shared::new(mailbox, clock));
+        *self.shared.request_timeout.lock() = self.patience;
+        self.turn_clock = None;
         self.dispatcher =
             Dispatcher::new(Arc::clone(&self.shared), Entropy::new(move || Ok(entropy())));
         self
@@ -249,7 +254,14 @@ impl Host {
 
     /// One turn: takes what has arrived, ticks when it is time, drains the node, and answers.
     /// Blocks for nothing but the log, and under a [`Driver`](crate::driver::Driver) not for that.
+    ///
+    /// [`Now::mono`] may have any origin: the handles' clock ([`Client::now`]) adopts it. It must keep
+    /// pace with real time, as [`SystemClock`] does. If it falls behind, handles report their leases
+    /// as suspended early. For virtual time, use [`simulated`](Self::simulated).
     pub fn turn(&mut self, now: Now) -> Turn {
+        if let Some(clock) = &self.turn_clock {
+            clock.align(now.mono);
+        }
         self.shared.mailbox.begin_turn(now.mono);
         self.dispatcher.begin_turn(now.mono);
         if !self.over {
@@ -263,7 +275,7 @@ impl Host {
             let more = self.drain(now) || more || (self.node.has_more() && !self.node.is_blocked());
             self.publish(now.mono);
             self.scrub(now.mono);
-            let more = self.wake_waiting(now.mono) || more;
+            let more = self.run_timers_and_tasks() || more;
             self.end_with_node();
             self.measure(now.mono);
             return self.done(more, now.mono);
@@ -342,8 +354,9 @@ impl Host {
         self.sockets.take().map_or(Ok(()), |sockets| sockets.move_to(to))
     }
 
-    pub(super) fn system_clock(&self) -> SystemClock {
-        self.clock
+    /// Returns the clock for all further turns.
+    pub(super) fn take_clock(&mut self) -> SystemClock {
+        self.turn_clock.take().map_or(self.clock, TurnClock::into_system)
     }
 
     /// From now on its writes are done by who calls [`Queue::work`].
@@ -442,16 +455,10 @@ impl Host {
         self.disk.give(Job::Scrub);
     }
 
-    /// Wakes those who wait for what no packet tells, and lets tasks of the handles go on. Returns
-    /// whether these may have asked for something.
-    fn wake_waiting(&mut self, now: Duration) -> bool {
-        if now >= self.look_at {
-            let (rang, due_at) = self.shared.alarms.ring();
-            self.told |= rang;
-            self.due_at = due_at.filter(|due| *due > now);
-            self.look_at = self.due_at.map_or(self.next_tick, |due| due.min(self.next_tick));
-        }
-        let ran = self.shared.tasks.run(&self.shared);
+    /// Returns whether a task ran, and so may have made calls.
+    fn run_timers_and_tasks(&mut self) -> bool {
+        self.told |= self.shared.timers.fire(&self.shared.clock);
+        let ran = self.shared.tasks.run();
         self.told |= ran;
         ran
     }
@@ -493,13 +500,9 @@ impl Host {
             true => self.next_tick.max(now.saturating_add(self.tick_interval)),
             false => self.next_tick,
         };
-        if self.told {
-            self.shared.alarms.mark_stale();
-        }
-        let due_at = self.due_at.filter(|due| *due > now);
         Turn {
             more,
-            next_tick: due_at.map_or(next_tick, |due| due.min(next_tick)),
+            next_tick: self.shared.timers.next_deadline(next_tick),
             housework: std::mem::take(&mut self.background),
             told: std::mem::take(&mut self.told) || self.over,
             ended: self.node.ended().cloned(),

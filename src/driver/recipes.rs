@@ -2,6 +2,9 @@
 //!
 //! What the endpoint refuses is fed back at the next tick, so that no recipe spins.
 
+mod contention;
+mod queues;
+
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     mem,
@@ -11,13 +14,10 @@ use std::{
 
 use bytes::Bytes;
 
+pub(super) use self::contention::Grant;
+use self::{contention::Contention, queues::Queues};
 use crate::{
-    client::{
-        Error, LeaderGuard, LockGuard, NodeGone, Session,
-        completion::Promise,
-        recipe::{Held, PlaceCell, PlacePhase, QueuePlace},
-        watcher::Stream,
-    },
+    client::{Error, NodeGone, Session, completion::Promise, recipe::PlaceCell, watcher::Stream},
     driver::{
         routes::{Routes, Waiter, Watching},
         sessions::over,
@@ -25,7 +25,7 @@ use crate::{
     id::{SessionId, Zxid},
     op::{Event, Filter, Identities, List, OpError},
     recipes::{
-        Action, Failure, Input, Leadership, Observer, contender::Contender, contender::Phase,
+        Action, Failure, Input, Leadership, Observer, contender::Contender, queue::SharedQueue,
     },
     request::{
         Caller, Consistency, Endpoint, Output, Read, ReadOp, ReadOutcome, Request, RequestError,
@@ -36,6 +36,9 @@ use crate::{
 #[derive(Debug, Default)]
 pub(super) struct Recipes {
     running: BTreeMap<u64, Recipe>,
+    /// The ids of the contenders of each session.
+    by_session: BTreeSet<(SessionId, u64)>,
+    queues: Queues,
     /// Those that may have something to do.
     touched: BTreeSet<u64>,
     /// Fed at the next tick.
@@ -66,23 +69,7 @@ enum Machine {
     Contender(Box<Contention>),
     /// With the identities of whoever observes.
     Observer(Box<Observer>, Identities, Arc<Stream<Leadership>>),
-}
-
-#[derive(Debug)]
-struct Contention {
-    contender: Contender,
-    /// Keeps the session open until the place is given up.
-    session: Session,
-    cell: Arc<PlaceCell>,
-    grant: Option<Grant>,
-    released: Vec<Promise<()>>,
-}
-
-/// Whom to tell that the turn has come.
-#[derive(Debug)]
-pub(super) enum Grant {
-    Lock(Promise<LockGuard>),
-    Leader(Promise<LeaderGuard>),
+    Queue(Box<SharedQueue>, Identities),
 }
 
 /// How a recipe stands after it was told everything.
@@ -105,8 +92,17 @@ impl Recipes {
         grant: Grant,
     ) {
         contender.contend(prefix, data);
-        let (id, grant, released) = (cell.id, Some(grant), Vec::new());
-        let contention = Contention { contender, session, cell, grant, released };
+        let id = cell.id;
+        let shares_queue = self.queues.join(contender.path(), session.client().identities());
+        let contention = Contention {
+            contender,
+            session,
+            cell,
+            grant: Some(grant),
+            released: Vec::new(),
+            shares_queue,
+            lists_next: false,
+        };
         self.run(id, Machine::Contender(Box::new(contention)));
     }
 
@@ -161,9 +157,7 @@ impl Recipes {
     }
 
     pub(super) fn remove(&mut self, id: u64, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
-        if let Some(recipe) = self.running.remove(&id) {
-            recipe.unwatch(endpoint, routes);
-        }
+        self.take(id, endpoint, routes);
     }
 
     /// Feeds the answer to a question.
@@ -211,13 +205,9 @@ impl Recipes {
         endpoint: &mut dyn Endpoint,
         routes: &mut Routes,
     ) {
-        let of_session = |recipe: &&Recipe| recipe.machine.session() == Some(session);
-        let ids: Vec<u64> =
-            self.running.values().filter(of_session).map(|recipe| recipe.id).collect();
-        for recipe in ids.into_iter().filter_map(|id| self.running.remove(&id)).collect::<Vec<_>>()
-        {
-            recipe.unwatch(endpoint, routes);
-            if let Machine::Contender(contention) = recipe.machine {
+        let keys = self.by_session.range((session, 0)..=(session, u64::MAX));
+        for id in keys.map(|&(_, id)| id).collect::<Vec<_>>() {
+            if let Some(Machine::Contender(contention)) = self.take(id, endpoint, routes) {
                 let error = over(contention.session.cell());
                 contention.end(&error, Ok(()));
             }
@@ -225,12 +215,13 @@ impl Recipes {
     }
 
     pub(super) fn waits_for_a_tick(&self) -> bool {
-        !(self.deferred.is_empty() && self.suspended.is_empty())
+        !(self.deferred.is_empty() && self.suspended.is_empty()) || self.queues.has_waiting()
     }
 
     /// Feeds what was put off.
     pub(super) fn tick(&mut self) {
         self.touched.append(&mut self.suspended);
+        self.bypass_stalled_queues();
         for (id, input) in mem::take(&mut self.deferred) {
             self.feed(id, input);
         }
@@ -240,15 +231,18 @@ impl Recipes {
     pub(super) fn pump(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) -> bool {
         let mut asked = false;
         while let Some(id) = self.touched.pop_first() {
-            let Some(recipe) = self.running.get_mut(&id) else {
-                continue;
-            };
-            while let Some(action) = recipe.machine.action() {
+            while let Some(action) = self.running.get_mut(&id).and_then(|it| it.machine.action()) {
+                if self.ask_shared_queue(id, &action) {
+                    continue;
+                }
+                let Some(recipe) = self.running.get_mut(&id) else { break };
                 let has_answer = action.has_answer();
                 let refusal = recipe.perform(action, endpoint, routes);
                 asked |= has_answer && refusal.is_none();
                 self.deferred.extend(refusal.map(|input| (id, input)));
             }
+            self.answer_from_queue(id);
+            let Some(recipe) = self.running.get_mut(&id) else { continue };
             match recipe.settle() {
                 Standing::Over => self.remove(id, endpoint, routes),
                 Standing::Suspended => drop(self.suspended.insert(id)),
@@ -262,18 +256,41 @@ impl Recipes {
     pub(super) fn end(&mut self, gone: &NodeGone) {
         self.deferred.clear();
         self.touched.clear();
+        self.by_session.clear();
+        self.queues = Queues::default();
         for (_, recipe) in mem::take(&mut self.running) {
             let error = gone.error(true);
             match recipe.machine {
                 Machine::Observer(_, _, stream) => stream.end(error),
+                Machine::Queue(..) => {}
                 Machine::Contender(contention) => contention.end(&error, Err(error.clone())),
             }
         }
     }
 
     fn run(&mut self, id: u64, machine: Machine) {
+        self.by_session.extend(machine.session().map(|session| (session, id)));
         self.running.insert(id, Recipe { id, machine, watches: Vec::new() });
         self.touched.insert(id);
+    }
+
+    fn take(
+        &mut self,
+        id: u64,
+        endpoint: &mut dyn Endpoint,
+        routes: &mut Routes,
+    ) -> Option<Machine> {
+        let recipe = self.running.remove(&id)?;
+        recipe.unwatch(endpoint, routes);
+        if let Machine::Contender(contention) = &recipe.machine {
+            self.by_session.remove(&(contention.session.id(), id));
+            if contention.shares_queue {
+                if let Some(unused) = self.queues.leave(contention.contender.path()) {
+                    self.remove(unused, endpoint, routes);
+                }
+            }
+        }
+        Some(recipe.machine)
     }
 
     fn feed(&mut self, id: u64, input: Input) {
@@ -281,7 +298,12 @@ impl Recipes {
             return;
         };
         match &mut recipe.machine {
-            Machine::Contender(contention) => contention.contender.handle(input),
+            Machine::Contender(contention) => {
+                // The shared queue's zxid may be too old to watch from.
+                contention.lists_next |= matches!(input, Input::WatchEnded(_));
+                contention.contender.handle(input);
+            }
+            Machine::Queue(queue, _) => queue.handle(input),
             Machine::Observer(observer, _, stream) => {
                 if let Some(leadership) = observer.handle(input) {
                     stream.replace(leadership);
@@ -297,6 +319,7 @@ impl Machine {
         match self {
             Self::Contender(contention) => contention.contender.action(),
             Self::Observer(observer, ..) => observer.action(),
+            Self::Queue(queue, _) => queue.action(),
         }
     }
 
@@ -305,7 +328,7 @@ impl Machine {
         match self {
             // In the session, so that a read waits for what was submitted before.
             Self::Contender(contention) => Caller::Session(contention.session.id()),
-            Self::Observer(_, who, _) => Caller::Plain(who.clone()),
+            Self::Observer(_, who, _) | Self::Queue(_, who) => Caller::Plain(who.clone()),
         }
     }
 
@@ -353,8 +376,10 @@ impl Recipe {
                 Some(Input::Read { zxid, result: Err(refused.into()) })
             }
             Action::Watch { filter, from } => {
-                let (caller, from) = (self.machine.caller(), Some(from));
-                let watch = Watch { caller, from, ..Watch::of(filter.clone(), CREDIT) };
+                let caller = self.machine.caller();
+                let credit =
+                    if matches!(self.machine, Machine::Queue(..)) { u32::MAX } else { CREDIT };
+                let watch = Watch { caller, from: Some(from), ..Watch::of(filter.clone(), credit) };
                 let Ok(watch) = endpoint.watch(watch) else {
                     return Some(Input::WatchEnded(filter));
                 };
@@ -395,6 +420,8 @@ impl Recipe {
     fn settle(&mut self) -> Standing {
         match &mut self.machine {
             Machine::Contender(contention) => contention.settle(),
+            Machine::Queue(queue, _) if queue.has_failed() => Standing::Over,
+            Machine::Queue(..) => Standing::Running,
             Machine::Observer(observer, _, stream) => match observer.failure() {
                 None => Standing::Running,
                 Some(error) => {
@@ -402,69 +429,6 @@ impl Recipe {
                     Standing::Over
                 }
             },
-        }
-    }
-}
-
-impl Contention {
-    fn settle(&mut self) -> Standing {
-        let phase = match self.contender.phase() {
-            Phase::Held => PlacePhase::Held,
-            Phase::Lost => PlacePhase::Lost,
-            Phase::Failed(error) => PlacePhase::Failed(error.clone()),
-            _ if !self.contender.contends() => PlacePhase::Left,
-            _ => PlacePhase::Waiting(self.contender.ahead()),
-        };
-        self.cell.set(phase.clone());
-        match (&phase, self.contender.held()) {
-            (PlacePhase::Held, Some(_)) if self.grant.is_none() => Standing::Running,
-            // A guard says `Held` when it is handed out.
-            (PlacePhase::Held, Some(_)) if self.session.client().now() >= self.session.until() => {
-                Standing::Suspended
-            }
-            (PlacePhase::Held, Some(own)) => {
-                let place = QueuePlace::new(Arc::clone(&self.cell), self.session.clone());
-                let held = Held::new(place, own.path.clone(), own.token);
-                match self.grant.take() {
-                    Some(Grant::Lock(promise)) => promise.fill(Ok(LockGuard::new(held))),
-                    Some(Grant::Leader(promise)) => promise.fill(Ok(LeaderGuard::new(held))),
-                    None => drop(held),
-                }
-                Standing::Running
-            }
-            (PlacePhase::Lost | PlacePhase::Failed(_), _) => {
-                if let Some(grant) = self.grant.take() {
-                    grant.refuse(phase.error());
-                }
-                Standing::Over
-            }
-            _ if *self.contender.phase() == Phase::Idle => {
-                for promise in self.released.drain(..) {
-                    promise.fill(Ok(()));
-                }
-                Standing::Over
-            }
-            _ => Standing::Running,
-        }
-    }
-
-    /// The place is lost: tells whoever waits for it, and whoever has given it up.
-    fn end(self, lost: &Error, released: Result<(), Error>) {
-        self.cell.set(PlacePhase::Lost);
-        if let Some(grant) = self.grant {
-            grant.refuse(lost.clone());
-        }
-        for promise in self.released {
-            promise.fill(released.clone());
-        }
-    }
-}
-
-impl Grant {
-    pub(super) fn refuse(self, error: Error) {
-        match self {
-            Self::Lock(promise) => promise.fill(Err(error)),
-            Self::Leader(promise) => promise.fill(Err(error)),
         }
     }
 }

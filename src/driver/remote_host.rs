@@ -9,7 +9,10 @@ use bytes::Bytes;
 use foldhash::fast::FixedState;
 
 use crate::{
-    client::{Error, NodeGone, Shared, call::Call, local::LocalCall, mailbox::Arrivals},
+    client::{
+        Error, NodeGone, Shared, call::Call, completion::Promise, local::LocalCall,
+        mailbox::Arrivals,
+    },
     driver::{
         dispatcher::{Dispatcher, Entropy},
         seat::Seat,
@@ -27,6 +30,8 @@ pub(crate) struct RemoteHost {
     arrivals: Arrivals,
     /// What was asked of the member itself, by the link's numbers.
     inquiries: HashMap<Ticket, LocalCall, FixedState>,
+    /// Filled when the sessions have no request in flight.
+    flushes: Vec<Promise<()>>,
     patience: Duration,
     next_tick: Duration,
     ticked: Duration,
@@ -49,6 +54,7 @@ impl RemoteHost {
         draw: impl FnMut() -> Result<[u8; 16], String> + Clone + Send + 'static,
     ) -> Self {
         let shared = Arc::clone(&seat.shared);
+        *shared.request_timeout.lock() = options.patience;
         let mut drawn = draw.clone();
         Self {
             link: Link::new(options, shared.clock.now(), move || drawn().ok()),
@@ -56,6 +62,7 @@ impl RemoteHost {
             shared,
             arrivals: Arrivals::default(),
             inquiries: HashMap::default(),
+            flushes: Vec::new(),
             patience: options.patience,
             next_tick: Duration::ZERO,
             ticked: Duration::ZERO,
@@ -123,6 +130,8 @@ impl RemoteHost {
                     Some(what) => drop(self.inquiries.insert(self.link.inquire(what), call)),
                     None => call.refuse_elsewhere(),
                 },
+                #[cfg(feature = "tcp")]
+                Call::Flush(promise) => self.flushes.push(promise),
                 Call::Gateway { gateway, .. } => gateway.end(Error::Submit(NO_VIEW)),
                 call => self.dispatcher.call(call, &mut self.link),
             }
@@ -132,10 +141,13 @@ impl RemoteHost {
         let rest = if self.dispatcher.waits_for_a_tick() { TICK } else { self.link.rest() };
         self.next_tick = self.ticked.saturating_add(rest);
         self.dispatcher.wake(&mut self.link);
-        let (_, due_at) = self.shared.alarms.ring();
-        let ran = self.shared.tasks.run(&self.shared);
-        let next = due_at.map_or(self.next_tick, |due| due.max(now).min(self.next_tick));
-        RemoteTurn { more: more || ran, next }
+        self.shared.timers.fire(&self.shared.clock);
+        let more = self.shared.tasks.run() || more;
+        let is_flushed = || !more && !self.shared.mailbox.has_news(false) && self.link.is_flushed();
+        if !self.flushes.is_empty() && is_flushed() {
+            self.flushes.drain(..).for_each(|promise| promise.fill(Ok(())));
+        }
+        RemoteTurn { more, next: self.shared.timers.next_deadline(self.next_tick).max(now) }
     }
 
     /// Whether anybody has a handle, or waits for something.

@@ -8,6 +8,7 @@ use crate::{
     client::{
         Changes, Error, Lease, NodeGone, Session, Watcher, Written,
         answer::ReadPromise,
+        call::Timeout,
         completion::{Adopt, Promise},
         followed::FollowedCell,
         watcher::Stream,
@@ -45,7 +46,9 @@ struct Expected {
 
 /// Who waits for the answer to a request.
 pub(super) enum Waiter {
-    Written(Promise<Written>),
+    Written(Promise<Written>, Timeout),
+    /// Followers that wait for the tree to catch up.
+    Barrier,
     Answer(ReadPromise),
     /// Whoever opens or attaches a session.
     Session(Promise<Session>, Secret, Identities),
@@ -144,9 +147,8 @@ impl Routes {
         endpoint.unwatch(watch);
     }
 
-    /// The endpoint has ended: answers the requests of handles, ends their watches, and gives what
-    /// they follow. Recipes and gateways tell theirs.
-    pub(super) fn end(&mut self, gone: &NodeGone) -> Vec<Arc<FollowedCell>> {
+    /// Fails the requests and watches of handles, because the endpoint has stopped.
+    pub(super) fn end(&mut self, gone: &NodeGone) {
         let mut requests: Vec<_> = mem::take(&mut self.requests).into_iter().collect();
         requests.sort_by_key(|(ticket, _)| *ticket);
         for (_, expected) in requests {
@@ -154,17 +156,17 @@ impl Routes {
         }
         let mut watches: Vec<_> = mem::take(&mut self.watches).into_iter().collect();
         watches.sort_by_key(|(watch, _)| *watch);
-        let mut followed = Vec::new();
         for (_, watching) in watches {
             match watching {
                 Watching::Handle(stream) => stream.end(gone.error(false)),
-                Watching::Follower(cell) => followed.push(cell),
                 Watching::Arming(promise, _) => promise.close(gone),
-                Watching::Recipe(_) | Watching::Gateway(_) | Watching::Remote(..) => {}
+                Watching::Follower(_)
+                | Watching::Recipe(_)
+                | Watching::Gateway(_)
+                | Watching::Remote(..) => {}
             }
         }
         self.sessions.end(gone);
-        followed
     }
 }
 
@@ -173,7 +175,7 @@ impl Waiter {
     fn give_up(&mut self) {
         let late = || Error::Request(RequestError::TimedOut);
         match mem::replace(self, Self::Nobody) {
-            Self::Written(promise) => promise.fill(Err(Error::timed_out())),
+            Self::Written(promise, Timeout::Request) => promise.fill(Err(Error::timed_out())),
             Self::Session(promise, ..) => promise.fill(Err(Error::timed_out())),
             Self::Done(promise) => promise.fill(Err(Error::timed_out())),
             Self::Granted(promise, ..) => promise.fill(Err(Error::timed_out())),
@@ -187,16 +189,19 @@ impl Waiter {
                 }
             }
             // They wait for others by nature, or tell theirs themselves.
-            waiter @ (Self::Recipe(..) | Self::Gateway(_) | Self::Remote(..) | Self::Nobody) => {
-                *self = waiter
-            }
+            waiter @ (Self::Written(_, Timeout::Session)
+            | Self::Recipe(..)
+            | Self::Gateway(_)
+            | Self::Remote(..)
+            | Self::Barrier
+            | Self::Nobody) => *self = waiter,
         }
     }
 
     /// Says why the request was not taken; whoever looks at that adopts something.
     pub(super) fn refuse(self, error: Error, adopt: Option<Adopt>) {
         match self {
-            Self::Written(promise) => promise.fill_adopting(Err(error), adopt),
+            Self::Written(promise, _) => promise.fill_adopting(Err(error), adopt),
             Self::Granted(promise, ..) => promise.fill_adopting(Err(error), adopt),
             Self::Answer(promise) => promise.refuse(error),
             Self::Session(promise, ..) => promise.fill(Err(error)),
@@ -207,26 +212,31 @@ impl Waiter {
             | Self::Recipe(..)
             | Self::Gateway(_)
             | Self::Remote(..)
+            | Self::Barrier
             | Self::Nobody => {}
         }
     }
 
     /// Whether somebody looks at the answer to a write.
     pub(super) fn is_looked_at(&self) -> bool {
-        matches!(self, Self::Written(_) | Self::Granted(..))
+        matches!(self, Self::Written(..) | Self::Granted(..))
     }
 
     /// Says that the endpoint is gone.
     fn close(self, gone: &NodeGone) {
         match self {
-            Self::Written(promise) => promise.close(gone),
+            Self::Written(promise, _) => promise.close(gone),
             Self::Answer(promise) => promise.close(gone),
             Self::Session(promise, ..) => promise.close(gone),
             Self::Done(promise) => promise.close(gone),
             Self::Granted(promise, ..) | Self::KeptLease(promise, _) => promise.close(gone),
             Self::Watch(_, promise) => promise.close(gone),
             Self::Closed(promise) => promise.into_iter().for_each(|it| it.close(gone)),
-            Self::Recipe(..) | Self::Gateway(_) | Self::Remote(..) | Self::Nobody => {}
+            Self::Recipe(..)
+            | Self::Gateway(_)
+            | Self::Remote(..)
+            | Self::Barrier
+            | Self::Nobody => {}
         }
     }
 }

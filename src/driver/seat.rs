@@ -20,6 +20,7 @@ pub(crate) struct Seat {
 }
 
 impl Seat {
+    #[cfg(feature = "tcp")]
     pub(crate) fn new(inbox: Inbox) -> Self {
         let clock = SystemClock::start();
         let shared = Arc::new(Shared::new(Arc::clone(&inbox.mailbox), clock.handle()));

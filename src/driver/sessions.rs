@@ -53,6 +53,8 @@ pub(super) struct HandleSession {
     pub(super) cell: Arc<SessionCell>,
     /// Goes up with each refusal of a write.
     generation: u64,
+    /// Whether a write was refused and no result for the application reports that yet.
+    has_unreported_gap: bool,
     keep_alive_at: Duration,
     leases: BTreeMap<LeaseId, KeptLease>,
 }
@@ -88,7 +90,8 @@ impl Sessions {
     ) -> Option<Owner> {
         let keep_alive_at = next_keep_alive(now, cell.ttl);
         let leases = BTreeMap::new();
-        let handle = HandleSession { cell, generation: 0, keep_alive_at, leases };
+        let handle =
+            HandleSession { cell, generation: 0, has_unreported_gap: false, keep_alive_at, leases };
         let before = self.attach(attachment, Owner::Handle(handle));
         self.keep_alives.insert((keep_alive_at, attachment.session, None));
         before
@@ -193,12 +196,22 @@ impl Sessions {
         Ok(session.submit(endpoint, |seq| Request::CloseSession { seq })?)
     }
 
-    /// A write was refused after it was taken, and all behind it: its number is free. Gives what
-    /// whoever looks at the refusal adopts.
-    pub(super) fn take_back(&mut self, write: SessionWrite, is_looked_at: bool) -> Option<Adopt> {
-        let session = self.attached.get_mut(&write.session)?;
+    /// Frees the sequence numbers of a write that the member refused, and of all later ones.
+    pub(super) fn take_back(&mut self, write: SessionWrite) {
+        let Some(session) = self.attached.get_mut(&write.session) else { return };
         session.last_seq = session.last_seq.min(write.seq.saturating_sub(1));
-        let handle = session.handle_mut().filter(|_| is_looked_at)?;
+        if let Some(handle) = session.handle_mut() {
+            handle.has_unreported_gap = true;
+        }
+    }
+
+    /// Withholds further writes until the result of `write` is read, if it is the application's
+    /// first one that was taken back. The refused write itself may have been a recipe's.
+    pub(super) fn report_gap(&mut self, write: SessionWrite) -> Option<Adopt> {
+        let handle = self.attached.get_mut(&write.session)?.handle_mut()?;
+        if !std::mem::take(&mut handle.has_unreported_gap) {
+            return None;
+        }
         handle.generation += 1;
         let generation = handle.generation;
         Some(Adopt { handle: Arc::clone(&handle.cell.generation), generation })

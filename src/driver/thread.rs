@@ -16,9 +16,9 @@ use crate::{
 /// A running member: a thread that turns its [`Host`] and serves its sockets, one that writes its
 /// log, and one for background tasks.
 ///
-/// Stopping is orderly, and so is dropping it: what handles have given back before, by dropping a
-/// guard or a session for instance, reaches the others, and a leader hands its leadership over.
-/// That takes a second at most; without a majority, nobody hears of it.
+/// Stopping or dropping it first [closes](crate::service::Service::close) every service on this
+/// member, which takes at most 6 s. It then waits up to 1 s to commit the release of dropped guards
+/// and sessions, and to transfer the Raft leadership. Without a quorum, the sessions expire instead.
 ///
 /// ```no_run
 /// # fn example(host: quorate::driver::Host) -> Result<(), Box<dyn std::error::Error>> {
@@ -42,8 +42,10 @@ impl Driver {
     /// # Errors
     ///
     /// When the system gives no thread, or no descriptor.
-    pub fn spawn(host: Host) -> io::Result<Self> {
-        let (client, name, clock) = (host.client(), host.id().to_string(), host.system_clock());
+    pub fn spawn(mut host: Host) -> io::Result<Self> {
+        let client = host.client();
+        let name = host.id().to_string();
+        let clock = host.take_clock();
         let (mut crew, threads) = Crew::new(&name, client.mailbox(), clock)?;
         crew.take_on(host)?;
         crew.spawn()?;
@@ -84,6 +86,9 @@ impl Driver {
     }
 
     fn join(&mut self) -> Option<Ended> {
+        if self.threads.as_ref()?.may_wait() && !self.client.mailbox().is_simulated() {
+            self.client.close_services();
+        }
         self.client.mailbox().stop();
         self.threads.take()?.join()
     }

@@ -19,14 +19,18 @@ impl Dispatcher {
     pub(super) fn hear(&mut self, told: Told, endpoint: &mut dyn Endpoint, now: Duration) {
         match told {
             Told::Output(output) => self.deliver(output, endpoint, now),
-            Told::Refused(ticket, error) => self.refused(ticket, error),
+            Told::Refused(ticket, error) => self.refused(ticket, error, endpoint),
             Told::Withheld(ticket) => {
-                let Some((waiter, _)) = self.routes.refused(ticket) else { return };
+                let Some((waiter, write)) = self.routes.refused(ticket) else { return };
                 match waiter {
                     Waiter::Recipe(id, question) => {
                         self.recipes.refused(id, question, SubmitError::NoLeader);
                     }
-                    waiter => waiter.refuse(Error::Withheld, None),
+                    waiter => {
+                        let write = write.filter(|_| waiter.is_looked_at());
+                        let adopt = write.and_then(|write| self.routes.sessions.report_gap(write));
+                        waiter.refuse(Error::Withheld, adopt);
+                    }
                 }
             }
             Told::Armed { watch, zxid, lineage } => {
@@ -39,8 +43,7 @@ impl Dispatcher {
             }
             Told::Content { watch, zxid, nodes } => {
                 if let Some(Watching::Follower(cell)) = self.routes.watching(watch) {
-                    cell.start_at(zxid, nodes);
-                    self.follows.begun(watch, Ok(()));
+                    cell.load_znodes(zxid, nodes);
                 }
             }
             Told::Unarmed(watch, error) => self.unarmed(watch, error),
@@ -49,11 +52,15 @@ impl Dispatcher {
         }
     }
 
-    fn refused(&mut self, ticket: Ticket, error: SubmitError) {
+    fn refused(&mut self, ticket: Ticket, error: SubmitError, endpoint: &mut dyn Endpoint) {
         let Some((waiter, write)) = self.routes.refused(ticket) else { return };
-        let is_looked_at = waiter.is_looked_at();
-        let adopt = write.and_then(|it| self.routes.sessions.take_back(it, is_looked_at));
+        write.into_iter().for_each(|write| self.routes.sessions.take_back(write));
+        let write = write.filter(|_| waiter.is_looked_at());
+        let adopt = write.and_then(|write| self.routes.sessions.report_gap(write));
         match waiter {
+            Waiter::Barrier => {
+                self.follows.barrier_done(ticket, Err(error.into()), endpoint, &mut self.routes);
+            }
             Waiter::Recipe(id, question) => self.recipes.refused(id, question, error),
             waiter => waiter.refuse(error.into(), adopt),
         }
@@ -64,11 +71,7 @@ impl Dispatcher {
         match self.routes.watch_ended(watch) {
             Some(Watching::Arming(promise, _)) => promise.fill(Err(error.into())),
             Some(Watching::Recipe(id)) => self.recipes.watch_ended(id, watch),
-            Some(Watching::Follower(cell)) => {
-                // Whoever begins to follow is told, and others try again.
-                let is_new = self.follows.begun(watch, Err(error.into()));
-                (!is_new).then(|| self.follows.put_off(cell));
-            }
+            Some(Watching::Follower(cell)) => self.follows.failed(cell.id, error.into()),
             _ => {}
         }
     }

@@ -49,9 +49,10 @@ impl Vacancy {
             }
         }
         late.into_iter().for_each(|(call, why, adopt)| call.refuse_adopting(why, adopt));
-        let (_, due_at) = shared.alarms.ring();
-        shared.tasks.run(shared);
-        due_at.map_or(now.mono + TURN, |due| due.min(now.mono + TURN))
+        *shared.request_timeout.lock() = self.patience;
+        shared.timers.fire(&shared.clock);
+        shared.tasks.run();
+        shared.timers.next_deadline(now.mono + TURN)
     }
 }
 

@@ -77,8 +77,7 @@ impl Heritage {
 #[derive(Debug)]
 pub(super) struct Succession {
     client: Client,
-    following: Completion<Followed<Arc<BTreeMap<Path, Bytes>>>>,
-    followed: Option<Followed<Arc<BTreeMap<Path, Bytes>>>>,
+    followed: Followed<Arc<BTreeMap<Path, Bytes>>>,
     /// To be noted there.
     news: Option<Lineage>,
     noted: Option<Completion<()>>,
@@ -86,14 +85,15 @@ pub(super) struct Succession {
 
 impl Succession {
     pub(super) fn new(client: Client) -> Self {
-        let following = Service::new(client.clone()).follow_tree(SUCCEEDED);
-        Self { client, following, followed: None, news: None, noted: None }
+        let path = Path::new(SUCCEEDED).expect("the constant is a valid path");
+        // Peers ask for the predecessors while there is no quorum, too.
+        let followed = Followed::local_tree(&client, path);
+        Self { client, followed, news: None, noted: None }
     }
 
     /// The clusters whose place this one has taken, by their lineages.
     pub(super) fn known(&mut self) -> BTreeSet<String> {
-        self.followed = self.followed.take().or_else(|| self.following.try_take()?.ok());
-        let known = self.followed.as_ref().map(Followed::get).unwrap_or_default();
+        let known = self.followed.latest();
         let names = known.keys().filter(|it| it.as_str() != SUCCEEDED);
         names.filter_map(|it| Some(it.as_str().rsplit_once('/')?.1.to_owned())).collect()
     }

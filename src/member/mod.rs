@@ -76,7 +76,7 @@ use crate::{
 /// let price = member.follow("/config/price").wait()?;
 /// member.lead_blocking("/leader", |term| {
 ///     while term.is_held() {
-///         println!("the one instance that works, for {:?}", price.get());
+///         println!("the one instance that works, for {:?}", price.latest());
 ///     }
 /// })?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -127,16 +127,22 @@ impl Member {
         &self.transport
     }
 
-    /// Ends the instance. Others take over its leaderships and locks at once, and it stays a
-    /// member, which goes on with its next start, unless [`Builder::leave_on_stop`] says otherwise.
+    /// Stops this instance. It stays a member and resumes at its next start, unless
+    /// [`Builder::leave_on_stop`] is set. Calls through remaining handles fail.
     ///
-    /// It blocks for a second or two: call it from a thread of its own in async code, with tokio's
-    /// `spawn_blocking` for instance. Whoever still has a handle of the member is told that it has
-    /// ended.
+    /// This first [closes](Service::close) every service on the member: [`Term::is_held`] becomes
+    /// false, and jobs get 5 s to end. Other instances then take over at once. The lock of a job
+    /// that is still running is not released, but expires with the session.
+    ///
+    /// It usually blocks for milliseconds, for up to 7 s with a slow job and no quorum, and longer
+    /// if the disk hangs. In async code use `spawn_blocking`, so that jobs are still polled.
     ///
     /// # Errors
     ///
-    /// Why it had ended by itself, if it had. If it was to leave, as [`leave`](Self::leave).
+    /// Returns the reason if the instance had already failed. With `leave_on_stop`, fails as
+    /// [`leave`](Self::leave) does.
+    ///
+    /// [`Term::is_held`]: crate::service::Term::is_held
     pub fn stop(&self) -> Result<(), MemberError> {
         match self.leaves {
             Some(patience) => self.leave(patience),
@@ -144,16 +150,19 @@ impl Member {
         }
     }
 
-    /// Ends the instance for good: the cluster does without it, at once if it has no vote. A voter
-    /// goes only when another instance has taken its vote, for the number of voters never falls by
-    /// itself; if none has within `patience`, it stays a member that is down, and this says so.
+    /// Stops this instance as [`stop`](Self::stop) does, and removes it from the cluster.
+    ///
+    /// A learner is removed at once. A voter is removed only after another instance has taken its
+    /// vote. If none has within `patience`, it remains a member that is down.
     ///
     /// # Errors
     ///
     /// [`MemberError::StillNeeded`]; the instance has ended all the same.
     pub fn leave(&self, patience: Duration) -> Result<(), MemberError> {
+        // A removed member can no longer close its sessions.
+        self.close_services();
         self.steward.lock().leave();
-        let until = self.clock.now().mono + patience;
+        let until = self.clock.now().mono.saturating_add(patience);
         let mut removed = false;
         while !removed && self.clock.now().mono < until {
             std::thread::park_timeout(LEAVE_PAUSE);
@@ -192,12 +201,17 @@ impl Member {
         }
     }
 
+    fn close_services(&self) {
+        // The first reason counts, and this service reports `ServiceClosed`.
+        drop(self.service.close());
+        self.client.close_services();
+    }
+
     fn end(&self) -> Result<(), MemberError> {
         // Whoever comes second waits until it has ended.
         let mut running = self.running.lock();
         let Some(Running { thread, driver, socket }) = running.take() else { return Ok(()) };
-        // Others take over at once, whoever still has a clone of it.
-        let _ = self.service.close().wait_timeout(FAREWELL);
+        self.close_services();
         // It has ended if it does not take this.
         let _ = self.news.send(News::Stop);
         let had_ended = thread.join().unwrap_or(Ok(()));
@@ -209,13 +223,11 @@ impl Member {
 }
 
 impl Drop for Member {
-    /// Ends the instance, which stays a member.
+    /// Stops the instance, which stays a member. Blocks as [`Member::stop`] does.
     fn drop(&mut self) {
         let _ = self.end();
     }
 }
 
-/// How long an instance that ends waits for others to hear that its session is over.
-const FAREWELL: Duration = Duration::from_secs(1);
 /// How often it is looked whether others can do without this one.
 const LEAVE_PAUSE: Duration = Duration::from_millis(20);

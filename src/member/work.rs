@@ -1,4 +1,4 @@
-//! What an instance does in its cluster, in one call each: the methods of [`Service`], on a member.
+//! The methods of [`Service`], on a member.
 
 use std::{collections::BTreeMap, future::Future, sync::Arc};
 
@@ -12,14 +12,12 @@ use crate::{
 };
 
 impl Member {
-    /// What the methods below are done with. Clones of it, for threads and tasks, share its
-    /// session.
+    /// Returns the service behind the methods below. Clone it for other threads and tasks.
     pub fn service(&self) -> &Service {
         &self.service
     }
 
-    /// Runs a job wherever the leadership at `path` is: on one instance at a time. Await the
-    /// result, or spawn it: [`Service::lead`] tells what happens when the leadership ends.
+    /// Runs a job whenever this instance is the leader. See [`Service::lead`].
     pub fn lead<F, J>(&self, path: impl AsRef<str>, job: F) -> WhileHeld<F, J>
     where
         F: FnMut(Term) -> J,
@@ -28,11 +26,11 @@ impl Member {
         self.service.lead(path, job)
     }
 
-    /// Runs a job on this thread whenever this instance leads: [`Service::lead_blocking`].
+    /// Runs a job on this thread whenever this instance leads. See [`Service::lead_blocking`].
     ///
     /// # Errors
     ///
-    /// What trying again cannot mend: a wrong path, a missing right, a member that has ended.
+    /// Fails as [`Service::lead_blocking`] does.
     pub fn lead_blocking<T>(
         &self,
         path: impl AsRef<str>,
@@ -41,7 +39,7 @@ impl Member {
         self.service.lead_blocking(path, job)
     }
 
-    /// Does some work under the fair lock at `path`: [`Service::with_lock`].
+    /// Runs work once under the fair lock at `path`. See [`Service::with_lock`].
     pub fn with_lock<F, J>(&self, path: impl AsRef<str>, work: F) -> WhileHeld<F, J>
     where
         F: FnOnce(Term) -> J,
@@ -50,11 +48,11 @@ impl Member {
         self.service.with_lock(path, work)
     }
 
-    /// Does some work on this thread under the lock at `path`: [`Service::with_lock_blocking`].
+    /// Runs work on this thread under a lock. See [`Service::with_lock_blocking`].
     ///
     /// # Errors
     ///
-    /// [`Error::LockLost`] when the lock was lost before the work had ended.
+    /// Fails as [`Service::with_lock_blocking`] does.
     pub fn with_lock_blocking<T>(
         &self,
         path: impl AsRef<str>,
@@ -63,8 +61,7 @@ impl Member {
         self.service.with_lock_blocking(path, work)
     }
 
-    /// Shows others that this instance lives, below `parent`, and comes back by itself after a lost
-    /// session: [`Service::register`].
+    /// Lists this instance below `parent` while it runs. See [`Service::register`].
     pub fn register(
         &self,
         parent: impl AsRef<str>,
@@ -73,17 +70,17 @@ impl Member {
         self.service.register(parent, data)
     }
 
-    /// Those that are registered below `parent`, always the newest: [`Service::living`].
+    /// Follows the registrations below `parent`. See [`Service::living`].
     pub fn living(&self, parent: impl AsRef<str>) -> Completion<Followed<Vec<Bytes>>> {
         self.service.living(parent)
     }
 
-    /// The data at `path`, always the newest: [`Service::follow`].
+    /// Follows the value at `path`. See [`Service::follow`].
     pub fn follow(&self, path: impl AsRef<str>) -> Completion<Followed<Option<Bytes>>> {
         self.service.follow(path)
     }
 
-    /// All data below `path`, always the newest: [`Service::follow_tree`].
+    /// Follows the subtree at `path`. See [`Service::follow_tree`].
     pub fn follow_tree(
         &self,
         path: impl AsRef<str>,
@@ -91,17 +88,17 @@ impl Member {
         self.service.follow_tree(path)
     }
 
-    /// Puts data at `path`, whether there is something or not: [`Service::put`].
+    /// Writes `data` to `path`, creating the znode if necessary. See [`Service::put`].
     pub fn put(&self, path: impl AsRef<str>, data: impl Into<Bytes>) -> Completion<()> {
         self.service.put(path, data)
     }
 
-    /// The data at `path`, or `None` if there is nothing: [`Service::get`].
+    /// Reads the value at `path`, or `None` if there is no znode. See [`Service::get`].
     pub fn get(&self, path: impl AsRef<str>) -> Completion<Option<Bytes>> {
         self.service.get(path)
     }
 
-    /// Deletes what is at `path`, if there is something: [`Service::delete`].
+    /// Deletes the znode at `path`, if it exists. See [`Service::delete`].
     pub fn delete(&self, path: impl AsRef<str>) -> Completion<()> {
         self.service.delete(path)
     }

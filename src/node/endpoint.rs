@@ -16,6 +16,10 @@ impl Endpoint for Node {
         self.counted(taken)
     }
 
+    fn disable_timeout(&mut self, session: SessionId, ticket: Ticket) {
+        self.pending.disable_timeout(session, ticket);
+    }
+
     fn read(&mut self, read: Read) -> Result<Ticket, SubmitError> {
         let taken = Self::read(self, read);
         self.counted(taken)
@@ -33,6 +37,10 @@ impl Endpoint for Node {
 
     fn inquire(&self, what: Inquiry) -> Option<Pieces> {
         Some(Self::inquire(self, what))
+    }
+
+    fn reload(&mut self, _: WatchId) -> bool {
+        false
     }
 
     fn credit(&mut self, watch: WatchId, events: u32) {

@@ -114,6 +114,14 @@ impl PendingCommands {
         queue.push(ticket, place, command, self.tick);
     }
 
+    /// Exempts the newest command of a session from the request timeout.
+    #[cfg(feature = "driver")]
+    pub(crate) fn disable_timeout(&mut self, session: SessionId, ticket: Ticket) {
+        if let Some(queue) = self.sessions.get_mut(&session) {
+            queue.disable_timeout(ticket);
+        }
+    }
+
     /// Keeps and sends a command outside any session; `session` is now if it asks for one.
     pub(crate) fn push_plain(&mut self, ticket: Ticket, session: Option<Duration>, command: Bytes) {
         self.count += 1;

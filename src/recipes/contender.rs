@@ -1,10 +1,9 @@
-//! A place in a queue: what the lock and the election have in common.
+//! One place in the queue of a lock or election.
 //!
-//! Invariants: the own node is removed only under a guard on its czxid; the first list is as fresh
-//! as the own node, after which contenders with a lower number only disappear, so a stale list
-//! shows too many of them, never too few. It must not know what holding means.
+//! The first listing is at least as new as the contender's own znode. After that, contenders with a
+//! lower number only disappear, so a stale listing shows too many of them and never too few.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, time::Duration};
 
 use bytes::Bytes;
 
@@ -12,11 +11,11 @@ use crate::{
     id::Zxid,
     mutant::Mutant,
     op::{
-        Check, CreateMode, Event, EventKind, Filter, Guard, LimitName, Op, OpError, Outcome, Stat,
-        Txn,
+        Check, CreateMode, Event, EventKind, Filter, Guard, LimitName, Op, OpError, Outcome,
+        Rights, Stat, Txn,
     },
     path::Path,
-    recipes::{Action, Failure, Input, layout::sequence},
+    recipes::{Action, Failure, Input, State, layout::sequence},
 };
 
 #[derive(Clone, Debug)]
@@ -37,6 +36,13 @@ pub(crate) struct Contender {
     recheck_own: bool,
     /// Whether the session moved away while nobody knew if the own node was made.
     orphan: bool,
+    /// Whether to delete the own znode without a guard on its czxid, which needs `READ`. The random
+    /// id in its name identifies it, too.
+    deletes_unguarded: bool,
+    /// The refusal to report once the own znode is deleted.
+    failure: Option<OpError>,
+    /// The time before which the session cannot end.
+    until: Duration,
     /// The newest zxid that was seen.
     seen: Zxid,
     watched: Vec<Filter>,
@@ -54,7 +60,8 @@ pub(crate) struct Own {
 pub(crate) enum Phase {
     Idle,
     Creating,
-    /// Makes the missing parents, from the top.
+    /// Creates the ancestor this many levels above the lock's znode. Starting from the bottom needs
+    /// no permission on ancestors that exist.
     Parents(usize),
     /// Looks for a node that an unknown create may have made.
     Finding {
@@ -87,6 +94,16 @@ pub(crate) struct Listing {
     before: Option<usize>,
 }
 
+/// A contender's place in its queue.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Position {
+    pub(crate) ahead: usize,
+    /// The name of the contender to wait for, or `None` for the holder.
+    pub(crate) predecessor: Option<String>,
+    /// The predecessor may have been deleted after this zxid.
+    pub(crate) as_of: Zxid,
+}
+
 impl Contender {
     pub(crate) fn new(path: Path) -> Self {
         Self {
@@ -100,6 +117,9 @@ impl Contender {
             waits: false,
             recheck_own: false,
             orphan: false,
+            deletes_unguarded: false,
+            failure: None,
+            until: Duration::ZERO,
             seen: Zxid::ZERO,
             watched: Vec::new(),
             actions: VecDeque::new(),
@@ -111,6 +131,7 @@ impl Contender {
         if self.wanted && !self.is_over() {
             return;
         }
+        self.failure = None;
         self.next = Some((prefix, data));
         self.settle();
     }
@@ -118,6 +139,7 @@ impl Contender {
     /// Leaves the queue, whatever has happened so far.
     pub(crate) fn leave(&mut self) {
         self.next = None;
+        self.failure = None;
         self.wanted = false;
         if self.is_over() {
             self.phase = Phase::Idle;
@@ -133,10 +155,49 @@ impl Contender {
             Input::Event(event) => self.event(&event),
             Input::WatchEnded(filter) => self.watch_ended(&filter),
             Input::SessionOver { moved } => self.session_over(moved),
-            Input::Replied { .. }
-            | Input::Listed { .. }
-            | Input::Read { .. }
-            | Input::Renewed(_) => {}
+            // A holder's session is still the same. Otherwise this may be a new, shorter one.
+            Input::Renewed(until) if self.phase == Phase::Held => {
+                self.until = self.until.max(until);
+            }
+            Input::Renewed(until) => self.until = until,
+            Input::Replied { .. } | Input::Listed { .. } | Input::Read { .. } => {}
+        }
+    }
+
+    /// Answers the pending [`Action::List`] with the position that the listing would show.
+    #[cfg(feature = "driver")]
+    pub(crate) fn handle_position(&mut self, position: Position) {
+        if self.take_answer() {
+            if self.seeking().is_some() {
+                self.take_position(position);
+            }
+            self.settle();
+        }
+    }
+
+    /// Returns the own znode while its position is being determined.
+    #[cfg(feature = "driver")]
+    pub(crate) fn seeking(&self) -> Option<&Own> {
+        self.own.as_ref().filter(|_| matches!(self.phase, Phase::Listing(_)))
+    }
+
+    #[cfg(feature = "driver")]
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(super) fn state(&self, now: Duration) -> State {
+        match (&self.phase, self.held()) {
+            (_, Some(own)) if now < self.until => {
+                State::Held { token: own.token, until: self.until }
+            }
+            (_, Some(own)) => State::Suspended { token: own.token },
+            (Phase::Idle | Phase::Deleting, _) if !self.contends() && self.failure.is_none() => {
+                State::Idle
+            }
+            (Phase::Lost | Phase::Held, _) => State::Lost,
+            (Phase::Failed(error), _) => State::Failed(error.clone()),
+            _ => State::Waiting { ahead: self.ahead() },
         }
     }
 
@@ -201,8 +262,8 @@ impl Contender {
                     acl: None,
                 }))
             }
-            Phase::Parents(depth) => Action::Submit(Txn::new(Op::Create {
-                path: ancestor(&self.path, *depth)?.into(),
+            Phase::Parents(levels) => Action::Submit(Txn::new(Op::Create {
+                path: Path::new(self.path.upward().nth(*levels)?).ok()?.into(),
                 data: Bytes::new(),
                 // As Curator's: the last contender leaves nothing behind.
                 mode: CreateMode::Container,
@@ -215,8 +276,12 @@ impl Contender {
             Phase::Listing(listing) => list(&listing.after, listing.at_least),
             Phase::Deleting => {
                 let own = self.own.as_ref()?;
-                let delete = Op::Delete { path: own.path.clone(), version: None };
-                Action::Submit(Txn::new(delete).guard(own.fence()))
+                let delete = Txn::new(Op::Delete { path: own.path.clone(), version: None });
+                Action::Submit(if self.deletes_unguarded {
+                    delete
+                } else {
+                    delete.guard(own.fence())
+                })
             }
             Phase::Waiting { .. } | Phase::Held if self.recheck_own => {
                 let own = self.own.as_ref()?;
@@ -249,6 +314,8 @@ impl Contender {
             };
             self.wanted = self.phase == Phase::Creating;
             (self.prefix, self.data) = (prefix, data);
+        } else if let Some(error) = self.failure.take() {
+            self.phase = Phase::Failed(error);
         } else if !matches!(self.phase, Phase::Lost | Phase::Failed(_)) {
             self.phase = Phase::Idle;
         }
@@ -268,27 +335,31 @@ impl Contender {
                 self.phase = Phase::Parents(0);
             }
             (Phase::Parents(_), Err(Failure::Unknown)) => {}
-            (Phase::Parents(depth), Ok(_) | Err(Failure::Op(OpError::NodeExists { .. }))) => {
-                let depth = depth + 1;
-                self.phase = match ancestor(&self.path, depth) {
-                    Some(_) => Phase::Parents(depth),
-                    None => Phase::Creating,
-                };
+            (Phase::Parents(levels), Ok(_) | Err(Failure::Op(OpError::NodeExists { .. }))) => {
+                self.phase = levels.checked_sub(1).map_or(Phase::Creating, Phase::Parents);
             }
-            (Phase::Parents(_), Err(Failure::Op(OpError::NoNode { .. }))) => {
-                self.phase = Phase::Parents(0);
+            (Phase::Parents(levels), Err(Failure::Op(OpError::NoNode { .. }))) => {
+                self.phase = Phase::Parents(levels + 1);
             }
             // Guarded by the czxid: to ask again does no harm.
             (Phase::Deleting, Err(Failure::Unknown)) => {}
+            (Phase::Deleting, Err(Failure::Op(OpError::NoAuth { right: Rights::READ, .. })))
+                if !self.deletes_unguarded =>
+            {
+                self.deletes_unguarded = true;
+            }
+            (Phase::Deleting, Err(Failure::Op(error @ OpError::NoAuth { .. }))) => {
+                // The znode stays. The next call to `contend` or `leave` tries again.
+                self.next = None;
+                self.wanted = false;
+                self.phase = Phase::Failed(self.failure.take().unwrap_or(error));
+                return;
+            }
             (Phase::Deleting, _) => {
                 self.own = None;
                 self.phase = Phase::Idle;
-                return self.settle();
             }
-            (_, Err(Failure::Op(error))) => {
-                self.phase = Phase::Failed(error);
-                self.wanted = false;
-            }
+            (_, Err(Failure::Op(error))) => self.fail(error),
             _ => {}
         }
         // A create that did nothing, or was not sent yet, needs no removal.
@@ -303,6 +374,14 @@ impl Contender {
             self.watch(filter, own.token);
         }
         self.own = Some(own);
+        self.deletes_unguarded = false;
+    }
+
+    /// Stops contending because of a refusal.
+    fn fail(&mut self, error: OpError) {
+        self.failure = self.wanted.then(|| error.clone());
+        self.phase = Phase::Failed(error);
+        self.wanted = false;
     }
 
     fn find(&mut self, at_least: Zxid) {
@@ -327,8 +406,7 @@ impl Contender {
             // No parent, so no children.
             Err(Failure::Op(OpError::NoNode { .. })) => (Vec::new(), false),
             Err(Failure::Op(error)) => {
-                self.phase = Phase::Failed(error);
-                self.wanted = false;
+                self.fail(error);
                 return self.settle();
             }
             Err(_) => return self.settle(),
@@ -383,11 +461,16 @@ impl Contender {
         if !listing.own_seen {
             return self.lost();
         }
-        let (ahead, predecessor) = (listing.ahead, listing.predecessor.take());
-        match predecessor.and_then(|(_, name)| self.path.join(&name).ok()) {
+        let predecessor = listing.predecessor.take().map(|(_, name)| name);
+        let position = Position { ahead: listing.ahead, predecessor, as_of: since };
+        self.take_position(position);
+    }
+
+    fn take_position(&mut self, position: Position) {
+        match position.predecessor.and_then(|name| self.path.join(&name).ok()) {
             Some(path) => {
-                self.phase = Phase::Waiting { ahead };
-                self.watch(Filter::Node(path), since);
+                self.phase = Phase::Waiting { ahead: position.ahead };
+                self.watch(Filter::Node(path), position.as_of);
             }
             None => self.phase = Phase::Held,
         }
@@ -399,10 +482,12 @@ impl Contender {
             result => result,
         };
         match (&self.phase, result) {
-            (_, Err(Failure::Op(error))) => {
-                self.phase = Phase::Failed(error);
-                self.wanted = false;
+            (Phase::Held, Err(Failure::Op(OpError::NoAuth { path, .. }))) => {
+                // The znode exists. Deleting it now would hand the lock over under a running job.
+                self.recheck_own = false;
+                self.watch(Filter::Node(path), zxid);
             }
+            (_, Err(Failure::Op(error))) => self.fail(error),
             (_, Err(_)) => {}
             (Phase::Adopting(path, _), Ok(Some((_, stat)))) => {
                 let path = path.clone();
@@ -476,6 +561,7 @@ impl Contender {
     }
 
     fn session_over(&mut self, moved: bool) {
+        self.until = Duration::ZERO;
         let own = self.own.take();
         let contended = self.wanted;
         let unsure = match self.phase {
@@ -512,17 +598,6 @@ impl Own {
     pub(crate) fn fence(&self) -> Guard {
         Guard { path: self.path.clone(), check: Check::Czxid(self.token) }
     }
-}
-
-/// The ancestor of `path`, itself included, with `depth` components more than the first one.
-fn ancestor(path: &Path, depth: usize) -> Option<Path> {
-    let text = path.as_str();
-    let ends = text.match_indices('/').map(|(at, _)| at).skip(1);
-    let end = ends.chain([text.len()]).nth(depth)?;
-    if path.is_root() {
-        return None;
-    }
-    Path::new(&text[..end]).ok()
 }
 
 fn too_long(text: &str) -> OpError {

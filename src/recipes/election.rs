@@ -10,7 +10,6 @@ use crate::{
     recipes::{
         Action, Input, Layout, State,
         contender::{Contender, Own},
-        lock::state,
     },
 };
 
@@ -32,22 +31,17 @@ use crate::{
 pub struct Election {
     layout: Layout,
     contender: Contender,
-    until: Duration,
 }
 
 impl Election {
     /// A candidate in the election at `path`, which does not campaign yet.
     pub fn new(layout: Layout, path: Path) -> Self {
-        Self { layout, contender: Contender::new(path), until: Duration::ZERO }
+        Self { layout, contender: Contender::new(path) }
     }
 
     /// Takes what happened.
     pub fn handle(&mut self, input: Input) {
-        if let Input::Renewed(until) = input {
-            self.until = self.until.max(until);
-        } else {
-            self.contender.handle(input);
-        }
+        self.contender.handle(input);
     }
 
     /// Stands for election under a unique `id`: 16 bytes from a good random source, new for each
@@ -72,7 +66,7 @@ impl Election {
 
     /// Where it stands at `now` of the caller's monotonic clock, which must not run slow.
     pub fn state(&self, now: Duration) -> State {
-        state(&self.contender, self.until, now)
+        self.contender.state(now)
     }
 
     /// The transaction that replaces the leader's proposal, or `None` when it does not lead. It

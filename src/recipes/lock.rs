@@ -9,7 +9,7 @@ use crate::{
     path::Path,
     recipes::{
         Action, Input, Layout, State,
-        contender::{Contender, Own, Phase},
+        contender::{Contender, Own},
     },
 };
 
@@ -33,22 +33,17 @@ use crate::{
 pub struct Lock {
     layout: Layout,
     contender: Contender,
-    until: Duration,
 }
 
 impl Lock {
     /// A contender for the lock at `path`, which contends for nothing yet.
     pub fn new(layout: Layout, path: Path) -> Self {
-        Self { layout, contender: Contender::new(path), until: Duration::ZERO }
+        Self { layout, contender: Contender::new(path) }
     }
 
     /// Takes what happened.
     pub fn handle(&mut self, input: Input) {
-        if let Input::Renewed(until) = input {
-            self.until = self.until.max(until);
-        } else {
-            self.contender.handle(input);
-        }
+        self.contender.handle(input);
     }
 
     /// Contends under a unique `id`: 16 bytes from a good random source, new for each call. Others
@@ -74,26 +69,12 @@ impl Lock {
 
     /// Where it stands at `now` of the caller's monotonic clock, which must not run slow.
     pub fn state(&self, now: Duration) -> State {
-        state(&self.contender, self.until, now)
+        self.contender.state(now)
     }
 
     /// A guard that holds as long as this is the holder: put it on each transaction that only the
     /// holder may do. `None` while it does not hold.
     pub fn fence(&self) -> Option<Guard> {
         self.contender.held().map(Own::fence)
-    }
-}
-
-pub(super) fn state(contender: &Contender, until: Duration, now: Duration) -> State {
-    match contender.phase() {
-        Phase::Idle | Phase::Deleting if !contender.contends() => State::Idle,
-        Phase::Lost => State::Lost,
-        Phase::Failed(error) => State::Failed(error.clone()),
-        Phase::Held => match contender.held() {
-            Some(own) if now < until => State::Held { token: own.token, until },
-            Some(own) => State::Suspended { token: own.token },
-            None => State::Lost,
-        },
-        _ => State::Waiting { ahead: contender.ahead() },
     }
 }

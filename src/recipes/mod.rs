@@ -18,6 +18,8 @@ mod election;
 mod layout;
 mod lock;
 mod observer;
+#[cfg(feature = "driver")]
+pub(crate) mod queue;
 #[cfg(test)]
 mod tests;
 
@@ -106,7 +108,11 @@ pub enum Input {
     Event(Event),
     /// A watch is over, and events may have been missed.
     WatchEnded(Filter),
-    /// The session cannot end before this moment of the caller's monotonic clock.
+    /// The session cannot end before this time of the caller's monotonic clock.
+    ///
+    /// Feed this whenever a session is opened, attached or renewed. The deadline is forgotten at
+    /// [`SessionOver`](Self::SessionOver), so a reused recipe is [suspended](State::Suspended) until
+    /// it gets that of the next session.
     Renewed(Duration),
     /// The session has ended here: closed, expired, or moved elsewhere. An answer that is still
     /// out must not be fed after this.

@@ -119,6 +119,7 @@ fn run_locks(seed: u64, faults: bool) -> usize {
                 }
             }
         }
+        lock.handle(Input::Renewed(FOREVER));
         while let Some(action) = lock.action() {
             client.take(action);
         }
@@ -138,6 +139,7 @@ fn settle(model: &mut Model, clients: &mut [(Client, Lock)], rng: &mut Rng, seed
                 while let Some(input) = client.inputs.pop_front() {
                     lock.handle(input);
                 }
+                lock.handle(Input::Renewed(FOREVER));
                 while let Some(action) = lock.action() {
                     client.take(action);
                 }
@@ -258,6 +260,7 @@ fn after_a_loss_the_own_node_goes_before_it_contends_again() {
     let token = holder(&lock).expect("alone");
     lock.handle(Input::SessionOver { moved: true });
     assert_eq!(lock.state(Duration::ZERO), State::Lost);
+    lock.handle(Input::Renewed(FOREVER));
     lock.acquire([2; 16], Bytes::new());
     client.out = None;
     let action = lock.action().map(|action| match action {

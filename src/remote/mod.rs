@@ -46,5 +46,6 @@ impl<T> Iterator for Records<T> {
     }
 }
 
-/// The version of what is said; a member serves clients of all versions up to its own.
-pub(crate) const TALK_VERSION: u32 = 1;
+/// The protocol version. A member serves clients of all versions, and a client sends only requests
+/// that its member can decode. Version 2 adds the operations of release 0.3.
+pub(crate) const TALK_VERSION: u32 = 2;

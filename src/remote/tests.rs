@@ -241,7 +241,7 @@ fn tells() -> Vec<Telling> {
             zxid,
             lineage,
             led: true,
-            version: TALK_VERSION,
+            version: 1,
             addresses: vec!["a:1".into(), "[::1]:2".into()],
         }),
     ]);

@@ -16,6 +16,9 @@ pub(crate) trait Endpoint {
     /// Takes a command for the cluster.
     fn submit(&mut self, request: Request) -> Result<Ticket, SubmitError>;
 
+    /// Exempts the session write that was just submitted from the request timeout.
+    fn disable_timeout(&mut self, session: SessionId, ticket: Ticket);
+
     /// Takes a read.
     fn read(&mut self, read: Read) -> Result<Ticket, SubmitError>;
 
@@ -28,6 +31,10 @@ pub(crate) trait Endpoint {
 
     /// What a client outside the cluster wants to know of the member, if this is one.
     fn inquire(&self, what: Inquiry) -> Option<Pieces>;
+
+    /// Requests the content of a watch again. Returns `false` if the caller must arm a new watch
+    /// instead.
+    fn reload(&mut self, watch: WatchId) -> bool;
 
     /// Lets a watch hand out `events` more.
     fn credit(&mut self, watch: WatchId, events: u32);

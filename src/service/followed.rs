@@ -1,43 +1,43 @@
-//! Values that are followed: the newest is at hand, and changes are told.
+//! Local copies of a value, a subtree or a list of registrations that stay up to date.
 
 use std::{
     collections::BTreeMap,
     fmt,
-    future::{Future, poll_fn},
+    future::Future,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    task::{Context, Poll},
     time::Duration,
 };
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use super::{
+    Service,
+    snapshots::{Snapshots, Znodes},
+    with_path,
+};
 use crate::{
     client::{
         Client, Completion, Error,
         call::Call,
-        followed::{FollowedCell, Start},
+        followed::{FollowedCell, Freshness, Scope},
     },
-    namespace::View,
-    op::{Event, Filter, List, Stat},
     path::Path,
-    request::RequestError,
-    service::{Service, checked},
 };
 
-/// Something in the tree that this member keeps at hand: a value, a subtree, or who lives.
+/// A local copy of a value, a subtree or a list of registrations that stays up to date.
 ///
-/// [`get`](Self::get) gives the newest: at least as new as all that handles of this member were
-/// told, answers to their own writes for instance. It asks nobody. What other members have
-/// acknowledged may take a moment to come here, and longer while this one is cut off.
+/// [`latest`](Self::latest) returns it without a request. It reflects every write that was
+/// acknowledged through the same member or remote client; other writes arrive shortly after they
+/// commit. During a partition, or while the member rejoins, the last known value stays.
 ///
-/// Changes are told by [`changed`](Self::changed), by [`next_timeout`](Self::next_timeout), and by
-/// its iterator, which begins with what is there. Whoever is slow sees the newest only, and always
-/// learns that something has changed: also when the member had missed what, and took over the whole
-/// state. Now and then a change is told that leaves everything as it was.
+/// [`changed`](Self::changed), [`next_timeout`](Self::next_timeout) and the iterator wait for a
+/// value that this handle has not seen, starting with the initial one. A slow reader skips to the
+/// newest value, and a reported value may equal the previous one. Each clone keeps its own record
+/// of what it has seen.
 ///
 /// ```no_run
 /// # fn example(service: quorate::service::Service) -> Result<(), quorate::client::Error> {
@@ -49,61 +49,60 @@ use crate::{
 /// # }
 /// ```
 ///
-/// It shows what the service's identities may read. What they may read no longer stays as it was.
+/// Znodes that the service may not read appear as absent. One that becomes unreadable keeps its
+/// last value, or drops out when the copy is reloaded, and is updated when the permission returns.
 pub struct Followed<T> {
     source: Arc<Source>,
-    pick: fn(&Source, &Arc<BTreeMap<Path, Bytes>>) -> T,
-    /// The version that this handle gave last.
+    select: fn(&Znodes) -> T,
+    /// The newest version that this handle has marked as seen.
     seen: AtomicU64,
+    /// Whether the iterator has returned an error.
     ended: bool,
 }
 
-/// What the clones of one handle share.
+/// The state that the clones of a handle share.
 struct Source {
     cell: Arc<FollowedCell>,
     client: Client,
-    /// Only ephemeral children.
-    living: bool,
-    known: Mutex<Known>,
-}
-
-#[derive(Default)]
-struct Known {
-    nodes: Arc<BTreeMap<Path, Bytes>>,
-    version: u64,
+    znodes: Mutex<Snapshots>,
 }
 
 impl Service {
-    /// Follows the value at a path: `None` while there is no znode.
+    /// Follows the value at `path`, which is `None` while there is no znode.
+    ///
+    /// The first value reflects every write that was acknowledged before this call. A member that
+    /// has not yet caught up with its cluster waits for that without a timeout. One that has caught
+    /// up and then lost the quorum starts from its local tree. A remote client waits for at most the
+    /// request timeout for each response. Dropping the result cancels the call.
     ///
     /// # Errors
     ///
-    /// A wrong path, and a member that takes nothing now.
+    /// Fails if `path` is invalid, the member has stopped or has too many watches, or a remote
+    /// client times out.
     ///
     /// ```no_run
     /// # fn example(service: quorate::service::Service) -> Result<(), quorate::client::Error> {
     /// let color = service.follow("/config/color").wait()?;
-    /// println!("{:?}", color.get());
+    /// println!("{:?}", color.latest());
     /// # Ok(())
     /// # }
     /// ```
+    #[doc(alias = "watch")]
     pub fn follow(&self, path: impl AsRef<str>) -> Completion<Followed<Option<Bytes>>> {
-        match checked(path) {
-            Ok(path) => Followed::value(self.client(), path),
-            Err(error) => Completion::ready(Err(error)),
-        }
+        with_path(path, |path| Followed::value(self.client(), path).loaded())
     }
 
-    /// Follows a znode and all below it, by path.
+    /// Follows the znode at `path` and all its descendants, as a map from path to data. Waits as
+    /// [`follow`](Self::follow) does.
     ///
     /// # Errors
     ///
-    /// As [`follow`](Self::follow).
+    /// Fails as [`follow`](Self::follow) does.
     ///
     /// ```no_run
     /// # fn example(service: quorate::service::Service) -> Result<(), quorate::client::Error> {
     /// let config = service.follow_tree("/config").wait()?;
-    /// println!("{:?}", config.get().get("/config/color"));
+    /// println!("{:?}", config.latest().get("/config/color"));
     /// # Ok(())
     /// # }
     /// ```
@@ -111,15 +110,18 @@ impl Service {
         &self,
         path: impl AsRef<str>,
     ) -> Completion<Followed<Arc<BTreeMap<Path, Bytes>>>> {
-        self.tree(path, false, |_, nodes| Arc::clone(nodes))
+        with_path(path, |path| {
+            Followed::new(self.client(), path, Scope::Subtree, Freshness::CaughtUp, Arc::clone)
+                .loaded()
+        })
     }
 
-    /// Follows who is [registered](Self::register) below `parent`: the data of each, those that
-    /// have lived longest first.
+    /// Follows the data of the [registrations](Self::register) below `parent`, oldest session
+    /// first. Waits as [`follow`](Self::follow) does.
     ///
     /// # Errors
     ///
-    /// As [`follow`](Self::follow).
+    /// Fails as [`follow`](Self::follow) does.
     ///
     /// ```no_run
     /// # async fn example(service: quorate::service::Service)
@@ -130,83 +132,89 @@ impl Service {
     /// }
     /// # }
     /// ```
+    #[doc(alias = "discovery")]
     pub fn living(&self, parent: impl AsRef<str>) -> Completion<Followed<Vec<Bytes>>> {
-        self.tree(parent, true, |_, nodes| nodes.values().cloned().collect())
-    }
-
-    fn tree<T: Send + 'static>(
-        &self,
-        path: impl AsRef<str>,
-        living: bool,
-        pick: fn(&Source, &Arc<BTreeMap<Path, Bytes>>) -> T,
-    ) -> Completion<Followed<T>> {
-        match checked(path) {
-            Ok(path) => Followed::begin(self.client(), Filter::Subtree(path), living, pick),
-            Err(error) => Completion::ready(Err(error)),
-        }
+        let scope = Scope::EphemeralChildren;
+        let select = |znodes: &Znodes| znodes.values().cloned().collect();
+        with_path(parent, |parent| {
+            Followed::new(self.client(), parent, scope, Freshness::CaughtUp, select).loaded()
+        })
     }
 }
 
 impl Followed<Option<Bytes>> {
-    pub(super) fn value(client: &Client, path: Path) -> Completion<Self> {
-        Self::begin(client, Filter::Node(path), false, |source, nodes| {
-            nodes.get(source.cell.path()).cloned()
-        })
+    /// Starts to follow a value. Its first change is the initial load.
+    pub(super) fn value(client: &Client, path: Path) -> Self {
+        let select = |znodes: &Znodes| znodes.values().next().cloned();
+        Self::new(client, path, Scope::Value, Freshness::CaughtUp, select)
     }
 }
 
-impl<T: Send + 'static> Followed<T> {
-    fn begin(
-        client: &Client,
-        filter: Filter,
-        living: bool,
-        pick: fn(&Source, &Arc<BTreeMap<Path, Bytes>>) -> T,
-    ) -> Completion<Self> {
-        let client = client.clone();
-        let cell = Arc::new(FollowedCell::new(filter, client.identities().clone()));
-        let source = Source { cell, client: client.clone(), living, known: Mutex::default() };
-        let followed =
-            Self { source: Arc::new(source), pick, seen: AtomicU64::new(0), ended: false };
-        let (cell, asking) = (Arc::clone(&followed.source.cell), client.clone());
-        let ask = move || {
-            let cell = Arc::clone(&cell);
-            asking.ask(|promise| Call::Follow { cell, promise })
-        };
-        let first = ask();
-        client.run(async move {
-            let mut armed = first.await;
-            // The cluster may only be founded now.
-            while matches!(armed, Err(Error::Request(RequestError::NoLeader))) {
-                armed = ask().await;
-            }
-            armed.map(|()| followed)
-        })
+#[cfg(feature = "tcp")]
+impl Followed<Znodes> {
+    /// Starts to follow a subtree of the member's own tree, whether or not that has caught up.
+    pub(crate) fn local_tree(client: &Client, path: Path) -> Self {
+        Self::new(client, path, Scope::Subtree, Freshness::Local, Arc::clone)
     }
 }
 
 impl<T> Followed<T> {
-    /// The newest, at once.
-    pub fn get(&self) -> T {
-        let (nodes, version) = self.source.newest();
-        self.seen.fetch_max(version, Ordering::AcqRel);
-        (self.pick)(&self.source, &nodes)
+    fn new(
+        client: &Client,
+        path: Path,
+        scope: Scope,
+        freshness: Freshness,
+        select: fn(&Znodes) -> T,
+    ) -> Self {
+        let who = client.identities().clone();
+        let cell = Arc::new(FollowedCell::new(client.next_id(), path, scope, freshness, who));
+        client.shared().followed.lock().insert(cell.id, Arc::clone(&cell));
+        client.mailbox().nudge();
+        let source = Source { cell, client: client.clone(), znodes: Mutex::default() };
+        Self { source: Arc::new(source), select, seen: AtomicU64::new(0), ended: false }
     }
 
-    /// The newest, once there is something newer than this handle has given.
+    /// Returns the newest value without waiting, and without marking it as seen.
+    #[doc(alias = "borrow", alias = "peek", alias = "current")]
+    pub fn latest(&self) -> T {
+        self.read().0
+    }
+
+    /// Returns the newest value without waiting, and marks it as seen.
+    ///
+    /// A later call to [`changed`](Self::changed) on this handle does not report that value. Use
+    /// [`latest`](Self::latest) if another task waits for changes on the same handle.
+    #[doc(alias = "borrow_and_update")]
+    pub fn get(&self) -> T {
+        let (value, version) = self.read();
+        self.seen.fetch_max(version, Ordering::AcqRel);
+        value
+    }
+
+    /// Waits, without a timeout, for a value that was not marked as seen at the time of this call.
+    /// Returns the newest value, and marks it as seen.
+    ///
+    /// A change completes all pending calls. This is cancel safe.
     ///
     /// # Errors
     ///
-    /// [`Error::Closed`] when the member has ended.
+    /// Fails with [`Error::Closed`] once the member has stopped.
     pub fn changed(&self) -> impl Future<Output = Result<T, Error>> + '_ {
-        poll_fn(|cx| self.poll_changed(cx))
+        let seen = self.seen.load(Ordering::Acquire);
+        let cell = &self.source.cell;
+        cell.changed.wait_for(move || {
+            // Read first, so that the last change is reported before the end.
+            let ended = cell.ended();
+            if cell.version() > seen { Some(Ok(self.get())) } else { ended.map(Err) }
+        })
     }
 
-    /// As [`changed`](Self::changed), on this thread, at most for `timeout`. `None` when nothing
-    /// has changed in time, and after an error.
+    /// Blocks for at most `timeout` until [`changed`](Self::changed) completes. Returns `None` on
+    /// timeout, and after an error has been returned.
     ///
     /// # Panics
     ///
-    /// In a simulation (`sim`), if it would block: give it no time there.
+    /// Panics in a simulation (`sim`) if it would block. Use a zero timeout there.
     pub fn next_timeout(&mut self, timeout: Duration) -> Option<Result<T, Error>> {
         self.next_within(Some(timeout))
     }
@@ -220,27 +228,45 @@ impl<T> Followed<T> {
         Some(next)
     }
 
-    pub(super) fn poll_changed(&self, cx: &mut Context<'_>) -> Poll<Result<T, Error>> {
-        match self.source.cell.is_newer(self.seen.load(Ordering::Acquire), cx.waker()) {
-            Ok(true) => Poll::Ready(Ok(self.get())),
-            Ok(false) => Poll::Pending,
-            Err(error) => Poll::Ready(Err(error)),
+    /// Returns this handle once it has its first value.
+    fn loaded(self) -> Completion<Self>
+    where
+        T: 'static,
+    {
+        let client = self.source.client.clone();
+        client.run_cancellable(async move {
+            let cell = &self.source.cell;
+            cell.changed.wait_for(|| cell.loaded()).await?;
+            Ok(self)
+        })
+    }
+
+    /// Applies the unread changes, and returns the value with its version.
+    fn read(&self) -> (T, u64) {
+        let cell = &self.source.cell;
+        let mut znodes = self.source.znodes.lock();
+        let (update, version) = cell.take();
+        if let Some(snapshot) = update.snapshot {
+            *znodes = Snapshots::new(cell.read(snapshot));
         }
+        for (path, change) in update.changes {
+            znodes.set(path, change.data);
+        }
+        ((self.select)(znodes.current()), version)
     }
 }
 
-/// Each clone is told of changes by itself.
 impl<T> Clone for Followed<T> {
     fn clone(&self) -> Self {
         let seen = AtomicU64::new(self.seen.load(Ordering::Acquire));
-        Self { source: Arc::clone(&self.source), pick: self.pick, seen, ended: self.ended }
+        Self { source: Arc::clone(&self.source), select: self.select, seen, ended: self.ended }
     }
 }
 
 impl<T> Iterator for Followed<T> {
     type Item = Result<T, Error>;
 
-    /// Blocks until something has changed; `None` after an error.
+    /// Blocks until the next change. Returns `None` after an error has been returned.
     fn next(&mut self) -> Option<Self::Item> {
         self.next_within(None)
     }
@@ -248,84 +274,16 @@ impl<T> Iterator for Followed<T> {
 
 impl<T> fmt::Debug for Followed<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Followed({})", self.source.cell.path())
-    }
-}
-
-impl Source {
-    /// All that is known, and how often it has changed.
-    fn newest(&self) -> (Arc<BTreeMap<Path, Bytes>>, u64) {
-        let mut known = self.known.lock();
-        let news = self.cell.take();
-        match news.start {
-            Some(Start::Node(data)) => {
-                known.nodes =
-                    Arc::new(data.map(|it| (self.cell.path().clone(), it)).into_iter().collect());
-            }
-            Some(Start::Tree(view)) => known.nodes = Arc::new(self.read(&view)),
-            Some(Start::Nodes(nodes)) => {
-                let shown = nodes.into_iter().filter(|it| self.shows(&it.path, &it.content.stat));
-                known.nodes = Arc::new(shown.map(|it| (it.path, it.content.data)).collect());
-            }
-            None => {}
-        }
-        if !news.events.is_empty() {
-            let nodes = Arc::make_mut(&mut known.nodes);
-            news.events.into_iter().for_each(|event| self.apply(nodes, event));
-        }
-        known.version = news.version;
-        (Arc::clone(&known.nodes), known.version)
-    }
-
-    /// What there is in a view.
-    fn read(&self, view: &View) -> BTreeMap<Path, Bytes> {
-        let (mut found, mut open) = (BTreeMap::new(), vec![self.cell.path().clone()]);
-        while let Some(path) = open.pop() {
-            let Ok((data, stat)) = view.read(&path) else {
-                continue;
-            };
-            if stat.children > 0 && (!self.living || path == *self.cell.path()) {
-                open.extend(children(view, &path));
-            }
-            if self.shows(&path, &stat) {
-                found.insert(path, data);
-            }
-        }
-        found
-    }
-
-    fn apply(&self, nodes: &mut BTreeMap<Path, Bytes>, event: Event) {
-        match event.after {
-            Some(after) if self.shows(&event.path, &after.stat) => {
-                nodes.insert(event.path, after.data);
-            }
-            _ => {
-                nodes.remove(&event.path);
-            }
-        }
-    }
-
-    fn shows(&self, path: &Path, stat: &Stat) -> bool {
-        let is_child = || path.parent_str() == Some(self.cell.path().as_str());
-        !self.living || (stat.owner.is_some() && is_child())
+        write!(f, "Followed({})", self.source.cell.path)
     }
 }
 
 impl Drop for Source {
     fn drop(&mut self) {
-        self.client.call(Call::Unfollow(Arc::clone(&self.cell)));
+        self.cell.set_dropped();
+        let was_adopted = self.client.shared().followed.lock().remove(&self.cell.id).is_none();
+        if was_adopted {
+            self.client.call(Call::Unfollow(self.cell.id));
+        }
     }
-}
-
-/// The children of a znode.
-fn children(view: &View, path: &Path) -> Vec<Path> {
-    let (mut list, mut found) = (List::of(path.clone()), Vec::new());
-    while let Ok(page) = view.list(&list) {
-        found.extend(page.children.iter().filter_map(|child| path.join(&child.name).ok()));
-        let Some(resume) = page.resume else {
-            break;
-        };
-        list = list.after(resume);
-    }
-    found
 }

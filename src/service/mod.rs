@@ -1,4 +1,4 @@
-//! What an instance of a service does in its cluster, in one call each: lead, register, follow.
+//! Leader election, locks, shared values and service discovery, in one call each.
 //!
 //! ```no_run
 //! # fn example(client: quorate::client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -9,39 +9,45 @@
 //! let pace = service.follow("/config/pace").wait()?;
 //! service.lead_blocking("/leader", |term| {
 //!     while term.is_held() {
-//!         poll_the_queue(pace.get());
+//!         poll_the_queue(pace.latest());
 //!     }
 //! })?;
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! A [`Service`] keeps one session for all of this, and opens another when that is over. What a
-//! lost session takes with it comes back: the service stands for election again, and registers
-//! again. What trying again cannot mend is an error of the call.
+//! A [`Service`] uses one session for all of this. If the session expires, the service opens
+//! another, campaigns again and restores its registrations.
 //!
-//! Everything can be awaited, on any runtime, and waited for without one. The member's host does
-//! what goes on in the background, also one that is driven by hand or simulated.
+//! Every call can be awaited on any runtime, or waited for without one. Background work runs on the
+//! member's host, including one that is simulated or driven by the application.
+//!
+//! Each call states how long it can wait. The *request timeout* is 10 s by default; see
+//! [`Completion`].
 
 mod followed;
-mod one_session;
+mod inner;
+mod job;
 mod registration;
+mod session;
+mod snapshots;
 mod term;
 #[cfg(test)]
 mod tests;
 mod values;
 mod while_held;
+mod writes;
 
 use std::{fmt, future::Future, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
 use crate::{
-    client::{Client, Completion, Error},
+    client::{Client, Completion, Error, shutdown::Shutdown},
     path::Path,
     recipes::Layout,
     request::SubmitError,
-    service::one_session::OneSession,
+    service::{inner::Inner, job::Kind},
 };
 
 pub use followed::Followed;
@@ -49,26 +55,25 @@ pub use registration::Registration;
 pub use term::Term;
 pub use while_held::WhileHeld;
 
-/// An instance's part in its cluster; see the [module](self). Cheap to clone: clones share their
-/// session.
+/// A handle for the coordination calls of one instance; see the [module](self). Clones are cheap,
+/// and share one session.
 ///
-/// Paths are text, or a [`Path`]; one that is wrong is an error of the call. Missing parents are
-/// made.
+/// Paths are strings or [`Path`]s. An invalid path is an error of the call, and missing parents are
+/// created.
 ///
-/// When the last clone is dropped, with all registrations and futures made by it, the session
-/// closes: others take over at once. [`close`](Self::close) does so whoever still has a clone.
+/// The session is closed once all clones, registrations and job futures have been dropped and all
+/// writes have completed. [`close`](Self::close) closes it while clones still exist.
 #[derive(Clone)]
 pub struct Service {
-    session: Arc<OneSession>,
+    inner: Arc<Inner>,
     layout: Layout,
 }
 
 impl Service {
-    /// The time to live of the session, unless it is [given](Self::with_ttl): so long after an
-    /// instance has died, others take over.
+    /// The default TTL of the session. Other instances take over this long after a crash.
     pub const TTL: Duration = Duration::from_secs(10);
 
-    /// A service on this member, with the identities of the handle.
+    /// Creates a service that uses `client` and its identities.
     ///
     /// ```no_run
     /// # fn example(driver: quorate::driver::Driver) {
@@ -79,9 +84,9 @@ impl Service {
         Self::with_ttl(client, Self::TTL)
     }
 
-    /// The same with another time to live. A short one lets others take over sooner, and loses more
-    /// to pauses of the process. It is moved into the bounds of the cluster, as by
-    /// [`Client::open_session`].
+    /// Creates a service whose session has the given TTL, clamped to the cluster's limits.
+    ///
+    /// A shorter TTL makes failover faster, and makes it likelier that a pause costs the session.
     ///
     /// ```no_run
     /// # fn example(client: quorate::client::Client) {
@@ -90,11 +95,11 @@ impl Service {
     /// # }
     /// ```
     pub fn with_ttl(client: Client, ttl: Duration) -> Self {
-        Self { session: Arc::new(OneSession::new(client, ttl)), layout: Layout::default() }
+        Self { inner: Inner::new(client, ttl), layout: Layout::default() }
     }
 
-    /// The same service, with the same session, whose leaderships and locks are those of another
-    /// world's clients: by default Curator's, which kazoo can be told of, too (docs/sharing.md).
+    /// Returns a clone whose locks and elections use the znode names of another client library. The
+    /// default is Curator's layout (docs/sharing.md).
     ///
     /// ```no_run
     /// # async fn example(service: quorate::service::Service)
@@ -106,26 +111,28 @@ impl Service {
     /// ```
     #[must_use]
     pub fn with_layout(&self, layout: Layout) -> Self {
-        Self { session: Arc::clone(&self.session), layout }
+        Self { inner: Arc::clone(&self.inner), layout }
     }
 
-    /// Runs a job wherever the leadership at `path` is: on one instance at a time.
+    /// Runs `job` whenever this instance is the leader of the election at `path`.
     ///
-    /// The result is a future, which does nothing until it is awaited, spawned, or waited for
-    /// ([`WhileHeld::wait`]). It stands for election, and calls `job` for a future each time that
-    /// it leads. That one is polled only while the leadership is held by the clock, which is looked
-    /// at before each poll: also after the process or its machine was paused. When the leadership
-    /// ends, the job is dropped, and this stands for election again.
+    /// The returned future does nothing until it is awaited, spawned or
+    /// [waited for](WhileHeld::wait). It waits for the leadership without a timeout, and checks the
+    /// lease before each poll of the job. If the leadership is lost, it drops the job and campaigns
+    /// again.
     ///
-    /// When the job returns, this resigns and gives its output. Dropping it resigns, too.
+    /// If the job completes while it leads, this resigns and returns the job's output. Resigning
+    /// waits for the service's earlier writes, and then for at most the request timeout. Dropping
+    /// the future also resigns.
     ///
-    /// What the job has handed to others (a task that it spawned, a request to another system) is
-    /// not stopped with it: let those ask the [`Term`], or fence them with its token.
+    /// Work that the job has handed off, such as a spawned task or a request to another system, is
+    /// not stopped with it. Such work must check the [`Term`] or be fenced by its token.
     ///
     /// # Errors
     ///
-    /// What trying again cannot mend: a wrong path, a missing right, a member that has ended.
-    /// Without a leader of the cluster this waits.
+    /// Fails if `path` is invalid, the service is closed or the member has stopped, or if an ACL
+    /// denies `CREATE` or `READ` on `path`. Without `DELETE`, the job runs and the call then fails
+    /// with [`Error::NotReleased`]. Transient errors are retried.
     ///
     /// ```no_run
     /// # async fn example(service: quorate::service::Service)
@@ -140,18 +147,19 @@ impl Service {
         F: FnMut(Term) -> J,
         J: Future,
     {
-        WhileHeld::lead(self, checked(path), job)
+        WhileHeld::lead(self, parse_path(path), job)
     }
 
-    /// Runs a job on this thread whenever this instance leads; it has to ask the [`Term`] itself,
-    /// before each step.
+    /// Runs `job` on this thread whenever this instance is the leader. Waits as
+    /// [`lead`](Self::lead) does.
     ///
-    /// A job that returns while it leads is done: this resigns and gives what it returned. If the
-    /// leadership was over by then, that is dropped, and this stands for election again.
+    /// The job must check [`Term::is_held`] before each step, and return when that is false. Its
+    /// output is then discarded, and this campaigns again. If the job returns while it leads, this
+    /// resigns and returns its output.
     ///
     /// # Errors
     ///
-    /// As [`lead`](Self::lead).
+    /// Fails as [`lead`](Self::lead) does.
     ///
     /// ```no_run
     /// # fn example(service: quorate::service::Service) -> Result<(), quorate::client::Error> {
@@ -166,21 +174,29 @@ impl Service {
     pub fn lead_blocking<T>(
         &self,
         path: impl AsRef<str>,
-        job: impl FnMut(Term) -> T,
+        mut job: impl FnMut(Term) -> T,
     ) -> Result<T, Error> {
-        while_held::lead_blocking(self, checked(path)?, job)
+        let path = parse_path(path)?;
+        loop {
+            if let Some(output) = job::run_blocking(self, Kind::Leadership, &path, &mut job)? {
+                return Ok(output);
+            }
+        }
     }
 
-    /// Does some work under the fair lock at `path`: waits for its turn, does it once, and releases
-    /// the lock. A lock and a leadership need paths of their own.
+    /// Acquires the fair lock at `path`, runs `work` once, and releases the lock.
     ///
-    /// The future is polled only while the lock is held by the clock. Its [`Term`] has the fencing
-    /// token.
+    /// Waits for the lock without a timeout; drop the future to cancel. The lease is checked before
+    /// each poll of the work and after the last. The release waits for the service's earlier writes,
+    /// so the next holder sees them, and then for at most the request timeout.
+    ///
+    /// The lock is not reentrant, and must not share its path with an election.
     ///
     /// # Errors
     ///
-    /// [`Error::LockLost`] when the lock was lost before the work had ended: it was dropped then,
-    /// and what it has done stays done. Others as for [`lead`](Self::lead).
+    /// Fails with [`Error::LockLost`] if the lease ran out or a shutdown began before the work
+    /// completed. The work is then dropped, and its effects so far remain. Otherwise fails as
+    /// [`lead`](Self::lead) does.
     ///
     /// ```no_run
     /// # async fn example(service: quorate::service::Service)
@@ -195,15 +211,15 @@ impl Service {
         F: FnOnce(Term) -> J,
         J: Future,
     {
-        WhileHeld::lock(self, checked(path), work)
+        WhileHeld::lock(self, parse_path(path), work)
     }
 
-    /// Does some work on this thread under the lock at `path`; see [`with_lock`](Self::with_lock).
+    /// Runs `work` on this thread under the lock at `path`. Waits as
+    /// [`with_lock`](Self::with_lock) does. Long work must check [`Term::is_held`] before each step.
     ///
     /// # Errors
     ///
-    /// [`Error::LockLost`] when the lock was lost before the work had ended: another may have had
-    /// it meanwhile. What the work returned is dropped.
+    /// Fails as [`with_lock`](Self::with_lock) does, and then discards the work's output.
     ///
     /// ```no_run
     /// # fn example(service: quorate::service::Service) -> Result<(), quorate::client::Error> {
@@ -216,17 +232,18 @@ impl Service {
         path: impl AsRef<str>,
         work: impl FnOnce(Term) -> T,
     ) -> Result<T, Error> {
-        while_held::with_lock_blocking(self, checked(path)?, work)
+        job::run_blocking(self, Kind::Lock, &parse_path(path)?, work)?.ok_or(Error::LockLost)
     }
 
-    /// Makes an ephemeral znode with this data below `parent`, and again in the next session when
-    /// one was lost: others see it in [`living`](Self::living) as long as this instance lives.
+    /// Creates an ephemeral znode with `data` below `parent`, which [`living`](Self::living) lists.
+    /// It is created again after a lost session, and deleted when the [`Registration`] is dropped.
     ///
-    /// The answer comes once the znode is there. Dropping the [`Registration`] removes it.
+    /// Waits for a quorum without a timeout. Dropping the result cancels the registration.
     ///
     /// # Errors
     ///
-    /// As [`lead`](Self::lead).
+    /// Fails if `parent` is invalid, an ACL, quota or limit refuses the znode, the service is closed
+    /// or the member has stopped.
     ///
     /// ```no_run
     /// # fn example(service: quorate::service::Service) -> Result<(), quorate::client::Error> {
@@ -240,14 +257,25 @@ impl Service {
         parent: impl AsRef<str>,
         data: impl Into<Bytes>,
     ) -> Completion<Registration> {
-        match checked(parent) {
-            Ok(parent) => Registration::make(&self.session, parent, data.into()),
-            Err(error) => Completion::ready(Err(error)),
-        }
+        with_path(parent, |parent| Registration::create(&self.inner, parent, data.into()))
     }
 
-    /// Closes the session, and ends all that was made by this service and its clones: others take
-    /// over at once. What waits or is asked for later ends with [`Error::ServiceClosed`].
+    /// Shuts down this service and its clones, so that other instances take over.
+    ///
+    /// 1. At once, [`Term::is_held`] becomes false. New writes, registrations and waits for a lock
+    ///    fail with [`Error::ServiceClosed`]. Reads and followed values keep working.
+    /// 2. Running jobs get 5 s to end. A blocking job ends when it returns, and an async job when
+    ///    its [`WhileHeld`] is next polled or is dropped.
+    /// 3. Earlier writes complete.
+    /// 4. If all jobs have ended, the session is closed. Otherwise it is left to expire, so that no
+    ///    other instance gets a lock before its lease has run out.
+    ///
+    /// Steps 3 and 4 each wait for at most the request timeout. Dropping the result does not cancel
+    /// the shutdown.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cluster does not confirm the closing in time. The session then expires.
     ///
     /// ```no_run
     /// # fn example(service: quorate::service::Service) -> Result<(), quorate::client::Error> {
@@ -255,22 +283,29 @@ impl Service {
     /// # }
     /// ```
     pub fn close(&self) -> Completion<()> {
-        self.session.close()
+        Arc::clone(&self.inner).shut_down(Error::ServiceClosed).session
     }
 
-    /// The handle that it was made with.
+    /// Returns the client that this service uses.
     pub fn client(&self) -> &Client {
-        self.session.client()
+        &self.inner.client
     }
 }
 
 impl fmt::Debug for Service {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Service").field("session", &self.session).finish()
+        f.debug_struct("Service").field("session", &self.inner.session).finish()
     }
 }
 
-/// A path that was given as text.
-fn checked(path: impl AsRef<str>) -> Result<Path, Error> {
+fn parse_path(path: impl AsRef<str>) -> Result<Path, Error> {
     Path::new(path.as_ref()).map_err(|error| SubmitError::from(error).into())
 }
+
+/// Makes a call with the parsed path, or returns the parse error as its result.
+fn with_path<T>(path: impl AsRef<str>, call: impl FnOnce(Path) -> Completion<T>) -> Completion<T> {
+    parse_path(path).map_or_else(|error| Completion::ready(Err(error)), call)
+}
+
+/// The delay before a failed request is retried.
+const RETRY_DELAY: Duration = Duration::from_millis(100);

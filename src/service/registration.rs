@@ -1,45 +1,46 @@
-//! An instance's own znode, as long as it lives.
+//! An ephemeral znode that is created again whenever it is lost.
 //!
-//! Its name has the session and a number, so that making it again after an unknown outcome makes no
-//! second one.
+//! Its name contains the session and a number, so a retry after an unknown outcome cannot create a
+//! second znode.
 
 use std::{
     fmt,
-    future::poll_fn,
-    iter,
+    future::pending,
     sync::{Arc, Weak},
-    task::{Context, Poll, Wake},
 };
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use super::{
+    Followed,
+    inner::Inner,
+    parse_path,
+    writes::{Origin, Plan},
+};
 use crate::{
     client::{
-        Client, Completion, Error, LeaseState, Session, States, completion::Promise,
+        Client, Completion, Error, LeaseState, States,
+        notify::{Notify, Subscription, unless},
         session::SessionCell,
+        states::Observable,
     },
-    op::{CreateMode, OpError},
+    op::{CreateMode, Op, OpError},
     path::Path,
     request::Consistency,
-    service::{
-        Followed,
-        one_session::{OneSession, Wakers},
-        values::{self, lacks_node},
-    },
 };
 
-/// An ephemeral znode that is there as long as this instance lives, and this handle. Dropping it
-/// removes the znode, without blocking.
+/// An ephemeral znode that exists while this instance runs and this handle is kept. Dropping the
+/// handle deletes the znode, without blocking.
 ///
-/// After a lost session, and when somebody has deleted it, it is made again with the newest data.
-/// Its [states](Self::states) tell.
+/// If the session expires or another client deletes the znode, it is created again with the newest
+/// data.
 ///
 /// ```no_run
 /// # fn example(service: quorate::service::Service) -> Result<(), quorate::client::Error> {
 /// let here = service.register("/workers", "10.0.0.1:8080").wait()?;
 /// here.update("10.0.0.1:8081").wait()?;
-/// drop(here); // others see at once that it has gone
+/// drop(here);
 /// # Ok(())
 /// # }
 /// ```
@@ -47,352 +48,281 @@ use crate::{
 pub struct Registration {
     entry: Arc<Entry>,
     /// Keeps the session open.
-    session: Arc<OneSession>,
+    service: Arc<Inner>,
 }
 
-/// What the handle and whoever keeps the znode share.
+/// The state that the handle shares with its [`Reconciler`].
 struct Entry {
     parent: Path,
     number: u64,
     state: Mutex<EntryState>,
-    changed: Arc<Wakers>,
+    changed: Notify,
 }
 
 struct EntryState {
-    /// What the znode is to have, and how often that was changed.
+    /// The newest data that the application has asked for.
+    wanted: Revision,
+    /// The newest data that the cluster has accepted.
+    written: Option<Revision>,
+    /// The newest revision that the cluster has refused.
+    refused: Option<Refusal>,
+    /// The znode's session, while the znode is known to exist.
+    session: Option<Arc<SessionCell>>,
+    is_dropped: bool,
+    /// The reason why the znode cannot be created.
+    failure: Option<Error>,
+}
+
+#[derive(Clone)]
+struct Revision {
+    number: u64,
     data: Bytes,
-    version: u64,
-    /// What it last had.
-    good: Bytes,
-    /// The newest version that was written, or refused.
-    settled: u64,
-    refused: Option<(u64, Error)>,
-    /// The session that it lives with, once it is there.
-    with: Option<Arc<SessionCell>>,
-    dropped: bool,
-    /// Why it is not made again.
-    over: Option<Error>,
 }
 
-/// The znode in one session.
-struct Made {
-    path: Path,
-    session: Session,
-}
-
-/// What is to be done next about a znode that is there.
-enum Next {
-    Write(u64, Bytes),
-    Remove,
-    /// It may have been deleted.
-    Look,
-    MakeAgain,
+struct Refusal {
+    number: u64,
+    error: Error,
 }
 
 impl Registration {
-    pub(super) fn make(session: &Arc<OneSession>, parent: Path, data: Bytes) -> Completion<Self> {
-        let client = session.client();
-        let entry = Arc::new(Entry::new(parent, client.next_id(), data));
-        let registration = Self { entry: Arc::clone(&entry), session: Arc::clone(session) };
-        let (made, promise) = Completion::<()>::pair();
-        // Without the service there is no session, and no znode of it.
-        drop(client.run(keep(entry, Arc::downgrade(session), promise)));
-        client.run(async move { made.await.map(|()| registration) })
+    pub(super) fn create(service: &Arc<Inner>, parent: Path, data: Bytes) -> Completion<Self> {
+        let client = &service.client;
+        let state = Mutex::new(EntryState {
+            wanted: Revision { number: 0, data },
+            written: None,
+            refused: None,
+            session: None,
+            is_dropped: false,
+            failure: None,
+        });
+        let number = client.next_id();
+        let entry = Arc::new(Entry { parent, number, state, changed: Notify::default() });
+        let registration = Self { entry: Arc::clone(&entry), service: Arc::clone(service) };
+        client.spawn(Reconciler { entry, service: Arc::downgrade(service), znode: None }.run());
+        client.run_cancellable(async move {
+            registration.entry.settled(0).await?;
+            Ok(registration)
+        })
     }
 
-    /// Replaces the data, now and in later sessions; answered when it is there. Of several updates
-    /// at once the last one is written.
+    /// Replaces the data, in this session and in later ones. Of several concurrent updates, only
+    /// the last may be written.
+    ///
+    /// Waits for a quorum without a timeout. Dropping the result does not cancel the update.
     ///
     /// # Errors
     ///
-    /// Why the cluster refused it; the znode keeps what it had.
+    /// Fails if an ACL, quota or limit refuses the data, and the znode then keeps its old data.
+    /// Also fails if the service is closed.
     pub fn update(&self, data: impl Into<Bytes>) -> Completion<()> {
+        let data = data.into();
         let entry = Arc::clone(&self.entry);
-        let version = entry.replace(data.into());
-        self.session.client().run(async move { entry.settled(version).await })
+        let number = entry.change(|state| {
+            state.wanted = Revision { number: state.wanted.number + 1, data };
+            state.wanted.number
+        });
+        self.service.client.run_cancellable(async move { entry.settled(number).await })
     }
 
-    /// How it stands, each time that this changes: `Suspended` while its session may be over and
-    /// until it is made again, `Lost` when it was dropped, or cannot be made again.
+    /// Returns a stream of state changes: `Suspended` while the znode may be missing, and `Lost`
+    /// once the handle is dropped or the znode cannot be created again.
     pub fn states(&self) -> States {
-        let (entry, client) = (Arc::clone(&self.entry), self.session.client().clone());
-        States::new(self.session.client(), move || entry.state(&client))
+        States::new(&self.service.client, Arc::clone(&self.entry))
     }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.entry.change(|state| state.dropped = true);
+        self.entry.change(|state| state.is_dropped = true);
     }
 }
 
 impl fmt::Debug for Registration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let state = self.entry.state(self.session.client());
+        let state = self.entry.state(&self.service.client);
         write!(f, "Registration(below {}, {state:?})", self.entry.parent)
     }
 }
 
-/// Makes the znode, again in each new session, until its handle is dropped.
-async fn keep(
-    entry: Arc<Entry>,
-    session: Weak<OneSession>,
-    made: Promise<()>,
-) -> Result<(), Error> {
-    let mut made = Some(made);
-    while let Some(one) = session.upgrade() {
-        let node = match entry.make(&one).await {
-            Ok(Some(node)) => node,
-            Ok(None) => return Ok(()),
-            Err(error) => {
-                entry.change(|state| state.over = Some(error.clone()));
-                made.into_iter().for_each(|made| made.fill(Err(error.clone())));
-                return Err(error);
-            }
-        };
-        made.take().into_iter().for_each(|made| made.fill(Ok(())));
-        let (path, states) = (node.path, node.session.states());
-        let seen = Followed::value(one.client(), path.clone()).await.ok();
-        drop((one, node.session));
-        if !entry.attend(&path, states, seen, &session).await {
-            return Ok(());
-        }
-        entry.change(|state| state.with = None);
-    }
-    Ok(())
-}
-
 impl Entry {
-    fn new(parent: Path, number: u64, data: Bytes) -> Self {
-        let state = EntryState {
-            good: data.clone(),
-            data,
-            version: 1,
-            settled: 0,
-            refused: None,
-            with: None,
-            dropped: false,
-            over: None,
-        };
-        Self { parent, number, state: Mutex::new(state), changed: Arc::default() }
-    }
-
-    /// Makes the znode; `None` if nobody wants it any more.
-    async fn make(&self, one: &OneSession) -> Result<Option<Made>, Error> {
-        // An attempt that nobody has answered may yet make it.
-        let mut unsure = false;
-        loop {
-            let (version, data, dropped) = {
-                let state = self.state.lock();
-                (state.version, state.data.clone(), state.dropped)
-            };
-            if dropped && !unsure {
-                return Ok(None);
-            }
-            let error = match self.make_in(one, data).await {
-                Ok((node, is_new)) => {
-                    self.change(|state| {
-                        state.with = Some(Arc::clone(node.session.cell()));
-                        if is_new {
-                            state.written(version);
-                        }
-                    });
-                    return Ok(Some(node));
-                }
-                Err(error) => error,
-            };
-            unsure = error.outcome_unknown();
-            if let Err(error) = one.mend(error).await {
-                if !self.refuse(version, &error) {
-                    return Err(error);
-                }
-            }
-        }
-    }
-
-    /// Makes it in the newest session, and says whether it has this data.
-    async fn make_in(&self, one: &OneSession, data: Bytes) -> Result<(Made, bool), Error> {
-        let session = one.newest().await?;
-        // Those that live longest come first.
-        let name = format!("{:014x}-{}", session.id().as_u64(), self.number);
-        let path =
-            super::checked(format!("{}/{name}", self.parent.as_str().trim_end_matches('/')))?;
-        let create = values::create(&path, data, CreateMode::Ephemeral);
-        match values::submit(&|txn| session.txn(txn), create.into(), &path).await {
-            Ok(()) => Ok((Made { path, session }, true)),
-            Err(error) if matches!(values::cause(&error), Some(OpError::NodeExists { .. })) => {
-                Ok((Made { path, session }, false))
-            }
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Looks after a znode that is there. Returns whether it is to be made again.
-    async fn attend(
-        &self,
-        path: &Path,
-        mut states: States,
-        mut seen: Option<Followed<Option<Bytes>>>,
-        session: &Weak<OneSession>,
-    ) -> bool {
-        loop {
-            let next = poll_fn(|cx| self.poll_next(&mut states, &mut seen, cx)).await;
-            let Some(one) = session.upgrade() else {
-                return false;
-            };
-            let outcome = match &next {
-                Next::MakeAgain => return true,
-                Next::Look if is_deleted(&one, path).await => return true,
-                Next::Look => {
-                    // What still does not show may not be read by this service.
-                    seen = seen.filter(|it| it.get().is_some());
-                    continue;
-                }
-                Next::Write(_, data) => self.write(&one, path, Some(data)).await,
-                Next::Remove => self.write(&one, path, None).await,
-            };
-            let outcome = match outcome {
-                Err(error) => one.mend(error).await.map(|()| false),
-                Ok(()) => Ok(true),
-            };
-            match (next, outcome) {
-                (_, Ok(false)) => {}
-                (Next::Write(version, _), Ok(_)) => self.change(|state| state.written(version)),
-                (Next::Write(..), Err(error)) if lacks_node(&error) => return true,
-                (Next::Write(version, _), Err(error)) => {
-                    self.refuse(version, &error);
-                }
-                _ => return false,
-            }
-        }
-    }
-
-    fn poll_next(
-        &self,
-        states: &mut States,
-        seen: &mut Option<Followed<Option<Bytes>>>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Next> {
-        // Before it looks: what happens then wakes it.
-        self.changed.add(cx.waker());
-        while let Poll::Ready(state) = states.poll_next(cx) {
-            if matches!(state, Some(LeaseState::Lost) | None) {
-                return Poll::Ready(Next::MakeAgain);
-            }
-        }
-        let next = {
+    /// Waits until the revision `number`, or a later one, has been written or refused.
+    async fn settled(&self, number: u64) -> Result<(), Error> {
+        let result = || {
             let state = self.state.lock();
-            match (state.dropped, state.settled < state.version) {
-                (true, _) => Some(Next::Remove),
-                (_, true) => Some(Next::Write(state.version, state.data.clone())),
-                _ => None,
+            let is_written = state.written.as_ref().is_some_and(|written| written.number >= number);
+            if is_written || state.is_dropped {
+                return Some(Ok(()));
             }
+            let refusal = state.refused.as_ref().filter(|refusal| refusal.number >= number);
+            refusal.map(|refusal| &refusal.error).or(state.failure.as_ref()).cloned().map(Err)
         };
-        let mut is_gone = || {
-            let mut changes = iter::from_fn(|| match seen.as_ref()?.poll_changed(cx) {
-                Poll::Ready(change) => change.ok(),
-                Poll::Pending => None,
-            });
-            changes.any(|it| it.is_none())
-        };
-        match next {
-            None if is_gone() => Poll::Ready(Next::Look),
-            next => next.map_or(Poll::Pending, Poll::Ready),
-        }
+        self.changed.wait_for(result).await
     }
 
-    /// Replaces the znode's data, or removes it.
-    async fn write(
-        &self,
-        one: &OneSession,
-        path: &Path,
-        data: Option<&Bytes>,
-    ) -> Result<(), Error> {
-        let session = one.newest().await?;
-        match data {
-            Some(data) => session.set(path, data.clone(), None).await.map(drop),
-            None => match session.delete(path, None).await {
-                Err(error) if lacks_node(&error) => Ok(()),
-                answer => answer.map(drop),
-            },
-        }
-    }
-
-    fn replace(&self, data: Bytes) -> u64 {
-        self.change(|state| {
-            (state.data, state.version) = (data, state.version + 1);
-            state.version
-        })
-    }
-
-    /// Ends when this version was written, or a later one.
-    async fn settled(&self, version: u64) -> Result<(), Error> {
-        poll_fn(|cx| {
-            self.changed.add(cx.waker());
-            let state = self.state.lock();
-            match (&state.over, &state.refused) {
-                _ if state.dropped => Poll::Ready(Ok(())),
-                (Some(error), _) => Poll::Ready(Err(error.clone())),
-                (_, Some((refused, error))) if *refused >= version => {
-                    Poll::Ready(Err(error.clone()))
-                }
-                _ if state.settled >= version => Poll::Ready(Ok(())),
-                _ => Poll::Pending,
-            }
-        })
-        .await
-    }
-
-    /// The cluster has refused this version: the one before it stays. Returns `false` if there is
-    /// none.
-    fn refuse(&self, version: u64, error: &Error) -> bool {
-        self.change(|state| {
-            let had = state.settled > 0 && state.settled < version;
-            state.refused = Some((version, error.clone()));
-            state.settled = state.settled.max(version);
-            if state.version == version {
-                state.data = state.good.clone();
-            }
-            had
-        })
-    }
-
-    fn state(&self, client: &Client) -> LeaseState {
-        let state = self.state.lock();
-        match &state.with {
-            _ if state.dropped || state.over.is_some() => LeaseState::Lost,
-            None => LeaseState::Suspended,
-            Some(session) => match session.state(client) {
-                LeaseState::Lost => LeaseState::Suspended,
-                state => state,
-            },
-        }
+    async fn wait_until(&self, condition: fn(&EntryState) -> bool) {
+        self.changed.wait_for(|| condition(&self.state.lock()).then_some(())).await;
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut EntryState) -> T) -> T {
         let result = change(&mut self.state.lock());
-        Arc::clone(&self.changed).wake();
+        self.changed.notify_all();
         result
     }
 }
 
-/// Whether the znode is not there. Its session lives.
-async fn is_deleted(one: &OneSession, path: &Path) -> bool {
-    loop {
-        match one.client().exists(path, Consistency::Linearizable).await {
-            Ok(found) => return found.is_none(),
-            Err(error) if one.mend(error.clone()).await.is_err() => return false,
-            Err(_) => {}
+impl EntryState {
+    /// Returns the data that the znode should have: the newest that was not refused.
+    fn target(&self) -> &Revision {
+        match (&self.refused, &self.written) {
+            (Some(refusal), Some(written)) if refusal.number == self.wanted.number => written,
+            _ => &self.wanted,
+        }
+    }
+
+    /// Returns whether the revision `number` would replace data that was accepted before.
+    fn is_update(&self, number: u64) -> bool {
+        self.written.as_ref().is_some_and(|written| written.number < number)
+    }
+}
+
+impl Observable for Arc<Entry> {
+    fn state(&self, client: &Client) -> LeaseState {
+        let state = self.state.lock();
+        match state.session.as_ref().map(|session| session.state(client)) {
+            _ if state.is_dropped || state.failure.is_some() => LeaseState::Lost,
+            Some(held @ LeaseState::Held { .. }) => held,
+            _ => LeaseState::Suspended,
+        }
+    }
+
+    fn subscribe(&self, client: &Client, subscription: &mut Subscription) {
+        subscription.add(&self.changed);
+        let session = self.state.lock().session.clone();
+        if let Some(session) = session {
+            session.subscribe(client, subscription);
         }
     }
 }
 
-impl EntryState {
-    /// The znode has the data of this version.
-    fn written(&mut self, version: u64) {
-        self.settled = self.settled.max(version);
-        if self.version == version {
-            self.good = self.data.clone();
+/// The task that keeps the znode as the handle wants it.
+struct Reconciler {
+    entry: Arc<Entry>,
+    /// Weak, so that dropping the last handle closes the session at once.
+    service: Weak<Inner>,
+    /// The znode that exists, or may have been created.
+    znode: Option<Znode>,
+}
+
+struct Znode {
+    path: Path,
+    session: Arc<SessionCell>,
+    /// Present while the znode is known to exist.
+    followed: Option<Followed<Option<Bytes>>>,
+}
+
+impl Reconciler {
+    async fn run(mut self) {
+        let entry = Arc::clone(&self.entry);
+        let dropped = entry.wait_until(|state| state.is_dropped);
+        if let Ok(Err(failure)) = unless(dropped, self.maintain()).await {
+            entry.change(|state| state.failure = Some(failure));
+        }
+        let Some(Znode { path, session, .. }) = self.znode.take() else { return };
+        // The queue orders this after any create that is still in flight.
+        while let Some(service) = self.service.upgrade().filter(|_| session.over().is_none()) {
+            let delete = Op::Delete { path: path.clone(), version: None };
+            let deleted = service.txn(Origin::Session(Arc::clone(&session)), delete.into()).await;
+            let Err(error) = deleted else { return };
+            if service.back_off(error).await.is_err() {
+                return;
+            }
         }
     }
+
+    async fn maintain(&mut self) -> Result<(), Error> {
+        while let Some(service) = self.service.upgrade() {
+            let revision = self.entry.state.lock().target().clone();
+            let number = revision.number;
+            if let Err(error) = self.write(&service, revision).await {
+                let Err(error) = service.back_off(error).await else { continue };
+                if !self.entry.state.lock().is_update(number) {
+                    return Err(error);
+                }
+                self.entry.change(|state| state.refused = Some(Refusal { number, error }));
+            }
+            let client = service.client.clone();
+            drop(service);
+            self.wait_for_work(&client).await;
+        }
+        Ok(())
+    }
+
+    /// Creates the znode in the current session, or sets its data.
+    async fn write(&mut self, service: &Arc<Inner>, revision: Revision) -> Result<(), Error> {
+        let session = Arc::clone(service.session().await?.cell());
+        // Names sort by the age of the session.
+        let name = format!("{:014x}-{}", session.id.as_u64(), self.entry.number);
+        let parent = self.entry.parent.as_str().trim_end_matches('/');
+        let path = parse_path(format!("{parent}/{name}"))?;
+        self.znode.take_if(|znode| znode.path != path);
+        let znode = self.znode.get_or_insert(Znode { path, session, followed: None });
+        let mut exists = znode.followed.is_some();
+        let mut needs_parents = false;
+        loop {
+            let path = znode.path.clone();
+            let data = revision.data.clone();
+            let mode = CreateMode::Ephemeral;
+            let plan = if exists {
+                Plan::Txn(Op::Set { path, data, version: None }.into())
+            } else if needs_parents {
+                // Not the first choice, because later writes have to wait for it.
+                Plan::create(path, data, mode)
+            } else {
+                Plan::Txn(Op::Create { path: path.into(), data, mode, acl: None }.into())
+            };
+            let origin = Origin::Session(Arc::clone(&znode.session));
+            let Err(error) = service.write(origin, plan).await else { break };
+            match error.op() {
+                Some(OpError::NodeExists { .. }) => exists = true,
+                Some(OpError::NoNode { .. }) if exists => exists = false,
+                Some(OpError::NoNode { .. }) => needs_parents = true,
+                _ => return Err(error),
+            }
+        }
+        znode.followed.get_or_insert_with(|| Followed::value(&service.client, znode.path.clone()));
+        self.entry.change(|state| {
+            state.written = Some(revision);
+            state.session = Some(Arc::clone(&znode.session));
+        });
+        Ok(())
+    }
+
+    /// Waits until there is new data, or the znode has to be created.
+    async fn wait_for_work(&mut self, client: &Client) {
+        let Some(znode) = &mut self.znode else { return };
+        let Some(followed) = &znode.followed else { return };
+        let session_lost = States::new(client, Arc::clone(&znode.session)).lost();
+        let gone = unless(session_lost, deleted(client, &znode.path, followed));
+        let updated = self.entry.wait_until(|state| state.is_update(state.target().number));
+        if unless(updated, gone).await.is_ok() {
+            znode.followed = None;
+            self.entry.change(|state| state.session = None);
+        }
+    }
+}
+
+/// Waits until the znode has been deleted.
+async fn deleted(client: &Client, path: &Path, followed: &Followed<Option<Bytes>>) {
+    while let Ok(mut value) = followed.changed().await {
+        // A znode that this service may not read appears as absent, too.
+        while value.is_none() {
+            match client.exists(path, Consistency::Linearizable).await {
+                Ok(None) => return,
+                Err(error) if error.is_transient() => client.sleep(super::RETRY_DELAY).await,
+                Ok(Some(_)) | Err(_) => break,
+            }
+            value = followed.latest();
+        }
+    }
+    pending().await
 }

@@ -1,99 +1,196 @@
-//! What a job may know of the leadership or the lock that it runs under.
+//! A job's view of the lock or leadership that it runs under.
 
-use std::time::Duration;
+use std::{
+    fmt,
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use bytes::Bytes;
 
-use super::{checked, values};
+use super::{
+    inner::{Inner, Latch},
+    with_path,
+    writes::{Origin, Plan},
+};
 use crate::{
-    client::{Completion, Error, LeaseState, States, Written, tenure::Tenure},
+    client::{
+        Client, Completion, Error, LeaseState, States, Written, notify::Subscription,
+        session::SessionCell, states::Observable, tenure::Tenure,
+    },
     id::Zxid,
-    op::{Guard, Txn},
+    op::{Guard, OpError, Txn},
+    path::Path,
+    request::RequestError,
 };
 
-/// One time of leading, or of having a lock: what a job asks before each step that only the leader
-/// may take.
+/// One period of holding a lock or leadership. This is unrelated to Raft's terms.
 ///
-/// It may be cloned and kept: it does not keep the leadership, and says [`LeaseState::Lost`] once
-/// that is over.
+/// A term can be cloned and kept. It does not keep the lock, and reports [`LeaseState::Lost`] once
+/// its job has ended or the service is shutting down.
 ///
 /// ```no_run
 /// # async fn example(service: quorate::service::Service) -> Result<(), quorate::client::Error> {
 /// service
 ///     .lead("/leader", |term| async move {
-///         // Refused once another leads, whatever this instance believes.
+///         // The cluster refuses this once another instance leads.
 ///         term.put("/owner", "me").await
 ///     })
 ///     .await??;
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Clone, Debug)]
-pub struct Term {
+#[derive(Clone)]
+pub struct Term(Arc<TermState>);
+
+struct TermState {
     tenure: Tenure,
+    service: Weak<Inner>,
+    closing: Latch<Error>,
+    ended: Latch<()>,
+    /// Whether the job was last told that the term is not held.
+    reported_lost: AtomicBool,
 }
 
 impl Term {
-    pub(super) fn new(tenure: &Tenure) -> Self {
-        Self { tenure: tenure.clone() }
+    pub(super) fn new(tenure: &Tenure, service: &Arc<Inner>) -> Self {
+        Self(Arc::new(TermState {
+            tenure: tenure.clone(),
+            service: Arc::downgrade(service),
+            closing: service.closing.clone(),
+            ended: Latch::new(),
+            reported_lost: AtomicBool::new(false),
+        }))
     }
 
-    /// The fencing token: grows with each leader, or holder. Hand `token().as_u64()` to other
-    /// systems with each request, and let them refuse a smaller one than they have seen.
+    /// Returns the fencing token, which grows with each holder.
+    ///
+    /// Send `token().as_u64()` with each request to another system, and have that system refuse a
+    /// token smaller than one it has seen.
     pub fn token(&self) -> Zxid {
-        self.tenure.token()
+        self.0.tenure.token()
     }
 
-    /// Whether it is held now, by the clock: no other instance has it then.
+    /// Returns whether the job may continue. If so, no other instance holds the lock now.
+    ///
+    /// This only reads the local clock, and never waits.
     pub fn is_held(&self) -> bool {
         matches!(self.state(), LeaseState::Held { .. })
     }
 
-    /// Where it stands now; asks nobody.
+    /// Returns the current state, without waiting.
     pub fn state(&self) -> LeaseState {
-        self.tenure.lease_state()
+        let state = self.0.state(self.0.tenure.client());
+        self.0.reported_lost.store(!matches!(state, LeaseState::Held { .. }), Ordering::Relaxed);
+        state
     }
 
-    /// How it stands, each time that this changes.
+    /// Returns a stream of state changes.
     pub fn states(&self) -> States {
-        self.tenure.states()
+        States::new(self.0.tenure.client(), Arc::clone(&self.0))
     }
 
-    /// Writes a value, as [`Service::put`](super::Service::put) does; changes nothing once another
-    /// leads, or holds the lock.
+    /// Writes a value like [`Service::put`](super::Service::put), fenced by this term. Waits as
+    /// [`txn`](Self::txn) does.
     ///
     /// # Errors
     ///
-    /// As [`txn`](Self::txn).
+    /// Fails if `path` is invalid, and otherwise as [`txn`](Self::txn) does.
     pub fn put(&self, path: impl AsRef<str>, data: impl Into<Bytes>) -> Completion<()> {
-        let (path, data) = match checked(path) {
-            Ok(path) => (path, data.into()),
-            Err(error) => return Completion::ready(Err(error)),
-        };
-        let tenure = self.tenure.clone();
-        self.tenure.client().run(async move {
-            let send = |txn| tenure.txn(txn);
-            loop {
-                match values::put(&send, &path, data.clone()).await {
-                    // Something else of the same session was refused.
-                    Err(Error::Withheld) => tenure.client().sleep(PAUSE).await,
-                    done => return done,
-                }
-            }
+        let data = data.into();
+        with_path(path, |path| {
+            self.submit(|service, origin| service.write(origin, Plan::Put { path, data }))
         })
     }
 
-    /// Submits a transaction that changes nothing once another leads, or holds the lock.
+    /// Submits a transaction that is applied only if no other holder has taken over.
+    ///
+    /// It is applied at most once, in order with the other writes of the service. It has no timeout:
+    /// without a quorum it waits until the lease runs out, which takes at most the session's TTL.
+    /// A job can still write while a [shutdown](super::Service::close) waits for it to end.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::TermLost`] if the lease runs out or the lock is lost first, and
+    /// [`Error::outcome_unknown`] then tells whether it may have been applied. Also fails if the
+    /// cluster refuses the transaction, or the member's disk is full.
     pub fn txn(&self, txn: Txn) -> Completion<Written> {
-        self.tenure.txn(txn)
+        self.submit(|service, origin| service.txn(origin, txn))
     }
 
-    /// A guard for transactions of one's own: it holds as long as no other leads, or holds the
-    /// lock. Where it does not, a transaction with [`or_else`](Txn::or_else) takes that branch.
+    /// Returns a transaction guard that holds until the lock is released or lost. If it fails, a
+    /// transaction with [`or_else`](Txn::or_else) takes that branch.
     pub fn fence(&self) -> Guard {
-        self.tenure.fence()
+        self.0.tenure.fence()
+    }
+
+    pub(super) fn session(&self) -> &Arc<SessionCell> {
+        self.0.tenure.session()
+    }
+
+    /// Records that the job has ended.
+    pub(super) fn end(&self) {
+        self.0.ended.set(());
+    }
+
+    /// Returns whether the job was last told that the term is not held. It may have returned early
+    /// for that reason, even if the lease has been renewed since.
+    pub(super) fn was_reported_lost(&self) -> bool {
+        self.0.reported_lost.load(Ordering::Relaxed)
+    }
+
+    /// Turns the error of a write into [`Error::TermLost`] if the loss of the term caused it.
+    pub(super) fn explain(&self, error: Error) -> Error {
+        match error.op() {
+            Some(cause @ OpError::GuardFailed { path, .. }) if path == self.0.tenure.path() => {
+                self.lost(false, Some(cause))
+            }
+            cause if error.is_session_lost() => self.lost(false, cause),
+            // The write has no timeout, so only the end of its session leaves the outcome unknown.
+            _ if matches!(error, Error::Request(RequestError::Unknown(_))) => self.lost(true, None),
+            _ => error,
+        }
+    }
+
+    pub(super) fn lost(&self, outcome_unknown: bool, cause: Option<&OpError>) -> Error {
+        self.0.reported_lost.store(true, Ordering::Relaxed);
+        let path = self.0.tenure.path().parent().unwrap_or_else(Path::root);
+        Error::TermLost { path, outcome_unknown, cause: cause.cloned().map(Box::new) }
+    }
+
+    fn submit<T>(&self, queue: impl FnOnce(&Arc<Inner>, Origin) -> Completion<T>) -> Completion<T> {
+        let is_lost =
+            self.0.ended.get().is_some() || self.0.tenure.lease_state() == LeaseState::Lost;
+        match self.0.service.upgrade() {
+            Some(service) if !is_lost => queue(&service, Origin::Term(self.clone())),
+            _ => {
+                let cause = OpError::GuardFailed { index: 0, path: self.0.tenure.path().clone() };
+                Completion::ready(Err(self.lost(false, Some(&cause))))
+            }
+        }
     }
 }
 
-/// Before something is sent again.
-const PAUSE: Duration = Duration::from_millis(100);
+impl Observable for Arc<TermState> {
+    fn state(&self, _: &Client) -> LeaseState {
+        if self.ended.get().is_some() || self.closing.get().is_some() {
+            return LeaseState::Lost;
+        }
+        self.tenure.lease_state()
+    }
+
+    fn subscribe(&self, client: &Client, subscription: &mut Subscription) {
+        subscription.add(&self.ended.on_set);
+        subscription.add(&self.closing.on_set);
+        self.tenure.subscribe(client, subscription);
+    }
+}
+
+impl fmt::Debug for Term {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let znode = self.0.tenure.path();
+        f.debug_struct("Term").field("znode", znode).field("token", &self.token()).finish()
+    }
+}

@@ -1,6 +1,10 @@
 //! Services on hosts that are driven by hand, on virtual time.
 
 #[cfg(all(feature = "sim", feature = "tcp"))]
+mod leaks;
+#[cfg(all(feature = "sim", feature = "tcp"))]
+mod queues;
+#[cfg(all(feature = "sim", feature = "tcp"))]
 mod remote;
 
 use std::{
@@ -18,11 +22,11 @@ use super::*;
 use crate::{
     client::{
         Clock, LeaseState, LockGuard,
-        followed::{FollowedCell, Start},
+        followed::{FollowedCell, Freshness, Scope},
     },
     driver::tests::Trio,
     id::NodeId,
-    op::{Check, CreateMode, Filter, Guard, List, Op, OpError, Outcome, Txn},
+    op::{Check, CreateMode, Guard, List, Op, OpError, Outcome, Txn},
     request::Consistency,
     time::Now,
 };
@@ -104,11 +108,11 @@ impl Drop for Job {
     }
 }
 
-/// Says when it was woken.
+/// Counts how often it was woken.
 #[derive(Default)]
-struct Bell(AtomicU64);
+struct WakeCounter(AtomicU64);
 
-impl Wake for Bell {
+impl Wake for WakeCounter {
     fn wake(self: Arc<Self>) {
         self.0.fetch_add(1, Ordering::SeqCst);
     }
@@ -199,17 +203,17 @@ fn the_host_wakes_whoever_waits_at_the_very_end_of_a_lease() {
     trio.until("it leads", |_| (poll(&mut lead).is_none() && trace.lives()).then_some(()));
     trio.board.isolate(id(1));
     trio.run(Duration::from_millis(200));
-    let bell = Arc::new(Bell::default());
-    let waker = Waker::from(Arc::clone(&bell));
+    let wakes = Arc::new(WakeCounter::default());
+    let waker = Waker::from(Arc::clone(&wakes));
     assert!(lead.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
     let LeaseState::Held { until } = trace.term(0).state() else { panic!("it is held") };
     // Virtual time goes from one turn that the host asks for to the next.
     let mut host = trio.hosts[0].take().expect("it runs");
-    while bell.0.load(Ordering::SeqCst) == 0 {
+    while wakes.0.load(Ordering::SeqCst) == 0 {
         let mono = *trio.now.lock().expect("nobody panics");
         assert!(mono <= until, "nobody was woken");
         let turn = host.turn(Now { mono, wall_ms: 7 });
-        let rings = bell.0.load(Ordering::SeqCst) > 0;
+        let rings = wakes.0.load(Ordering::SeqCst) > 0;
         assert_eq!((rings, rings && turn.told), (mono == until, mono == until));
         *trio.now.lock().expect("nobody panics") = turn.next_tick;
     }
@@ -442,21 +446,18 @@ fn what_a_reader_began_with_is_not_replaced_by_what_came_before_it() {
     let mut trio = Trio::new();
     let (path, client) = (Path::new("/value").expect("valid"), trio.client(1));
     trio.wait(client.create(&path, "old", CreateMode::Persistent)).expect("made");
-    let mut watcher = trio
-        .wait(client.watch_with(
-            FollowedCell::new(Filter::Node(path.clone()), client.identities().clone()).watch(),
-        ))
-        .expect("armed");
+    let who = client.identities().clone();
+    let cell = FollowedCell::new(1, path.clone(), Scope::Value, Freshness::Local, who);
+    let mut watcher = trio.wait(client.watch_with(cell.watch())).expect("armed");
     trio.wait(client.set(&path, "older", None)).expect("set");
     trio.wait(client.set(&path, "new", None)).expect("set");
-    let cell = FollowedCell::new(Filter::Node(path), client.identities().clone());
-    cell.start(trio.wait(client.view()).expect("there"));
+    cell.load_view(trio.wait(client.view()).expect("there"));
     while let Some(changes) = watcher.next_timeout(Duration::ZERO) {
-        cell.push(changes.expect("it goes on").events);
+        cell.apply(changes.expect("it goes on").events);
     }
-    let news = cell.take();
-    assert!(matches!(news.start, Some(Start::Node(Some(data))) if data == "new"));
-    assert_eq!(news.events, []);
+    let (update, _) = cell.take();
+    assert_eq!(cell.read(update.snapshot.expect("loaded"))[&path], "new");
+    assert!(update.changes.is_empty());
 }
 
 #[test]
@@ -541,8 +542,9 @@ fn one_session_has_all_and_closing_it_hands_all_over() {
         assert!(poll(&mut next).is_none());
         (sessions(trio) == 2).then_some(())
     });
-    trio.wait(one.close()).expect("closed");
+    let closed = one.close();
     assert_eq!(poll(&mut lead), Some(Err(Error::ServiceClosed)));
+    trio.wait(closed).expect("closed");
     assert!(!first.lives() && sessions(&trio) == 1);
     let began = trio.client(2).now();
     trio.until("the next", |_| (poll(&mut next).is_none() && second.lives()).then_some(()));

@@ -1,22 +1,32 @@
-//! Values at paths, in one call each.
+//! Reading and writing single values.
 
 use bytes::Bytes;
 
+use super::{
+    Service, with_path,
+    writes::{Origin, Plan},
+};
 use crate::{
-    client::{Completion, Error, Written},
-    op::{Check, CreateMode, Guard, Op, OpError, Txn},
-    path::Path,
-    request::Consistency,
-    service::{Service, checked, one_session::OneSession},
+    client::{Completion, notify::unless},
+    request::{Consistency, RequestError},
 };
 
 impl Service {
-    /// Writes a value: the znode is made if there is none, with its parents.
+    /// Writes `data` to `path`, creating the znode and its parents if they do not exist.
+    ///
+    /// The value stays until it is deleted, even if a lock created the znode as its parent. An
+    /// existing ephemeral or TTL znode keeps its lifetime.
+    ///
+    /// The writes of a service, its clones and its [`Term`](super::Term)s are applied in the order
+    /// of the calls, at most once each. Dropping the result does not cancel the write, and a failed
+    /// write does not affect later ones. Waits for at most the request timeout.
     ///
     /// # Errors
     ///
-    /// As any write of a [`Session`](crate::client::Session): [`Error::outcome_unknown`] says
-    /// whether it may yet take effect.
+    /// Fails if `path` is invalid, an ACL, quota or limit refuses the write, 131,072 writes are
+    /// already queued, or the timeout passes. Use
+    /// [`Error::outcome_unknown`](crate::client::Error::outcome_unknown) to check whether the write
+    /// may still be applied.
     ///
     /// ```no_run
     /// # fn example(service: quorate::service::Service) -> Result<(), quorate::client::Error> {
@@ -26,132 +36,44 @@ impl Service {
     /// # }
     /// ```
     pub fn put(&self, path: impl AsRef<str>, data: impl Into<Bytes>) -> Completion<()> {
-        match checked(path) {
-            Ok(path) => self.write(path, Some(data.into())),
-            Err(error) => Completion::ready(Err(error)),
-        }
+        let data = data.into();
+        with_path(path, |path| self.inner.write(Origin::Service, Plan::Put { path, data }))
     }
 
-    /// The value at a path, or `None`: as fresh as every write that was acknowledged before.
+    /// Reads the value at `path`, or `None` if there is no znode.
+    ///
+    /// The read is linearizable, and runs after the earlier writes of this service have completed.
+    /// Waits for at most the request timeout. To read without a request, use
+    /// [`follow`](Self::follow).
     ///
     /// # Errors
     ///
-    /// As any read. [`follow`](Self::follow) reads without asking the cluster.
+    /// Fails if `path` is invalid, an ACL denies the read, or the timeout passes.
     pub fn get(&self, path: impl AsRef<str>) -> Completion<Option<Bytes>> {
-        let path = match checked(path) {
-            Ok(path) => path,
-            Err(error) => return Completion::ready(Err(error)),
-        };
-        let read = self.client().get(&path, Consistency::Linearizable);
-        self.client().run(async move {
-            match read.await {
-                Ok((data, _)) => Ok(Some(data)),
-                Err(error) if lacks_node(&error) => Ok(None),
-                Err(error) => Err(error),
-            }
+        with_path(path, |path| {
+            let flushed = self.inner.flush();
+            let client = self.client().clone();
+            self.client().run(async move {
+                let read = async {
+                    flushed.await?;
+                    client.get(&path, Consistency::Linearizable).await
+                };
+                match unless(client.sleep(client.call_timeout()), read).await {
+                    Ok(Ok((data, _))) => Ok(Some(data)),
+                    Ok(Err(error)) if error.is_no_node() => Ok(None),
+                    Ok(Err(error)) => Err(error),
+                    Err(()) => Err(RequestError::TimedOut.into()),
+                }
+            })
         })
     }
 
-    /// Removes a znode without children, if it is there.
+    /// Deletes the znode at `path`, if it exists. Is ordered and waits as [`put`](Self::put) does.
     ///
     /// # Errors
     ///
-    /// As [`put`](Self::put).
+    /// Fails if the znode has children, and otherwise as [`put`](Self::put) does.
     pub fn delete(&self, path: impl AsRef<str>) -> Completion<()> {
-        match checked(path) {
-            Ok(path) => self.write(path, None),
-            Err(error) => Completion::ready(Err(error)),
-        }
+        with_path(path, |path| self.inner.write(Origin::Service, Plan::Delete { path }))
     }
-
-    /// Writes a value, or removes the znode if there is none; once more if that did nothing.
-    fn write(&self, path: Path, data: Option<Bytes>) -> Completion<()> {
-        let one = self.session.clone();
-        self.client().run(async move { write(&one, &path, data).await })
-    }
-}
-
-/// Sets a value, or makes its znode. Both in one transaction would send the value twice.
-pub(super) async fn put<S>(send: &S, path: &Path, data: Bytes) -> Result<(), Error>
-where
-    S: Fn(Txn) -> Completion<Written> + Sync,
-{
-    loop {
-        let set = Op::Set { path: path.clone(), data: data.clone(), version: None };
-        match send(set.into()).await {
-            Err(error) if lacks_node(&error) => {}
-            done => return done.map(drop),
-        }
-        let create = create(path, data.clone(), CreateMode::Persistent);
-        match submit(send, create.into(), path).await {
-            // Somebody else has made it meanwhile.
-            Err(error) if matches!(cause(&error), Some(OpError::NodeExists { .. })) => {}
-            done => return done,
-        }
-    }
-}
-
-pub(super) fn create(path: &Path, data: Bytes, mode: CreateMode) -> Op {
-    Op::Create { path: path.clone().into(), data, mode, acl: None }
-}
-
-async fn write(one: &OneSession, path: &Path, data: Option<Bytes>) -> Result<(), Error> {
-    let delete = Op::Delete { path: path.clone(), version: None };
-    let delete = Txn::all([delete]).guard(exists(path)).or_else([]);
-    loop {
-        let session = one.newest().await?;
-        let send = |txn| session.txn(txn);
-        let done = match &data {
-            Some(data) => put(&send, path, data.clone()).await,
-            None => submit(&send, delete.clone(), path).await,
-        };
-        match done {
-            // Something else of this service was refused, or the session had ended before.
-            Err(error @ (Error::Withheld | Error::SessionOver { .. })) => one.mend(error).await?,
-            done => return done,
-        }
-    }
-}
-
-/// Submits a transaction, and the parents of its path before if there are none.
-pub(super) async fn submit<S>(send: &S, txn: Txn, path: &Path) -> Result<(), Error>
-where
-    S: Fn(Txn) -> Completion<Written> + Sync,
-{
-    let mut missing = Vec::new();
-    loop {
-        let next = match missing.last() {
-            Some(parent) => create(parent, Bytes::new(), CreateMode::Persistent).into(),
-            None => txn.clone(),
-        };
-        match (send(next).await, missing.last()) {
-            (Ok(_), None) => return Ok(()),
-            (Err(error), at) if lacks_node(&error) => {
-                // Above the root there is nothing to be made.
-                missing.push(at.unwrap_or(path).parent().ok_or(error)?);
-            }
-            (Err(error), Some(_)) if matches!(cause(&error), Some(OpError::NodeExists { .. })) => {
-                missing.pop();
-            }
-            (Ok(_), Some(_)) => drop(missing.pop()),
-            (Err(error), _) => return Err(error),
-        }
-    }
-}
-
-/// Whether there was no such node, or no parent.
-pub(super) fn lacks_node(error: &Error) -> bool {
-    matches!(cause(error), Some(OpError::NoNode { .. }))
-}
-
-/// Why an operation was refused, alone or in a transaction.
-pub(super) fn cause(error: &Error) -> Option<&OpError> {
-    match error.op() {
-        Some(OpError::InTxn { cause, .. }) => Some(cause),
-        cause => cause,
-    }
-}
-
-fn exists(path: &Path) -> Guard {
-    Guard { path: path.clone(), check: Check::Exists(true) }
 }

@@ -1,26 +1,25 @@
-//! A job that runs while a leadership or a lock is held.
+//! The future that runs an async job under a lock or leadership.
 //!
-//! Invariants: the job is polled only right after the clock has said that it is held; it is dropped
-//! before what it runs under is given up.
+//! The job is polled only right after the clock has confirmed the lease, and it is dropped before
+//! the lock is released.
 
 use std::{
     fmt,
     future::Future,
     pin::Pin,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
 };
-
-use bytes::Bytes;
 
 use crate::{
-    client::{Completion, Error, LeaseState, States, recipe::Held},
+    client::{Completion, Error, LeaseState, States},
     path::Path,
-    service::{Service, Term},
+    service::{
+        Service, Term,
+        job::{JobGuard, Kind, check_released},
+    },
 };
 
-/// A job that runs while something is held: the future of
-/// [`Service::lead`](crate::service::Service::lead) and
-/// [`Service::with_lock`](crate::service::Service::with_lock).
+/// The future of [`Service::lead`] and [`Service::with_lock`].
 ///
 /// ```no_run
 /// # fn example(service: quorate::service::Service) -> Result<(), quorate::client::Error> {
@@ -35,28 +34,25 @@ pub struct WhileHeld<F, J: Future> {
     path: Result<Path, Error>,
     kind: Kind,
     work: Option<F>,
-    /// Makes the next future, if there is to be another one.
+    /// Creates the job's future, unless the job can run only once and already has.
     begin: fn(&mut Option<F>, Term) -> Option<J>,
     step: Step<J>,
 }
 
-/// What a job runs under.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Kind {
-    Leadership,
-    Lock,
-}
-
 enum Step<J: Future> {
     New,
-    Waiting(Waiting),
-    /// The job goes first when this is dropped.
-    Running(Pin<Box<J>>, States, Held),
-    Done(Completion<()>, Option<J::Output>),
+    Waiting(Pin<Box<dyn Future<Output = Result<JobGuard, Error>> + Send>>),
+    /// Fields are dropped in order, so the job is dropped before its guard.
+    Running {
+        job: Pin<Box<J>>,
+        states: States,
+        guard: JobGuard,
+    },
+    Releasing {
+        released: Completion<()>,
+        output: Option<J::Output>,
+    },
 }
-
-/// A wait for its turn.
-struct Waiting(Pin<Box<dyn Future<Output = Result<Held, Error>> + Send>>);
 
 impl<F, J: Future> WhileHeld<F, J> {
     pub(super) fn lead(service: &Service, path: Result<Path, Error>, job: F) -> Self
@@ -82,27 +78,35 @@ impl<F, J: Future> WhileHeld<F, J> {
         work: F,
         begin: fn(&mut Option<F>, Term) -> Option<J>,
     ) -> Self {
-        let (service, work) = (service.clone(), Some(work));
-        Self { service, path, kind, work, begin, step: Step::New }
+        Self { service: service.clone(), path, kind, work: Some(work), begin, step: Step::New }
     }
 
-    /// Polls it on this thread until it ends.
+    /// Runs the future on this thread until it completes.
     ///
     /// # Errors
     ///
-    /// As the call that made it.
+    /// Fails as the call that returned it does.
     ///
     /// # Panics
     ///
-    /// In a simulation (`sim`), as [`Completion::wait`].
+    /// Panics in a simulation (`sim`), as [`Completion::wait`] does.
     pub fn wait(self) -> Result<J::Output, Error> {
         let client = self.service.client().clone();
         client.block_on(None, self).unwrap_or(Err(Error::Taken))
     }
 
-    fn queue(&self) -> Result<Step<J>, Error> {
-        let (service, path) = (self.service.clone(), self.path.clone()?);
-        Ok(Step::Waiting(Waiting(Box::pin(acquire(service, self.kind, path)))))
+    /// Drops the job, and then releases its lock. `output` is `None` if the job was interrupted.
+    fn end_job(&mut self, output: Option<J::Output>) -> Result<Step<J>, Error> {
+        if let Step::Running { job, guard, .. } = std::mem::replace(&mut self.step, Step::New) {
+            drop(job);
+            if let Some(released) = guard.finish().filter(|_| output.is_some()) {
+                return Ok(Step::Releasing { released, output });
+            }
+        }
+        match self.kind {
+            Kind::Leadership => Ok(Step::New),
+            Kind::Lock => Err(Error::LockLost),
+        }
     }
 }
 
@@ -113,38 +117,32 @@ impl<F, J: Future> Future for WhileHeld<F, J> {
         let this = &mut *self;
         loop {
             this.step = match &mut this.step {
-                Step::New => this.queue()?,
-                Step::Waiting(waiting) => {
-                    let Poll::Ready(held) = waiting.0.as_mut().poll(cx)? else {
-                        return Poll::Pending;
-                    };
-                    let term = Term::new(held.tenure());
-                    let states = term.states();
-                    match (this.begin)(&mut this.work, term) {
-                        Some(job) => Step::Running(Box::pin(job), states, held),
-                        None => return Poll::Ready(Err(Error::Taken)),
-                    }
+                Step::New => {
+                    let path = this.path.clone()?;
+                    Step::Waiting(Box::pin(JobGuard::acquire(
+                        this.service.clone(),
+                        this.kind,
+                        path,
+                    )))
                 }
-                Step::Running(job, states, _) => match states.poll_next(cx) {
+                Step::Waiting(acquire) => {
+                    let acquired = ready!(acquire.as_mut().poll(cx));
+                    this.step = Step::New;
+                    let guard = acquired?;
+                    let job = (this.begin)(&mut this.work, guard.term().clone());
+                    let job = Box::pin(job.ok_or(Error::Taken)?);
+                    Step::Running { job, states: guard.term().states(), guard }
+                }
+                Step::Running { job, states, .. } => match states.poll_next(cx) {
                     Poll::Ready(Some(LeaseState::Held { .. })) => continue,
-                    Poll::Pending => match job.as_mut().poll(cx) {
-                        Poll::Pending => return Poll::Pending,
-                        Poll::Ready(output) => this.step.finish(output),
-                    },
-                    Poll::Ready(_) => {
-                        // Drops the job, and then gives up what it ran under.
-                        this.step = Step::New;
-                        if this.kind == Kind::Lock {
-                            return Poll::Ready(Err(Error::LockLost));
-                        }
-                        continue;
+                    Poll::Ready(_) => this.end_job(None)?,
+                    Poll::Pending => {
+                        let output = ready!(job.as_mut().poll(cx));
+                        this.end_job(Some(output))?
                     }
                 },
-                Step::Done(given_up, output) => {
-                    // Whatever the answer, it goes on until the others know of it.
-                    let Poll::Ready(_) = Pin::new(given_up).poll(cx) else {
-                        return Poll::Pending;
-                    };
+                Step::Releasing { released, output } => {
+                    check_released(ready!(Pin::new(released).poll(cx)))?;
                     return Poll::Ready(output.take().ok_or(Error::Taken));
                 }
             };
@@ -152,89 +150,17 @@ impl<F, J: Future> Future for WhileHeld<F, J> {
     }
 }
 
-// Nothing in it is pinned but what has a box of its own.
+// The only pinned fields are boxed.
 impl<F, J: Future> Unpin for WhileHeld<F, J> {}
-
-impl<J: Future> Step<J> {
-    /// The job has ended: gives up what it ran under.
-    fn finish(&mut self, output: J::Output) -> Self {
-        match std::mem::replace(self, Self::New) {
-            Self::Running(job, states, held) => {
-                drop((job, states));
-                Self::Done(held.give_up(), Some(output))
-            }
-            step => step,
-        }
-    }
-}
 
 impl<F, J: Future> fmt::Debug for WhileHeld<F, J> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let step = match self.step {
             Step::New => "new",
             Step::Waiting(_) => "waiting",
-            Step::Running(..) => "running",
-            Step::Done(..) => "done",
+            Step::Running { .. } => "running",
+            Step::Releasing { .. } => "releasing",
         };
         write!(f, "WhileHeld({:?}, {:?}, {step})", self.kind, self.path)
-    }
-}
-
-pub(super) fn lead_blocking<T>(
-    service: &Service,
-    path: Path,
-    mut job: impl FnMut(Term) -> T,
-) -> Result<T, Error> {
-    loop {
-        if let Some(result) = run(service, Kind::Leadership, &path, &mut job)? {
-            return Ok(result);
-        }
-    }
-}
-
-pub(super) fn with_lock_blocking<T>(
-    service: &Service,
-    path: Path,
-    work: impl FnOnce(Term) -> T,
-) -> Result<T, Error> {
-    run(service, Kind::Lock, &path, work)?.ok_or(Error::LockLost)
-}
-
-/// Runs it once, on this thread. Gives what it returned, if that was held until then.
-fn run<T>(
-    service: &Service,
-    kind: Kind,
-    path: &Path,
-    work: impl FnOnce(Term) -> T,
-) -> Result<Option<T>, Error> {
-    let waiting = acquire(service.clone(), kind, path.clone());
-    let held = service.client().block_on(None, waiting).unwrap_or(Err(Error::Taken))?;
-    let term = Term::new(held.tenure());
-    let result = work(term.clone());
-    if !term.is_held() {
-        return Ok(None);
-    }
-    // Whatever the answer, it goes on until the others know of it.
-    let _ = held.give_up().wait();
-    Ok(Some(result))
-}
-
-/// Waits for its turn, in as many sessions as that takes.
-async fn acquire(service: Service, kind: Kind, path: Path) -> Result<Held, Error> {
-    let Service { session, layout } = service;
-    loop {
-        let acquired = match (session.newest().await, kind) {
-            (Ok(session), Kind::Leadership) => {
-                session.campaign_with(layout, &path, Bytes::new()).await.map(|it| it.into_held())
-            }
-            (Ok(session), Kind::Lock) => {
-                session.lock_with(layout, &path, Bytes::new()).await.map(|it| it.into_held())
-            }
-            (Err(error), _) => Err(error),
-        };
-        match acquired {
-            Ok(held) => return Ok(held),
-            Err(error) => session.mend(error).await?,
-        }
     }
 }

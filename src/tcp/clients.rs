@@ -170,6 +170,7 @@ impl Clients {
                 | Telling::Found { .. }
                 | Telling::Attached(_)
                 | Telling::Refused(_)
+                | Telling::Piece { last: true, .. }
                 | Telling::Armed { .. } => line.unanswered = line.unanswered.saturating_sub(1),
                 _ => {}
             }

@@ -24,7 +24,7 @@ use super::{
     reception::ANYBODY,
 };
 use crate::{
-    client::Client,
+    client::{Client, exit},
     driver::{RemoteHost, Seat},
     id::ClusterId,
     net::{After, EventLoop, Place, Service, Stream},
@@ -48,7 +48,10 @@ impl Client {
     /// off or stopped; sessions, watches and what is under way go with it. What only a member has
     /// (views of the whole tree, the past) is refused, with what to use instead.
     ///
-    /// When the last handle is dropped, the connection closes.
+    /// The connection closes when the last handle is dropped. When `main` returns, the process waits
+    /// up to 1 s for the cluster to release the sessions and locks that were dropped. That relies on
+    /// thread-local destructors of the main thread, which glibc runs and some platforms do not;
+    /// waiting for [`Service::close`](crate::service::Service::close) works everywhere.
     ///
     /// ```no_run
     /// # fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -121,6 +124,7 @@ impl Connect {
             host.log_in(user, password);
         }
         let client = seat.client();
+        exit::register(&seat.shared);
         let sockets = EventLoop::new().map_err(failed)?;
         client.mailbox().set_event_loop(sockets.handle());
         let mut made = None;

@@ -12,13 +12,13 @@ impl Host {
     /// When to wake up, for a caller that turns the host as soon as anything arrives: at the
     /// `next_tick` of the last turn, or later if the member is idle.
     pub(crate) fn sleep_until(&mut self, next_tick: Duration) -> Duration {
-        let is_awaited = self.shared.alarms.is_stale() || self.dispatcher.waits_for_a_tick();
+        let is_awaited = self.dispatcher.waits_for_a_tick();
         self.deferred_ticks = if is_awaited { 0 } else { self.node.idle_ticks().min(DEFERRED_MAX) };
         if self.deferred_ticks == 0 {
             return next_tick;
         }
-        let due = self.due_at.into_iter().chain(self.dispatcher.next_keep_alive());
-        due.fold(self.tick_after(self.deferred_ticks), Duration::min).max(next_tick)
+        let idle_until = self.shared.timers.next_deadline(self.tick_after(self.deferred_ticks));
+        self.dispatcher.next_keep_alive().map_or(idle_until, |at| at.min(idle_until)).max(next_tick)
     }
 
     pub(super) fn tick(&mut self, now: Now) {

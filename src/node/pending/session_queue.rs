@@ -40,6 +40,7 @@ pub(super) struct SessionCommand {
     seq: u64,
     pub(super) command: Bytes,
     tick: u64,
+    times_out: bool,
 }
 
 impl SessionQueue {
@@ -107,7 +108,15 @@ impl SessionQueue {
         }
         self.pending_bytes += command.len();
         let ticket = Some(ticket);
-        self.pending.push_back(SessionCommand { ticket, seq, command, tick });
+        self.pending.push_back(SessionCommand { ticket, seq, command, tick, times_out: true });
+    }
+
+    /// Exempts the newest command from the request timeout, if it has this ticket.
+    #[cfg(feature = "driver")]
+    pub(super) fn disable_timeout(&mut self, ticket: Ticket) {
+        if let Some(newest) = self.pending.back_mut() {
+            newest.times_out &= newest.ticket != Some(ticket);
+        }
     }
 
     /// Takes out the command with this number, if it is the next to be answered.
@@ -127,7 +136,7 @@ impl SessionQueue {
     /// and the commands stay in the sequence.
     pub(super) fn give_up(&mut self, tick: u64, ticks: u64) -> impl Iterator<Item = Ticket> + '_ {
         let late = self.pending.iter_mut().take_while(move |it| tick - it.tick >= ticks);
-        late.filter_map(|it| it.ticket.take())
+        late.filter(|it| it.times_out).filter_map(|it| it.ticket.take())
     }
 
     /// All commands once more, in order.

@@ -14,7 +14,7 @@ mod sessions;
 mod watches;
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     fmt,
     time::Duration,
 };
@@ -69,6 +69,18 @@ pub(crate) struct Link {
     /// Keep-alives under way, by number.
     renewals: BTreeMap<u64, Renewal>,
     watches: BTreeMap<u64, LinkWatch>,
+    /// The watches of each session.
+    session_watches: BTreeSet<(SessionId, u64)>,
+    /// Watches that must deliver their missed events before any request is sent.
+    lagging: BTreeSet<u64>,
+    /// New watches that are not established yet, each with the time of its last progress.
+    arming: BTreeMap<u64, Duration>,
+    /// Watches whose content is requested again as soon as no request is in flight.
+    reloads: Vec<u64>,
+    /// The protocol version of the connected member.
+    member_version: u32,
+    /// The shortest TTL of any session, updated at each tick.
+    ttl_min: Duration,
     /// What a member is asked about itself.
     inquiries: BTreeMap<u64, Inquiring>,
     /// Watches that are to start from what the member has not applied yet.
@@ -145,6 +157,12 @@ impl Link {
             tried: BTreeMap::new(),
             renewals: BTreeMap::new(),
             watches: BTreeMap::new(),
+            session_watches: BTreeSet::new(),
+            lagging: BTreeSet::new(),
+            arming: BTreeMap::new(),
+            reloads: Vec::new(),
+            member_version: TALK_VERSION,
+            ttl_min: Duration::MAX,
             inquiries: BTreeMap::new(),
             early: Vec::new(),
             seen: Zxid::ZERO,
@@ -182,6 +200,9 @@ impl Link {
         self.attempts.clear();
         self.renewals.clear();
         self.early.clear();
+        self.lagging.clear();
+        self.reloads.clear();
+        self.member_version = TALK_VERSION;
         self.sessions.values_mut().for_each(LinkSession::disconnected);
         self.watches.values_mut().for_each(LinkWatch::disconnected);
         self.doubt();
@@ -220,6 +241,13 @@ impl Link {
             let Some(ask) = self.out.pop_front() else {
                 break;
             };
+            // The request may have been accepted before the member's version was known.
+            if let Asked::Request(request) = &ask.what {
+                if let Err(error) = self.check_version(request) {
+                    self.refused(ask.number, error);
+                    continue;
+                }
+            }
             ask.put(&mut frame);
             if let Some(pending) = self.pending.get_mut(&ask.number) {
                 pending.sent = true;
@@ -237,6 +265,8 @@ impl Link {
     pub(crate) fn tick(&mut self) {
         self.give_up();
         self.give_up_inquiries();
+        self.time_out_watches();
+        self.start_reloads();
         let now = self.now;
         // Who waits for nothing only shows that it lives.
         let is_used =
@@ -266,12 +296,11 @@ impl Link {
 
     /// How long it can do without a tick.
     pub(crate) fn rest(&self) -> Duration {
-        let ttl = self.sessions.values().map(LinkSession::ttl).min();
-        let is_busy = !(self.is_up() && self.pending.is_empty() && self.early.is_empty());
-        match ttl.map_or(REST_MAX, |ttl| ttl / 16) {
-            rest if !is_busy => rest.min(REST_MAX),
-            _ => REST_MIN,
-        }
+        let is_idle = self.is_up()
+            && self.pending.is_empty()
+            && self.early.is_empty()
+            && self.arming.is_empty();
+        if is_idle { (self.ttl_min / 16).min(REST_MAX) } else { REST_MIN }
     }
 
     fn hear(&mut self, Tell { number, what }: Tell) {
@@ -318,9 +347,8 @@ impl Link {
         if !state.addresses.is_empty() {
             self.addresses = state.addresses;
         }
-        if state.version < TALK_VERSION {
-            self.line = Line::Left("it is of an earlier release");
-        } else if !state.led && matches!(self.line, Line::New { .. }) && self.asks_status() {
+        self.member_version = state.version;
+        if !state.led && matches!(self.line, Line::New { .. }) && self.asks_status() {
             self.line = Line::Leaderless { since: self.now };
             self.inquire_again();
         } else if !state.led {
@@ -396,6 +424,12 @@ impl Endpoint for Link {
         self.take_request(request)
     }
 
+    fn disable_timeout(&mut self, _: SessionId, ticket: Ticket) {
+        if let Some(pending) = self.pending.get_mut(&ticket.0) {
+            pending.times_out = false;
+        }
+    }
+
     fn read(&mut self, read: Read) -> Result<Ticket, SubmitError> {
         if read.op == ReadOp::View {
             return Err(NO_VIEW);
@@ -414,6 +448,11 @@ impl Endpoint for Link {
 
     fn inquire(&self, _: Inquiry) -> Option<Pieces> {
         None
+    }
+
+    fn reload(&mut self, watch: WatchId) -> bool {
+        self.reload_watch(watch.0);
+        true
     }
 
     fn credit(&mut self, watch: WatchId, events: u32) {

@@ -8,6 +8,7 @@ use crate::{
     mutant::Mutant,
     op::{LimitName, OpError, Outcome},
     path::Path,
+    release::Release,
     remote::{Ask, Asked},
     request::{
         Caller, Consistency, Detach, Output, Read, ReadOutcome, Request, RequestError, SubmitError,
@@ -27,6 +28,8 @@ pub(super) struct Pending {
     pub(super) under_way: bool,
     /// Whoever asked was told that the outcome is unknown. It keeps its place in its session.
     given_up: bool,
+    /// Whether the request timeout applies.
+    pub(super) times_out: bool,
     /// It opens a session, under any secret.
     pub(super) draws_again: bool,
     /// Members that had no room for it.
@@ -60,6 +63,7 @@ impl Wanted {
 
 impl Link {
     pub(super) fn take_request(&mut self, request: Request) -> Result<Ticket, SubmitError> {
+        self.check_version(&request)?;
         let mut bytes = 0;
         match &request {
             Request::KeepAlive { session, epoch, acked } => {
@@ -89,6 +93,21 @@ impl Link {
         self.take(Wanted::Request(request), bytes)
     }
 
+    /// Refuses operations that the connected member cannot decode: it would close the connection.
+    pub(super) fn check_version(&self, request: &Request) -> Result<(), SubmitError> {
+        match request {
+            Request::Txn { txn, .. } | Request::SessionTxn { txn, .. }
+                if self.member_version < 2 && txn.min_release() > Release::V0_2 =>
+            {
+                Err(SubmitError::NeedsRelease {
+                    needed: txn.min_release(),
+                    held_back_by: [].into(),
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+
     pub(super) fn take(&mut self, what: Wanted, bytes: usize) -> Result<Ticket, SubmitError> {
         let overloaded = |what, max| SubmitError::Overloaded { what, max: max as u64 };
         if self.pending.len() >= PENDING_MAX {
@@ -109,6 +128,7 @@ impl Link {
             sent: false,
             under_way: false,
             given_up: false,
+            times_out: true,
             draws_again: false,
             refusals: 0,
         };
@@ -210,7 +230,7 @@ impl Link {
         let (now, patience) = (self.now, self.options.patience);
         let late = self.pending.iter();
         let late = late.take_while(|(_, it)| now.saturating_sub(it.asked) >= patience);
-        let late = late.filter(|(_, it)| !it.given_up).map(|(&number, _)| number);
+        let late = late.filter(|(_, it)| it.times_out && !it.given_up).map(|(&number, _)| number);
         for number in late.collect::<Vec<_>>() {
             let Some(pending) = self.pending.get_mut(&number) else { continue };
             let error = match (&pending.what, pending.sent) {
@@ -302,8 +322,11 @@ impl Link {
         result: Result<Option<Outcome>, RequestError>,
     ) {
         match &result {
-            // The member goes on.
-            Err(RequestError::Unknown(Unknown::TimedOut)) => return,
+            // This member sends no further response. The next connection repeats the write under
+            // the same sequence number, and so learns its result.
+            Err(RequestError::Unknown(Unknown::TimedOut)) => {
+                return self.leave("a write timed out");
+            }
             // It has let go of the session, which may go on.
             Err(
                 RequestError::Unknown(Unknown::SessionEnded | Unknown::NodeEnded)
@@ -324,12 +347,8 @@ impl Link {
             return self.session_over(session, Detach::Closed);
         }
         // A close may have waited for this.
-        if let Some(next) = self.first_of(session) {
-            let closes =
-                |it: &Pending| matches!(it.what, Wanted::Request(Request::CloseSession { .. }));
-            if self.pending.get(&next).is_some_and(closes) {
-                self.ask(next);
-            }
+        if let Some(close) = self.sessions.get(&session).and_then(|session| session.closed_by) {
+            self.ask(close);
         }
     }
 
@@ -443,7 +462,15 @@ impl Link {
 
     /// Whether something is to be answered yet.
     pub(crate) fn is_waited_for(&self) -> bool {
-        !self.inquiries.is_empty() || self.pending.values().any(|it| !it.given_up)
+        // The caller of a request without a timeout keeps a handle for as long as it waits.
+        !self.inquiries.is_empty()
+            || !self.arming.is_empty()
+            || self.pending.values().any(|it| it.times_out && !it.given_up)
+    }
+
+    /// Returns whether no session has a request in flight.
+    pub(crate) fn is_flushed(&self) -> bool {
+        self.pending.values().all(|it| it.given_up || it.what.session().is_none())
     }
 
     /// The first write of a session that is not answered.

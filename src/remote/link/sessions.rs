@@ -149,6 +149,7 @@ impl Link {
             };
             let epoch = its.told_epoch();
             self.sessions.insert(session, its);
+            self.ttl_min = self.ttl_min.min(ttl);
             let attachment = Attachment { epoch, until, lineage: self.lineage, ..attachment };
             self.tell(Output::Session { ticket: Ticket(number), result: Ok(attachment) });
         }
@@ -310,6 +311,7 @@ impl Link {
 
     /// Leaves a member in time that keeps no session alive (rule 3).
     pub(super) fn look_after_sessions(&mut self) {
+        self.ttl_min = self.sessions.values().map(LinkSession::ttl).min().unwrap_or(Duration::MAX);
         if !self.is_up() {
             return;
         }

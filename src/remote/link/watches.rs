@@ -18,8 +18,10 @@ pub(super) struct LinkWatch {
     watch: Watch,
     /// What the member may tell of that before it is given more.
     granted: u32,
-    /// All that is there is to be told first, and was not yet.
-    content: bool,
+    /// The state of the content, if the watch belongs to a follower.
+    content: Option<Load>,
+    /// The newest zxid that the client had seen when it requested the content.
+    content_floor: Zxid,
     /// What has come of it so far.
     nodes: Vec<Placed>,
     /// The member that is asked at present was asked for it.
@@ -28,15 +30,33 @@ pub(super) struct LinkWatch {
     known: bool,
     /// All up to here was told, of this history.
     cursor: Option<(Zxid, Lineage)>,
-    /// What has happened while there was no connection is told before any answer that may show it.
-    lags: bool,
     /// Whoever watches wants to know how far it has come.
     wants_progress: bool,
 }
 
+/// The progress of loading a follower's znodes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Load {
+    /// The znodes have not all arrived.
+    Pending,
+    /// The events from the time of the transfer have not all arrived.
+    CatchingUp,
+    Done,
+}
+
 impl LinkWatch {
+    fn needs_content(&self) -> bool {
+        self.content == Some(Load::Pending)
+    }
+
+    /// Returns the credit that the member should have. A follower consumes its events at once, and
+    /// responses would overtake them if its credit ran out.
+    fn window(&self) -> u32 {
+        if self.content.is_some() { u32::MAX } else { self.watch.credit.min(GRANT) }
+    }
+
     pub(super) fn disconnected(&mut self) {
-        (self.asked, self.lags) = (false, false);
+        self.asked = false;
         self.nodes.clear();
     }
 }
@@ -55,16 +75,18 @@ impl Link {
             self.check_attached(session, 0)?;
         }
         let number = self.next_number();
+        self.session_watches.extend(watch.caller.session().map(|session| (session, number)));
+        self.arming.insert(number, self.now);
         let watch = LinkWatch {
             watch,
             granted: 0,
-            content,
+            content: content.then_some(Load::Pending),
+            content_floor: Zxid::ZERO,
             nodes: Vec::new(),
             asked: false,
             known: false,
             cursor: None,
-            lags: false,
-            wants_progress: false,
+            wants_progress: content,
         };
         self.watches.insert(number, watch);
         self.arm(number);
@@ -83,44 +105,77 @@ impl Link {
             }
         }
         its.asked = true;
-        its.granted = its.watch.credit.min(GRANT);
+        its.granted = its.window();
+        its.content_floor = self.seen;
         let mut watch = Watch { credit: its.granted, ..its.watch.clone() };
         // A quiet one would not be found in the history any more after a long time.
         watch.progress_ticks = watch.progress_ticks.or(PROGRESS_TICKS);
         if let Some((zxid, lineage)) =
-            its.cursor.filter(|_| !its.content && !Mutant::WatchedFromNow.active())
+            its.cursor.filter(|_| !its.needs_content() && !Mutant::WatchedFromNow.active())
         {
             (watch.from, watch.lineage) = (Some(zxid), Some(lineage));
         }
         if matches!(watch.caller, Caller::Plain(_)) {
             watch.caller = Caller::world();
         }
-        its.lags = its.known && its.granted > 0;
-        let (lags, what) = (its.lags, Asked::Watch { watch, content: its.content });
+        let lags = its.known && its.granted > 0;
+        let what = Asked::Watch { watch, content: its.needs_content() };
         self.out.push_back(Ask { number, what });
         if lags {
+            self.lagging.insert(number);
+        }
+        if lags || its.wants_progress {
             self.out.push_back(Ask { number, what: Asked::Progress });
+        }
+    }
+
+    /// Loads a follower's znodes again. New requests wait until that is done.
+    pub(super) fn reload_watch(&mut self, number: u64) {
+        let Some(watch) = self.watches.get_mut(&number) else { return };
+        if watch.content.replace(Load::Pending) != Some(Load::Pending) && watch.asked {
+            self.lagging.insert(number);
+            self.reloads.push(number);
+            self.start_reloads();
+        }
+    }
+
+    /// Until all responses have arrived, the old watches must deliver the events that precede them.
+    pub(super) fn start_reloads(&mut self) {
+        if self.reloads.is_empty() || self.pending.values().any(|request| request.under_way) {
+            return;
+        }
+        for number in std::mem::take(&mut self.reloads) {
+            self.watches.get_mut(&number).into_iter().for_each(LinkWatch::disconnected);
+            self.arm(number);
+        }
+    }
+
+    /// Fails the new watches that have made no progress within the request timeout.
+    pub(super) fn time_out_watches(&mut self) {
+        let Some(cutoff) = self.now.checked_sub(self.options.patience) else { return };
+        let late = self.arming.iter().filter(|(_, since)| **since <= cutoff);
+        for watch in late.map(|(&number, _)| WatchId(number)).collect::<Vec<_>>() {
+            self.end_watch(watch);
+            let tried = self.tried_members.clone();
+            let tried = tried.unwrap_or_else(|| "the watch request timed out".to_owned());
+            self.told.push_back(Told::Unarmed(watch, SubmitError::Unreachable { tried }));
         }
     }
 
     /// Whether a watch has to tell something before anything else is asked.
     pub(super) fn catches_up(&self) -> bool {
-        self.watches.values().any(|it| it.lags) && !Mutant::AnsweredBeforeWatch.active()
+        !self.lagging.is_empty() && !Mutant::AnsweredBeforeWatch.active()
     }
 
     /// A watch has told what it had to, or can tell no more now.
     fn caught_up(&mut self, number: u64) {
-        let its = self.watches.get_mut(&number);
-        if its.is_some_and(|it| std::mem::take(&mut it.lags)) && !self.catches_up() {
+        if self.lagging.remove(&number) && !self.catches_up() {
             self.ask_all();
         }
     }
 
     pub(super) fn arm_all_of(&mut self, session: SessionId) {
-        let its = self.watches.iter();
-        let its = its.filter(|(_, it)| it.watch.caller.session() == Some(session));
-        let its: Vec<u64> = its.map(|(&number, _)| number).collect();
-        its.into_iter().for_each(|number| self.arm(number));
+        self.watches_of(session).into_iter().for_each(|number| self.arm(number));
     }
 
     /// Tries those again that were ahead of the member.
@@ -132,6 +187,12 @@ impl Link {
 
     pub(super) fn armed(&mut self, number: u64, zxid: Zxid, lineage: Lineage) {
         let Some(its) = self.watches.get_mut(&number) else { return };
+        if its.needs_content() && zxid < its.content_floor {
+            return self.leave("its tree is older than one that this client has seen");
+        }
+        if its.content.is_none() {
+            self.arming.remove(&number);
+        }
         its.cursor.get_or_insert((its.watch.from.unwrap_or(zxid), lineage));
         if !its.known {
             its.known = true;
@@ -143,10 +204,11 @@ impl Link {
         let lineage = self.lineage;
         let Some(its) = self.watches.get_mut(&number) else { return };
         its.nodes.extend(nodes);
+        self.arming.entry(number).and_modify(|since| *since = self.now);
         if !last {
             return self.out.push_back(Ask { number, what: Asked::More });
         }
-        its.content = false;
+        its.content = Some(Load::CatchingUp);
         its.cursor = Some((zxid, lineage));
         let nodes = std::mem::take(&mut its.nodes);
         self.saw(zxid);
@@ -173,6 +235,13 @@ impl Link {
         let lineage = self.lineage;
         let Some(its) = self.watches.get_mut(&number) else { return };
         its.cursor = Some((zxid, its.cursor.map_or(lineage, |it| it.1)));
+        match its.content {
+            // This is from the watch that a reload replaces.
+            Some(Load::Pending) => return,
+            Some(_) => its.content = Some(Load::Done),
+            None => {}
+        }
+        self.arming.remove(&number);
         let is_wanted = its.wants_progress || its.watch.progress_ticks.is_some();
         its.wants_progress = false;
         self.saw(zxid);
@@ -189,7 +258,19 @@ impl Link {
     }
 
     pub(super) fn watch_ended(&mut self, number: u64, cause: WatchEnd) {
+        let Some(watch) = self.watches.get_mut(&number) else { return };
         match cause {
+            // A follower that has missed events is reloaded before any further response. If the history
+            // runs out again during that reload, the watch ends, so that requests do not wait forever.
+            WatchEnd::Compacted { .. } if watch.content == Some(Load::Done) => {
+                watch.content = Some(Load::Pending);
+                watch.disconnected();
+                if self.lagging.contains(&number) {
+                    self.arm(number);
+                } else {
+                    self.leave("it has skipped events of a followed path");
+                }
+            }
             // Its session goes on, here or elsewhere, or its end is told by itself.
             WatchEnd::Detached => {
                 self.caught_up(number);
@@ -197,10 +278,8 @@ impl Link {
             }
             WatchEnd::NodeEnded => self.leave("its node has ended"),
             cause => {
-                self.caught_up(number);
-                if self.watches.remove(&number).is_some() {
-                    self.tell(Output::WatchEnded { watch: WatchId(number), cause });
-                }
+                self.remove_watch(number);
+                self.tell(Output::WatchEnded { watch: WatchId(number), cause });
             }
         }
     }
@@ -222,7 +301,7 @@ impl Link {
                 self.leave("it takes no watch now");
             }
             error => {
-                self.watches.remove(&number);
+                self.remove_watch(number);
                 self.told.push_back(Told::Unarmed(WatchId(number), error));
             }
         }
@@ -238,7 +317,7 @@ impl Link {
     /// Lets the member tell more, a bounded part of what whoever watches would take.
     fn grant(&mut self, number: u64) {
         let Some(its) = self.watches.get_mut(&number).filter(|it| it.asked) else { return };
-        let wanted = its.watch.credit.min(GRANT);
+        let wanted = its.window();
         if its.granted <= wanted / 2 {
             let more = wanted - its.granted;
             its.granted = wanted;
@@ -258,19 +337,33 @@ impl Link {
     }
 
     pub(super) fn end_watch(&mut self, watch: WatchId) {
-        self.caught_up(watch.0);
-        if self.watches.remove(&watch.0).is_some_and(|it| it.asked) {
+        if self.remove_watch(watch.0).is_some_and(|it| it.asked) {
             self.out.push_back(Ask { number: watch.0, what: Asked::Unwatch });
         }
     }
 
     /// Gives those that there were.
     pub(super) fn forget_watches_of(&mut self, session: SessionId) -> Vec<u64> {
-        let its = self.watches.iter();
-        let its = its.filter(|(_, it)| it.watch.caller.session() == Some(session));
-        let its: Vec<u64> = its.map(|(&number, _)| number).collect();
-        its.iter().for_each(|number| drop(self.watches.remove(number)));
-        its
+        let numbers = self.watches_of(session);
+        for &number in &numbers {
+            self.remove_watch(number);
+        }
+        numbers
+    }
+
+    fn watches_of(&self, session: SessionId) -> Vec<u64> {
+        let keys = self.session_watches.range((session, 0)..=(session, u64::MAX));
+        keys.map(|&(_, number)| number).collect()
+    }
+
+    fn remove_watch(&mut self, number: u64) -> Option<LinkWatch> {
+        let removed = self.watches.remove(&number)?;
+        if let Some(session) = removed.watch.caller.session() {
+            self.session_watches.remove(&(session, number));
+        }
+        self.arming.remove(&number);
+        self.caught_up(number);
+        Some(removed)
     }
 }
 

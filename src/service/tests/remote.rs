@@ -39,10 +39,10 @@ fn held(state: State) -> bool {
 }
 
 /// A client outside the cluster, with a connection to one of three members.
-struct Outside {
-    trio: Trio,
+pub(super) struct Outside {
+    pub(super) trio: Trio,
     host: RemoteHost,
-    client: Client,
+    pub(super) client: Client,
     line: Option<Line>,
     lines: u64,
     /// Members that it may be connected to, the next one first.
@@ -52,7 +52,7 @@ struct Outside {
     who: Identities,
     /// Whether nothing passes, and nobody notices.
     swallows: bool,
-    told: Vec<Tell>,
+    pub(super) told: Vec<Tell>,
 }
 
 struct Line {
@@ -62,7 +62,7 @@ struct Line {
 }
 
 impl Outside {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self::of(Trio::new())
     }
 
@@ -117,7 +117,7 @@ impl Outside {
         self.line = Some(line);
     }
 
-    fn step(&mut self) {
+    pub(super) fn step(&mut self) {
         self.trio.step();
         let now = self.now();
         self.host.begin_turn(now);
@@ -153,7 +153,11 @@ impl Outside {
         }
     }
 
-    fn until<T>(&mut self, what: &str, mut done: impl FnMut(&mut Self) -> Option<T>) -> T {
+    pub(super) fn until<T>(
+        &mut self,
+        what: &str,
+        mut done: impl FnMut(&mut Self) -> Option<T>,
+    ) -> T {
         for _ in 0..12_000 {
             if let Some(result) = done(self) {
                 return result;
@@ -163,23 +167,23 @@ impl Outside {
         panic!("never: {what}");
     }
 
-    fn run(&mut self, time: Duration) {
+    pub(super) fn run(&mut self, time: Duration) {
         let end = self.now() + time;
         while self.now() < end {
             self.step();
         }
     }
 
-    fn wait<T>(&mut self, mut answer: crate::client::Completion<T>) -> Result<T, Error> {
+    pub(super) fn wait<T>(&mut self, mut answer: crate::client::Completion<T>) -> Result<T, Error> {
         self.until("an answer", |_| answer.try_take())
     }
 
-    fn lock(&mut self, session: &Session) -> LockGuard {
+    pub(super) fn lock(&mut self, session: &Session) -> LockGuard {
         let mut lock = session.lock(&path("/lock"));
         self.until("the lock", |_| lock.try_take()).expect("nobody has it")
     }
 
-    fn session(&mut self, ttl: u64) -> Session {
+    pub(super) fn session(&mut self, ttl: u64) -> Session {
         let opened = self.client.open_session(Duration::from_secs(ttl));
         self.wait(opened).expect("the cluster is whole")
     }

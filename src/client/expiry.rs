@@ -1,0 +1,78 @@
+//! The deadline of a session or lease, shared by the host and the handles.
+//!
+//! All observers share one timer, and a timely renewal only moves that timer. The cost of a renewal
+//! therefore does not depend on how many locks the session holds.
+
+use std::{
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+
+use crate::{
+    client::{
+        Client, Clock,
+        notify::{Notify, Subscription},
+        timers::Timer,
+    },
+    time::as_micros,
+};
+
+#[derive(Debug)]
+pub(crate) struct Expiry {
+    ttl: Duration,
+    until_us: AtomicU64,
+    changed: Notify,
+    timer: Mutex<Option<Timer>>,
+}
+
+impl Expiry {
+    pub(super) fn new(ttl: Duration, until: Duration) -> Self {
+        let until_us = AtomicU64::new(as_micros(until));
+        Self { ttl, until_us, changed: Notify::default(), timer: Mutex::default() }
+    }
+
+    /// Returns the time before which the lease cannot expire.
+    pub(super) fn until(&self, clock: &Clock) -> Duration {
+        clock.earliest_end(self.renewed_until(), self.ttl)
+    }
+
+    /// Returns the deadline of the last renewal, not corrected for pauses.
+    pub(super) fn renewed_until(&self) -> Duration {
+        Duration::from_micros(self.until_us.load(Ordering::Acquire))
+    }
+
+    /// Records a renewal, and wakes the observers if they may have seen the lease suspended.
+    pub(crate) fn renew(&self, until: Duration, clock: &Clock) {
+        self.until_us.fetch_max(as_micros(until), Ordering::AcqRel);
+        let in_time = self.timer.lock().as_mut().is_some_and(|timer| {
+            clock.now() < timer.deadline() && timer.reschedule(self.until(clock))
+        });
+        if !in_time {
+            self.notify();
+        }
+    }
+
+    /// Wakes the observers.
+    pub(super) fn notify(&self) {
+        self.changed.notify_all();
+    }
+
+    /// Subscribes to the lease being suspended, resumed or ended.
+    pub(crate) fn subscribe(&self, client: &Client, subscription: &mut Subscription) {
+        subscription.add(&self.changed);
+        let mut timer = self.timer.lock();
+        if !timer.as_ref().is_some_and(Timer::is_pending) {
+            let until = self.until(&client.shared.clock);
+            let is_live = client.now() < until;
+            *timer = is_live.then(|| Timer::new(client, until, self.changed.waker()));
+        }
+    }
+}
+
+impl Drop for Expiry {
+    fn drop(&mut self) {
+        self.notify();
+    }
+}

@@ -1,0 +1,112 @@
+//! Arms the watches of handles, and routes the events of all watches to their owners.
+
+use std::sync::Arc;
+
+use super::Dispatcher;
+use crate::{
+    client::{Changes, Error, Watcher, completion::Promise, followed::Scope, watcher::Stream},
+    driver::routes::{Waiter, Watching},
+    namespace::View,
+    op::EventKind,
+    remote::Telling,
+    request::{Consistency, Endpoint, Read, ReadOp, SubmitError, Watch, WatchEnd, WatchId},
+};
+
+impl Dispatcher {
+    pub(super) fn watch(
+        &mut self,
+        watch: Watch,
+        promise: Promise<Watcher>,
+        endpoint: &mut dyn Endpoint,
+    ) {
+        let (caller, buffer) = (watch.caller.clone(), watch.credit);
+        match endpoint.arm(watch.clone(), false) {
+            Err(SubmitError::Behind { from, .. }) => {
+                let (op, consistency) = (ReadOp::Barrier, Consistency::AtLeast(from));
+                match endpoint.read(Read { caller, op, consistency }) {
+                    Ok(ticket) => {
+                        let waiter = Waiter::Watch(Box::new(watch), promise);
+                        self.routes.expect(ticket, None, waiter);
+                    }
+                    Err(error) => promise.fill(Err(error.into())),
+                }
+            }
+            Err(error) => promise.fill(Err(error.into())),
+            Ok((id, None)) => self.routes.watch(id, Watching::Arming(promise, buffer)),
+            Ok((id, Some(view))) => self.watcher(id, view, promise, buffer),
+        }
+    }
+
+    /// A watch stands, and is handed out.
+    pub(in crate::driver) fn watcher(
+        &mut self,
+        id: WatchId,
+        view: View,
+        promise: Promise<Watcher>,
+        buffer: u32,
+    ) {
+        let stream = Arc::new(Stream::new());
+        self.routes.watch(id, Watching::Handle(Arc::clone(&stream)));
+        let mailbox = Arc::clone(&self.shared.mailbox);
+        promise.fill(Ok(Watcher::new(id, view, stream, mailbox, buffer)));
+    }
+
+    pub(super) fn events(&mut self, watch: WatchId, changes: Changes, endpoint: &mut dyn Endpoint) {
+        let Some(watching) = self.routes.watching(watch) else {
+            return;
+        };
+        let taken = u32::try_from(changes.events.len()).unwrap_or(u32::MAX);
+        match *watching {
+            // Its reader gives credit back.
+            Watching::Handle(ref stream) => stream.push(changes),
+            Watching::Recipe(id) => {
+                endpoint.credit(watch, taken);
+                self.recipes.events(id, changes.events);
+            }
+            Watching::Gateway(id) => {
+                endpoint.credit(watch, taken);
+                self.gateways.changed(id, changes);
+            }
+            Watching::Follower(ref cell) => {
+                endpoint.credit(watch, taken);
+                let mut kinds = changes.events.iter().map(|event| event.kind);
+                if cell.scope != Scope::Value && kinds.any(|kind| kind == EventKind::AclChanged) {
+                    self.follows.acl_changed(cell.id, self.now);
+                }
+                cell.apply(changes.events);
+            }
+            Watching::Remote(client, number) => {
+                let Changes { zxid, events } = changes;
+                self.remotes.tell(client, number, Telling::Events { zxid, events });
+            }
+            // Nothing is told before it stands.
+            Watching::Arming(..) => {}
+        }
+    }
+
+    pub(super) fn watch_ended(
+        &mut self,
+        watch: WatchId,
+        cause: WatchEnd,
+        endpoint: &mut dyn Endpoint,
+    ) {
+        match self.routes.watch_ended(watch) {
+            Some(Watching::Handle(stream)) if cause == WatchEnd::Fired => stream.finish(),
+            Some(Watching::Handle(stream)) => stream.end(Error::WatchEnded(cause)),
+            Some(Watching::Recipe(id)) => self.recipes.watch_ended(id, watch),
+            Some(Watching::Gateway(id)) => {
+                let why = Error::WatchEnded(cause);
+                self.gateways.end_one(id, why, endpoint, &mut self.routes);
+            }
+            Some(Watching::Follower(cell)) => {
+                self.follows.watch_ended(cell.id, endpoint, &mut self.routes);
+            }
+            Some(Watching::Remote(client, number)) => {
+                self.remotes.watch_ended(client, number);
+                self.remotes.tell(client, number, Telling::WatchEnded(cause));
+            }
+            Some(Watching::Arming(promise, _)) => promise.fill(Err(Error::WatchEnded(cause))),
+            None => {}
+        }
+    }
+}

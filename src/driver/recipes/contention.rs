@@ -1,0 +1,100 @@
+//! Connects a contender to the handles that wait for its lock or hold it.
+
+use std::sync::Arc;
+
+use super::Standing;
+use crate::{
+    client::{
+        Error, LeaderGuard, LockGuard, Session,
+        completion::Promise,
+        recipe::{Held, PlaceCell, PlacePhase, QueuePlace},
+    },
+    recipes::contender::{Contender, Phase},
+};
+
+#[derive(Debug)]
+pub(super) struct Contention {
+    pub(super) contender: Contender,
+    /// Keeps the session open until the place is given up.
+    pub(super) session: Session,
+    pub(super) cell: Arc<PlaceCell>,
+    pub(super) grant: Option<Grant>,
+    pub(super) released: Vec<Promise<()>>,
+    /// Whether the contender counts as a user of its path's shared queue.
+    pub(super) shares_queue: bool,
+    /// Whether the next position must come from a listing instead of the shared queue.
+    pub(super) lists_next: bool,
+}
+
+/// The call that waits for the lock or leadership.
+#[derive(Debug)]
+pub(in crate::driver) enum Grant {
+    Lock(Promise<LockGuard>),
+    Leader(Promise<LeaderGuard>),
+}
+
+impl Contention {
+    /// Publishes the contender's phase, and completes the calls that wait for it.
+    pub(super) fn settle(&mut self) -> Standing {
+        let phase = match self.contender.phase() {
+            Phase::Held => PlacePhase::Held,
+            Phase::Lost => PlacePhase::Lost,
+            Phase::Failed(error) => PlacePhase::Failed(error.clone()),
+            _ if !self.contender.contends() => PlacePhase::Left,
+            _ => PlacePhase::Waiting(self.contender.ahead()),
+        };
+        self.cell.set(phase.clone());
+        match (&phase, self.contender.held()) {
+            (PlacePhase::Held, Some(_)) if self.grant.is_none() => Standing::Running,
+            // A guard must report `Held` when it is handed out.
+            (PlacePhase::Held, Some(_)) if self.session.client().now() >= self.session.until() => {
+                Standing::Suspended
+            }
+            (PlacePhase::Held, Some(own)) => {
+                let place = QueuePlace::new(Arc::clone(&self.cell), self.session.clone());
+                let held = Held::new(place, own.path.clone(), own.token);
+                match self.grant.take() {
+                    Some(Grant::Lock(promise)) => promise.fill(Ok(LockGuard::new(held))),
+                    Some(Grant::Leader(promise)) => promise.fill(Ok(LeaderGuard::new(held))),
+                    None => drop(held),
+                }
+                Standing::Running
+            }
+            (PlacePhase::Lost | PlacePhase::Failed(_), _) => {
+                if let Some(grant) = self.grant.take() {
+                    grant.refuse(phase.error());
+                }
+                let released = if phase == PlacePhase::Lost { Ok(()) } else { Err(phase.error()) };
+                self.released.drain(..).for_each(|promise| promise.fill(released.clone()));
+                Standing::Over
+            }
+            _ if *self.contender.phase() == Phase::Idle => {
+                for promise in self.released.drain(..) {
+                    promise.fill(Ok(()));
+                }
+                Standing::Over
+            }
+            _ => Standing::Running,
+        }
+    }
+
+    /// Completes the pending acquire and releases, because the place is lost.
+    pub(super) fn end(self, lost: &Error, released: Result<(), Error>) {
+        self.cell.set(PlacePhase::Lost);
+        if let Some(grant) = self.grant {
+            grant.refuse(lost.clone());
+        }
+        for promise in self.released {
+            promise.fill(released.clone());
+        }
+    }
+}
+
+impl Grant {
+    pub(in crate::driver) fn refuse(self, error: Error) {
+        match self {
+            Self::Lock(promise) => promise.fill(Err(error)),
+            Self::Leader(promise) => promise.fill(Err(error)),
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! Answers the listings of contenders from a [`SharedQueue`], where several wait for one lock.
+//!
+//! The shared queue is only a cache. A contender lists the queue itself if the cache has failed,
+//! has stalled or does not contain its znode.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+};
+
+use super::{Machine, Recipes};
+use crate::{
+    id::Zxid,
+    op::Identities,
+    path::Path,
+    recipes::{Action, Failure, Input, queue::SharedQueue},
+};
+
+#[derive(Debug, Default)]
+pub(super) struct Queues {
+    groups: BTreeMap<Path, Group>,
+    /// The groups that had unanswered requests, each with its queue's zxid at the last tick.
+    waiting: BTreeMap<Path, Option<Zxid>>,
+}
+
+/// The contenders for one path that have the same identities.
+#[derive(Debug)]
+struct Group {
+    who: Identities,
+    contenders: usize,
+    /// The recipe id of the shared queue.
+    queue: Option<u64>,
+    requests: BTreeSet<PositionRequest>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct PositionRequest {
+    at_least: Zxid,
+    contender: u64,
+}
+
+impl Queues {
+    /// Adds a contender to its path's group. Returns `false` if that has other identities.
+    pub(super) fn join(&mut self, path: &Path, who: &Identities) -> bool {
+        let group = self.groups.entry(path.clone()).or_insert_with(|| Group {
+            who: who.clone(),
+            contenders: 0,
+            queue: None,
+            requests: BTreeSet::new(),
+        });
+        let joins = group.who == *who;
+        group.contenders += usize::from(joins);
+        joins
+    }
+
+    /// Removes a contender. Returns the id of the shared queue if that is now unused.
+    pub(super) fn leave(&mut self, path: &Path) -> Option<u64> {
+        let group = self.groups.get_mut(path)?;
+        group.contenders -= 1;
+        if group.contenders > 0 {
+            return None;
+        }
+        self.waiting.remove(path);
+        self.groups.remove(path)?.queue
+    }
+
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+}
+
+impl Recipes {
+    /// Passes a contender's listing to the shared queue. Returns `false` if it must be performed.
+    pub(super) fn ask_shared_queue(&mut self, id: u64, action: &Action) -> bool {
+        let Action::List { path, after: None, at_least } = action else { return false };
+        let machine = self.running.get_mut(&id).map(|recipe| &mut recipe.machine);
+        let Some(Machine::Contender(contention)) = machine else { return false };
+        let lists_itself = mem::take(&mut contention.lists_next) || !contention.shares_queue;
+        if lists_itself || contention.contender.seeking().is_none() {
+            return false;
+        }
+        let group = self.queues.groups.get_mut(path);
+        let Some(group) = group.filter(|group| group.contenders > 1) else { return false };
+        group.requests.insert(PositionRequest { at_least: *at_least, contender: id });
+        self.queues.waiting.entry(path.clone()).or_default();
+        if let Some(queue) = group.queue {
+            self.touched.insert(queue);
+        } else {
+            let queue_id = *group.queue.insert(contention.session.client().next_id());
+            let queue = Box::new(SharedQueue::new(path.clone(), *at_least));
+            let machine = Machine::Queue(queue, group.who.clone());
+            self.run(queue_id, machine);
+        }
+        true
+    }
+
+    /// If the recipe `id` is a shared queue, answers the requests that it has caught up with.
+    pub(super) fn answer_from_queue(&mut self, id: u64) {
+        while let Some(Machine::Queue(queue, _)) = self.running.get(&id).map(|it| &it.machine) {
+            let Some(group) = self.queues.groups.get_mut(queue.path()) else { return };
+            if queue.has_failed() {
+                group.queue = None;
+            }
+            let Some(&request) = group.requests.first() else {
+                self.queues.waiting.remove(queue.path());
+                return;
+            };
+            if queue.zxid() < Some(request.at_least) && !queue.has_failed() {
+                return;
+            }
+            group.requests.remove(&request);
+            let position = match self.running.get(&request.contender).map(|it| &it.machine) {
+                Some(Machine::Contender(contention)) => {
+                    contention.contender.seeking().and_then(|own| queue.position(own.path.name()))
+                }
+                _ => None,
+            };
+            let machine = self.running.get_mut(&request.contender).map(|it| &mut it.machine);
+            match (machine, position) {
+                (Some(Machine::Contender(contention)), Some(position)) => {
+                    contention.contender.handle_position(position);
+                    self.touched.insert(request.contender);
+                }
+                _ => self.bypass_queue(request.contender),
+            }
+        }
+    }
+
+    /// Lets contenders list a queue that has not advanced for a tick. An ACL may hide its events.
+    pub(super) fn bypass_stalled_queues(&mut self) {
+        let mut stalled = Vec::new();
+        self.queues.waiting.retain(|path, last_zxid| {
+            let Some(group) = self.queues.groups.get_mut(path) else { return false };
+            let zxid = match group.queue.and_then(|id| self.running.get(&id)).map(|it| &it.machine)
+            {
+                Some(Machine::Queue(queue, _)) => queue.zxid(),
+                _ => None,
+            };
+            if mem::replace(last_zxid, zxid) == zxid && zxid.is_some() {
+                stalled.extend(mem::take(&mut group.requests));
+            }
+            !group.requests.is_empty()
+        });
+        for request in stalled {
+            self.bypass_queue(request.contender);
+        }
+    }
+
+    fn bypass_queue(&mut self, id: u64) {
+        let machine = self.running.get_mut(&id).map(|recipe| &mut recipe.machine);
+        if let Some(Machine::Contender(contention)) = machine {
+            contention.lists_next = true;
+            self.feed(id, Input::Listed { zxid: Zxid::ZERO, result: Err(Failure::NotDone) });
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! A copy of a lock's queue that the contenders of one host share (docs/design/service.md, "Long
+//! queues").
+//!
+//! Without it, each contender lists the whole queue when it joins and when its predecessor leaves.
+//!
+//! The copy must never miss a contender. ACLs can hide events, but children are numbered
+//! consecutively, so a hidden creation shows as a gap. The queue is then listed again.
+
+use std::{collections::VecDeque, mem};
+
+use crate::{
+    id::Zxid,
+    op::{Event, EventKind, Filter},
+    path::Path,
+    recipes::{Action, Failure, Input, contender::Position, layout::sequence},
+};
+
+#[derive(Debug)]
+pub(crate) struct SharedQueue {
+    path: Path,
+    phase: Phase,
+    /// Sorted by number.
+    entries: VecDeque<Entry>,
+    /// The zxid of the newest event or listing. Each entry has all its live predecessors in `entries`
+    /// if it was created at or before this.
+    zxid: Zxid,
+    /// The zxid of the first page of the last listing.
+    listed_at: Zxid,
+    /// The number that the next child gets, once a creation has been seen.
+    next_number: Option<i128>,
+    /// The events that have arrived during the listing.
+    backlog: Vec<Event>,
+    is_watching: bool,
+    actions: VecDeque<Action>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Phase {
+    FirstPage,
+    LaterPage,
+    Current,
+    Failed,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct Entry {
+    number: i128,
+    name: String,
+}
+
+impl SharedQueue {
+    /// Starts to load the queue at `path` from a tree that has applied `at_least`.
+    pub(crate) fn new(path: Path, at_least: Zxid) -> Self {
+        let mut queue = Self {
+            path,
+            phase: Phase::FirstPage,
+            entries: VecDeque::new(),
+            zxid: Zxid::ZERO,
+            listed_at: Zxid::ZERO,
+            next_number: None,
+            backlog: Vec::new(),
+            is_watching: false,
+            actions: VecDeque::new(),
+        };
+        queue.load(at_least);
+        queue
+    }
+
+    pub(crate) fn handle(&mut self, input: Input) {
+        match input {
+            Input::Listed { zxid, result } => self.listed(zxid, result),
+            Input::Event(event) => self.event(event),
+            Input::WatchEnded(_) => self.phase = Phase::Failed,
+            _ => {}
+        }
+    }
+
+    pub(crate) fn action(&mut self) -> Option<Action> {
+        self.actions.pop_front().filter(|_| !self.has_failed())
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns whether the listing or the watch has failed. The copy is then useless.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.phase == Phase::Failed
+    }
+
+    /// Returns the zxid that the copy has reached, unless it is loading or has failed.
+    pub(crate) fn zxid(&self) -> Option<Zxid> {
+        (self.phase == Phase::Current).then_some(self.zxid)
+    }
+
+    /// Returns the position of a contender that was created at or before [`zxid`](Self::zxid).
+    pub(crate) fn position(&self, name: &str) -> Option<Position> {
+        let as_of = self.zxid()?;
+        let entry = Entry::new(name.to_owned())?;
+        self.entries.binary_search(&entry).ok()?;
+        let ahead = self.entries.partition_point(|other| other.number < entry.number);
+        let predecessor = ahead.checked_sub(1).map(|index| self.entries[index].name.clone());
+        Some(Position { ahead, predecessor, as_of })
+    }
+
+    fn load(&mut self, at_least: Zxid) {
+        self.phase = Phase::FirstPage;
+        self.entries.clear();
+        self.actions.push_back(Action::List { path: self.path.clone(), after: None, at_least });
+    }
+
+    fn listed(&mut self, zxid: Zxid, result: Result<(Vec<String>, bool), Failure>) {
+        let (Ok((names, has_more)), false) = (result, self.has_failed()) else {
+            self.phase = Phase::Failed;
+            return;
+        };
+        if mem::replace(&mut self.phase, Phase::LaterPage) == Phase::FirstPage {
+            self.zxid = zxid;
+            self.listed_at = zxid;
+        }
+        if !mem::replace(&mut self.is_watching, true) {
+            let filter = Filter::Children(self.path.clone());
+            self.actions.push_back(Action::Watch { filter, from: zxid });
+        }
+        let after = names.last().filter(|_| has_more).cloned();
+        self.entries.extend(names.into_iter().filter_map(Entry::new));
+        if after.is_some() {
+            self.actions.push_back(Action::List { path: self.path.clone(), after, at_least: zxid });
+            return;
+        }
+        self.entries.make_contiguous().sort_unstable();
+        self.phase = Phase::Current;
+        for event in mem::take(&mut self.backlog) {
+            self.event(event);
+        }
+    }
+
+    /// Applies an event. That is harmless if the listing already reflects it.
+    fn event(&mut self, event: Event) {
+        if self.phase != Phase::Current {
+            return self.backlog.push(event);
+        }
+        if event.path == self.path {
+            // The numbers start again if the lock's znode is created again.
+            self.phase = Phase::Failed;
+            return;
+        }
+        let entry = Entry::new(event.path.name().to_owned());
+        match (event.kind, entry) {
+            (EventKind::Created, Some(entry)) => {
+                let expected = self.next_number.replace(entry.number + 1);
+                if expected != Some(entry.number) && event.zxid > self.listed_at {
+                    return self.load(event.zxid);
+                }
+                if let Err(index) = self.entries.binary_search(&entry) {
+                    self.entries.insert(index, entry);
+                }
+            }
+            (EventKind::Created, None) => self.next_number = self.next_number.map(|next| next + 1),
+            (EventKind::Deleted, Some(entry)) => {
+                if let Ok(index) = self.entries.binary_search(&entry) {
+                    self.entries.remove(index);
+                }
+            }
+            _ => {}
+        }
+        self.zxid = self.zxid.max(event.zxid);
+    }
+}
+
+impl Entry {
+    fn new(name: String) -> Option<Self> {
+        Some(Self { number: sequence(&name)?, name })
+    }
+}

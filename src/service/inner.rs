@@ -1,0 +1,162 @@
+//! The state that the clones of a service share, and its shutdown (docs/design/service.md,
+//! "Shutdown").
+
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+
+use super::{RETRY_DELAY, session::SessionSlot, writes::WriteQueue};
+use crate::{
+    client::{
+        Client, Completion, Error, Session,
+        notify::{Notify, unless},
+        shutdown::{Closing, JOB_GRACE, Shutdown},
+    },
+    mutant::Mutant,
+};
+
+pub(super) struct Inner {
+    id: u64,
+    pub(super) client: Client,
+    pub(super) session: SessionSlot,
+    pub(super) writes: WriteQueue,
+    /// The error for new calls, set when the shutdown begins.
+    pub(super) closing: Latch<Error>,
+    /// The number of jobs that run under a lock or leadership.
+    jobs: Mutex<usize>,
+    job_ended: Notify,
+    /// Set when the shutdown has stopped waiting for jobs.
+    jobs_awaited: Latch<()>,
+    closed: Latch<Result<(), Error>>,
+}
+
+impl Inner {
+    pub(super) fn new(client: Client, ttl: Duration) -> Arc<Self> {
+        let inner = Arc::new(Self {
+            id: client.next_id(),
+            client,
+            session: SessionSlot::new(ttl),
+            writes: WriteQueue::default(),
+            closing: Latch::new(),
+            jobs: Mutex::new(0),
+            job_ended: Notify::default(),
+            jobs_awaited: Latch::new(),
+            closed: Latch::new(),
+        });
+        let weak = Arc::downgrade(&inner);
+        inner.client.shared().services.insert(inner.id, weak);
+        inner
+    }
+
+    /// Fails if the shutdown has begun.
+    pub(super) fn check_open(&self) -> Result<(), Error> {
+        self.closing.get().map_or(Ok(()), Err)
+    }
+
+    /// Returns the current session, after opening one if necessary.
+    pub(super) async fn session(&self) -> Result<Session, Error> {
+        self.check_open()?;
+        self.session.changed.wait_for(|| self.session.try_get(&self.client)).await
+    }
+
+    /// Sleeps before an idempotent operation is retried, or returns `error` if it is permanent.
+    pub(super) async fn back_off(&self, error: Error) -> Result<(), Error> {
+        if !error.is_transient() {
+            return Err(error);
+        }
+        self.client.sleep(error.retry_after().unwrap_or(RETRY_DELAY)).await;
+        if self.client.is_stopped() { Err(Error::stopped(false)) } else { Ok(()) }
+    }
+
+    /// Counts a job as running, unless the shutdown has begun.
+    pub(super) fn begin_job(&self) -> Result<(), Error> {
+        // Checked under the lock, so that no job begins after the shutdown has counted none.
+        let mut jobs = self.jobs.lock();
+        self.check_open()?;
+        *jobs += 1;
+        Ok(())
+    }
+
+    pub(super) fn end_job(&self) {
+        *self.jobs.lock() -= 1;
+        self.job_ended.notify_all();
+    }
+
+    fn is_idle(&self) -> bool {
+        *self.jobs.lock() == 0 || Mutant::ClosesUnderJob.active()
+    }
+
+    async fn close(self: &Arc<Self>) -> Result<(), Error> {
+        let idle = self.job_ended.wait_for(|| self.is_idle().then_some(()));
+        let _ = unless(self.client.sleep(JOB_GRACE), idle).await;
+        self.jobs_awaited.set(());
+        // Each write reports its own result.
+        let _ = unless(self.client.sleep(self.client.call_timeout()), self.flush()).await;
+        let Some(session) = self.session.take() else { return Ok(()) };
+        if self.is_idle() {
+            return session.close().await;
+        }
+        // A job still relies on the deadline that it was given, so the lease must run out.
+        session.leave();
+        Ok(())
+    }
+}
+
+impl Shutdown for Inner {
+    fn shut_down(self: Arc<Self>, reason: Error) -> Closing {
+        if self.closing.set(reason) {
+            let inner = Arc::clone(&self);
+            self.client.spawn(async move {
+                inner.closed.set(inner.close().await);
+            });
+        }
+        let inner = Arc::clone(&self);
+        let jobs = self.client.run_cancellable(async move {
+            inner.jobs_awaited.wait().await;
+            Ok(())
+        });
+        let inner = Arc::clone(&self);
+        let session = match self.closed.get() {
+            Some(_) => Completion::ready(Ok(())),
+            None => self.client.run_cancellable(async move { inner.closed.wait().await }),
+        };
+        Closing { jobs, session }
+    }
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        self.client.shared().services.remove(self.id);
+    }
+}
+
+/// A value that is set once and can be awaited. Clones refer to the same value.
+#[derive(Clone, Debug)]
+pub(super) struct Latch<T> {
+    value: Arc<OnceLock<T>>,
+    pub(super) on_set: Notify,
+}
+
+impl<T: Clone> Latch<T> {
+    pub(super) fn new() -> Self {
+        Self { value: Arc::default(), on_set: Notify::default() }
+    }
+
+    /// Sets the value. Returns `false` if it was already set.
+    pub(super) fn set(&self, value: T) -> bool {
+        let is_first = self.value.set(value).is_ok();
+        self.on_set.notify_all();
+        is_first
+    }
+
+    pub(super) fn get(&self) -> Option<T> {
+        self.value.get().cloned()
+    }
+
+    pub(super) async fn wait(&self) -> T {
+        self.on_set.wait_for(|| self.get()).await
+    }
+}

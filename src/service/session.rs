@@ -1,0 +1,89 @@
+//! The current session of a service, which is opened on demand and replaced when it is lost.
+
+use std::{
+    fmt,
+    pin::Pin,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+
+use crate::client::{Client, Completion, Error, Session, notify::Notify};
+
+pub(super) struct SessionSlot {
+    ttl: Duration,
+    state: Mutex<State>,
+    /// Notified when [`try_get`](Self::try_get) may have a result.
+    pub(super) changed: Notify,
+}
+
+enum State {
+    Empty,
+    Opening(Completion<Session>),
+    Open(Session),
+    /// The last attempt failed. All callers get its error until the next one is due.
+    Failed {
+        error: Error,
+        retry_at: Duration,
+    },
+    Closed,
+}
+
+impl SessionSlot {
+    pub(super) fn new(ttl: Duration) -> Self {
+        Self { ttl, state: Mutex::new(State::Empty), changed: Notify::default() }
+    }
+
+    /// Returns the session, or `None` while one is being opened.
+    pub(super) fn try_get(&self, client: &Client) -> Option<Result<Session, Error>> {
+        // Declared first, so that it is dropped after the lock: dropping a session calls wakers.
+        let mut outdated = Vec::new();
+        let mut state = self.state.lock();
+        loop {
+            let next = match &mut *state {
+                State::Open(session) if session.over().is_none() => {
+                    return Some(Ok(session.clone()));
+                }
+                State::Failed { error, retry_at } if client.now() < *retry_at => {
+                    return Some(Err(error.clone()));
+                }
+                State::Closed => return Some(Err(Error::ServiceClosed)),
+                State::Opening(opening) => {
+                    let waker = self.changed.waker();
+                    match Pin::new(opening).poll(&mut Context::from_waker(&waker)) {
+                        Poll::Pending => return None,
+                        Poll::Ready(Ok(session)) => State::Open(session),
+                        Poll::Ready(Err(error)) => {
+                            let retry_at = client.now().saturating_add(super::RETRY_DELAY);
+                            *state = State::Failed { error: error.clone(), retry_at };
+                            return Some(Err(error));
+                        }
+                    }
+                }
+                _ => State::Opening(client.open_session(self.ttl)),
+            };
+            outdated.push(std::mem::replace(&mut *state, next));
+        }
+    }
+
+    /// Takes the session if it is live, and opens no other.
+    pub(super) fn take(&self) -> Option<Session> {
+        let state = std::mem::replace(&mut *self.state.lock(), State::Closed);
+        self.changed.notify_all();
+        match state {
+            State::Open(session) if session.over().is_none() => Some(session),
+            _ => None,
+        }
+    }
+}
+
+impl fmt::Debug for SessionSlot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &*self.state.lock() {
+            State::Open(session) => session.fmt(f),
+            State::Closed => f.write_str("closed"),
+            _ => f.write_str("none yet"),
+        }
+    }
+}

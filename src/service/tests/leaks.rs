@@ -1,0 +1,182 @@
+//! Repeated calls leave nothing behind, whether they complete or are cancelled.
+
+use std::{
+    future::{Future, pending},
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, Waker},
+    time::Duration,
+};
+
+use super::{WakeCounter, path, remote::Outside};
+use crate::{
+    client::{Client, notify::unless},
+    op::{Filter, Op},
+    service::Service,
+};
+
+/// Everything that a call could leave behind on its host or in the cluster.
+#[derive(PartialEq, Eq, Debug)]
+struct Counts {
+    wakers: usize,
+    timers: usize,
+    tasks: usize,
+    watches: usize,
+    requests: usize,
+    sessions: usize,
+    znodes: usize,
+}
+
+struct Harness {
+    world: Outside,
+    service: Service,
+    wakes: Arc<WakeCounter>,
+}
+
+impl Harness {
+    fn new(client: fn(&Outside) -> Client) -> Self {
+        let mut world = Outside::new();
+        let admin = world.trio.client(1);
+        let mut limits = world.wait(admin.status()).unwrap().limits;
+        limits.container_grace = Duration::from_millis(100);
+        world.wait(admin.set_limits(limits)).unwrap();
+        let service = Service::new(client(&world));
+        for parent in ["/values", "/workers"] {
+            world.wait(service.put(parent, "")).unwrap();
+        }
+        Self { world, service, wakes: Arc::default() }
+    }
+
+    fn counts(&mut self) -> Counts {
+        self.world.run(Duration::from_millis(800));
+        let hosts = self.world.trio.hosts.iter().flatten();
+        let statuses: Vec<_> = hosts.map(|host| host.node().status()).collect();
+        let shared = self.service.client().shared();
+        Counts {
+            wakers: Arc::strong_count(&self.wakes),
+            timers: shared.timers.len(),
+            tasks: shared.tasks.len(),
+            watches: statuses.iter().map(|status| status.watches).sum(),
+            requests: statuses.iter().map(|status| status.pending).sum(),
+            sessions: statuses[0].sessions,
+            znodes: statuses[0].znodes,
+        }
+    }
+
+    /// Polls `call` until it completes or `steps` have passed. Returns whether it completed.
+    fn drive(&mut self, mut call: Pin<Box<impl Future>>, steps: usize) -> bool {
+        // Each call has a waker of its own, as if it ran in a task of its own.
+        let waker = Waker::from(Arc::new(TaskWaker(Arc::clone(&self.wakes))));
+        for _ in 0..steps {
+            if let Poll::Ready(_) = call.as_mut().poll(&mut Context::from_waker(&waker)) {
+                return true;
+            }
+            self.world.step();
+        }
+        false
+    }
+
+    /// Runs `call` to completion, and cancels it at each of its first steps.
+    fn check<F: Future>(&mut self, name: &str, call: impl Fn(Service) -> F) {
+        let mut before = None;
+        for _ in 0..ROUNDS {
+            for steps in 0..CANCELLED_STEPS {
+                self.drive(Box::pin(call(self.service.clone())), steps);
+            }
+            assert!(self.drive(Box::pin(call(self.service.clone())), 500), "{name} hangs");
+            // The first round may start the one timer that all observers of the session share.
+            before = before.or_else(|| Some(self.counts()));
+        }
+        let after = self.counts();
+        assert_eq!(before.as_ref(), Some(&after), "{name}");
+        assert_eq!((after.wakers, after.sessions), (1, 1), "{name}");
+    }
+}
+
+struct TaskWaker(Arc<WakeCounter>);
+
+impl std::task::Wake for TaskWaker {
+    fn wake(self: Arc<Self>) {
+        self.0.wake_by_ref();
+    }
+}
+
+fn check_all_calls(client: fn(&Outside) -> Client) {
+    let mut harness = Harness::new(client);
+    let start = harness.counts();
+    harness.check("put, get and delete", async |service| {
+        let put = service.put("/values/a", "1");
+        let get = service.get("/values/a");
+        let delete = service.delete("/values/a");
+        put.await.unwrap();
+        get.await.unwrap();
+        delete.await.unwrap();
+    });
+    harness.check("a refused put", async |service| {
+        service.put("/values/a", vec![0; 1 << 20]).await.unwrap_err();
+    });
+    harness.check("follow, follow_tree and living", async |service| {
+        service.follow("/values/a").await.unwrap().changed().await.unwrap();
+        service.follow_tree("/values").await.unwrap().changed().await.unwrap();
+        service.living("/workers").await.unwrap().changed().await.unwrap();
+    });
+    let followed = harness.world.wait(harness.service.follow("/values/quiet")).unwrap();
+    followed.get();
+    harness.check("a changed that times out", async |service| {
+        unless(service.client().sleep(SHORT), followed.changed()).await.unwrap_err();
+    });
+    drop(followed);
+    harness.check("register and update", async |service| {
+        let registration = service.register("/workers", "1").await.unwrap();
+        registration.update("2").await.unwrap();
+        unless(service.client().sleep(SHORT), registration.states().lost()).await.unwrap_err();
+    });
+    harness.check("with_lock", async |service| {
+        let work = async |term: crate::service::Term| {
+            term.put("/values", "").await.unwrap();
+            term.txn(Op::Exists { path: path("/values") }.into()).await.unwrap();
+        };
+        service.with_lock("/locks/nested/a", work).await.unwrap();
+    });
+    harness.check("a lead that times out", async |service| {
+        let lead = service.lead("/leader", |_| pending::<()>());
+        unless(service.client().sleep(SHORT), lead).await.unwrap_err();
+    });
+    harness.check("a wait for a lock that times out", async |service| {
+        let inner = async |_| {
+            let wait = service.with_lock("/locks/b", async |_| unreachable!("the lock is held"));
+            unless(service.client().sleep(SHORT), wait).await.unwrap_err();
+        };
+        service.with_lock("/locks/b", inner).await.unwrap();
+    });
+    harness.check("a service that is closed", async |service| {
+        let other = Service::new(service.client().clone());
+        let _registration = other.register("/workers", "").await.unwrap();
+        other.close().await.unwrap();
+    });
+    harness.check("sessions, leases and watches", async |service| {
+        let client = service.client();
+        let session = client.open_session(Duration::from_secs(10)).await.unwrap();
+        let lease = session.grant_lease(Duration::from_secs(10)).await.unwrap();
+        let mut watcher = client.watch(Filter::Node(path("/values/quiet")), None).await.unwrap();
+        let waits = unless(lease.states().lost(), watcher.next_async());
+        unless(client.sleep(SHORT), waits).await.unwrap_err();
+    });
+    let end = harness.counts();
+    assert!(end.timers <= 1, "{end:?}");
+    assert_eq!(Counts { timers: start.timers, ..end }, start);
+}
+
+#[test]
+fn calls_on_a_member_leave_nothing_behind() {
+    check_all_calls(|world| world.trio.client(2));
+}
+
+#[test]
+fn calls_on_a_remote_client_leave_nothing_behind() {
+    check_all_calls(|world| world.client.clone());
+}
+
+const ROUNDS: usize = if cfg!(debug_assertions) { 4 } else { 40 };
+const CANCELLED_STEPS: usize = 12;
+const SHORT: Duration = Duration::from_millis(40);

@@ -1,0 +1,123 @@
+//! Many contenders of one host wait for the same lock.
+
+use std::{collections::VecDeque, time::Duration};
+
+use super::{path, remote::Outside};
+use crate::{
+    client::{Acquire, LockGuard, Session},
+    op::{Acl, CreateMode, Grant, Identities, Op, Principal, Rights},
+    path::Path,
+    remote::Telling,
+};
+
+fn open_session(world: &mut Outside, member: u64) -> Session {
+    let opened = world.trio.client(member).open_session(Duration::from_secs(60));
+    world.wait(opened).unwrap()
+}
+
+fn enqueue(world: &mut Outside, session: &Session) -> Acquire<LockGuard> {
+    let acquire = session.lock(&path("/lock"));
+    world.until("its position is known", |_| acquire.ahead());
+    acquire
+}
+
+#[test]
+fn waiters_of_several_hosts_get_the_lock_in_order() {
+    let mut world = Outside::new();
+    let sessions = [open_session(&mut world, 1), open_session(&mut world, 2), world.session(60)];
+    let mut holder = world.lock(&sessions[0]);
+    let mut waiters = VecDeque::new();
+    for round in 0..150 {
+        let waiter = enqueue(&mut world, &sessions[round * round % 7 % 3]);
+        assert_eq!(waiter.ahead(), Some(waiters.len() + 1));
+        waiters.push_back(waiter);
+        if round % 5 == 4 {
+            waiters.remove(round % waiters.len());
+        }
+        if round % 3 == 2 {
+            let token = holder.token();
+            assert!(waiters.iter_mut().all(|waiter| waiter.try_take().is_none()));
+            drop(holder);
+            let mut next = waiters.pop_front().unwrap();
+            holder = world.until("the next holder", |_| next.try_take()).unwrap();
+            assert!(holder.token() > token);
+        }
+        world.run(Duration::from_millis(40));
+    }
+}
+
+#[test]
+fn a_handover_does_not_list_the_queue() {
+    let mut world = Outside::new();
+    let session = world.session(60);
+    let mut holder = world.lock(&session);
+    let mut waiters: VecDeque<_> = (0..20).map(|_| enqueue(&mut world, &session)).collect();
+    world.told.clear();
+    for _ in 0..40 {
+        waiters.push_back(enqueue(&mut world, &session));
+        drop(holder);
+        let mut next = waiters.pop_front().unwrap();
+        holder = world.until("the next holder", |_| next.try_take()).unwrap();
+    }
+    let is_listing = |telling: &Telling| match telling {
+        Telling::Reply { result, .. } => matches!(result, Ok(Some(crate::Outcome::Listed(_)))),
+        Telling::Found { outcome, .. } => matches!(outcome, crate::node::ReadOutcome::Listed(_)),
+        _ => false,
+    };
+    assert_eq!(world.told.iter().filter(|tell| is_listing(&tell.what)).count(), 0);
+}
+
+/// No event reports a contender whose znode this host may not read.
+#[test]
+fn a_contender_that_an_acl_hides_is_not_overtaken() {
+    let mut world = Outside::new();
+    let session = open_session(&mut world, 1);
+    let mut holder = world.lock(&session);
+    let earlier = [(); 3].map(|()| enqueue(&mut world, &session));
+    let acl = Acl::new([Grant { principal: Principal::World, rights: Rights::ADMIN }]).ok();
+    let hidden = Op::Create {
+        path: Path::sequential_prefix("/lock/hidden-lock-").unwrap(),
+        data: "".into(),
+        mode: CreateMode::PersistentSequential,
+        acl,
+    };
+    let admin = world.trio.client(2).with_identities(Identities::superuser());
+    world.wait(admin.txn(hidden.into())).unwrap();
+    let mut last = enqueue(&mut world, &session);
+    assert_eq!(last.ahead(), Some(5));
+    for mut next in earlier {
+        drop(holder);
+        holder = world.until("the next holder", |_| next.try_take()).unwrap();
+    }
+    drop(holder);
+    world.run(Duration::from_secs(1));
+    assert!(last.try_take().is_none(), "the hidden contender holds the lock");
+}
+
+/// The shared queue gets no event for the new contender's own znode, and stalls.
+#[test]
+fn a_waiter_learns_that_it_may_no_longer_read_the_queue() {
+    let mut world = Outside::new();
+    let session = open_session(&mut world, 1);
+    let _holder = world.lock(&session);
+    let _earlier = [(); 3].map(|()| enqueue(&mut world, &session));
+    let rights = Rights::CREATE | Rights::DELETE;
+    let acl = Acl::new([Grant { principal: Principal::World, rights }]).unwrap();
+    world.wait(session.set_acl(&path("/lock"), acl, None)).unwrap();
+    let mut refused = session.lock(&path("/lock"));
+    let error = world.until("a refusal", |_| refused.try_take()).unwrap_err();
+    assert!(matches!(error.op(), Some(crate::OpError::NoAuth { .. })), "{error}");
+    assert_eq!(world.wait(session.client().status()).unwrap().ephemerals, 4);
+}
+
+#[test]
+fn a_lock_needs_no_permission_on_ancestors_that_exist() {
+    let mut world = Outside::new();
+    let session = open_session(&mut world, 1);
+    world.wait(session.create(&path("/team"), "", CreateMode::Persistent)).unwrap();
+    let read_only = Acl::new([Grant { principal: Principal::World, rights: Rights::READ }]);
+    world.wait(session.set_acl(&Path::root(), read_only.unwrap(), None)).unwrap();
+    let mut acquire = session.lock(&path("/team/locks/a"));
+    let guard = world.until("the lock", |_| acquire.try_take()).unwrap();
+    assert!(guard.fence().path.as_str().starts_with("/team/locks/a/"));
+}

@@ -1,0 +1,105 @@
+//! The transactions that carry out one write.
+//!
+//! Under the 0.3 rules, `put` and `delete` are one operation each. A cluster that refuses those
+//! gets the older operations, with which a `put` can take several steps.
+
+use bytes::Bytes;
+
+use crate::{
+    client::{Error, Written},
+    op::{Check, CreateMode, Guard, Op, OpError, Txn},
+    path::Path,
+    request::SubmitError,
+};
+
+/// The next step of a write.
+#[derive(Debug)]
+pub(in crate::service) enum Plan {
+    Txn(Txn),
+    Put {
+        path: Path,
+        data: Bytes,
+    },
+    Delete {
+        path: Path,
+    },
+    /// The first step of a `put` under the older rules.
+    Set {
+        path: Path,
+        data: Bytes,
+    },
+    /// Creates a znode and its missing parents. If a persistent one exists, its data is set.
+    Create {
+        path: Path,
+        data: Bytes,
+        mode: CreateMode,
+        missing: Vec<Path>,
+    },
+}
+
+impl Plan {
+    pub(in crate::service) fn create(path: Path, data: Bytes, mode: CreateMode) -> Self {
+        Self::Create { path, data, mode, missing: Vec::new() }
+    }
+
+    /// Returns the transaction of this step.
+    pub(super) fn txn(&self) -> Txn {
+        let create = |path: &Path, data, mode| Op::Create {
+            path: path.clone().into(),
+            data,
+            mode,
+            acl: None,
+        };
+        Txn::new(match self {
+            Self::Txn(txn) => return txn.clone(),
+            Self::Put { path, data } => Op::Put { path: path.clone(), data: data.clone() },
+            Self::Delete { path } => Op::DeleteIfPresent { path: path.clone() },
+            Self::Set { path, data } => {
+                Op::Set { path: path.clone(), data: data.clone(), version: None }
+            }
+            Self::Create { path, data, mode, missing } => match missing.last() {
+                Some(parent) => create(parent, Bytes::new(), CreateMode::Persistent),
+                None => create(path, data.clone(), *mode),
+            },
+        })
+    }
+
+    /// Returns whether another step may follow after this one is applied. A write that was sent
+    /// behind it would overtake that step.
+    pub(super) fn is_multi_step(&self) -> bool {
+        matches!(self, Self::Set { .. } | Self::Create { .. })
+    }
+
+    /// Moves to the step that follows `result`. Returns `false` if there is none.
+    pub(super) fn advance(&mut self, result: &Result<Written, Error>) -> bool {
+        let error = result.as_ref().err();
+        let is_unsupported = matches!(error, Some(Error::Submit(SubmitError::NeedsRelease { .. })));
+        let is_missing = error.is_some_and(Error::is_no_node);
+        let exists = matches!(error.and_then(Error::op_cause), Some(OpError::NodeExists { .. }));
+        match self {
+            Self::Put { path, data } if is_unsupported => {
+                *self = Self::Set { path: path.clone(), data: data.clone() };
+            }
+            Self::Delete { path } if is_unsupported => {
+                let delete = Op::Delete { path: path.clone(), version: None };
+                let present = Guard { path: path.clone(), check: Check::Exists(true) };
+                *self = Self::Txn(Txn::all([delete]).guard(present).or_else([]));
+            }
+            Self::Set { path, data } if is_missing => {
+                *self = Self::create(path.clone(), data.clone(), CreateMode::Persistent);
+            }
+            Self::Create { path, missing, .. } if is_missing => {
+                let Some(parent) = missing.last().unwrap_or(path).parent() else { return false };
+                missing.push(parent);
+            }
+            Self::Create { missing, .. } if !missing.is_empty() && (exists || result.is_ok()) => {
+                missing.pop();
+            }
+            Self::Create { path, data, mode: CreateMode::Persistent, .. } if exists => {
+                *self = Self::Set { path: path.clone(), data: data.clone() };
+            }
+            _ => return false,
+        }
+        true
+    }
+}

@@ -1,0 +1,95 @@
+//! One queued write: its session, its fence and its result.
+
+use std::{sync::Arc, task::Waker};
+
+use super::Plan;
+use crate::{
+    client::{
+        Error, Written,
+        completion::{Promise, wake},
+        session::SessionCell,
+        tenure::without_fence,
+    },
+    op::Txn,
+    request::SubmitError,
+    service::Term,
+};
+
+pub(super) struct Write {
+    pub(super) origin: Origin,
+    pub(super) plan: Plan,
+    pub(super) is_in_flight: bool,
+    /// Whether the fence was added as the first operation, rather than as a guard.
+    has_fence_op: bool,
+    reply: Reply,
+}
+
+/// The session that a write belongs to.
+pub(in crate::service) enum Origin {
+    /// The service's session at the time of sending.
+    Service,
+    Session(Arc<SessionCell>),
+    /// The session of a term. The write is fenced, and waits for as long as the term is held.
+    Term(Term),
+}
+
+pub(super) enum Reply {
+    Unit(Promise<()>),
+    Written(Promise<Written>),
+}
+
+impl Write {
+    pub(super) fn new(origin: Origin, plan: Plan, reply: Reply) -> Self {
+        Self { origin, plan, is_in_flight: false, has_fence_op: false, reply }
+    }
+
+    pub(super) fn term(&self) -> Option<&Term> {
+        match &self.origin {
+            Origin::Term(term) => Some(term),
+            Origin::Service | Origin::Session(_) => None,
+        }
+    }
+
+    /// Marks the write as in flight, and returns the transaction to send.
+    pub(super) fn begin_attempt(&mut self) -> Txn {
+        self.is_in_flight = true;
+        match &mut self.reply {
+            Reply::Unit(promise) => promise.submitted(),
+            Reply::Written(promise) => promise.submitted(),
+        }
+        let txn = self.plan.txn();
+        let Some(term) = self.term() else { return txn };
+        let (txn, has_fence_op) = txn.fenced(term.fence());
+        self.has_fence_op = has_fence_op;
+        txn
+    }
+
+    /// Returns whether `error` proves that the attempt had no effect, and a later one may succeed.
+    pub(super) fn can_retry(&self, error: &Error) -> bool {
+        if error.is_session_lost() {
+            return matches!(self.origin, Origin::Service);
+        }
+        // Waiting for disk space would hold up the deletes that free it.
+        error.is_retryable() && *error != Error::Submit(SubmitError::DiskFull)
+    }
+
+    /// Stores the result, and adds the caller's waker to `wakers`.
+    pub(super) fn resolve(self, mut result: Result<Written, Error>, wakers: &mut Vec<Waker>) {
+        if self.has_fence_op {
+            result = without_fence(result);
+        }
+        if let Some(term) = self.term() {
+            result = result.map_err(|error| term.explain(error));
+        }
+        match self.reply {
+            Reply::Unit(promise) => promise.fill_quietly(result.map(drop), wakers),
+            Reply::Written(promise) => promise.fill_quietly(result, wakers),
+        }
+    }
+
+    pub(super) fn refuse(self, error: Error) {
+        let mut wakers = Vec::new();
+        self.resolve(Err(error), &mut wakers);
+        wakers.into_iter().for_each(wake);
+    }
+}
