@@ -1,17 +1,19 @@
-//! Names of things that must never be confused: members, clusters, stores, sessions, transactions.
+//! Identifiers for members, clusters, stores, sessions and transactions.
 //!
-//! Each is a type of its own, checked when made. Nothing here allocates.
+//! Each identifier is a distinct type that is validated on construction. None of them allocates.
 
 use std::{fmt, num::NonZeroU64};
 
 use sha2::{Digest, Sha256};
 
-/// A member of the cluster, from 1 to 2^62 - 1; an id is never used again after its removal.
+/// The id of a cluster member, from 1 to 2^62 - 1.
+///
+/// The id of a removed member is never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(NonZeroU64);
 
 impl NodeId {
-    /// The checked id, or `None` for 0 and for anything from 2^62 on.
+    /// Creates an id, or returns `None` if `id` is 0 or at least 2^62.
     ///
     /// ```
     /// use quorate::NodeId;
@@ -28,7 +30,7 @@ impl NodeId {
         }
     }
 
-    /// The id as a number.
+    /// Returns the id as an integer.
     pub const fn as_u64(self) -> u64 {
         self.0.get()
     }
@@ -46,12 +48,12 @@ impl fmt::Debug for NodeId {
     }
 }
 
-/// Which cluster a member, a frame or a file belongs to.
+/// The id of the cluster that a member, a frame or a file belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId([u8; 16]);
 
 impl ClusterId {
-    /// The id of the cluster with this name: the same name gives the same id everywhere.
+    /// Derives a cluster id from a name. The same name always yields the same id.
     ///
     /// ```
     /// use quorate::ClusterId;
@@ -65,12 +67,12 @@ impl ClusterId {
         Self(id)
     }
 
-    /// The id with these bytes.
+    /// Creates an id from its bytes.
     pub const fn from_bytes(bytes: [u8; 16]) -> Self {
         Self(bytes)
     }
 
-    /// The id's bytes, as they stand in frames and files.
+    /// Returns the bytes of the id, as encoded in frames and files.
     pub const fn as_bytes(&self) -> &[u8; 16] {
         &self.0
     }
@@ -88,17 +90,19 @@ impl fmt::Debug for ClusterId {
     }
 }
 
-/// One data directory: drawn at random when it is made, and lost with it.
+/// The id of a store (a member's data directory).
+///
+/// It is generated at random when the store is created, so a replacement store has a different id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StoreId([u8; 16]);
 
 impl StoreId {
-    /// The id with these bytes.
+    /// Creates an id from its bytes.
     pub const fn from_bytes(bytes: [u8; 16]) -> Self {
         Self(bytes)
     }
 
-    /// The id's bytes, as they stand in frames and files.
+    /// Returns the bytes of the id, as encoded in frames and files.
     pub const fn as_bytes(&self) -> &[u8; 16] {
         &self.0
     }
@@ -116,33 +120,36 @@ impl fmt::Debug for StoreId {
     }
 }
 
-/// One opening of a store: a counter that is durable before the store speaks, and a random nonce.
+/// The id of one boot of a store, that is, one time that it was opened.
 ///
-/// A store that was rolled back to an older disk image shows a counter that its peers have seen
-/// with another nonce, or one below it.
+/// The counter is persisted before the member sends any message. If a store is rolled back to an
+/// older disk image, its peers see either a lower counter than before, or a known counter with a
+/// different nonce.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub struct Boot {
-    /// How often the store was opened, this time included.
+    /// The number of times that the store has been opened, including this boot.
     pub counter: u64,
-    /// Drawn at random for this opening.
+    /// A random number generated for this boot.
     pub nonce: u64,
 }
 
-/// Who speaks: the store, and which of its openings.
+/// The identity of a running member: its store and the current boot of that store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub struct Incarnation {
-    /// The data directory.
+    /// The id of the data directory.
     pub store: StoreId,
-    /// Its opening.
+    /// The current boot of the store.
     pub boot: Boot,
 }
 
-/// A session, from 1 to 2^56 - 1, as ZooKeeper's ids leave the high byte to node kinds.
+/// The id of a session, from 1 to 2^56 - 1.
+///
+/// The high byte is left free because ZooKeeper uses it to encode the kind of a znode.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId(NonZeroU64);
 
 impl SessionId {
-    /// The checked id, or `None` for 0 and for anything from 2^56 on.
+    /// Creates an id, or returns `None` if `id` is 0 or at least 2^56.
     pub const fn new(id: u64) -> Option<Self> {
         if id >= 1 << 56 {
             return None;
@@ -153,14 +160,14 @@ impl SessionId {
         }
     }
 
-    /// The id as a number.
+    /// Returns the id as an integer.
     pub const fn as_u64(self) -> u64 {
         self.0.get()
     }
 }
 
 impl SessionId {
-    /// The lease that the session itself is: it has the session's number.
+    /// Returns the id of the session's own lease, which has the same numeric value.
     pub const fn lease(self) -> LeaseId {
         LeaseId(self.0)
     }
@@ -178,13 +185,15 @@ impl fmt::Debug for SessionId {
     }
 }
 
-/// What ephemeral nodes live with, from 1 to 2^56 - 1: a session itself, which has its own number,
-/// or a lease that a session was granted beside it. No two of them ever have the same number.
+/// The id of a lease, which owns ephemeral znodes, from 1 to 2^56 - 1.
+///
+/// Every session is itself a lease with the same numeric id, and can be granted additional leases.
+/// Ids are unique across sessions and additional leases.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseId(NonZeroU64);
 
 impl LeaseId {
-    /// The checked id, or `None` for 0 and for anything from 2^56 on.
+    /// Creates an id, or returns `None` if `id` is 0 or at least 2^56.
     ///
     /// ```
     /// use quorate::{LeaseId, SessionId};
@@ -198,12 +207,12 @@ impl LeaseId {
         }
     }
 
-    /// The id as a number.
+    /// Returns the id as an integer.
     pub const fn as_u64(self) -> u64 {
         self.0.get()
     }
 
-    /// The session with this number, if it is a session's.
+    /// Returns the session id with the same value. Only meaningful for a session's own lease.
     pub(crate) const fn session(self) -> SessionId {
         SessionId(self.0)
     }
@@ -227,24 +236,24 @@ impl fmt::Debug for LeaseId {
     }
 }
 
-/// The number of a committed transaction that changed the tree, or the set of sessions
-/// and leases.
+/// The id of a committed transaction that changed the tree, or the set of sessions and leases.
 ///
-/// One counter for the whole cluster, +1 per such transaction; failed operations, keep-alives and
-/// clock advances do not count. It is also the fencing token of what the transaction created.
+/// Zxids come from one cluster-wide counter that increases by 1 for each such transaction. Failed
+/// operations, keep-alives and clock advances do not increase it. A zxid is also the fencing token
+/// of anything that its transaction created.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Zxid(u64);
 
 impl Zxid {
-    /// Before the first transaction.
+    /// The zxid before the first transaction.
     pub const ZERO: Self = Self(0);
 
-    /// The transaction with this number.
+    /// Creates a zxid from an integer.
     pub const fn new(zxid: u64) -> Self {
         Self(zxid)
     }
 
-    /// The number.
+    /// Returns the zxid as an integer.
     pub const fn as_u64(self) -> u64 {
         self.0
     }
@@ -270,28 +279,30 @@ impl fmt::Debug for Zxid {
     }
 }
 
-/// One history of a cluster: random, another one for each founding, also from a backup.
+/// The random id of a cluster's transaction history.
 ///
-/// Zxids of two lineages say nothing of each other. Whoever keeps a zxid for longer than a node
-/// runs, to [resume a watch](crate::node::Watch) from it, keeps its lineage with it.
+/// A cluster gets a new lineage whenever it is bootstrapped, including from a backup. Zxids of
+/// different lineages are not comparable. If you keep a zxid beyond the lifetime of a node in order
+/// to [resume a watch](crate::node::Watch), store its lineage with it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Lineage([u8; 16]);
 
 impl Lineage {
-    /// What a member knows that has applied no entry of a leader: there is no transaction yet.
+    /// The lineage of a member that has not yet applied any entry from a leader.
     pub const NONE: Self = Self([0; 16]);
 
-    /// The lineage with these bytes.
+    /// Creates a lineage from its bytes.
     pub const fn from_bytes(bytes: [u8; 16]) -> Self {
         Self(bytes)
     }
 
-    /// Its bytes, to be kept with a zxid.
+    /// Returns the bytes of the lineage, for storing alongside a zxid.
     pub const fn as_bytes(&self) -> &[u8; 16] {
         &self.0
     }
 
-    /// That of the cluster whose log names this store first, which was drawn for that cluster.
+    /// Derives the lineage from the first store id in the cluster's log. That id was generated at
+    /// random for this cluster.
     pub(crate) const fn of(first: StoreId) -> Self {
         Self(first.0)
     }
@@ -309,20 +320,21 @@ impl fmt::Debug for Lineage {
     }
 }
 
-/// A client's 128-bit secret: names its session's creation, and lets it attach elsewhere.
+/// A client's 128-bit session secret.
 ///
-/// The log and the disk hold its SHA-256 only, and `Debug` shows nothing.
+/// The secret identifies the request that creates the session, and authorizes attaching the session
+/// to another member. Only its SHA-256 hash is written to the log and to disk, and the `Debug`
+/// output is redacted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Secret([u8; 16]);
 
 impl Secret {
-    /// The secret with these bytes, which must come from a good random source.
+    /// Creates a secret from bytes, which must come from a secure random source.
     pub const fn from_bytes(bytes: [u8; 16]) -> Self {
         Self(bytes)
     }
 
-    /// What the replicated state keeps of it.
-    /// Its bytes, for the client that it belongs to.
+    /// Returns the bytes of the secret, for handing to the client that owns it.
     pub const fn to_bytes(self) -> [u8; 16] {
         self.0
     }
@@ -338,7 +350,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// The SHA-256 of a [`Secret`].
+/// The SHA-256 hash of a [`Secret`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SecretHash(pub(crate) [u8; 32]);
 
@@ -348,7 +360,8 @@ impl fmt::Debug for SecretHash {
     }
 }
 
-/// A submission outside any session's sequence: where it was made, and which one it was.
+/// The id of a command that has no session sequence number: the member and boot that submitted it,
+/// and a counter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Origin {
     pub(crate) node: NodeId,

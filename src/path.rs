@@ -1,4 +1,4 @@
-//! Checked paths of znodes.
+//! Validated znode paths.
 //!
 //! The rules are those of ZooKeeper (Programmer's Guide, "The ZooKeeper Data Model"; `PathUtils`).
 
@@ -6,7 +6,7 @@ use std::{borrow::Borrow, fmt, str, sync::Arc};
 
 use thiserror::Error;
 
-/// The path of a znode: absolute, separated by `/`, checked, cheap to clone.
+/// A validated, absolute, `/`-separated znode path. Cloning is cheap.
 ///
 /// ```
 /// use quorate::Path;
@@ -20,46 +20,47 @@ use thiserror::Error;
 pub struct Path(Arc<str>);
 
 impl Path {
-    /// The longest path, in bytes.
+    /// The maximum length of a path, in bytes.
     pub const BYTES_MAX: usize = 65_535;
 
-    /// The root, `/`.
+    /// Returns the root path, `/`.
     pub fn root() -> Self {
         Self(Arc::from("/"))
     }
 
-    /// Checks `text` by ZooKeeper's rules.
+    /// Creates a path, validating `text` against ZooKeeper's rules.
     ///
     /// # Errors
     ///
-    /// [`PathError`] names the rule that `text` breaks, and where.
+    /// Returns a [`PathError`] that identifies the violated rule and the position in `text`.
     pub fn new(text: &str) -> Result<Self, PathError> {
         check(text)?;
         Ok(Self(Arc::from(text)))
     }
 
-    /// Checks bytes that came from a peer, a client or a disk.
+    /// Validates a path received from a peer or a client, or read from disk.
     pub(crate) fn from_bytes(bytes: &[u8]) -> Result<Self, PathError> {
         let text = str::from_utf8(bytes)
             .map_err(|error| PathError::NotUtf8 { at: error.valid_up_to() })?;
         Self::new(text)
     }
 
-    /// Checks the path of a sequential node before its number is appended: it may end in `/`.
+    /// Validates the path of a sequential znode, without its sequence number. It may end with `/`.
     ///
     /// # Errors
     ///
-    /// As [`Path::new`], after the sequence suffix is appended.
+    /// Fails if [`Path::new`] would reject `text` with a sequence number appended.
     pub fn sequential_prefix(text: &str) -> Result<PathPrefix, PathError> {
         check(&format!("{text}0000000000"))?;
         Ok(PathPrefix(Arc::from(text)))
     }
 
-    /// This path with `name` below it.
+    /// Returns the path of the child `name`.
     ///
     /// # Errors
     ///
-    /// [`PathError`] when `name` is empty, has a `/`, or breaks another rule.
+    /// Returns a [`PathError`] if `name` is empty or contains `/`, or if the resulting path is
+    /// invalid.
     pub fn join(&self, name: &str) -> Result<Self, PathError> {
         if name.is_empty() {
             return Err(PathError::EmptyName);
@@ -70,32 +71,32 @@ impl Path {
         Self::new(&format!("{}/{name}", self.0.trim_end_matches('/')))
     }
 
-    /// The text.
+    /// Returns the path as a string slice.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Whether this is `/`.
+    /// Returns `true` if this is the root path, `/`.
     pub fn is_root(&self) -> bool {
         self.0.len() == 1
     }
 
-    /// The path above, or `None` for the root.
+    /// Returns the parent path, or `None` for the root.
     pub fn parent(&self) -> Option<Self> {
         self.parent_str().map(|parent| Self(Arc::from(parent)))
     }
 
-    /// The text of the path above, or `None` for the root.
+    /// Returns the parent path as a string slice, or `None` for the root.
     pub fn parent_str(&self) -> Option<&str> {
         above(&self.0)
     }
 
-    /// Its own text, and those of the paths above it up to the root.
+    /// Iterates over this path and its ancestors, ending with the root.
     pub(crate) fn upward(&self) -> impl Iterator<Item = &str> {
         std::iter::successors(Some(self.as_str()), |text| above(text))
     }
 
-    /// The last component; empty for the root.
+    /// Returns the last component, or an empty string for the root.
     pub fn name(&self) -> &str {
         match self.0.rfind('/') {
             Some(at) => &self.0[at + 1..],
@@ -103,7 +104,7 @@ impl Path {
         }
     }
 
-    /// Whether `other` is this path or lies below it.
+    /// Returns `true` if `other` is this path or one of its descendants.
     pub fn contains(&self, other: &Self) -> bool {
         if self.is_root() || self == other {
             return true;
@@ -143,7 +144,7 @@ impl AsRef<str> for Path {
     }
 }
 
-/// It is ordered and hashed as its text.
+/// A path is ordered and hashed like its string.
 impl Borrow<str> for Path {
     fn borrow(&self) -> &str {
         &self.0
@@ -162,17 +163,19 @@ impl fmt::Debug for Path {
     }
 }
 
-/// What stands before the number of a sequential node; unlike a [`Path`] it may end in `/`.
+/// The path of a sequential znode without its sequence number.
+///
+/// Unlike a [`Path`], it may end with `/`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PathPrefix(Arc<str>);
 
 impl PathPrefix {
-    /// The text.
+    /// Returns the prefix as a string slice.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The parent of the node to be made.
+    /// Returns the parent path of the znode to be created.
     pub fn parent_str(&self) -> &str {
         match self.0.rfind('/') {
             Some(0) | None => "/",
@@ -187,7 +190,8 @@ impl PathPrefix {
     }
 }
 
-/// The longest paths leave no room for a number: creating a sequential node there is refused.
+/// The conversion does not check the length. If the path is too long to append a sequence number,
+/// creating the sequential znode fails.
 impl From<Path> for PathPrefix {
     fn from(path: Path) -> Self {
         Self(path.0)
@@ -206,59 +210,59 @@ impl fmt::Debug for PathPrefix {
     }
 }
 
-/// Which of ZooKeeper's path rules a text breaks; `at` is a byte offset.
+/// A violation of ZooKeeper's path rules. Each `at` field is a byte offset.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum PathError {
-    /// A path has at least one character.
+    /// The path is empty.
     #[error("a path is not empty")]
     Empty,
-    /// A path is absolute.
+    /// The path does not start with `/`.
     #[error("a path starts with '/'")]
     Relative,
-    /// Only the root ends in `/`.
+    /// The path ends with `/` and is not the root.
     #[error("a path does not end in '/'")]
     TrailingSlash,
-    /// No component is empty.
+    /// The path has an empty component.
     #[error("the path has an empty component at byte {at}")]
     EmptyComponent {
-        /// Where it would stand.
+        /// The byte offset of the component.
         at: usize,
     },
-    /// `.` and `..` are not components.
+    /// The path has a `.` or `..` component.
     #[error("the path has a relative component at byte {at}")]
     RelativeComponent {
-        /// Where it stands.
+        /// The byte offset of the component.
         at: usize,
     },
-    /// A name has at least one character.
+    /// The child name is empty.
     #[error("a name is not empty")]
     EmptyName,
-    /// A name has no `/`.
+    /// The child name contains `/`.
     #[error("the name has a '/' at byte {at}")]
     Slash {
-        /// Where it stands.
+        /// The byte offset of the `/` in the name.
         at: usize,
     },
-    /// Control characters, private use, specials and all above U+FFFF are refused, as ZooKeeper
-    /// does.
+    /// The path contains a character that ZooKeeper forbids: a control character, a private-use
+    /// character, one from the Specials block, or one above U+FFFF.
     #[error("the path has the character U+{character:04X} at byte {at}, which is not allowed")]
     Character {
-        /// Where it stands.
+        /// The byte offset of the character.
         at: usize,
-        /// Its code point.
+        /// The code point of the character.
         character: u32,
     },
-    /// A path is UTF-8.
+    /// The path is not valid UTF-8.
     #[error("the path is not UTF-8 from byte {at} on")]
     NotUtf8 {
-        /// The first bad byte.
+        /// The offset of the first invalid byte.
         at: usize,
     },
-    /// A path is not longer than [`Path::BYTES_MAX`].
+    /// The path is longer than [`Path::BYTES_MAX`].
     #[error("the path has {bytes} bytes; the limit is {max}", max = Path::BYTES_MAX)]
     TooLong {
-        /// Its length.
+        /// The length of the path, in bytes.
         bytes: usize,
     },
 }
@@ -304,7 +308,8 @@ fn check(text: &str) -> Result<(), PathError> {
 
 fn check_characters(component: &str, start: usize) -> Result<(), PathError> {
     for (offset, character) in component.char_indices() {
-        // Above U+FFFF, Java sees surrogates: its clients could list such a node, and not name it.
+        // Java sees characters above U+FFFF as surrogate pairs, which ZooKeeper forbids. Java
+        // clients could list such a znode but not access it.
         let refused = matches!(character,
             '\0'..='\u{1f}' | '\u{7f}'..='\u{9f}' | '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..);
         if refused {
@@ -319,7 +324,7 @@ fn check_characters(component: &str, start: usize) -> Result<(), PathError> {
 mod tests {
     use super::*;
 
-    /// The vectors of ZooKeeper's `PathUtilsTest`.
+    /// Uses the test vectors of ZooKeeper's `PathUtilsTest`.
     #[test]
     fn zookeepers_path_rules() {
         for good in [

@@ -1,8 +1,8 @@
-//! Time as the core sees it: handed in by the caller, never read.
+//! Time for the sans-IO core, which never reads a clock: the caller supplies the time.
 
 use std::time::Duration;
 
-/// The caller's clocks at one moment.
+/// A reading of the caller's monotonic clock and wall clock.
 ///
 /// ```
 /// use std::time::Duration;
@@ -12,13 +12,13 @@ use std::time::Duration;
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Now {
-    /// A monotonic clock since any fixed moment of this process; it may only run slow.
+    /// Monotonic time since an arbitrary fixed point in this process. It must never go backwards.
     pub mono: Duration,
-    /// Milliseconds since the Unix epoch. Stamps ctime and mtime and decides nothing.
+    /// Milliseconds since the Unix epoch. Used only for ctime and mtime, never for decisions.
     pub wall_ms: u64,
 }
 
-/// Microseconds of a duration, saturating after 584,000 years.
+/// Converts a duration to microseconds, saturating at about 584,000 years.
 pub(crate) fn as_micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
