@@ -12,7 +12,7 @@ use std::time::Duration;
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Now {
-    /// Monotonic time since an arbitrary fixed point in this process. It must never go backwards.
+    /// Monotonic time since any fixed point in this process. It may run slow, but not fast.
     pub mono: Duration,
     /// Milliseconds since the Unix epoch. Used only for ctime and mtime, never for decisions.
     pub wall_ms: u64,

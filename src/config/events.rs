@@ -1,17 +1,16 @@
-//! Log records as events of `tracing`.
+//! Forwarding of log records to `tracing`.
 //!
-//! An event has fixed fields: those that a filter or a search wants are fields of their own, and
-//! whatever else a record has stands behind its message.
+//! A `tracing` event has a fixed set of fields. Keys that are useful for filtering and searching
+//! become fields; all other key-value pairs are appended to the message.
 
 use std::fmt;
 
 use slog::{Drain, KV as _, Key, Level, Logger, Never, OwnedKVList, Record, Serializer};
 use tracing::{Value, field};
 
-/// A logger whose records become events of [`tracing`], with the target `quorate`.
+/// Returns a logger that emits its records as [`tracing`] events with the target `quorate`.
 ///
-/// It is what a member logs to unless it is given another one. The page `docs/observing.md` has
-/// the levels and the fields.
+/// This is a member's default logger. See `docs/observing.md` for the levels and fields.
 ///
 /// ```
 /// # use quorate::{ClusterId, Config, NodeId};
@@ -58,7 +57,7 @@ impl Drain for Events {
     }
 }
 
-/// What a record has beside its message, in order.
+/// The key-value pairs of a record, in order.
 struct Fields(Vec<(String, Field)>);
 
 enum Field {
@@ -69,13 +68,14 @@ enum Field {
 impl Fields {
     fn of(record: &Record<'_>, values: &OwnedKVList) -> Self {
         let mut fields = Self(Vec::new());
-        // A value that cannot be written is left out.
+        // Skip values that fail to serialize.
         let _ = record.kv().serialize(record, &mut fields);
         let _ = values.serialize(record, &mut fields);
         fields
     }
 
-    /// Takes a field out; of several with this name the one that is closest to the record.
+    /// Removes all fields called `name` and returns the first: a record's own value takes
+    /// precedence over those of its loggers.
     fn take(&mut self, name: &str) -> Option<Box<dyn Value>> {
         let at = self.0.iter().position(|(it, _)| it == name)?;
         let (_, field) = self.0.remove(at);
@@ -108,5 +108,5 @@ impl fmt::Display for Fields {
     }
 }
 
-/// The fields that an event has of its own; whatever else there is follows the message.
+/// The keys that become event fields. All others are appended to the message.
 const NAMED: [&str; 7] = ["member", "peer", "address", "leader", "term", "index", "why"];

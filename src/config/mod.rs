@@ -1,4 +1,4 @@
-//! How a member is set up: who it is, how it keeps time, and the bounds of everything it holds.
+//! The configuration of a member: identity, timing and resource limits.
 
 #[cfg(feature = "tracing")]
 mod events;
@@ -23,7 +23,7 @@ pub(crate) use self::events::tracing_logger as default_logger;
 pub(crate) use self::limits::Parameters;
 pub use self::{limits::Limits, parameters::OtherParameters};
 
-/// The checked set-up of one member.
+/// The validated configuration of a member.
 ///
 /// ```
 /// use std::time::Duration;
@@ -39,9 +39,9 @@ pub use self::{limits::Limits, parameters::OtherParameters};
 pub struct Config {
     pub(crate) id: NodeId,
     pub(crate) cluster: ClusterId,
-    /// The founding members; `None` for a member that joins a running cluster.
+    /// The founders (initial voters), or `None` if this member joins a running cluster.
     pub(crate) founders: Option<BTreeSet<NodeId>>,
-    /// The state that the founders begin with, instead of an empty one.
+    /// The backup to bootstrap from, instead of an empty state.
     pub(crate) backup: Option<Backup>,
     pub(crate) tick_interval: Duration,
     pub(crate) heartbeat_ticks: u32,
@@ -54,31 +54,32 @@ pub struct Config {
     pub(crate) accept_cut_tail: bool,
     pub(crate) found_at_once: bool,
     pub(crate) upgrade_delay: Duration,
-    /// The release whose rules this member can apply; tests set it lower.
+    /// The latest release whose rules this member can apply. Tests set an earlier one.
     pub(crate) release: Release,
     pub(crate) logger: Logger,
 }
 
-/// The bytes of an image, in order.
+/// The chunks of a backup, in order.
 #[derive(Clone)]
 pub(crate) struct Backup {
     pub(crate) chunks: Arc<[Bytes]>,
     pub(crate) crc: u32,
 }
 
-/// How often a session may ask for something.
+/// A per-session rate limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SessionRate {
     pub(crate) per_second: u32,
-    /// After a rest, at once.
+    /// The number of operations allowed at once after an idle period.
     pub(crate) burst: u32,
 }
 
 impl Config {
-    /// A member that founds the cluster together with `members`, itself among them.
+    /// Starts configuring a founder: one of the initial voters that bootstrap a new cluster.
     ///
-    /// All founders must be given the same cluster, members, intervals and replicated limits. Three
-    /// to five voters are right for almost everyone; further instances join as learners.
+    /// `members` lists all founders and must include `id`. All founders must be configured with the
+    /// same cluster id, members, intervals and replicated limits. Three to five voters suit most
+    /// deployments; add further members as learners.
     pub fn founding(
         cluster: ClusterId,
         id: NodeId,
@@ -89,20 +90,25 @@ impl Config {
         ConfigBuilder { twice, ..ConfigBuilder::new(cluster, id, Some(founders)) }
     }
 
-    /// A founding member of a cluster that begins with the tree of a backup: the
-    /// [`chunks`](crate::node::Image::chunks) of an image, taken from a member of any cluster.
+    /// Starts configuring a founder of a new cluster that is restored from a backup.
     ///
-    /// All founders must be given the same backup, beside what [`founding`](Self::founding) asks
-    /// for, with the intervals that the backup has (its limits hold as well), and each an empty
-    /// data directory. Members of the old cluster are not heard by this one; let it have an id of
-    /// its own all the same, and stop what runs of the old one first, or clients write to both.
-    /// Once a directory was made so, it opens with the same backup or without one (`founding`).
+    /// `backup` is the [`chunks`](crate::node::Image::chunks) of an image taken from a member of
+    /// any cluster. In addition to the requirements of [`founding`](Self::founding), all founders
+    /// must have the same backup, the intervals stored in the backup, and an empty data directory.
+    /// The limits stored in the backup apply to the new cluster. Once restored, a data directory
+    /// can be reopened with the same backup, or without one (using `founding`).
     ///
-    /// What the old cluster did after the backup never happened here. So its sessions and leases
-    /// have ended, with their nodes; zxids and their ids go on 2^40 higher, so that tokens only
-    /// grow; and the history begins anew, in another [`Lineage`](crate::Lineage): watches that
-    /// resume end `Compacted`. Versions go on from those of the backup: read a node again before a
-    /// write that depends on its version.
+    /// The new cluster ignores members of the old one. Even so, give it a different cluster id, and
+    /// stop all remaining members of the old cluster first, or clients may write to both.
+    ///
+    /// Changes made after the backup was taken are lost. In the restored cluster:
+    ///
+    /// - The old sessions and leases have ended, and their ephemeral znodes are deleted.
+    /// - Zxids, session ids and lease ids continue 2^40 higher, so fencing tokens keep increasing.
+    /// - The history restarts in a new [`Lineage`](crate::Lineage), so resumed watches end with
+    ///   `Compacted`.
+    /// - Znode versions continue from those in the backup. Read a znode again before making a write
+    ///   that is conditional on its version.
     ///
     /// ```no_run
     /// # use quorate::{ClusterId, Config, NodeId, client::Client};
@@ -131,29 +137,31 @@ impl Config {
         builder
     }
 
-    /// A member that joins a running cluster once its leader adds it as a learner.
+    /// Starts configuring a member that joins a running cluster once it is added as a learner.
     ///
-    /// Intervals must be those of the founders.
+    /// The intervals must match those of the founders.
     pub fn joining(cluster: ClusterId, id: NodeId) -> ConfigBuilder {
         ConfigBuilder::new(cluster, id, None)
     }
 
-    /// This member.
+    /// Returns the id of this member.
     pub fn id(&self) -> NodeId {
         self.id
     }
 
-    /// Its cluster.
+    /// Returns the id of the cluster.
     pub fn cluster(&self) -> ClusterId {
         self.cluster
     }
 
-    /// How often the node is to be ticked.
+    /// Returns the interval at which the node must be ticked.
     pub fn tick_interval(&self) -> Duration {
         self.tick_interval
     }
 
-    /// How long a follower waits at least before it campaigns; it waits less than twice as long.
+    /// Returns the minimum time that a follower waits for a leader before it starts an election.
+    ///
+    /// The actual timeout is less than twice this value.
     pub fn election_timeout(&self) -> Duration {
         self.tick_interval * self.election_ticks
     }
@@ -163,17 +171,17 @@ impl Config {
         u64::try_from(ticks).unwrap_or(u64::MAX)
     }
 
-    /// The bounds of what the member holds.
+    /// Returns the resource limits.
     pub fn limits(&self) -> &Limits {
         &self.limits
     }
 
-    /// What every replica must agree on, as it stands in the bootstrap snapshot.
+    /// Returns the parameters that all replicas must agree on, as stored in the bootstrap snapshot.
     pub(crate) fn parameters(&self) -> Parameters {
         Parameters::new(self)
     }
 
-    /// The same with other limits.
+    /// Validates `limits` and returns the replicated parameters with those limits.
     pub(crate) fn parameters_with(&self, limits: Limits) -> Result<Parameters, ConfigError> {
         limits.check(as_millis(self.renewal_interval))?;
         Ok(Self { limits, ..self.clone() }.parameters())
@@ -202,12 +210,12 @@ impl fmt::Debug for Config {
     }
 }
 
-/// Collects the settings of a [`Config`].
+/// A builder for [`Config`].
 #[derive(Clone, Debug)]
 #[must_use = "a builder makes nothing until `build` is called"]
 pub struct ConfigBuilder {
     config: Config,
-    /// A founder that is named twice.
+    /// A founder that was listed more than once, reported by `build`.
     twice: Option<NodeId>,
 }
 
@@ -237,107 +245,121 @@ impl ConfigBuilder {
         }
     }
 
-    /// How often the node is to be ticked. Default: 50 ms.
+    /// Sets the interval at which the node must be ticked. Default: 50 ms.
     pub fn tick_interval(mut self, interval: Duration) -> Self {
         self.config.tick_interval = interval;
         self
     }
 
-    /// Ticks between a leader's heartbeats. Default: 2.
+    /// Sets the number of ticks between the leader's heartbeats. Default: 2.
     pub fn heartbeat_ticks(mut self, ticks: u32) -> Self {
         self.config.heartbeat_ticks = ticks;
         self
     }
 
-    /// Ticks without a leader before a follower campaigns, at least; it draws from here up to
-    /// twice as many. Default: 10.
+    /// Sets the minimum election timeout, in ticks. Default: 10.
+    ///
+    /// A follower starts an election after a randomized timeout of between one and two times this
+    /// many ticks without contact from a leader.
     pub fn election_ticks(mut self, ticks: u32) -> Self {
         self.config.election_ticks = ticks;
         self
     }
 
-    /// How long the leader collects keep-alives into one entry, and how often the replicated clock
-    /// moves at least while any deadline exists. Default: 500 ms.
+    /// Sets how long the leader batches keep-alives into one log entry. Default: 500 ms.
+    ///
+    /// While any deadline is pending, the replicated clock also advances at least this often.
     pub fn renewal_interval(mut self, interval: Duration) -> Self {
         self.config.renewal_interval = interval;
         self
     }
 
-    /// The seed of every draw; the same seed and the same inputs give the same bytes. Default: 0.
+    /// Sets the seed for all pseudo-random choices. Default: 0.
+    ///
+    /// The same seed and the same inputs produce byte-identical output.
     pub fn seed(mut self, seed: u64) -> Self {
         self.config.seed = seed;
         self
     }
 
-    /// How much faster than real time the clock of one member may run than that of another, in
-    /// parts per million; leases are safe below it. Default: 10,000 (1 %).
+    /// Sets the maximum clock drift between members, in parts per million. Default: 10,000 (1%).
+    ///
+    /// Leases are safe as long as no member's clock runs faster than another's by more than this.
     pub fn max_drift_ppm(mut self, ppm: u32) -> Self {
         self.config.max_drift_ppm = ppm;
         self
     }
 
-    /// The bounds of what the member holds. Default: [`Limits::default`].
+    /// Sets the resource limits. Default: [`Limits::default`].
     pub fn limits(mut self, limits: Limits) -> Self {
         self.config.limits = limits;
         self
     }
 
-    /// How many operations a second each session may ask this member for, and how many at once
-    /// after a rest, each from 1 to 10,000,000. Transactions, reads and watches count;
-    /// keep-alives and closing do not. What comes too early is refused
-    /// ([`SubmitError::RateLimited`](crate::node::SubmitError::RateLimited)). Default: any number.
+    /// Limits the rate of operations of each session on this member. Default: unlimited.
     ///
-    /// Each member counts for itself, by its ticks, from the attachment on.
+    /// `per_second` is the sustained rate, and `burst` is the number of operations allowed at once
+    /// after an idle period. Both must be from 1 to 10,000,000. Transactions, reads and watches
+    /// count towards the limit; keep-alives and closing the session do not. Requests over the limit
+    /// fail with [`SubmitError::RateLimited`](crate::node::SubmitError::RateLimited).
+    ///
+    /// Each member enforces the limit independently. It measures time in ticks, starting when the
+    /// session attaches.
     pub fn session_rate(mut self, per_second: u32, burst: u32) -> Self {
         self.config.session_rate = Some(SessionRate { per_second, burst });
         self
     }
 
-    /// Lets a member vote although a damaged tail was cut off its log, which it may have
-    /// acknowledged. Default: false.
+    /// Allows this member to vote even though recovery truncated a corrupt log tail that it may
+    /// have acknowledged. Default: false.
     ///
-    /// For the operator of a cluster that cannot elect a leader, because its only voter, or so many
-    /// of its voters that the others are no majority, are in
-    /// [`Waiting::CutTail`](crate::node::Waiting::CutTail). **What was acknowledged last may be
-    /// lost**, and members that have applied it end with the remedy. Restart as few of the waiting
-    /// members with it as a majority lacks, and take it out again.
+    /// Use this only if the cluster cannot elect a leader because so many voters (or the only
+    /// voter) are in [`Waiting::CutTail`](crate::node::Waiting::CutTail) that the rest do not form
+    /// a quorum. **The most recently acknowledged writes may be lost.** Members that have applied
+    /// those writes stop with an error that gives the remedy. Set this option on only as many
+    /// waiting members as are needed for a quorum, restart them, and remove it afterwards.
     pub fn accept_cut_tail(mut self, accept: bool) -> Self {
         self.config.accept_cut_tail = accept;
         self
     }
 
-    /// Lets a member that founds a cluster alone do so at once. Default: false.
+    /// Lets a sole founder bootstrap its cluster without waiting. Default: false.
     ///
-    /// With an empty directory it listens for 5 s first. If it had founded the cluster before,
-    /// others had joined, and its disk was lost, they call it in that time, and no second cluster
-    /// begins beside theirs. For tests, and where nobody else can ever have joined. Founders that
-    /// are several ask each other, and never wait for it.
+    /// By default, a sole founder with an empty data directory first listens for 5 s. If it
+    /// bootstrapped the cluster earlier and then lost its disk, members that joined in the meantime
+    /// contact it during this time, which prevents it from creating a second cluster (split brain).
+    /// Enable this in tests, or if no other member can ever have joined. Multiple founders check
+    /// with each other instead, and never have this delay.
     pub fn found_at_once(mut self, at_once: bool) -> Self {
         self.config.found_at_once = at_once;
         self
     }
 
-    /// How long all members have to run a later release before the cluster takes up what that
-    /// release changes in the replicated state. Until then each of them can go back to the release
-    /// before; after it none can. [`Client::finish_upgrade`](crate::client::Client::finish_upgrade)
-    /// does not wait for it. Default: 1 h.
+    /// Sets how long all members must run a newer release before the cluster activates that
+    /// release's changes to the replicated state. Default: 1 h.
+    ///
+    /// Until then, any member can be downgraded to the previous release; afterwards, none can.
+    /// [`Client::finish_upgrade`](crate::client::Client::finish_upgrade) skips the delay.
     pub fn upgrade_delay(mut self, delay: Duration) -> Self {
         self.config.upgrade_delay = delay;
         self
     }
 
-    /// Where to log; never affects bytes. Each record says which member it is of. Default: nowhere,
-    /// or to `tracing` with the feature of that name.
+    /// Sets the logger.
+    ///
+    /// Every record includes the member id. Logging never affects the bytes that the member sends
+    /// or stores. By default, records are discarded, or forwarded to `tracing` if the feature of
+    /// that name is enabled.
     pub fn logger(mut self, logger: Logger) -> Self {
         self.config.logger = logger;
         self
     }
 
-    /// Checks the settings.
+    /// Validates the settings and builds the configuration.
     ///
     /// # Errors
     ///
-    /// [`ConfigError`] names the setting, its value and what is allowed.
+    /// Returns a [`ConfigError`] with the invalid setting, its value and the allowed values.
     pub fn build(self) -> Result<Config, ConfigError> {
         let mut config = self.config;
         config.logger = config.logger.new(slog::o!("member" => config.id.as_u64()));
@@ -367,57 +389,57 @@ impl ConfigBuilder {
     }
 }
 
-/// Why a set-up is refused.
+/// An invalid configuration.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum ConfigError {
-    /// A founder must be one of the founding members.
+    /// The member is configured as a founder but is not in the list of founders.
     #[error("node {id} is not among the founding members")]
     NotAFounder {
-        /// The member that is set up.
+        /// The id of the member being configured.
         id: NodeId,
     },
-    /// A founding member is named twice.
+    /// The list of founders contains a duplicate.
     #[error("node {id} is named twice among the founding members")]
     NamedTwice {
-        /// The member.
+        /// The duplicate id.
         id: NodeId,
     },
-    /// A setting is outside its range.
+    /// A setting is outside its allowed range.
     #[error("{setting} must be from {min} to {max}, not {value}")]
     OutOfRange {
-        /// The setting.
+        /// The name of the setting.
         setting: &'static str,
-        /// Its value.
+        /// The configured value.
         value: u64,
-        /// The least allowed.
+        /// The minimum allowed value.
         min: u64,
-        /// The most allowed.
+        /// The maximum allowed value.
         max: u64,
     },
 }
 
-/// What any member may set the bytes of a payload, an entry or a message to: see
+/// The upper bound for any configured payload, entry or message size. See
 /// [`FRAME_BYTES_MAX`](crate::wire::FRAME_BYTES_MAX).
 pub(crate) const SIZE_BYTES_MAX: usize = 64 << 20;
-/// What the replies that a session keeps may be set to take.
+/// The upper bound for the configured size of a session's retained replies.
 const WINDOW_BYTES_MAX: u64 = 1 << 32;
-/// Above any interval that can be set.
+/// An upper bound for every configurable interval.
 const INTERVAL_US_MAX: u64 = 1 << 52;
-/// What an operation, or its reply, takes beside the data: paths, stats, a list of rights.
+/// The size allowance for an operation or its reply in addition to the data: paths, stats, an ACL.
 const OP_OVERHEAD_BYTES: u64 = 8 << 10;
-/// Operations of one transaction, whatever the cluster allows.
+/// The hard limit on operations per transaction, regardless of the cluster's limits.
 pub(crate) const TXN_OPS_MAX: u64 = 1 << 16;
-/// Members of one cluster, learners included.
+/// The maximum number of members in a cluster, including learners.
 pub(crate) const MEMBERS_MAX: usize = 64;
 
-/// Where the records of an application go that has given no logger.
+/// Returns the logger that is used if the application sets none. It discards all records.
 #[cfg(not(feature = "tracing"))]
 pub(crate) fn default_logger() -> Logger {
     Logger::root(slog::Discard, slog::o!())
 }
 
-/// Milliseconds of a duration, saturating.
+/// Converts a duration to milliseconds, saturating on overflow.
 fn as_millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

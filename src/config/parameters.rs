@@ -1,4 +1,4 @@
-//! What every replica must agree on, as members use and compare it.
+//! Validation and comparison of the parameters that all replicas must agree on.
 
 use thiserror::Error;
 
@@ -6,8 +6,10 @@ use super::{INTERVAL_US_MAX, Parameters, SIZE_BYTES_MAX, WINDOW_BYTES_MAX};
 use crate::mutant::Mutant;
 
 impl Parameters {
-    /// Whether these are within what any member may be set up with, so that nothing which is
-    /// computed from them overflows, and no record of a snapshot may be longer than any member's.
+    /// Returns `true` if the values are within the ranges that any member can be configured with.
+    ///
+    /// This ensures that derived values cannot overflow, and that a snapshot cannot allow longer
+    /// records than a valid configuration does.
     pub(crate) fn are_possible(&self) -> bool {
         let finite = [self.tick_us, self.advance_us_max, self.renewal_us, self.container_grace_us];
         self.ttl_us_min <= self.ttl_us_max
@@ -16,33 +18,38 @@ impl Parameters {
             && finite.into_iter().chain([self.ttl_us_max]).all(|us| us <= INTERVAL_US_MAX)
     }
 
-    /// What the TTL of a session or a lease is added to at this time of the replicated clock
-    /// (one tick more: docs/design/sessions.md, "Replicated time").
+    /// Returns the time to which a session or lease TTL is added to get its deadline: the
+    /// replicated clock plus one tick (docs/design/sessions.md, "Replicated time").
     pub(crate) fn deadline_base(&self, clock_us: u64) -> u64 {
         let spare_us = if Mutant::NoSpareTick.active() { 0 } else { self.tick_us };
         clock_us.saturating_add(spare_us)
     }
 
-    /// The least strict that each of two was: what a state may hold that was made under both.
+    /// Returns the more permissive value of each parameter. The result bounds a state that was
+    /// built under both sets of parameters.
     pub(crate) fn widest(self, other: &Self) -> Self {
         Self { ttl_us_min: self.ttl_us_min.min(other.ttl_us_min), ..self.max(other) }
     }
 
-    /// The values in the order of their numbers in the record, for the digest. A store has 0 for
-    /// each limit that is younger than it: those at the end are left out, so that its digest stays.
+    /// Returns the values in the order of their record field numbers, for the state digest.
+    ///
+    /// A store has 0 for limits that were introduced after it was created. Trailing zeros are
+    /// omitted so that its digest does not change.
     pub(crate) fn words(&self) -> impl Iterator<Item = u64> {
         let values = self.settings().map(|(_, value)| value);
         let length = values.iter().rposition(|value| *value != 0).map_or(0, |last| last + 1);
         values.into_iter().take(length)
     }
 
-    /// The first interval of the cluster that a member's own set-up has otherwise. Its limits say
-    /// only what a new cluster begins with.
+    /// Returns the first interval in which the member's configuration differs from the cluster's.
+    ///
+    /// Limits are not compared, because configured limits are only the initial values for a new
+    /// cluster.
     pub(crate) fn other_interval(&self, own: &Self) -> Option<OtherParameters> {
         self.difference(&self.with_intervals_of(own))
     }
 
-    /// The first setting of the cluster in which a member's own set-up differs.
+    /// Returns the first setting in which the member's configuration differs from the cluster's.
     pub(crate) fn difference(&self, own: &Self) -> Option<OtherParameters> {
         let mut pairs = self.settings().into_iter().zip(own.settings());
         let ((setting, cluster), (_, own)) = pairs.find(|(cluster, own)| cluster.1 != own.1)?;
@@ -50,17 +57,17 @@ impl Parameters {
     }
 }
 
-/// A member is set up with other intervals than those of its cluster.
+/// A mismatch between a member's configured intervals and those of its cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[error(
     "the cluster's {setting} is {cluster}, and this member is set up with {own}: start it with the \
      intervals of the founders"
 )]
 pub struct OtherParameters {
-    /// The setting.
+    /// The name of the setting.
     pub setting: &'static str,
-    /// Its value in the cluster.
+    /// The cluster's value.
     pub cluster: u64,
-    /// Its value here.
+    /// This member's value.
     pub own: u64,
 }
