@@ -1,4 +1,4 @@
-//! Why a node refuses a request, or cannot do what it asks.
+//! Errors for requests that a node rejects or fails to complete.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -12,19 +12,19 @@ use crate::{
     release::Release,
 };
 
-/// Why a request was not taken. Nothing happened, and nothing will.
+/// The reason why a request was rejected on submission. The request has no effect, now or later.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum SubmitError {
-    /// The session is not attached to this node under that epoch.
+    /// The session is not attached to this node with the given epoch.
     #[error("session {session} is not attached here{}", under(*epoch))]
     NotAttached {
         /// The session.
         session: SessionId,
-        /// The epoch that was named, or 0.
+        /// The epoch in the request, or 0 if it had none.
         epoch: u64,
     },
-    /// The lease has ended, or is none of this session beside its own.
+    /// The lease has ended, or is not one of this session's additional leases.
     #[error("session {session} has no lease {lease}")]
     NoLease {
         /// The session.
@@ -32,134 +32,135 @@ pub enum SubmitError {
         /// The lease.
         lease: LeaseId,
     },
-    /// A session's commands come in order.
+    /// The command does not have the session's next sequence number.
     #[error("sequence number {expected} is next, not {actual}")]
     OutOfSequence {
-        /// The next number.
+        /// The expected sequence number.
         expected: u64,
-        /// The number that came.
+        /// The sequence number in the request.
         actual: u64,
     },
-    /// A limit of the cluster would be passed.
+    /// The request exceeds a limit of the cluster.
     #[error("{limit} is limited to {max}, not {value}")]
     Limit {
-        /// The limit.
+        /// The name of the limit.
         limit: LimitName,
-        /// The value.
+        /// The requested value.
         value: u64,
-        /// What is allowed.
+        /// The maximum allowed value.
         max: u64,
     },
-    /// A node that is not sequential needs a whole path.
+    /// The path is invalid. A non-sequential znode needs a complete path, not a prefix.
     #[error(transparent)]
     Path(#[from] PathError),
-    /// The node has too much to do; try again later.
+    /// The node is overloaded. Retry later.
     #[error("the node is overloaded: {what} is at its limit of {max}")]
     Overloaded {
-        /// The limit in `Config`.
+        /// The name of the limit in `Config`.
         what: &'static str,
-        /// Its value.
+        /// The value of the limit.
         max: u64,
     },
-    /// The session asks for more than [it may](crate::ConfigBuilder::session_rate).
+    /// The session has exceeded its [rate limit](crate::ConfigBuilder::session_rate).
     #[error("session {session} is limited to {max} {what}: try again in {retry_after:?}")]
     RateLimited {
         /// The session.
         session: SessionId,
-        /// The limit.
+        /// A description of the limit.
         what: &'static str,
-        /// Its value.
+        /// The value of the limit.
         max: u64,
-        /// When the same request is taken, if the session asks for nothing else until then.
+        /// The delay after which the request will be accepted, if the session makes no other
+        /// request in the meantime.
         retry_after: Duration,
     },
-    /// This node's disk is nearly full: deletes and closes are taken, nothing that grows the tree.
+    /// This node's disk is nearly full. Deletes and session closes are still accepted, but requests
+    /// that grow the tree are not.
     #[error(
         "the disk of this node is nearly full: free space there; deletes and closes still pass"
     )]
     DiskFull,
-    /// This node's disk takes very long for a write, and nothing is taken before that is done. Ask
-    /// another node meanwhile.
+    /// A disk write on this node has stalled, and no requests are accepted until it completes. Use
+    /// another node in the meantime.
     #[error("the disk of this node hangs: it has been at one write for {waited:?}")]
     DiskHangs {
-        /// For how long.
+        /// How long the write has been in progress.
         waited: Duration,
     },
-    /// This node's state differs from that of most voters; it takes over the state of another
-    /// member, and then goes on. Ask another node meanwhile.
+    /// This node's state has diverged from that of a majority of the voters. It resumes after
+    /// copying another member's state. Use another node in the meantime.
     #[error("the state of this node differs from that of most voters, and is being replaced")]
     Quarantined,
-    /// Only a leader does this, and none is known.
+    /// The request requires a leader, and none is known.
     #[error("no leader is known")]
     NoLeader,
-    /// The leadership cannot go there.
+    /// Leadership cannot be transferred to the requested member.
     #[error("cannot transfer the leadership: {0}")]
     Membership(MembershipError),
-    /// This node has not applied the transaction that a watch is to start from: read there with
-    /// [`Consistency::AtLeast`](crate::node::Consistency::AtLeast), and then watch.
+    /// This node has not yet applied the transaction that the watch starts from. Read at that zxid
+    /// with [`Consistency::AtLeast`](crate::node::Consistency::AtLeast), then retry the watch.
     #[error("a watch from {from} has to wait: this node has applied {applied}")]
     Behind {
-        /// Where the watch was to start.
+        /// The requested start of the watch.
         from: Zxid,
-        /// What the node has applied.
+        /// The node's last applied zxid.
         applied: Zxid,
     },
-    /// A transaction that a watch is to start from lies before the history, or in that of another
-    /// [`Lineage`](crate::Lineage): read the tree again, and watch from there.
+    /// The watch starts before the retained history, or in a different [`Lineage`](crate::Lineage).
+    /// Read the tree again and watch from there.
     #[error("events after {from} are not kept here; the oldest zxid to resume from is {resume_at}")]
     Compacted {
-        /// Where the watch was to start.
+        /// The requested start of the watch.
         from: Zxid,
-        /// The oldest that is possible.
+        /// The oldest zxid that a watch can resume from.
         resume_at: Zxid,
     },
-    /// The limits cannot be those of a cluster.
+    /// The requested limits are invalid.
     #[error(transparent)]
     Limits(#[from] ConfigError),
-    /// This needs rules of a later release than those that are in force.
+    /// The request requires a later release than the one whose rules are active in the cluster.
     #[error(
         "this needs the rules of release {needed}, which are not in force yet{}",
         waits_for(held_back_by)
     )]
     NeedsRelease {
-        /// The release.
+        /// The required release.
         needed: Release,
-        /// The members that run an earlier one, or have not said what they run. None: finish the
-        /// upgrade ([`Client::finish_upgrade`](crate::client::Client::finish_upgrade)).
+        /// The members that run an earlier release or have not reported theirs. If this is empty,
+        /// call [`Client::finish_upgrade`](crate::client::Client::finish_upgrade).
         held_back_by: BTreeSet<NodeId>,
     },
-    /// This is for handles of a member in the same process, and the handle is that of a client
-    /// outside the cluster.
+    /// The operation is available only to clients in the member's own process, not to remote
+    /// clients.
     #[error("a client outside the cluster has no {what}: {instead}")]
     NotHere {
-        /// What was asked for.
+        /// The unavailable operation.
         what: &'static str,
-        /// What does it there.
+        /// The alternative for remote clients.
         instead: &'static str,
     },
-    /// A member refuses what a client outside the cluster asks, for a reason that only a request
-    /// that cannot be right has.
+    /// A member rejected a remote client's request as invalid.
     #[error("the member refuses: {why}")]
     Refused {
-        /// What it says.
+        /// The member's error message.
         why: String,
     },
-    /// A client outside the cluster has found no member in time.
+    /// A remote client could not reach any member before the timeout.
     #[error("no member serves this client: {tried}")]
     Unreachable {
-        /// Whom it has tried, and what each said.
+        /// The addresses that were tried, with the error for each.
         tried: String,
     },
-    /// The run loop was not kept to.
+    /// The caller violated the run loop contract.
     #[error(transparent)]
     Misuse(#[from] Misuse),
-    /// The node has ended: its status says why, and what to do.
+    /// The node has stopped. Its status gives the reason and the remedy.
     #[error("the node has ended: {0}")]
     Ended(String),
 }
 
 impl SubmitError {
-    /// Whether the same request may be taken later, or by another node.
+    /// Returns `true` if the same request may be accepted later or by another node.
     pub fn is_retryable(&self) -> bool {
         matches!(
             self,
@@ -175,7 +176,7 @@ impl SubmitError {
         )
     }
 
-    /// How long to wait before the same request is taken, where that is known.
+    /// Returns how long to wait before retrying, if known.
     pub fn retry_after(&self) -> Option<Duration> {
         match self {
             Self::RateLimited { retry_after, .. } => Some(*retry_after),
@@ -183,7 +184,7 @@ impl SubmitError {
         }
     }
 
-    /// Whether the request may have taken effect: never, for one that was not taken.
+    /// Returns whether the request may have taken effect. Always `false`, because it was rejected.
     pub fn outcome_unknown(&self) -> bool {
         false
     }
@@ -196,7 +197,7 @@ fn waits_for(members: &BTreeSet<NodeId>) -> String {
     format!(": waiting for {} to run it", listed(members))
 }
 
-/// `member 1`, `members 1 and 2`, `members 1, 2 and 3`.
+/// Formats ids as `member 1`, `members 1 and 2` or `members 1, 2 and 3`.
 pub(crate) fn listed<'a>(members: impl IntoIterator<Item = &'a NodeId>) -> String {
     let mut members: Vec<String> = members.into_iter().map(ToString::to_string).collect();
     match (members.pop(), members.is_empty()) {
@@ -213,26 +214,26 @@ fn under(epoch: u64) -> String {
     }
 }
 
-/// Why the membership cannot change as asked.
+/// The reason why a membership change was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum MembershipError {
-    /// One change at a time.
+    /// Another change is in progress. Only one is allowed at a time.
     #[error("another change is under way")]
     UnderWay,
-    /// A removed id is never used again.
+    /// The id belonged to a removed member, and ids cannot be reused.
     #[error("node {0} was removed; ids are never used again")]
     IdReused(NodeId),
-    /// The node is a member already.
+    /// The node is already a member.
     #[error("node {0} is a member already")]
     AlreadyMember(NodeId),
-    /// The node is no member, or no learner.
+    /// The node is not a learner: it is a voter, or not a member.
     #[error("node {0} is not a learner")]
     NotALearner(NodeId),
-    /// The node is no member.
+    /// The node is not a member.
     #[error("node {0} is not a member")]
     NotAMember(NodeId),
-    /// A learner votes only after it has caught up.
+    /// The learner cannot be promoted until it has caught up.
     #[error(
         "learner {node} is {behind} entries behind: promote it when it has caught up; if it does \
          not, see whether all members know its address"
@@ -240,22 +241,22 @@ pub enum MembershipError {
     NotCaughtUp {
         /// The learner.
         node: NodeId,
-        /// How many entries it lacks.
+        /// The number of log entries by which it lags.
         behind: u64,
     },
-    /// A leader does not remove itself: transfer the leadership first.
+    /// The leader cannot be removed. Transfer leadership first.
     #[error("the leader does not remove itself: transfer the leadership first")]
     RemovesLeader,
-    /// A cluster keeps a voter.
+    /// The last voter cannot be removed.
     #[error("the last voter cannot be removed")]
     LastVoter,
-    /// There are as many members as there can be.
+    /// The cluster already has the maximum number of members.
     #[error("a cluster has at most {0} members")]
     TooMany(u64),
 }
 
 impl MembershipError {
-    /// As it goes to others: a reason, the member that it names, and a number.
+    /// Encodes the error for the wire as a reason code, a member id and a numeric argument.
     pub(crate) fn to_numbers(self) -> (u32, u64, u64) {
         match self {
             Self::UnderWay => (1, 0, 0),
@@ -287,48 +288,55 @@ impl MembershipError {
     }
 }
 
-/// Why a request that was taken did not do what it asked.
+/// The reason why an accepted request failed.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum RequestError {
-    /// The replicated state machine refused it.
+    /// The replicated state machine rejected the request.
     #[error(transparent)]
     Op(#[from] OpError),
-    /// It may have taken effect, or may yet.
+    /// The outcome is unknown: the request may have taken effect, or may still do so.
     #[error("the outcome is unknown: {0}")]
     Unknown(Unknown),
-    /// The membership is as it was: the change is not possible now.
+    /// The membership change was rejected, and the membership is unchanged.
     #[error("the membership did not change: {0}")]
     Membership(MembershipError),
-    /// The membership is as it was: after the change, the voters that were heard within an election
-    /// timeout and keep up would be no majority, and the cluster would stand still. Start those
-    /// that are down, let the others catch up, or remove them first.
-    /// [`Client::force_remove`](crate::client::Client::force_remove) removes a member all the same.
+    /// The membership change was rejected because it would make the cluster unavailable.
+    ///
+    /// After the change, the voters that are up to date and have responded within an election
+    /// timeout would not form a quorum. Start the voters that are down, let lagging ones catch up,
+    /// or remove them first. [`Client::force_remove`](crate::client::Client::force_remove) removes
+    /// a member without this check.
     #[error(
         "the membership did not change: {} is silent or far behind, and the other voters would be \
          no majority; start it, let it catch up, or remove it first",
         listed(silent)
     )]
     NoMajorityLeft {
-        /// The voters after the change that are silent, or far behind.
+        /// The voters in the new configuration that are unresponsive or far behind.
         silent: BTreeSet<NodeId>,
     },
-    /// It was not sent, or it is certain that it was lost, and did nothing: no leader was found in
-    /// time. [`Status::waiting`](crate::node::Status::waiting) says what the node waits for, if it
-    /// is set up otherwise than its peers, and the transport's status whether they can be reached.
+    /// No leader was found before the timeout. The request had no effect: it was never sent, or is
+    /// known to have been lost.
+    ///
+    /// If the node's configuration differs from that of its peers,
+    /// [`Status::waiting`](crate::node::Status::waiting) shows what it is waiting for. The
+    /// transport's status shows whether the peers are reachable.
     #[error("no leader was found in time: the status says what the node waits for")]
     NoLeader,
-    /// A read was not answered in time.
+    /// A read timed out.
     #[error("the read was not answered in time")]
     TimedOut,
 }
 
 impl RequestError {
-    /// Whether the request did nothing and may simply be asked again. False when the
-    /// [outcome is unknown](Self::outcome_unknown): a repeat might do the same thing twice.
+    /// Returns `true` if the request had no effect and can be retried as is.
+    ///
+    /// Returns `false` if the [outcome is unknown](Self::outcome_unknown), because a retry could
+    /// apply the request twice.
     pub fn is_retryable(&self) -> bool {
         match self {
-            // They pass by themselves.
+            // These conditions are transient.
             Self::Membership(why) => {
                 matches!(why, MembershipError::UnderWay | MembershipError::NotCaughtUp { .. })
             }
@@ -337,48 +345,49 @@ impl RequestError {
         }
     }
 
-    /// Whether the request may have taken effect.
+    /// Returns `true` if the request may have taken effect.
     pub fn outcome_unknown(&self) -> bool {
         matches!(self, Self::Unknown(_))
     }
 }
 
-/// Why nobody knows whether a request took effect.
+/// The reason why the outcome of a request is unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, Error)]
 #[non_exhaustive]
 pub enum Unknown {
-    /// Nothing was heard of it in time.
+    /// The request timed out.
     #[error("nothing was heard of it in time")]
     TimedOut,
-    /// It may lie inside a snapshot that this node installed.
+    /// This node installed a snapshot that may include the request.
     #[error("it may lie inside a snapshot that this node installed")]
     SnapshotInstalled,
-    /// The session ended before its reply came.
+    /// The session ended before the reply arrived.
     #[error("the session ended before the reply came")]
     SessionEnded,
-    /// The node ended before the reply came.
+    /// The node stopped before the reply arrived.
     #[error("the node ended before the reply came")]
     NodeEnded,
-    /// The connection of a client outside the cluster broke before the reply came.
+    /// The remote client lost its connection before the reply arrived.
     #[error("the connection broke before the reply came")]
     ConnectionLost,
 }
 
-/// The run loop was not kept to: a bug of the caller.
+/// A violation of the run loop contract, which indicates a bug in the caller.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum Misuse {
-    /// The node [is blocked](crate::node::Node::is_blocked): hand the token of the write back
-    /// first.
+    /// The node [is blocked](crate::node::Node::is_blocked) on a write. Persist the write and
+    /// return its token first.
     #[error("a write is out: persist it and hand its token back first")]
     WriteOut,
-    /// A node that has a write to give is given nothing but requests, and ticked only when drained.
+    /// The node has output that must be drained first. While a write is waiting to be taken, the
+    /// node accepts only requests, and it can be ticked only when fully drained.
     #[error("drain `ready` first")]
     NotDrained,
-    /// The token is of another node, opening or write, or not that of the oldest write.
+    /// The token belongs to another node, boot or write. Tokens must be returned oldest first.
     #[error("the token does not belong to the oldest write that is out")]
     ForeignToken,
-    /// A token was dropped: nobody knows what is on the disk, and the node has ended.
+    /// A write token was dropped. The state of the disk is unknown, so the node has stopped.
     #[error("a token was dropped: nobody knows what is on the disk, and the node has ended")]
     TokenDropped,
 }

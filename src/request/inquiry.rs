@@ -1,19 +1,19 @@
-//! What a member is asked that takes many pieces to tell, or stands in no tree.
+//! Administrative requests, whose responses are sent in chunks or are not part of the tree.
 
 use std::{fmt, iter::Peekable};
 
 use bytes::Bytes;
 
-/// What a client outside the cluster wants to know of a member.
+/// An administrative request from a remote client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Inquiry {
-    /// How it is, and the cluster.
+    /// The status of the member and the cluster.
     Status,
-    /// All that it has applied.
+    /// A snapshot of the member's applied state.
     Image,
 }
 
-/// The bytes of an answer, each piece made when it is asked for.
+/// The chunks of a response, produced lazily.
 pub(crate) struct Pieces(Peekable<Box<dyn Iterator<Item = Bytes> + Send>>);
 
 impl Pieces {
@@ -22,7 +22,7 @@ impl Pieces {
         Self(pieces.peekable())
     }
 
-    /// The next one, and whether it is the last.
+    /// Returns the next chunk, and whether it is the last.
     pub(crate) fn take(&mut self) -> (Bytes, bool) {
         let next = self.0.next().unwrap_or_default();
         (next, self.0.peek().is_none())
