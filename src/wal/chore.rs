@@ -1,4 +1,4 @@
-//! Work on files that needs no log: it runs on another thread, and delays nobody.
+//! Background file maintenance, which runs on another thread so that it does not delay log writes.
 
 use std::{
     fmt, io,
@@ -19,8 +19,9 @@ use crate::{
     },
 };
 
-/// A piece of work for another thread; give what [`run`](Self::run) returns to
-/// [`Wal::chore_done`](crate::wal::Wal::chore_done).
+/// A maintenance task to run on a background thread.
+///
+/// Pass the result of [`run`](Self::run) to [`Wal::chore_done`](crate::wal::Wal::chore_done).
 #[must_use = "a chore that is dropped is never done, and no other of its kind is handed out"]
 pub struct Chore {
     pub(super) fs: Arc<dyn Fs>,
@@ -29,7 +30,7 @@ pub struct Chore {
     pub(super) work: Work,
 }
 
-/// What a chore did.
+/// The result of a maintenance task.
 #[derive(Debug)]
 #[must_use = "a log that never learns of it does not go on"]
 pub struct ChoreDone {
@@ -39,35 +40,35 @@ pub struct ChoreDone {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Work {
-    /// Makes a spare segment, filled with zeros.
+    /// Creates a zero-filled spare segment.
     Prepare { name: String, length: u64 },
-    /// Reads a snapshot back.
+    /// Reads a snapshot back and verifies it.
     Verify(SnapshotFile),
-    /// Removes files that nothing names any more.
+    /// Removes files that are no longer referenced.
     Remove(Vec<String>),
-    /// Reads a piece of what is at rest.
+    /// Verifies part of a full segment or a finished snapshot.
     Scrub(Scrub),
 }
 
-/// Where a scrub goes on.
+/// The position at which scrubbing continues.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Scrub {
     Segment(SegmentScrub),
     Snapshot(SnapshotScrub),
 }
 
-/// A place in a full segment: where a batch begins.
+/// A batch boundary in a full segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct SegmentScrub {
     pub(super) sequence: u64,
     pub(super) offset: u64,
     pub(super) lsn: u64,
     pub(super) chain: u32,
-    /// The first batch that is not in the segment any more.
+    /// The LSN of the first batch after this segment.
     pub(super) end_lsn: u64,
 }
 
-/// A place in a finished snapshot, and the checksum of what is before it.
+/// A position in a finished snapshot, with the checksum of the preceding bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct SnapshotScrub {
     pub(super) file: SnapshotFile,
@@ -76,7 +77,7 @@ pub(super) struct SnapshotScrub {
 }
 
 impl Chore {
-    /// Does the work; takes up to a second or so on a slow disk.
+    /// Runs the task. This can block for about a second on a slow disk.
     pub fn run(mut self) -> ChoreDone {
         let result = match &mut self.work {
             Work::Prepare { name, length } => prepare(&*self.fs, &self.dir, name, *length),
@@ -97,13 +98,15 @@ impl fmt::Debug for Chore {
     }
 }
 
-/// Makes a segment file of zeros under `name`, durably. Its blocks are written, not only reserved:
-/// overwriting them later changes no metadata, so one `fdatasync` is one write.
+/// Durably creates a zero-filled segment file called `name`.
+///
+/// The blocks are written rather than just allocated, so that overwriting them later changes no
+/// metadata and each `fdatasync` costs a single device write.
 pub(super) fn prepare(fs: &dyn Fs, dir: &Path, name: &str, length: u64) -> Result<(), WalError> {
     let staged = dir.join(format!("{name}{}", snapshot::STAGED));
     let path = dir.join(name);
     let io = |op, error| WalError::io(op, &staged, error);
-    // Never fill the disk to find out.
+    // Check free space first, rather than filling the disk and failing.
     if fs.free_bytes(dir).is_ok_and(|free| free < length.saturating_add(KEPT_FREE_BYTES)) {
         return Err(WalError::no_space("make", &staged));
     }
@@ -115,14 +118,14 @@ pub(super) fn prepare(fs: &dyn Fs, dir: &Path, name: &str, length: u64) -> Resul
         while at < length {
             let count = (length - at).min(ZEROS_BYTES);
             file.write_at(&zeros[..count as usize], at).map_err(|error| io("fill", error))?;
-            // Each step alone: a write of the log that follows many at once waits for all of them.
+            // Sync each chunk: otherwise a concurrent log write would queue behind all of them.
             file.sync_data().map_err(|error| io("sync", error))?;
             at += count;
         }
         Ok(())
     })();
     if let Err(error) = filled {
-        // Gives the space back; the first error is the one to tell.
+        // Free the space, and report the original error even if that fails.
         let _ = fs.remove(&staged);
         return Err(error);
     }
@@ -130,7 +133,7 @@ pub(super) fn prepare(fs: &dyn Fs, dir: &Path, name: &str, length: u64) -> Resul
     fs.sync_dir(dir).map_err(|error| WalError::io("sync", dir, error))
 }
 
-/// Removes files; those that are gone already are fine.
+/// Removes files, ignoring those that do not exist.
 pub(super) fn remove_all(fs: &dyn Fs, dir: &Path, names: &[String]) -> Result<(), WalError> {
     for name in names {
         let path = dir.join(name);
@@ -144,7 +147,7 @@ pub(super) fn remove_all(fs: &dyn Fs, dir: &Path, names: &[String]) -> Result<()
     Ok(())
 }
 
-/// Checks batches until a bounded number of bytes is read, and moves `place` on.
+/// Verifies batches until about `SCRUB_BYTES` have been read, and advances `place`.
 fn scrub_segment(fs: &dyn Fs, dir: &Path, place: &mut SegmentScrub) -> Result<(), WalError> {
     let path = dir.join(super::recover::segment_name(place.sequence));
     let file = fs.open(&path).map_err(|error| WalError::io("open", &path, error))?;
@@ -187,5 +190,5 @@ fn scrub_segment(fs: &dyn Fs, dir: &Path, place: &mut SegmentScrub) -> Result<()
 }
 
 const ZEROS_BYTES: u64 = 1 << 20;
-/// One scrub reads this much.
+/// The number of bytes that one scrub task reads.
 const SCRUB_BYTES: u64 = 4 << 20;

@@ -1,4 +1,4 @@
-//! What can go wrong with a store, and what to do about it.
+//! Storage errors and their remedies.
 
 use std::{
     io,
@@ -13,21 +13,21 @@ use crate::{
     node::{DiskError, DiskFault},
 };
 
-/// Why a store cannot be opened, or why a write did not become durable.
+/// An error from opening a store or persisting a write.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum WalError {
-    /// The operating system refused an operation.
+    /// An I/O operation failed.
     #[error(
         "cannot {op} {}: {source}; check the disk, then open the store again",
         path.display()
     )]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         op: &'static str,
-        /// On which file or directory.
+        /// The affected file or directory.
         path: PathBuf,
-        /// What the operating system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// The disk is full.
@@ -36,71 +36,71 @@ pub enum WalError {
         path.display()
     )]
     NoSpace {
-        /// What was tried.
+        /// The operation that failed.
         op: &'static str,
-        /// On which file.
+        /// The affected file.
         path: PathBuf,
-        /// What the operating system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The process or the machine has no descriptors or no memory left. Nothing was done, and
-    /// nothing that was durable is in doubt.
+    /// The process or the system has run out of file descriptors or memory. The operation had no
+    /// effect, and durable data is unaffected.
     #[error(
         "cannot {op} {} for now: {source}; allow the process more open files (`ulimit -n`) or \
          memory, then open the store again",
         path.display()
     )]
     Exhausted {
-        /// What was tried.
+        /// The operation that failed.
         op: &'static str,
-        /// On which file or directory.
+        /// The affected file or directory.
         path: PathBuf,
-        /// What the operating system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// Another node has the directory open.
+    /// Another node holds the lock on the directory.
     #[error("{} is locked: stop the node that uses it, or give this one its own", dir.display())]
     Locked {
-        /// The directory.
+        /// The data directory.
         dir: PathBuf,
     },
-    /// Bytes that were durable are not what was written. Nothing was changed.
+    /// Durable data is corrupt. The store was not modified.
     #[error(
         "{} is corrupt at byte {offset}: {reason}; nothing was changed; keep the directory for \
          analysis and let the member join again under a new id",
         file.display()
     )]
     Corrupt {
-        /// The file.
+        /// The corrupt file.
         file: PathBuf,
-        /// Where in it.
+        /// The byte offset of the corruption.
         offset: u64,
-        /// What is wrong there.
+        /// A description of the corruption.
         reason: String,
     },
-    /// A file that the manifest names is not there.
+    /// A file listed in the manifest is missing.
     #[error(
         "{} is missing although the manifest names it: put it back, or let the member join again \
          under a new id",
         file.display()
     )]
     Missing {
-        /// The file.
+        /// The missing file.
         file: PathBuf,
     },
-    /// There are logs or snapshots, but no manifest.
+    /// The directory contains segments or snapshots, but no manifest.
     #[error(
         "{} has {file} but no MANIFEST: put the manifest back; only if the data is not needed, \
          give an empty directory and let the member join again under a new id",
         dir.display()
     )]
     ManifestMissing {
-        /// The directory.
+        /// The data directory.
         dir: PathBuf,
-        /// A file that shows that there was a store.
+        /// One of the segment or snapshot files that were found.
         file: String,
     },
-    /// A file has a format that this release does not know.
+    /// A file has a format version that this release does not support.
     #[error(
         "{} has format version {found}, this release reads {supported}: use the release that \
          wrote it",
@@ -109,9 +109,9 @@ pub enum WalError {
     Version {
         /// The file.
         file: PathBuf,
-        /// The version that it has.
+        /// The file's format version.
         found: u32,
-        /// The version that is known here.
+        /// The version that this release supports.
         supported: u32,
     },
     /// The store belongs to another cluster.
@@ -121,11 +121,11 @@ pub enum WalError {
         dir.display()
     )]
     OtherCluster {
-        /// The directory.
+        /// The data directory.
         dir: PathBuf,
-        /// Whose it is.
+        /// The cluster id in the store.
         found: ClusterId,
-        /// Who asked.
+        /// The cluster id given by the caller.
         expected: ClusterId,
     },
     /// The store belongs to another member.
@@ -134,35 +134,36 @@ pub enum WalError {
         dir.display()
     )]
     OtherNode {
-        /// The directory.
+        /// The data directory.
         dir: PathBuf,
-        /// Whose it is.
+        /// The member id in the store.
         found: NodeId,
-        /// Who asked.
+        /// The member id given by the caller.
         expected: NodeId,
     },
-    /// An earlier error ended this log: nobody knows any more what the disk holds.
+    /// An earlier error poisoned the log, and the state of the disk is unknown.
     #[error("the log is poisoned: {cause}; drop it and open the store again")]
     Poisoned {
         /// The earlier error.
         cause: String,
     },
-    /// A write breaks the contract of [`Write`](crate::node::Write), or an option is out of range.
+    /// A write violates the contract of [`Write`](crate::node::Write), or an option is out of
+    /// range.
     #[error("misuse of the log: {reason}; this is a bug of the caller")]
     Misuse {
-        /// Which rule, with the values.
+        /// The violated rule and the offending values.
         reason: String,
     },
-    /// The operating system gave no random bytes.
+    /// The operating system failed to provide random bytes.
     #[error("no random bytes from the operating system: {reason}; pass entropy in the options")]
     Entropy {
-        /// What it said.
+        /// The underlying error message.
         reason: String,
     },
 }
 
 impl From<WalError> for DiskError {
-    /// What a node is told; the remedy is the node's to say.
+    /// Converts the error for the node, omitting the remedy because the node adds its own.
     fn from(error: WalError) -> Self {
         use WalError as E;
         let fault = match &error {
@@ -195,23 +196,24 @@ impl WalError {
                 Self::NoSpace { op, path, source }
             }
             _ if is(Errno::MFILE) || is(Errno::NFILE) => Self::Exhausted { op, path, source },
-            // A sync that lacked memory may have lost what it was to write.
+            // A sync that fails with ENOMEM may have lost data, so it is not transient.
             _ if is(Errno::NOMEM) && op != SYNC => Self::Exhausted { op, path, source },
             _ => Self::Io { op, path, source },
         }
     }
 
-    /// There is not enough space for what would be written: it was not tried.
+    /// Creates the error for an operation that was not attempted for lack of free space.
     pub(super) fn no_space(op: &'static str, path: &Path) -> Self {
         Self::io(op, path, io::ErrorKind::StorageFull.into())
     }
 
-    /// Whether nothing that was durable is in doubt, and the same may be tried again.
+    /// Returns `true` if the error is transient: durable data is unaffected, and the operation can
+    /// be retried.
     pub fn is_passing(&self) -> bool {
         match self {
             Self::Exhausted { .. } => true,
-            // What a failed sync was to write is lost; of a file that is not finished that is
-            // nothing.
+            // A failed sync loses the data being synced, which is harmless only for a temporary
+            // file.
             Self::NoSpace { op, path, .. } => {
                 *op != SYNC || path.extension().is_some_and(|it| it == "tmp")
             }
@@ -219,7 +221,7 @@ impl WalError {
         }
     }
 
-    /// Whether this very file or directory lacked something.
+    /// Returns `true` if this is a lack of space, descriptors or memory that occurred on `file`.
     pub(super) fn is_of(&self, file: &Path) -> bool {
         match self {
             Self::Exhausted { path, .. } | Self::NoSpace { path, .. } => path == file,
@@ -236,5 +238,5 @@ impl WalError {
     }
 }
 
-/// What is tried when bytes or names are to become durable.
+/// The operation name for syncing a file or a directory.
 const SYNC: &str = "sync";

@@ -1,6 +1,6 @@
-//! The seam between the log and the disk.
+//! The file system abstraction used by the log.
 //!
-//! Only this module touches the file system of the operating system.
+//! No other module accesses the operating system's file system directly.
 
 mod direct;
 
@@ -20,128 +20,146 @@ use rustix::{
 
 use self::direct::Direct;
 
-/// A file system, as much of it as a log needs: real ([`OsFs`]) or in memory ([`MemoryFs`]).
+/// The file system operations that the log needs, implemented by [`OsFs`] and [`MemoryFs`].
 ///
-/// What an operation did is durable only after [`FsFile::sync_data`] for bytes and lengths, and
-/// after [`sync_dir`](Self::sync_dir) for names.
+/// File contents and lengths are durable only after [`FsFile::sync_data`]. Directory entries are
+/// durable only after [`sync_dir`](Self::sync_dir).
 ///
 /// [`MemoryFs`]: crate::wal::MemoryFs
 pub trait Fs: Send + Sync + fmt::Debug {
-    /// Makes a directory and what is missing above it. They are durable afterwards, whoever made
-    /// them.
+    /// Creates a directory and any missing ancestors, and makes them durable even if they already
+    /// existed.
     ///
     /// # Errors
-    /// What the operating system says.
+    ///
+    /// Returns any underlying I/O error.
     fn create_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// The names of the files in a directory, sorted; names that are not UTF-8 are left out.
+    /// Returns the sorted names of the files in a directory, omitting names that are not UTF-8.
     ///
     /// # Errors
-    /// What the operating system says.
+    ///
+    /// Returns any underlying I/O error.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
 
-    /// Opens a file that is there.
+    /// Opens an existing file.
     ///
     /// # Errors
-    /// `NotFound`, or what else the operating system says.
+    ///
+    /// Returns `NotFound` if the file does not exist, or any other underlying I/O error.
     fn open(&self, path: &Path) -> io::Result<Box<dyn FsFile>>;
 
-    /// Makes a new, empty file.
+    /// Creates a new, empty file.
     ///
     /// # Errors
-    /// `AlreadyExists`, or what else the operating system says.
+    ///
+    /// Returns `AlreadyExists` if the file exists, or any other underlying I/O error.
     fn create(&self, path: &Path) -> io::Result<Box<dyn FsFile>>;
 
-    /// Gives a file another name; a file that has that name is replaced.
+    /// Renames a file, replacing `to` if it exists.
     ///
     /// # Errors
-    /// What the operating system says.
+    ///
+    /// Returns any underlying I/O error.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
     /// Removes a file.
     ///
     /// # Errors
-    /// What the operating system says.
+    ///
+    /// Returns any underlying I/O error.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// Makes the names in a directory durable.
+    /// Makes the entries of a directory durable.
     ///
     /// # Errors
-    /// What the operating system says.
+    ///
+    /// Returns any underlying I/O error.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// How many bytes more the files in a directory may take; `u64::MAX` if nobody knows.
+    /// Returns the free space available to files in `dir`, or `u64::MAX` if unknown.
     ///
     /// # Errors
-    /// What the operating system says.
+    ///
+    /// Returns any underlying I/O error.
     fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
         let _ = dir;
         Ok(u64::MAX)
     }
 
-    /// Makes the file if need be, and locks it until the returned handle is dropped.
+    /// Locks a file exclusively until the returned handle is dropped, creating the file if needed.
     ///
     /// # Errors
-    /// `WouldBlock` when somebody else has it, or what else the operating system says.
+    ///
+    /// Returns `WouldBlock` if the file is already locked, or any other underlying I/O error.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FsFile>>;
 }
 
 /// An open file.
 pub trait FsFile: Send + Sync + fmt::Debug {
-    /// Reads from `offset` on, up to the end of the file; says how many bytes there were.
+    /// Reads from `offset` until `buffer` is full or the file ends, and returns the number of bytes
+    /// read.
     ///
     /// # Errors
-    /// What the operating system says.
+    ///
+    /// Returns any underlying I/O error.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
 
-    /// Writes all of `bytes` at `offset`; the file grows if need be.
+    /// Writes all of `bytes` at `offset`, extending the file if needed.
     ///
     /// # Errors
-    /// What the operating system says; how much was written is then unknown.
+    ///
+    /// Returns any underlying I/O error. The number of bytes written is then unknown.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
-    /// Makes the bytes and the length durable.
+    /// Makes the file's contents and length durable.
     ///
     /// # Errors
-    /// What the operating system says; what is durable is then unknown, and stays unknown.
+    ///
+    /// Returns any underlying I/O error. It is then unknown which data is durable, even if a later
+    /// sync succeeds.
     fn sync_data(&self) -> io::Result<()>;
 
-    /// The length in bytes.
+    /// Returns the length of the file in bytes.
     ///
     /// # Errors
-    /// What the operating system says.
+    ///
+    /// Returns any underlying I/O error.
     fn len(&self) -> io::Result<u64>;
 
-    /// The next reads come from the medium, as far as the operating system allows: what is in its
-    /// cache says nothing of what is on the disk.
+    /// Evicts the file from the page cache where the operating system allows it, so that later
+    /// reads show what is really on the device.
     ///
     /// # Errors
-    /// What the operating system says.
+    ///
+    /// Returns any underlying I/O error.
     fn drop_cached(&self) -> io::Result<()> {
         Ok(())
     }
 
-    /// A hint: from now on the file is written from front to back, and each write is synced, so a
-    /// cache is of no use. What lies after the newest write may then turn into zeros.
+    /// Hints that the file will be written sequentially with a sync after each write, so that
+    /// caching is useless. Afterwards, a write may zero the bytes that follow it.
     fn bypass_cache(&mut self) {}
 
-    /// Whether it has no bytes.
+    /// Returns `true` if the file is empty.
     ///
     /// # Errors
-    /// What the operating system says.
+    ///
+    /// Returns any underlying I/O error.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
 }
 
-/// The file system of the operating system.
+/// The operating system's file system.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct OsFs;
 
 impl Fs for OsFs {
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
         std::fs::create_dir_all(dir)?;
-        // Who made them may not have synced them, or not have come to it.
+        // Sync even existing directories: their creator may have skipped the sync, or crashed
+        // before it.
         sync_entries(dir, |parent| self.sync_dir(parent))
     }
 
@@ -195,7 +213,7 @@ impl Fs for OsFs {
 #[derive(Debug)]
 struct OsFile {
     file: File,
-    /// As long as writes go past the cache.
+    /// The direct I/O state, while writes bypass the page cache.
     direct: Mutex<Option<Direct>>,
 }
 
@@ -204,7 +222,7 @@ impl OsFile {
         Self { file, direct: Mutex::new(None) }
     }
 
-    /// The file, for what goes through the cache.
+    /// Turns off direct I/O and returns the file for buffered access.
     fn cached(&self) -> io::Result<&File> {
         if let Some(direct) = self.direct.lock().ok().and_then(|mut it| it.take()) {
             direct.end(&self.file)?;
@@ -261,7 +279,7 @@ impl FsFile for OsFile {
     }
 }
 
-/// A system may be built without such advice: then reads may come from its cache.
+/// Ignores errors that mean the cache advice is unsupported. Reads may then hit the cache.
 #[cfg(any(
     target_os = "linux",
     target_os = "android",
@@ -275,13 +293,13 @@ fn unless_unknown(advised: rustix::io::Result<()>) -> io::Result<()> {
     }
 }
 
-/// Syncs the directories that name `dir` and those above it. One that this process may not read
-/// was made by somebody else, long ago.
+/// Syncs all ancestors of `dir`. An ancestor that this process may not read is skipped, on the
+/// assumption that another user created it long ago.
 fn sync_entries(dir: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
     for parent in dir.canonicalize()?.ancestors().skip(1) {
         match sync(parent) {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
-            // A file system that has no such thing, above the one that counts.
+            // An ancestor may be on another file system that cannot sync directories.
             Err(error) if error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) => {}
             synced => synced?,
         }
@@ -311,7 +329,7 @@ mod tests {
         sync_entries(&dir, |_| Err(io::ErrorKind::Other.into())).expect_err("not durable");
     }
 
-    /// A file of sevens that is written past the cache, if the file system can do that.
+    /// Creates a file filled with sevens that uses direct I/O if the file system supports it.
     fn sevens(length: usize) -> OsFile {
         let mut file = OsFile::new(tempfile::tempfile().expect("a file"));
         file.write_at(&vec![7; length], 0).expect("there is room");
@@ -332,7 +350,7 @@ mod tests {
         let can_be_direct = is_direct();
         for (byte, length) in (10..).zip([512, 2048, 4096, 512, 600_064, 1024, 3584]) {
             let (bytes, offset) = (vec![byte; length], expected.len() as u64);
-            // Some are repeated, as after a lack of memory.
+            // Repeat some writes, as a retry after ENOMEM would.
             for _ in 0..=byte % 2 {
                 file.write_at(&bytes, offset).expect("it is written");
             }

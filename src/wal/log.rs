@@ -1,4 +1,4 @@
-//! The open log: batches into segments, and the work that is handed out.
+//! The open log: appending batches to segments, and scheduling maintenance tasks.
 
 mod install;
 mod room;
@@ -31,7 +31,9 @@ use crate::{
 pub(super) use room::KEPT_FREE_BYTES;
 use room::{Interrupted, Progress};
 
-/// The durable log of one member. One thread owns it; [`Chore`]s run elsewhere.
+/// A member's write-ahead log.
+///
+/// One thread owns the log. Maintenance tasks ([`Chore`]) run on other threads.
 ///
 /// ```
 /// use std::sync::Arc;
@@ -49,11 +51,11 @@ pub struct Wal {
     fs: Arc<dyn Fs>,
     dir: PathBuf,
     options: WalOptions,
-    /// Held as long as the log is open.
+    /// The directory lock, held while the log is open.
     _lock: Box<dyn FsFile>,
     manifest: Manifest,
     stamps: Stamps,
-    /// Oldest first; the last one is the active one.
+    /// The live segments, oldest first. The last one is active.
     segments: VecDeque<Segment>,
     active: Option<Active>,
     next_lsn: u64,
@@ -63,24 +65,24 @@ pub struct Wal {
     last_index: u64,
     staging: Option<Staging>,
     staged: Option<SnapshotFile>,
-    /// The manifest in place may name what is staged, though not durably.
+    /// Whether the manifest on disk may refer to the staged snapshot, although not durably.
     staged_named: bool,
     spares: Vec<Spare>,
     spares_made: u64,
-    /// Whether the current snapshot was read back since it was written.
+    /// Whether the current snapshot has been read back and verified since it was written.
     verified: bool,
     compact_to: u64,
     garbage: Vec<String>,
-    /// Files that become garbage once the manifest is written.
+    /// Files that can be removed after the next manifest write.
     forgotten: Vec<String>,
     out: Vec<Work>,
     scrub_next: Option<Scrub>,
-    /// The disk had no room for a spare segment when one was last made.
+    /// Whether the last attempt to create a spare segment failed for lack of space.
     spare_refused: bool,
-    /// Something was lacking: what needs it rests until the next scrub.
+    /// Whether preparing and verifying are paused until the next scrub, after a transient error.
     rests: bool,
     free_bytes: u64,
-    /// The size that a snapshot had come to when there was no room for more of it.
+    /// The estimated size of a snapshot that could not be completed for lack of space.
     snapshot_wanted: u64,
     interrupted: Option<Interrupted>,
     poisoned: Option<String>,
@@ -88,7 +90,7 @@ pub struct Wal {
     syncs: u64,
 }
 
-/// The segment that is written to.
+/// The segment being appended to.
 #[derive(Debug)]
 pub(super) struct Active {
     file: Box<dyn FsFile>,
@@ -102,7 +104,7 @@ impl Active {
     }
 }
 
-/// A segment file that waits for its next life.
+/// A preallocated or recycled segment file that is ready for use.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Spare {
     pub(super) name: String,
@@ -110,13 +112,15 @@ pub(super) struct Spare {
 }
 
 impl Wal {
-    /// Opens the store in `dir`, or makes one if the directory is empty or not there.
+    /// Opens the store in `dir`, or creates one if the directory is empty or does not exist.
     ///
-    /// Everything is read, checked and synced, and the opening is counted durably, before this
-    /// returns. See [`open_with`](Self::open_with) for other than the default options.
+    /// Before returning, this reads, verifies and syncs the store, and durably increments its boot
+    /// counter. Use [`open_with`](Self::open_with) to set options.
     ///
     /// # Errors
-    /// Every [`WalError`] but `Poisoned`; each says what to do. Damaged files are left untouched.
+    ///
+    /// Can return any [`WalError`] except `Poisoned`. Each error message includes a remedy. Corrupt
+    /// files are left untouched.
     pub fn open(
         fs: Arc<dyn Fs>,
         dir: &Path,
@@ -126,10 +130,11 @@ impl Wal {
         Self::open_with(fs, dir, cluster, node, WalOptions::default())
     }
 
-    /// [`open`](Self::open) with options.
+    /// Opens a store like [`open`](Self::open), with the given options.
     ///
     /// # Errors
-    /// As [`open`](Self::open), and `Misuse` for an option out of its range.
+    ///
+    /// Fails like [`open`](Self::open), and with `Misuse` if an option is out of range.
     pub fn open_with(
         fs: Arc<dyn Fs>,
         dir: &Path,
@@ -188,20 +193,23 @@ impl Wal {
         };
         log.measure();
         if log.active.is_none() && log.spares.is_empty() {
-            // A new store: the first write shall not wait for a segment of zeros.
+            // Preallocate a segment for a new store, so that the first write does not wait for it.
             log.make_spare(log.next_length())?;
         }
         Ok(log)
     }
 
-    /// Makes a write durable, part by part in the order of its fields. Local record, entries and
-    /// hard state are one batch: after a crash all of it is there or nothing. An empty part costs
-    /// nothing; a batch costs one write and one `fdatasync`, now and then also a new segment.
+    /// Makes a write durable, processing its parts in field order.
+    ///
+    /// The local record, entries and hard state form one batch, which is atomic across a crash.
+    /// Empty parts cost nothing. A batch costs one write and one `fdatasync`, and occasionally
+    /// starts a new segment.
     ///
     /// # Errors
-    /// After an error that is [passing](WalError::is_passing) the same write is to be persisted
-    /// again, before any other; see also [`skip_snapshot`](Self::skip_snapshot). Any other error
-    /// poisons the log: the write, or parts of it, may or may not be on the disk.
+    ///
+    /// After a [transient](WalError::is_passing) error, retry the same write before any other; see
+    /// also [`skip_snapshot`](Self::skip_snapshot). Any other error poisons the log, and the write
+    /// may be on disk in full, in part or not at all.
     pub fn persist(&mut self, write: &Write) -> Result<(), WalError> {
         self.guarded(|log| {
             let mut progress = log.resume(write)?;
@@ -230,7 +238,7 @@ impl Wal {
         }
     }
 
-    /// The next piece of work that is due, for another thread; `None` when nothing is.
+    /// Returns the next maintenance task to run on a background thread, or `None` if none is due.
     pub fn chore(&mut self) -> Option<Chore> {
         if self.poisoned.is_some() {
             return None;
@@ -255,10 +263,11 @@ impl Wal {
         Some(self.hand_out(work))
     }
 
-    /// A bounded piece of reading back what is at rest, against bit rot: full segments, and the
-    /// snapshots that are kept. The caller sets the pace. `None` while the last piece is out, or
-    /// when nothing is at rest yet.
-    /// After a lack of space, descriptors or memory it first tries again what lacked them.
+    /// Returns a task that checks a bounded part of the full segments and retained snapshots for
+    /// bit rot. The caller decides how often to call this.
+    ///
+    /// Returns `None` if the previous scrub task is still running, or if there is nothing to check
+    /// yet. After a lack of space, descriptors or memory, it first returns the task to be retried.
     pub fn scrub(&mut self) -> Option<Chore> {
         if let Some(chore) = self.try_again() {
             return Some(chore);
@@ -272,11 +281,13 @@ impl Wal {
         Some(self.hand_out(Work::Scrub(place)))
     }
 
-    /// Takes over what a chore did.
+    /// Applies the result of a maintenance task.
     ///
     /// # Errors
-    /// What the chore met; it poisons the log. Only what is [passing](WalError::is_passing) does
-    /// not: it is tried again with the next [`scrub`](Self::scrub).
+    ///
+    /// Returns the task's error and poisons the log, unless the error is
+    /// [transient](WalError::is_passing). In that case the next [`scrub`](Self::scrub) retries the
+    /// task.
     pub fn chore_done(&mut self, done: ChoreDone) -> Result<(), WalError> {
         self.guarded(|log| {
             if let Some(at) = log.out.iter().position(|work| same_kind(work, &done.work)) {
@@ -288,14 +299,14 @@ impl Wal {
                     log.rests = true;
                     log.spare_refused |= matches!(error, WalError::NoSpace { .. });
                     match work {
-                        // With the next manifest: removing lacks something now.
+                        // Retry the removal after the next manifest write.
                         Work::Remove(names) => log.forgotten.extend(names),
                         Work::Scrub(place) => log.scrub_next = Some(place),
                         Work::Prepare { .. } | Work::Verify(_) => {}
                     }
                     Ok(())
                 }
-                // The log moved on and dropped what was being read.
+                // The file became obsolete while it was being read, so the error is irrelevant.
                 (Work::Verify(file), Err(_)) if !log.manifest.snapshots.contains(&file) => Ok(()),
                 (Work::Scrub(place), Err(_)) if !log.counts(&place) => Ok(()),
                 (_, Err(error)) => Err(error),
@@ -317,7 +328,7 @@ impl Wal {
         })
     }
 
-    /// What the log looks like now.
+    /// Returns the current status of the log.
     pub fn status(&self) -> WalStatus {
         WalStatus {
             segments: self.segments.len(),
@@ -335,8 +346,7 @@ impl Wal {
         }
     }
 
-    /// Runs `work` unless the log is poisoned, and poisons it when `work` fails for anything
-    /// but a lack that leaves no doubt.
+    /// Runs `work` unless the log is poisoned. Poisons the log on any error that is not transient.
     fn guarded(
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<(), WalError>,
@@ -374,7 +384,7 @@ impl Wal {
         self.write_batch(write)
     }
 
-    /// Sees to a segment of at least `bytes` in which nothing is written yet.
+    /// Ensures that the active segment is empty and at least `bytes` long.
     fn fresh_segment(&mut self, bytes: u64) -> Result<(), WalError> {
         if let (Some(Active { offset: 0, .. }), Some(segment)) =
             (&self.active, self.segments.back())
@@ -382,13 +392,13 @@ impl Wal {
             if segment.length >= bytes {
                 return Ok(());
             }
-            // One that is named has a beginning before another follows it.
+            // A segment in the manifest must have a first batch before another can follow it.
             self.write_batch(&Write::default())?;
         }
         self.next_segment(bytes)
     }
 
-    /// Entries follow each other and what is there, or replace its end.
+    /// Checks that the entries are consecutive, and either extend the log or replace its suffix.
     fn check_entries(&self, write: &Write) -> Result<(), WalError> {
         let Some(first) = write.entries.first() else {
             return Ok(());
@@ -410,7 +420,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Writes one batch where the active segment goes on, and syncs it.
+    /// Appends one batch to the active segment and syncs it.
     fn write_batch(&mut self, write: &Write) -> Result<(), WalError> {
         let (Some(active), Some(segment)) = (&mut self.active, self.segments.back_mut()) else {
             return Err(WalError::misuse("there is no segment"));
@@ -422,7 +432,7 @@ impl Wal {
         let repeats = begins && !Mutant::HardStateNotCarried.active();
         let carried = if repeats { &self.carried } else { &nothing };
         if begins {
-            // The stamp of the sector is put by the buffer.
+            // The buffer adds the sector stamp, so skip it in the encoded header.
             let header = SegmentHeader {
                 store: self.manifest.store,
                 sequence: segment.sequence,
@@ -468,8 +478,10 @@ impl Wal {
         Ok(())
     }
 
-    /// Goes on in another segment of at least `bytes`. The manifest names it, durably, before its
-    /// first record is written: so a segment that is gone is missed.
+    /// Switches to a new segment of at least `bytes`.
+    ///
+    /// The segment is durably recorded in the manifest before its first record is written, so that
+    /// recovery detects a missing segment.
     fn next_segment(&mut self, bytes: u64) -> Result<(), WalError> {
         let fits = |spare: &Spare| spare.length >= bytes;
         if !self.spares.iter().any(fits) {
@@ -487,7 +499,7 @@ impl Wal {
             self.fs
                 .rename(&from, &path)
                 .map_err(|error| WalError::io("rename to", &path, error))?;
-            // If something is lacking below, the next try finds it there.
+            // Record the new name, so that a retry after a transient error below finds the file.
             *spare = name;
         }
         self.fs.sync_dir(&dir).map_err(|error| WalError::io("sync", &dir, error))?;
@@ -523,7 +535,7 @@ impl Wal {
         format!("{SPARE_PREFIX}{boot:x}-{made:x}.log")
     }
 
-    /// Writes the manifest; what was synced so far goes in.
+    /// Writes the manifest, recording the LSN of the last synced batch.
     fn write_manifest(&mut self) -> Result<(), WalError> {
         self.manifest.synced_lsn = self.next_lsn - 1;
         self.manifest.write(&*self.fs, &self.dir)?;
@@ -540,7 +552,7 @@ impl Wal {
         Chore { fs: Arc::clone(&self.fs), dir: self.dir.clone(), store: self.manifest.store, work }
     }
 
-    /// Whether what a scrub reads still counts.
+    /// Returns `true` if the file being scrubbed is still live.
     fn counts(&self, place: &Scrub) -> bool {
         match place {
             Scrub::Segment(place) => place.sequence >= self.manifest.first_segment,
@@ -548,7 +560,7 @@ impl Wal {
         }
     }
 
-    /// A scrub of the first full segment from `sequence` on.
+    /// Starts a scrub of the first full segment numbered `sequence` or higher.
     fn scrub_segment(&self, sequence: u64) -> Option<Scrub> {
         let full = self.segments.len().saturating_sub(1);
         let mut segments = self.segments.iter().enumerate().take(full);
@@ -562,7 +574,7 @@ impl Wal {
         }))
     }
 
-    /// A scrub of the oldest snapshot whose serial is at least this.
+    /// Starts a scrub of the oldest snapshot numbered `serial` or higher.
     fn scrub_snapshot(&self, serial: u64) -> Option<Scrub> {
         let snapshots = self.manifest.snapshots.iter().filter(|file| file.serial >= serial);
         let file = *snapshots.min_by_key(|file| file.serial)?;
@@ -589,5 +601,5 @@ fn same_kind(one: &Work, other: &Work) -> bool {
 }
 
 pub(super) const SPARE_PREFIX: &str = "spare-";
-/// The current snapshot and the one before.
+/// The number of snapshots to retain: the current one and its predecessor.
 const SNAPSHOTS_KEPT: usize = 2;

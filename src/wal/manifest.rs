@@ -1,4 +1,4 @@
-//! The manifest: the one small file that says which others count. The layout:
+//! The manifest: a small file that lists the store's live files. For the layout, see
 //! docs/design/storage.md, "Manifest".
 
 use std::{io, path::Path};
@@ -13,33 +13,33 @@ use crate::{
     },
 };
 
-/// What the manifest says.
+/// The contents of the manifest.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Manifest {
     pub(super) cluster: ClusterId,
     pub(super) node: NodeId,
     pub(super) store: StoreId,
-    /// What the stamps are made from.
+    /// The key from which sector stamps are derived.
     pub(super) key: u64,
     pub(super) boot: Boot,
-    /// The first segment that counts; those before it are dropped.
+    /// The first live segment. Earlier ones are obsolete.
     pub(super) first_segment: u64,
-    /// The number of its first batch.
+    /// The log sequence number (LSN) of the first batch in `first_segment`.
     pub(super) first_lsn: u64,
-    /// The segment that is written to; `first_segment - 1` when there is none yet.
+    /// The segment being appended to, or `first_segment - 1` if there is none yet.
     pub(super) active_segment: u64,
     pub(super) active_length: u64,
-    /// The last batch that is known to be durable.
+    /// The LSN of the last batch known to be durable.
     pub(super) synced_lsn: u64,
-    /// The batch that was cut off and may have been acknowledged, or 0.
+    /// The LSN of a truncated batch that may have been acknowledged, or 0.
     pub(super) tail_cut_lsn: u64,
-    /// Numbers the snapshot files.
+    /// The serial number for the next snapshot file.
     pub(super) next_serial: u64,
-    /// Newest first: the current one, and older ones that are kept.
+    /// The current snapshot, followed by the retained older ones, newest first.
     pub(super) snapshots: Vec<SnapshotFile>,
 }
 
-/// A finished snapshot file.
+/// The metadata of a finished snapshot file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct SnapshotFile {
     pub(super) index: u64,
@@ -50,7 +50,7 @@ pub(super) struct SnapshotFile {
 }
 
 impl Manifest {
-    /// Reads the manifest of `dir`; `None` when there is none.
+    /// Reads the manifest in `dir`, or returns `None` if there is none.
     pub(super) fn read(fs: &dyn Fs, dir: &Path) -> Result<Option<Self>, WalError> {
         let path = dir.join(MANIFEST);
         let file = match fs.open(&path) {
@@ -69,7 +69,7 @@ impl Manifest {
         Self::decode(&path, &bytes).map(Some)
     }
 
-    /// Makes this the manifest of `dir`, atomically and durably.
+    /// Atomically and durably replaces the manifest in `dir`.
     pub(super) fn write(&self, fs: &dyn Fs, dir: &Path) -> Result<(), WalError> {
         let path = dir.join(MANIFEST);
         let staged = dir.join(MANIFEST_STAGED);
@@ -187,7 +187,7 @@ impl Manifest {
 
 pub(crate) const MANIFEST: &str = "MANIFEST";
 pub(super) const MANIFEST_STAGED: &str = "MANIFEST.tmp";
-/// The current snapshot and older ones.
+/// The maximum number of snapshots in a manifest, including the current one.
 pub(super) const SNAPSHOTS_MAX: usize = 4;
 
 const MAGIC: &[u8; 8] = b"QRMANIF1";

@@ -1,12 +1,12 @@
-//! The durable log and the snapshot files of one member.
+//! A member's write-ahead log and snapshot files.
 //!
-//! [`Wal::open`] gives back what a crash left, [`Wal::persist`] makes a
-//! [`Write`](crate::node::Write) durable. Everything on disk goes through [`Fs`];
-//! docs/design/storage.md has every byte, and what is expected of the medium.
+//! [`Wal::open`] recovers the persisted state, and [`Wal::persist`] makes a
+//! [`Write`](crate::node::Write) durable. All disk access goes through [`Fs`]. See
+//! docs/design/storage.md for the file formats and the assumptions about the storage device.
 //!
-//! **What `persist` said `Ok` to is there after a crash, or `open` fails with a typed error.**
-//! After the first error nobody knows what the disk holds: the log is poisoned and says so from
-//! then on.
+//! **Once `persist` returns `Ok`, the write survives a crash, or `open` fails with a typed error.**
+//! After an error that is not transient, the state of the disk is unknown: the log is poisoned, and
+//! all later writes fail.
 
 mod chore;
 mod error;
@@ -35,7 +35,7 @@ pub(crate) use self::{manifest::MANIFEST, open::LOCK};
 #[cfg(feature = "tcp")]
 use crate::id::{ClusterId, NodeId};
 
-/// Whose store is in this directory, if there is one.
+/// Returns the cluster and member that own the store in `dir`, or `None` if there is no store.
 #[cfg(feature = "tcp")]
 pub(crate) fn owner(
     fs: &dyn Fs,

@@ -1,4 +1,4 @@
-//! Opens a store: locks it, reads and checks everything, makes it durable, and counts the opening.
+//! Opening a store: locking, verifying and syncing it, and incrementing its boot counter.
 
 use std::{io, path::Path, sync::Arc};
 
@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-/// Opens the store in `dir`; see [`Wal::open`].
+/// Opens the store in `dir`. See [`Wal::open`].
 pub(super) fn open(
     fs: Arc<dyn Fs>,
     dir: &Path,
@@ -44,7 +44,7 @@ pub(super) fn open(
         recovered.entries.pop();
     }
 
-    // From here on the store is sound, and things are written.
+    // The store has passed all checks. Only the code below modifies it.
     make_room(&*fs, dir, &names)?;
     if recovered.ambiguous {
         manifest.tail_cut_lsn = recovered.next_lsn;
@@ -95,7 +95,7 @@ fn lock(fs: &dyn Fs, dir: &Path) -> Result<Box<dyn FsFile>, WalError> {
     }
 }
 
-/// The manifest of a new store; only an empty directory becomes one.
+/// Creates the manifest for a new store. Fails if the directory has files of an earlier store.
 fn found(
     dir: &Path,
     names: &[String],
@@ -149,8 +149,8 @@ fn check_owner(
         });
     }
     let path = dir.join(MANIFEST);
-    // All of them go on from here: none may reach its end, or what this opening writes is refused
-    // by the next one.
+    // These counters keep increasing. Check the values that this boot will write, or the next boot
+    // could reject them as out of range.
     let numbers = [
         manifest.boot.counter.saturating_add(1),
         manifest.first_segment,
@@ -169,7 +169,7 @@ fn check_owner(
     Ok(())
 }
 
-/// Reads the current snapshot, and sees that the older ones are there.
+/// Reads the current snapshot, and checks that the older ones exist.
 fn read_snapshot(
     fs: &dyn Fs,
     dir: &Path,
@@ -192,7 +192,7 @@ fn read_snapshot(
     Ok(Some(RestoredSnapshot::new(current.index, current.term, chunks)))
 }
 
-/// Whether what was read fits together: nothing below a watermark is gone.
+/// Checks that the log, snapshot and manifest are consistent: nothing below a watermark is missing.
 fn check_state(dir: &Path, manifest: &Manifest, log: &Recovered) -> Result<(), WalError> {
     let path = dir.join(segment_name(manifest.active_segment));
     let corrupt = |reason: String| Err(WalError::corrupt(&path, log.offset, reason));
@@ -218,7 +218,8 @@ fn check_state(dir: &Path, manifest: &Manifest, log: &Recovered) -> Result<(), W
     Ok(())
 }
 
-/// A segment beyond the active one has no records; if it has, the manifest is an older copy.
+/// Checks that no segment after the active one has new records, which would mean that the manifest
+/// was replaced by an older copy.
 fn check_leftovers(
     fs: &dyn Fs,
     dir: &Path,
@@ -242,7 +243,8 @@ fn check_leftovers(
     Ok(())
 }
 
-/// On a full disk the spare segments go, so that the manifest can be written and the member starts.
+/// Removes spare segments and temporary files if the disk is full, so that the manifest can be
+/// written and the member can start.
 fn make_room(fs: &dyn Fs, dir: &Path, names: &[String]) -> Result<(), WalError> {
     if fs.free_bytes(dir).is_ok_and(|free| free >= KEPT_FREE_BYTES) {
         return Ok(());
@@ -254,9 +256,11 @@ fn make_room(fs: &dyn Fs, dir: &Path, names: &[String]) -> Result<(), WalError> 
     chore::remove_all(fs, dir, &needless)
 }
 
-/// Blanks what was cut, and writes the last batch once more: were its pages marked clean by a
-/// failed fsync of the process before, only writing makes them durable. Syncs all, as raft expects
-/// it.
+/// Zeroes the truncated sectors, rewrites the last batch, and syncs, because raft assumes that
+/// recovered state is durable.
+///
+/// The rewrite is needed because a failed fsync in the previous process may have marked the batch's
+/// pages clean. Only writing them again makes them durable.
 fn settle(fs: &dyn Fs, dir: &Path, manifest: &Manifest, log: &Recovered) -> Result<(), WalError> {
     fs.sync_dir(dir).map_err(|error| WalError::io("sync", dir, error))?;
     if manifest.active_segment < manifest.first_segment {
@@ -276,11 +280,11 @@ fn settle(fs: &dyn Fs, dir: &Path, manifest: &Manifest, log: &Recovered) -> Resu
     file.sync_data().map_err(|error| WalError::io("sync", &path, error))
 }
 
-/// The snapshot was just read, so the segments below it may go: whoever is stopped each time before
-/// it comes to that would keep them all.
+/// Drops the segments covered by the snapshot, which has just been verified. Otherwise a member
+/// that always restarts before its background verification would never drop any.
 ///
-/// The last segment may have no batch yet: the one before it then has the hard state and the local
-/// record.
+/// If the last segment has no batch yet, its predecessor is kept, because it holds the hard state
+/// and the local record.
 fn drop_covered(manifest: &mut Manifest, segments: &mut Vec<Segment>, next_lsn: u64) {
     let snapshot = manifest.snapshots.first().map_or(0, |file| file.index);
     let written = segments.iter().filter(|it| it.first_lsn < next_lsn).count();
@@ -292,7 +296,7 @@ fn drop_covered(manifest: &mut Manifest, segments: &mut Vec<Segment>, next_lsn: 
     }
 }
 
-/// Removes what nothing names, keeps a finished snapshot and spare segments.
+/// Removes unreferenced files, except for one finished snapshot and the spare segments.
 fn clean(
     fs: &dyn Fs,
     dir: &Path,
@@ -312,7 +316,7 @@ fn clean(
             keep = (manifest.first_segment..=manifest.active_segment).contains(&sequence);
         } else if name.starts_with(SPARE_PREFIX) {
             let file = match fs.open(&path) {
-                // It had to make room.
+                // Already removed by `make_room`.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 opened => opened.map_err(|error| WalError::io("open", &path, error))?,
             };
@@ -333,7 +337,7 @@ fn clean(
     Ok((staged, spares))
 }
 
-/// A snapshot that was finished and not installed, if every byte of it is sound.
+/// Returns the snapshot at `path` if it was finished but not installed, and passes verification.
 fn finished(
     fs: &dyn Fs,
     dir: &Path,
@@ -341,7 +345,7 @@ fn finished(
     path: &Path,
 ) -> Result<Option<SnapshotFile>, WalError> {
     let current = manifest.snapshots.first().map_or(0, |file| file.serial);
-    // The next serials follow on it, and must not come to their end.
+    // Later serials continue from this one, so leave them enough range.
     let counts = |file: &SnapshotFile| file.serial > current && file.serial < NUMBER_END / 2;
     let Some(file) = snapshot::peek(fs, path, manifest.store)?.filter(counts) else {
         return Ok(None);
@@ -366,7 +370,7 @@ fn reopen(fs: &dyn Fs, path: &Path) -> Result<Box<dyn FsFile>, WalError> {
     fs.open(path).map_err(|error| WalError::io("open", path, error))
 }
 
-/// Random bytes: of the operating system, or from the given entropy.
+/// Generates random bytes, from the configured entropy if set, or else from the operating system.
 fn draw<const N: usize>(
     options: &WalOptions,
     what: &str,
@@ -388,11 +392,11 @@ fn draw<const N: usize>(
     Ok(out)
 }
 
-/// The buffer and the stamps of a log with this key.
+/// Creates the write buffer and the stamp generator for a log with this key.
 pub(super) fn tools(key: u64) -> (Sectors, Stamps) {
     (Sectors::default(), Stamps::new(key))
 }
 
 pub(crate) const LOCK: &str = "LOCK";
-/// The numbers in a manifest are below it.
+/// The exclusive upper bound for numbers in a manifest.
 const NUMBER_END: u64 = 1 << 62;

@@ -1,59 +1,62 @@
-//! What a log is told when it is opened, and what it tells of itself.
+//! The options and the status of a log.
 
 use crate::wal::{WalError, sector::SECTOR};
 
-/// How a store is kept.
+/// Options for opening a store.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct WalOptions {
-    /// Replaces the operating system's random bytes, so that a simulated run repeats. Every store
-    /// needs its own.
+    /// A seed to use instead of the operating system's random source, for reproducible simulations.
+    /// Each store must have a different seed.
     pub entropy: Option<[u8; 32]>,
-    /// The size that a segment file may have, unless one write needs more: a multiple of 512, from
-    /// 4096 to 2^40. A new log begins with 1 MiB, and each further segment is as long as the log
-    /// already is.
+    /// The maximum size of a segment file, unless a single write needs more. Must be a multiple of
+    /// 512, from 4096 to 2^40.
+    ///
+    /// Up to this maximum, the first segment is 1 MiB, and each later one is as large as the
+    /// existing log.
     pub segment_bytes: u64,
-    /// How many segments that are no longer needed are kept to be written again.
+    /// The maximum number of obsolete segments that are kept for reuse.
     pub spares_max: usize,
 }
 
-/// What a log looks like from outside.
+/// The status of a log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct WalStatus {
-    /// Segment files that count.
+    /// The number of live segment files.
     pub segments: usize,
-    /// Their size, used or not.
+    /// The total size of the live segment files, including unused space.
     pub bytes: u64,
-    /// How many batches were synced since the log was opened.
+    /// The number of batches synced since the log was opened.
     pub syncs: u64,
-    /// The last entry that is durable.
+    /// The index of the last durable entry.
     pub synced_index: u64,
-    /// The last entry that the current snapshot covers; 0 without one.
+    /// The index of the last entry in the current snapshot, or 0 if there is no snapshot.
     pub snapshot_index: u64,
-    /// The size of the snapshots that are kept.
+    /// The total size of the retained snapshots.
     pub snapshot_bytes: u64,
-    /// A snapshot that is finished and not yet installed: index and term.
+    /// The index and term of a snapshot that is finished but not yet installed.
     pub staged: Option<(u64, u64)>,
-    /// Segments that are ready to be written.
+    /// The number of spare segments that are ready for use.
     pub spares: usize,
-    /// Whether the disk has no room for the next segment and a snapshot: stop taking proposals.
+    /// Whether the disk lacks space for the next segment and a snapshot. If so, stop accepting
+    /// proposals.
     pub no_space: bool,
-    /// What the log can still take without more of the disk.
+    /// The number of bytes that can be appended without allocating more disk space.
     pub room_bytes: u64,
-    /// What the disk has left, as of the last time that the log asked; `u64::MAX` if nobody knows.
+    /// The free disk space at the last check, or `u64::MAX` if unknown.
     pub free_bytes: u64,
-    /// Why the log is at its end, if it is.
+    /// The error that poisoned the log, if any.
     pub poisoned: Option<String>,
 }
 
 impl WalOptions {
-    /// How long the segment is that follows on a log of so many bytes.
+    /// Returns the length of the next segment for a log of `log_bytes`.
     pub(super) fn next_length(&self, log_bytes: u64) -> u64 {
         log_bytes.max(SEGMENT_BYTES_FIRST).min(self.segment_bytes)
     }
 
-    /// Whether a file that no longer counts is worth keeping for a log of so many bytes.
+    /// Returns `true` if an obsolete segment of `length` is worth reusing in a log of `log_bytes`.
     pub(super) fn is_spare(&self, length: u64, log_bytes: u64) -> bool {
         (self.next_length(log_bytes)..=self.segment_bytes).contains(&length)
     }
@@ -71,7 +74,7 @@ impl WalOptions {
 }
 
 impl Default for WalOptions {
-    /// Random bytes of the operating system, segments of up to 32 MiB, four spares.
+    /// Uses the operating system's random source, segments of up to 32 MiB, and four spares.
     fn default() -> Self {
         Self { entropy: None, segment_bytes: 32 << 20, spares_max: 4 }
     }

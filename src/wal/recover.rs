@@ -1,10 +1,12 @@
-//! Reads the segments back, and decides what a damaged end means. Changes nothing.
+//! Log recovery: reads the segments and classifies a damaged tail, without modifying any file.
 //!
-//! **A batch is written and synced before the next one begins.** So whoever finds a sector of batch
-//! n + 1 knows that batch n was durable, and if n is damaged then, bits have changed: typed error.
-//! Only the last batch can be torn. It is torn for certain when one of its sectors was never
-//! written; when all were written and the checksum fails nevertheless, or a sector is nobody's,
-//! the batch may have been acknowledged: it is cut, and `tail_cut` says so.
+//! **Each batch is written and synced before the next one starts.** A sector of batch `n + 1`
+//! therefore proves that batch `n` was durable. If batch `n` is then invalid, it is corrupt, and
+//! recovery fails with a typed error.
+//!
+//! Only the last batch can be torn. It is certainly torn if one of its sectors was never written.
+//! If all its sectors were written but the checksum fails, or if a sector has an invalid stamp, the
+//! batch may have been acknowledged. It is truncated, and `tail_cut` reports this.
 
 use std::{io, path::PathBuf};
 
@@ -21,42 +23,42 @@ use crate::{
     wire::LogEntry,
 };
 
-/// A segment that counts.
+/// A live segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Segment {
     pub(super) sequence: u64,
     pub(super) length: u64,
-    /// The highest index of an entry in it, replaced ones included; 0 for none.
+    /// The highest entry index in the segment, including overwritten entries, or 0 if it has none.
     pub(super) index_max: u64,
-    /// Its first batch, and the checksum before that.
+    /// The LSN of the first batch. `first_chain` is the checksum of the batch before it.
     pub(super) first_lsn: u64,
     pub(super) first_chain: u32,
 }
 
-/// What the segments hold.
+/// The state recovered from the segments.
 #[derive(Debug)]
 pub(super) struct Recovered {
-    /// Oldest first; the last one is the active one.
+    /// The live segments, oldest first. The last one is active.
     pub(super) segments: Vec<Segment>,
-    /// Where the active segment goes on; 0 when its header is not written yet.
+    /// The append offset in the active segment, or 0 if its header has not been written.
     pub(super) offset: u64,
     pub(super) next_lsn: u64,
     pub(super) chain: u32,
     pub(super) entries: Vec<LogEntry>,
-    /// The last of them; 0 for none.
+    /// The index of the last entry, or 0 if there is none.
     pub(super) last_index: u64,
     pub(super) carried: Carried,
-    /// The last batch as it stands in the active segment, and where.
+    /// The offset and raw bytes of the last batch in the active segment.
     pub(super) last: Option<(u64, Vec<u8>)>,
-    /// Offsets of sectors in the active segment that hold a cut batch.
+    /// The offsets of the sectors of a truncated batch in the active segment.
     pub(super) cut: Vec<u64>,
-    /// Whether the cut batch may have been acknowledged.
+    /// Whether the truncated batch may have been acknowledged.
     pub(super) ambiguous: bool,
-    /// Whether the node wrote its own record after an earlier cut.
+    /// Whether the node wrote its local record after an earlier truncation.
     pub(super) local_after_cut: bool,
 }
 
-/// Reads all segments that the manifest names.
+/// Reads all segments listed in the manifest.
 pub(super) fn recover(
     fs: &dyn Fs,
     dir: &std::path::Path,
@@ -76,7 +78,7 @@ pub(super) fn recover(
         local_after_cut: false,
     };
     let sequences = manifest.first_segment..=manifest.active_segment;
-    // The list of entries is made once, as long as it gets: one that grows is there three times.
+    // Count the records to allocate once: growing the vector would need up to three times its size.
     let mut records = 0;
     for sequence in sequences.clone() {
         let reader = Reader::open(fs, dir.join(segment_name(sequence)))?;
@@ -113,7 +115,7 @@ pub(super) fn recover(
 }
 
 impl Recovered {
-    /// Reads the header; `false` when the segment does not begin with the next batch.
+    /// Reads the segment header. Returns `false` if the segment does not start with the next batch.
     fn begin_segment(
         &mut self,
         reader: &Reader,
@@ -146,7 +148,7 @@ impl Recovered {
         Ok(header.is_some())
     }
 
-    /// Reads the next batch; `false` when there is none that holds.
+    /// Reads the next batch. Returns `false` if there is no valid one.
     fn batch(
         &mut self,
         reader: &Reader,
@@ -176,7 +178,7 @@ impl Recovered {
         let batch = decode_batch(&sectors, &header).map_err(corrupt)?;
         self.check(&batch, &header).map_err(corrupt)?;
         self.take(batch, &header, manifest);
-        // With the first batch of a segment goes the header before it.
+        // The segment header is written together with the first batch, so include it.
         self.last = Some(if self.offset == SECTOR as u64 {
             let all = reader.read(0, SECTOR as u64 + header.extent())?;
             (0, all)
@@ -187,7 +189,7 @@ impl Recovered {
         Ok(true)
     }
 
-    /// Whether a sound batch fits what came before it.
+    /// Checks that a batch with a valid checksum is consistent with the preceding batches.
     fn check(&self, batch: &Batch, header: &BatchHeader) -> Result<(), String> {
         let last = self.entries.last().map(|entry| entry.index);
         if last.is_some_and(|last| last != header.synced_index) {
@@ -225,9 +227,9 @@ impl Recovered {
         self.chain = header.crc;
     }
 
-    /// Judges what stands after the last sound batch of the active segment.
+    /// Classifies the data after the last valid batch of the active segment.
     fn end(&mut self, reader: &Reader, manifest: &Manifest) -> Result<(), WalError> {
-        // The header of a segment is part of its first batch.
+        // The segment header counts as part of the first batch.
         let start = if self.offset == SECTOR as u64 { 0 } else { self.offset };
         let tail = self.tail(reader, Stamps::new(manifest.key), start)?;
         let corrupt = |reason| Err(WalError::corrupt(&reader.path, start, reason));
@@ -244,7 +246,7 @@ impl Recovered {
             ));
         }
         let end = self.extent_end(reader, start)?;
-        // One batch, one damage: more than that is not the end of a log.
+        // Damage that extends beyond one batch is corruption, not an incomplete last write.
         let beyond = match end {
             Some(end) => tail.damaged.iter().find(|place| **place >= end),
             None => tail.damaged.get(1),
@@ -259,7 +261,7 @@ impl Recovered {
         let torn = tail.written.is_empty()
             || match end {
                 Some(end) => sectors(end).any(|place| !is_written(place)),
-                // Without its header: torn if that was never written.
+                // The header is unreadable. The batch is torn if the header was never written.
                 None => sectors(start.max(SECTOR as u64) + 1).any(|place| !is_written(place)),
             };
         self.ambiguous = !tail.damaged.is_empty() || !torn;
@@ -269,7 +271,7 @@ impl Recovered {
         Ok(())
     }
 
-    /// What the sectors from `start` on say of themselves.
+    /// Classifies the sectors from `start` onwards by their stamps.
     fn tail(&self, reader: &Reader, stamps: Stamps, start: u64) -> Result<Tail, WalError> {
         let mut tail = Tail::default();
         let mut at = start;
@@ -289,7 +291,7 @@ impl Recovered {
         Ok(tail)
     }
 
-    /// Where the batch at `start` ends, if its header can be read.
+    /// Returns the end offset of the batch at `start`, if its header is valid.
     fn extent_end(&self, reader: &Reader, start: u64) -> Result<Option<u64>, WalError> {
         let first = start.max(SECTOR as u64);
         if first >= reader.length {
@@ -301,18 +303,18 @@ impl Recovered {
     }
 }
 
-/// What stands after the last sound batch.
+/// The sectors after the last valid batch.
 #[derive(Default)]
 struct Tail {
-    /// Sectors of the batch that is expected, ascending.
+    /// The offsets of the expected batch's sectors, in ascending order.
     written: Vec<u64>,
-    /// Sectors that are nobody's, ascending.
+    /// The offsets of sectors with invalid stamps, in ascending order.
     damaged: Vec<u64>,
-    /// A sector of a later batch.
+    /// The offset of the first sector that belongs to a later batch.
     later: Option<u64>,
 }
 
-/// A segment file that is read.
+/// A reader for a segment file.
 struct Reader {
     file: Box<dyn FsFile>,
     path: PathBuf,
@@ -335,8 +337,8 @@ impl Reader {
         Ok(Self { file, path, length })
     }
 
-    /// How many records its batches have, as far as their headers can be read; nothing else is
-    /// looked at yet.
+    /// Counts the records in the segment from its readable batch headers, without verifying the
+    /// batches.
     fn records(&self, sequence: u64) -> Result<usize, WalError> {
         let (mut records, mut at) = (0, SECTOR as u64);
         while at + SECTOR as u64 <= self.length {
@@ -353,7 +355,7 @@ impl Reader {
         Ok(records)
     }
 
-    /// Reads bytes that lie within the file.
+    /// Reads a range that must lie within the file.
     fn read(&self, offset: u64, count: u64) -> Result<Vec<u8>, WalError> {
         let mut bytes = vec![0; count as usize];
         let read = self
@@ -367,7 +369,7 @@ impl Reader {
     }
 }
 
-/// Whether a sector that lies outside the log belongs to a batch from `next_lsn` on.
+/// Returns `true` if a sector outside the log belongs to batch `next_lsn` or a later one.
 pub(super) fn is_ahead(sector: &[u8], key: u64, next_lsn: u64) -> bool {
     sector.len() >= STAMP
         && matches!(Stamps::new(key).classify(sector, next_lsn), Written::This | Written::Later)

@@ -1,20 +1,21 @@
-//! Sectors: the grain at which a disk tears a write, and how each of them tells which write it
-//! belongs to.
+//! Sector stamps. A sector is the unit in which a disk can tear a write.
 //!
-//! Every sector of a segment begins with a stamp: a number that is drawn from the store's key and
-//! the number of the batch that wrote the sector. It is a bijection, so a stamp names its batch,
-//! and nothing that a client stores can stand where a stamp stands. So recovery can tell a sector
-//! that a crash left unwritten (blank, or of an older batch) from one whose bits have changed.
-//! That is what tells a torn write, which nobody was told of, from damage.
+//! Every sector of a segment starts with a stamp, derived from the store's key and the log sequence
+//! number (LSN) of the batch that wrote the sector. The mapping is a bijection, so a stamp
+//! identifies its batch, and client data never occupies a stamp's position.
+//!
+//! Recovery can therefore distinguish a sector that a crash left unwritten (zeros, or an older
+//! batch) from a corrupt one. This separates a torn write, which was never acknowledged, from
+//! corruption.
 
-/// The bytes that a disk writes as one (medium assumption).
+/// The number of bytes that the disk is assumed to write atomically.
 pub(super) const SECTOR: usize = 512;
-/// The bytes of the stamp at each sector's start.
+/// The size of the stamp at the start of each sector.
 pub(super) const STAMP: usize = 8;
-/// The bytes that a sector holds besides its stamp.
+/// The payload size of a sector.
 pub(super) const ROOM: usize = SECTOR - STAMP;
 
-/// Makes and reads stamps.
+/// An encoder and decoder for the stamps of one store.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stamps {
     key: u64,
@@ -25,12 +26,12 @@ impl Stamps {
         Self { key: key | 1 << 63 }
     }
 
-    /// The stamp of batch `lsn`; never 0, because the key's high bit is set and no number's is.
+    /// Returns the stamp of batch `lsn`. Never 0: the high bit is set in the key, but in no LSN.
     pub(super) fn of(self, lsn: u64) -> u64 {
         mix(lsn ^ self.key)
     }
 
-    /// What a sector says of itself when batch `expected` is the next to come.
+    /// Classifies a sector by its stamp, given that batch `expected` is next.
     pub(super) fn classify(self, sector: &[u8], expected: u64) -> Written {
         let Some(stamp) = sector.first_chunk::<STAMP>() else {
             return Written::Damaged;
@@ -51,22 +52,22 @@ impl Stamps {
     }
 }
 
-/// Who wrote a sector, seen from the batch that is expected.
+/// The batch that wrote a sector, relative to the expected batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Written {
-    /// All zeros.
+    /// None: the sector is all zeros.
     Never,
-    /// By a batch before the expected one: an older life of the file.
+    /// An earlier batch, from before the file was recycled.
     Earlier,
-    /// By the expected batch.
+    /// The expected batch.
     This,
-    /// By a batch after it: so the expected one was durable.
+    /// A later batch, which proves that the expected one was durable.
     Later,
-    /// By nobody: bits have changed.
+    /// Unknown: the sector is corrupt.
     Damaged,
 }
 
-/// A run of sectors that is filled from its start; one buffer, used again and again.
+/// A reusable write buffer that lays out data in stamped sectors.
 #[derive(Debug, Default)]
 pub(super) struct Sectors {
     bytes: Vec<u8>,
@@ -74,14 +75,14 @@ pub(super) struct Sectors {
 }
 
 impl Sectors {
-    /// Starts again, with this stamp on each sector.
+    /// Clears the buffer and sets the stamp for the following sectors.
     pub(super) fn restart(&mut self, stamp: u64) {
         self.bytes.clear();
         self.bytes.shrink_to(KEPT_BYTES_MAX);
         self.stamp = stamp.to_le_bytes();
     }
 
-    /// Appends; stamps go in between.
+    /// Appends data, inserting a stamp at each sector boundary.
     pub(super) fn put(&mut self, mut source: &[u8]) {
         while !source.is_empty() {
             let used = self.bytes.len() % SECTOR;
@@ -97,7 +98,7 @@ impl Sectors {
         }
     }
 
-    /// Fills the last sector with zeros.
+    /// Pads the last sector with zeros.
     pub(super) fn pad(&mut self) {
         self.bytes.resize(self.bytes.len().next_multiple_of(SECTOR), 0);
     }
@@ -111,7 +112,7 @@ impl Sectors {
     }
 }
 
-/// What `sectors` hold besides their stamps, without the first `skip` bytes, up to `length`.
+/// Returns up to `length` bytes of the payload of `sectors`, after the first `skip` payload bytes.
 pub(super) fn strip(sectors: &[u8], skip: usize, length: usize) -> Vec<u8> {
     let mut out = Vec::with_capacity(length.min(sectors.len()));
     let mut skip = skip;
@@ -125,19 +126,20 @@ pub(super) fn strip(sectors: &[u8], skip: usize, length: usize) -> Vec<u8> {
     out
 }
 
-/// How many sectors hold `bytes` bytes.
+/// Returns the number of sectors needed for a payload of `bytes`.
 pub(super) fn sectors_for(bytes: usize) -> usize {
     bytes.div_ceil(ROOM)
 }
 
-/// The finalizer of SplitMix64: a bijection in which each bit moves about half of all bits.
+/// Applies the SplitMix64 finalizer, a bijection in which each input bit flips about half of the
+/// output bits.
 fn mix(number: u64) -> u64 {
     let number = (number ^ (number >> 30)).wrapping_mul(MIX_A);
     let number = (number ^ (number >> 27)).wrapping_mul(MIX_B);
     number ^ (number >> 31)
 }
 
-/// Undoes [`mix`].
+/// Inverts [`mix`].
 fn unmix(number: u64) -> u64 {
     let number = number ^ (number >> 31) ^ (number >> 62);
     let number = number.wrapping_mul(MIX_B_INVERSE);
@@ -150,12 +152,13 @@ const MIX_A: u64 = 0xbf58_476d_1ce4_e5b9;
 const MIX_B: u64 = 0x94d0_49bb_1331_11eb;
 const MIX_A_INVERSE: u64 = inverse(MIX_A);
 const MIX_B_INVERSE: u64 = inverse(MIX_B);
-/// How far ahead a stamp is believed: more batches than any segment has sectors.
+/// The maximum distance of a valid stamp ahead of the expected LSN. No segment has this many
+/// sectors.
 const LATER_MAX: u64 = 1 << 32;
-/// A buffer that a huge write has blown up shrinks back to this.
+/// The capacity to which the buffer shrinks after a large write.
 const KEPT_BYTES_MAX: usize = 4 << 20;
 
-/// The inverse of an odd number modulo 2^64 (Newton: each step doubles the right bits).
+/// Returns the inverse of an odd number modulo 2^64. Each Newton step doubles the correct bits.
 const fn inverse(odd: u64) -> u64 {
     let mut inverse = odd;
     let mut step = 0;

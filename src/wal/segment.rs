@@ -1,5 +1,5 @@
-//! Bytes of a segment: its header, and batches of records. The layout: docs/design/storage.md,
-//! "Segments".
+//! The encoding of segment headers and record batches. For the layout, see
+//! docs/design/storage.md, "Segments".
 
 use bytes::Bytes;
 
@@ -10,45 +10,45 @@ use crate::{
     wire::{EntryKind, HardState, LogEntry},
 };
 
-/// The first sector of a segment; the batch that is written with it stamps it.
+/// The first sector of a segment. It is written with the first batch and has that batch's stamp.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct SegmentHeader {
     pub(super) store: StoreId,
     pub(super) sequence: u64,
     pub(super) length: u64,
     pub(super) first_lsn: u64,
-    /// The checksum of the batch before the first one.
+    /// The checksum of the batch that precedes the segment.
     pub(super) chain: u32,
 }
 
-/// What stands before a batch's records.
+/// The header that precedes the records of a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct BatchHeader {
     pub(super) body_bytes: u32,
     pub(super) records: u32,
     pub(super) lsn: u64,
     pub(super) sequence: u64,
-    /// The last entry that was durable before this batch.
+    /// The index of the last entry that was durable before this batch.
     pub(super) synced_index: u64,
-    /// Its byte offset in the segment: what lies before it was durable before it.
+    /// The byte offset of the batch in the segment. All preceding bytes were already durable.
     pub(super) offset: u64,
-    /// The checksum of the batch before this one.
+    /// The checksum of the previous batch.
     pub(super) chain: u32,
-    /// The checksum of this one.
+    /// The checksum of this batch.
     pub(super) crc: u32,
 }
 
-/// What a batch says.
+/// The decoded contents of a batch.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(super) struct Batch {
     pub(super) entries: Vec<LogEntry>,
     pub(super) hard_state: Option<HardState>,
     pub(super) local: Option<Bytes>,
-    /// Whether the node wrote the local record with this batch (else it was carried over).
+    /// Whether the node wrote the local record in this batch, rather than it being carried over.
     pub(super) local_is_new: bool,
 }
 
-/// State that each segment repeats at its start, so that the ones before it may go.
+/// The state that is repeated at the start of each segment, so that earlier ones can be removed.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(super) struct Carried {
     pub(super) hard_state: Option<HardState>,
@@ -71,7 +71,7 @@ impl SegmentHeader {
         out
     }
 
-    /// The header, or `None` when the bytes are none.
+    /// Decodes the header, or returns `None` if it is invalid.
     pub(super) fn decode(sector: &[u8]) -> Option<Self> {
         let (content, crc) = sector.split_at_checked(SECTOR - 4)?;
         if u32_at(crc, 0)? != crc32c::crc32c(content)
@@ -106,7 +106,7 @@ impl BatchHeader {
         out
     }
 
-    /// The header in a sector, or `None` when its own checksum does not hold.
+    /// Decodes the header in `sector`, or returns `None` if its magic or header checksum is wrong.
     pub(super) fn decode(sector: &[u8]) -> Option<Self> {
         let bytes = sector.get(STAMP..STAMP + HEADER)?;
         if bytes.get(..4)? != BATCH_MAGIC || u32_at(bytes, 4)? != crc32c::crc32c(&bytes[8..52]) {
@@ -124,19 +124,19 @@ impl BatchHeader {
         })
     }
 
-    /// Whether so many records have room in it.
+    /// Returns `true` if the body is large enough for the declared number of records.
     pub(super) fn is_possible(&self) -> bool {
         self.records as usize <= self.body_bytes as usize / RECORD
     }
 
-    /// The bytes that the batch takes in its segment.
+    /// Returns the number of bytes that the batch occupies in its segment.
     pub(super) fn extent(&self) -> u64 {
         let bytes = HEADER as u64 + u64::from(self.body_bytes);
         bytes.div_ceil(ROOM as u64) * SECTOR as u64
     }
 }
 
-/// The bytes of the records of `write`, those of `carried` included.
+/// Returns the encoded size of the records of `write` and `carried`.
 pub(super) fn body_bytes(write: &Write, carried: &Carried) -> usize {
     let entries: usize = write.entries.iter().map(|entry| RECORD + entry.data.len()).sum();
     let hard_state = write.hard_state.is_some() || carried.hard_state.is_some();
@@ -146,7 +146,7 @@ pub(super) fn body_bytes(write: &Write, carried: &Carried) -> usize {
         + local.map_or(0, |local| RECORD + local.len())
 }
 
-/// Appends a batch to `out`: local record, entries, hard state. Returns its checksum.
+/// Appends a batch to `out` (local record, entries, hard state) and returns its checksum.
 pub(super) fn encode_batch(
     out: &mut Sectors,
     mut header: BatchHeader,
@@ -185,21 +185,21 @@ pub(super) fn encode_batch(
     crc
 }
 
-/// The checksum of a batch's sectors, chained to the one before; its own field is left out.
+/// Computes the checksum of a batch's sectors, seeded with the previous batch's checksum and
+/// excluding the checksum field.
 pub(super) fn checksum(sectors: &[u8], chain: u32) -> u32 {
     let (before, rest) = sectors.split_at(CRC_AT.min(sectors.len()));
     let crc = crc32c::crc32c_append(chain, before);
     crc32c::crc32c_append(crc, rest.get(4..).unwrap_or_default())
 }
 
-/// Whether each of a batch's sectors has its stamp, and if not, whether the others were never
-/// written (a torn write) rather than changed.
+/// Returns `true` if every sector has the stamp of batch `lsn`.
 pub(super) fn stamps_hold(sectors: &[u8], stamps: Stamps, lsn: u64) -> bool {
     let stamp = stamps.of(lsn).to_le_bytes();
     sectors.chunks(SECTOR).all(|sector| sector.get(..STAMP) == Some(&stamp))
 }
 
-/// Reads the records of a batch whose checksum holds; the error says what is wrong.
+/// Decodes the records of a batch whose checksum is valid. The error describes the malformation.
 pub(super) fn decode_batch(sectors: &[u8], header: &BatchHeader) -> Result<Batch, String> {
     let body = Bytes::from(strip(sectors, HEADER, header.body_bytes as usize));
     let mut batch = Batch::default();
@@ -262,16 +262,16 @@ pub(super) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
 }
 
-/// A batch's header, without the stamp before it.
+/// The size of a batch header, excluding the preceding stamp.
 pub(super) const HEADER: usize = 56;
-/// What stands before a record's content.
+/// The size of a record header.
 const RECORD: usize = 24;
-/// Where the checksum stands in a batch's first sector.
+/// The offset of the batch checksum in the batch's first sector.
 const CRC_AT: usize = STAMP + 52;
 const _: () = assert!(HEADER < ROOM);
-/// The version of all files of a store.
+/// The format version of all files in a store.
 pub(super) const FORMAT_VERSION: u32 = 1;
-/// Records of one batch may take this much.
+/// The maximum total size of the records in one batch.
 pub(super) const BODY_BYTES_MAX: usize = 1 << 31;
 
 const SEGMENT_MAGIC: &[u8; 4] = b"QRS1";

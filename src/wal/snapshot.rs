@@ -1,4 +1,4 @@
-//! Snapshot files: staged, finished, read back.
+//! Staging, finishing and verifying snapshot files.
 
 use std::{
     io,
@@ -18,7 +18,7 @@ use crate::{
     },
 };
 
-/// A snapshot whose bytes are still coming.
+/// A snapshot that is being written to a temporary file.
 #[derive(Debug)]
 pub(super) struct Staging {
     file: Box<dyn FsFile>,
@@ -26,7 +26,7 @@ pub(super) struct Staging {
     store: StoreId,
     snapshot: SnapshotFile,
     unsynced_bytes: u64,
-    /// A sync failed: what was staged may be lost.
+    /// Whether a sync has failed, so that staged data may be lost.
     is_lost: bool,
 }
 
@@ -45,7 +45,7 @@ impl Staging {
         Ok(Self { file, path, store, snapshot, unsynced_bytes: 0, is_lost: false })
     }
 
-    /// Writes the next bytes, and syncs now and then so that [`finish`](Self::finish) is short.
+    /// Appends a chunk, syncing periodically to keep [`finish`](Self::finish) fast.
     pub(super) fn chunk(&mut self, offset: u64, bytes: &Bytes) -> Result<(), WalError> {
         if offset != self.snapshot.length {
             return Err(WalError::misuse(format!(
@@ -65,8 +65,8 @@ impl Staging {
         Ok(())
     }
 
-    /// Makes the staged bytes a finished file, durably. If something is lacking it may be called
-    /// again.
+    /// Durably turns the staged data into a finished snapshot file. Can be retried after a
+    /// transient error.
     pub(super) fn finish(
         &mut self,
         fs: &dyn Fs,
@@ -116,7 +116,7 @@ impl Staging {
     }
 }
 
-/// Reads a finished snapshot and checks every byte of it; `keep` gets the pieces.
+/// Reads and verifies a finished snapshot, passing each chunk to `keep`.
 pub(super) fn read(
     fs: &dyn Fs,
     dir: &Path,
@@ -128,7 +128,7 @@ pub(super) fn read(
     read_on(&*file, &path, expected, (&mut 0, &mut 0), u64::MAX, keep)
 }
 
-/// Reads a finished snapshot back from the medium, and checks every byte of it.
+/// Verifies a whole finished snapshot, reading from the device rather than the page cache.
 pub(super) fn verify(
     fs: &dyn Fs,
     dir: &Path,
@@ -138,9 +138,11 @@ pub(super) fn verify(
     read_piece(fs, dir, store, expected, (&mut 0, &mut 0), u64::MAX)
 }
 
-/// Checks at most `bytes_max` bytes of a finished snapshot from a place on, with the checksum of
-/// what is before it, and moves both on; the last piece shows whether all of it holds. They come
-/// from the medium, not from the cache.
+/// Verifies up to `bytes_max` bytes of a finished snapshot, reading from the device rather than the
+/// page cache.
+///
+/// `place` holds the offset and the running checksum, and both are advanced. The checksum is
+/// compared only when the end of the snapshot is reached.
 pub(super) fn read_piece(
     fs: &dyn Fs,
     dir: &Path,
@@ -154,7 +156,7 @@ pub(super) fn read_piece(
     read_on(&*file, &path, expected, place, bytes_max, drop)
 }
 
-/// Opens a finished snapshot whose length and header are those in the manifest.
+/// Opens a finished snapshot and checks its length and header against the manifest.
 fn open(
     fs: &dyn Fs,
     dir: &Path,
@@ -213,7 +215,8 @@ fn read_on(
     Ok(())
 }
 
-/// A finished snapshot that the manifest does not name yet, if its header is sound.
+/// Reads the header of a finished snapshot that is not yet in the manifest. Returns `None` if the
+/// header is invalid.
 pub(super) fn peek(
     fs: &dyn Fs,
     path: &Path,
@@ -260,11 +263,11 @@ fn encode_header(store: StoreId, snapshot: &SnapshotFile) -> [u8; HEADER] {
 
 pub(super) const PREFIX: &str = "snap-";
 pub(super) const SUFFIX: &str = ".snap";
-/// Ends the name of a file that does not count yet.
+/// The suffix of a temporary file.
 pub(super) const STAGED: &str = ".tmp";
 
 const MAGIC: &[u8; 8] = b"QRSNAPS1";
 const HEADER: usize = 512;
-/// Staged bytes are synced this often.
+/// The number of staged bytes between syncs.
 const SYNC_BYTES: u64 = 4 << 20;
 const PIECE_BYTES: u64 = 1 << 20;

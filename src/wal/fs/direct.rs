@@ -1,39 +1,39 @@
-//! Writes that go past the page cache (docs/design/storage.md, "Direct I/O").
+//! Writes that bypass the page cache (docs/design/storage.md, "Direct I/O").
 //!
-//! They are whole blocks, from memory that is aligned to one: each begins with what the write
-//! before it has put into its first block, as a page of the cache would, and ends with zeros.
+//! Each write covers whole blocks and uses a block-aligned buffer. Like a page writeback, it
+//! repeats the existing bytes at the start of its first block. It pads its last block with zeros.
 
 use std::{fs::File, io, os::unix::fs::FileExt};
 
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 
-/// What it takes to write a file directly.
+/// The state for writing a file with direct I/O.
 #[derive(Debug)]
 pub(super) struct Direct {
-    /// The zeros after a write never make the file longer than this.
+    /// The initial file length. Zero padding never extends the file beyond it.
     length: u64,
-    /// Where the last write ended, unless it failed.
+    /// The end offset of the last write, or `None` if that write failed.
     end: Option<u64>,
-    /// What stands before `end` in its block.
+    /// The bytes from the last block boundary up to `end`.
     head: Vec<u8>,
-    /// A block longer than what is used of it, so that this can be aligned.
+    /// A scratch buffer, one block longer than needed so that an aligned slice fits in it.
     buffer: Vec<u8>,
 }
 
 impl Direct {
-    /// `None` where the system or the file system has no direct I/O.
+    /// Enables direct I/O, or returns `None` if the platform or file system does not support it.
     pub(super) fn begin(file: &File) -> Option<Self> {
         let length = file.metadata().ok()?.len();
         fcntl_setfl(file, fcntl_getfl(file).ok()? | FLAG?).ok()?;
         Some(Self { length, end: None, head: Vec::new(), buffer: Vec::new() })
     }
 
-    /// The file goes through the cache again.
+    /// Switches the file back to buffered I/O.
     pub(super) fn end(self, file: &File) -> io::Result<()> {
         Ok(fcntl_setfl(file, fcntl_getfl(file)? - FLAG.unwrap_or(OFlags::empty()))?)
     }
 
-    /// `InvalidInput` says that this write cannot be a direct one.
+    /// Writes `bytes` at `offset`. Fails with `InvalidInput` if this write cannot use direct I/O.
     pub(super) fn write_at(&mut self, file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
         let end = offset + bytes.len() as u64;
         if end.next_multiple_of(BLOCK as u64) > self.length.max(end) {
@@ -68,16 +68,16 @@ impl Direct {
     }
 }
 
-/// So many bytes of `buffer`, from an address that is a multiple of a block.
+/// Returns a block-aligned slice of `buffer` of length `bytes`, growing the buffer if needed.
 fn aligned(buffer: &mut Vec<u8>, bytes: usize) -> &mut [u8] {
     buffer.resize(buffer.len().max(bytes + BLOCK), 0);
     let start = buffer.as_ptr().addr().wrapping_neg() % BLOCK;
     &mut buffer[start..start + bytes]
 }
 
-/// Disks take a write of this size without reading first.
+/// A write size that disks handle without a read-modify-write cycle.
 const BLOCK: usize = 4096;
-/// Bounds the buffer.
+/// The maximum data per write call, which bounds the buffer size.
 const PIECE_BYTES: usize = 256 << 10;
 #[cfg(target_os = "linux")]
 const FLAG: Option<OFlags> = Some(OFlags::DIRECT);

@@ -1,7 +1,7 @@
-//! The steps of a snapshot, and what may be dropped once it stands.
+//! Snapshot installation and log compaction.
 //!
-//! Invariant: the manifest's rename is the one moment at which a snapshot, or a later first
-//! segment, begins to count; what it replaces is dropped only after it.
+//! Invariant: renaming the manifest is the commit point for a new snapshot or a new first segment.
+//! The files that they replace are removed only afterwards.
 
 use crate::{
     node::{SnapshotWrite, Write},
@@ -53,7 +53,7 @@ impl Wal {
         }
     }
 
-    /// Forgets what is staged; the files go later.
+    /// Discards the staged snapshot. Its file is removed later.
     pub(super) fn discard(&mut self) {
         if let Some(staging) = self.staging.take() {
             let name = staging.path().file_name().and_then(|name| name.to_str());
@@ -66,9 +66,10 @@ impl Wal {
         }
     }
 
-    /// Switches to the staged snapshot. The manifest's rename is the one moment at which both
-    /// the snapshot and, with `reset_log`, the fresh log begin to count; what they replace is
-    /// removed only after it.
+    /// Makes the staged snapshot current and, if `reset_log` is set, starts an empty log.
+    ///
+    /// Renaming the manifest commits both changes atomically. The files that they replace are
+    /// removed only afterwards.
     fn install(&mut self, index: u64, term: u64, reset_log: bool) -> Result<(), WalError> {
         let Some(staged) = self.staged else {
             return Err(WalError::misuse("an install without a finished snapshot"));
@@ -87,14 +88,14 @@ impl Wal {
             )));
         }
         if self.manifest.snapshots.len() >= SNAPSHOTS_MAX {
-            // No chore ran: look now, or the older ones would pile up.
+            // No maintenance task has run. Verify inline, or old snapshots would accumulate.
             let newest = self.manifest.snapshots[0];
             snapshot::verify(&*self.fs, &self.dir, self.manifest.store, &newest)?;
             self.forget_older_snapshots();
         }
         let (mut before, last_index) = (self.manifest.clone(), self.last_index);
         if reset_log {
-            // The fresh log's first batch has what must outlive the old one.
+            // The first batch of the new log carries over the hard state and the local record.
             let body = segment::body_bytes(&Write::default(), &self.carried);
             let sectors = 1 + sectors_for(HEADER + body);
             self.fresh_segment((sectors * SECTOR) as u64)?;
@@ -108,7 +109,7 @@ impl Wal {
         self.manifest.snapshots.insert(0, staged);
         if let Err(error) = self.write_manifest() {
             (self.manifest, self.last_index) = (before, last_index);
-            // It is in place already if only its directory could not be synced.
+            // If only the directory sync failed, the new manifest is already in place.
             self.staged_named |= error.is_of(&self.dir);
             return Err(error);
         }
@@ -128,7 +129,7 @@ impl Wal {
         self.shorten()
     }
 
-    /// Drops the snapshots and the segments for which the current snapshot stands.
+    /// Drops the snapshots and segments that the current snapshot makes obsolete.
     fn shorten(&mut self) -> Result<(), WalError> {
         let (before, forgotten) = (self.manifest.clone(), self.forgotten.len());
         self.forget_older_snapshots();
@@ -139,7 +140,7 @@ impl Wal {
         match self.write_manifest() {
             Ok(()) => self.drop_segments(),
             Err(error) if error.is_passing() => {
-                // Once more, when the snapshot is read back again.
+                // Roll back, and retry after the snapshot has been verified again.
                 self.manifest = before;
                 self.forgotten.truncate(forgotten);
                 (self.verified, self.rests) = (false, true);
@@ -149,7 +150,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Keeps the newest and the one before; the files go once the manifest is written.
+    /// Retains the two newest snapshots. The others are removed after the next manifest write.
     fn forget_older_snapshots(&mut self) {
         let kept = SNAPSHOTS_KEPT.min(self.manifest.snapshots.len());
         let older = self.manifest.snapshots.split_off(kept);
@@ -164,11 +165,11 @@ impl Wal {
             )));
         }
         self.compact_to = self.compact_to.max(index);
-        // As long as the snapshot was not read back, the log is what it could be made from again.
+        // Keep the log until the snapshot is verified: it is needed to rebuild a corrupt snapshot.
         if self.verified { self.shorten() } else { Ok(()) }
     }
 
-    /// Moves the manifest's first segment past those that are wholly below the compaction.
+    /// Advances the manifest's first segment past all segments that are fully compacted.
     fn raise_first_segment(&mut self) {
         let full = self.segments.len().saturating_sub(1);
         let below = self
@@ -183,7 +184,7 @@ impl Wal {
         }
     }
 
-    /// Gives the files of dropped segments another life, or to the chore that removes files.
+    /// Recycles obsolete segments as spares, or queues them for removal.
     fn drop_segments(&mut self) {
         while let Some(segment) = self.segments.front().copied() {
             if segment.sequence >= self.manifest.first_segment {
@@ -195,7 +196,7 @@ impl Wal {
                 && self.spares.len() < self.options.spares_max;
             let spare = self.spare_name();
             let (from, to) = (self.dir.join(&name), self.dir.join(&spare));
-            // Its name need not be durable: below the first segment it counts as little.
+            // The rename need not be durable: recovery ignores segments before the first one.
             if wanted && self.fs.rename(&from, &to).is_ok() {
                 self.spares.push(Spare { name: spare, length: segment.length });
             } else {

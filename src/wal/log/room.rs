@@ -1,33 +1,33 @@
-//! What a log needs of the disk and of the system, and what it does without.
+//! Free space accounting, and recovery from a lack of space, descriptors or memory.
 //!
-//! Invariant: what was refused for lack of something has changed nothing that counts, so it is done
-//! again as if it had never been tried.
+//! Invariant: an operation that fails with a transient error has not changed any live state, so it
+//! can be retried as if it had never been attempted.
 
 use crate::{
     node::{SnapshotWrite, Write},
     wal::{Chore, WalError, log::Wal},
 };
 
-/// A write that lacked something.
+/// A write that failed with a transient error and must be retried.
 #[derive(Debug)]
 pub(super) struct Interrupted {
     write: Write,
     progress: Progress,
 }
 
-/// How far a write has come.
+/// The parts of a write that have been completed.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Progress {
-    /// Steps of its snapshot.
+    /// The number of completed snapshot steps.
     pub(super) steps: usize,
-    /// The snapshot was given up, and what would have been dropped for it stays.
+    /// Whether the snapshot was abandoned. If so, the write's compaction is skipped too.
     pub(super) without_snapshot: bool,
-    /// Record, entries and hard state.
+    /// Whether the local record, entries and hard state have been appended.
     pub(super) appended: bool,
 }
 
 impl Wal {
-    /// Where `write` goes on, if it was interrupted.
+    /// Returns the progress of `write` if it was interrupted. Fails if a different write was.
     pub(super) fn resume(&mut self, write: &Write) -> Result<Progress, WalError> {
         match self.interrupted.take() {
             None => Ok(Progress::default()),
@@ -40,15 +40,18 @@ impl Wal {
         self.interrupted = Some(Interrupted { write: write.clone(), progress });
     }
 
-    /// Gives up the snapshot of the write that was interrupted, if nothing depends on it: the rest
-    /// of the write need not wait for room then. Says whether it did; the node must be told, by
-    /// [`Node::snapshot_dropped`](crate::node::Node::snapshot_dropped), before the write is.
+    /// Abandons the snapshot of an interrupted write if nothing depends on it, so that the rest of
+    /// the write does not have to wait for free space.
+    ///
+    /// Returns `true` if the snapshot was abandoned. In that case, call
+    /// [`Node::snapshot_dropped`](crate::node::Node::snapshot_dropped) before reporting the write
+    /// to the node as persisted.
     pub fn skip_snapshot(&mut self) -> bool {
         let Some(Interrupted { write, progress }) = &mut self.interrupted else {
             return false;
         };
         let left = write.snapshot.get(progress.steps..).unwrap_or_default();
-        // A record that comes with its install may say that the snapshot stands.
+        // A local record in the same write may state that the snapshot is installed.
         let needed = |step: &SnapshotWrite| match step {
             SnapshotWrite::Install { reset_log, .. } => *reset_log || write.local.is_some(),
             _ => false,
@@ -61,21 +64,21 @@ impl Wal {
         true
     }
 
-    /// Asks how much the disk has left, and hands out again what has lacked something.
+    /// Refreshes the free space, and returns the task to retry after a transient error, if any.
     pub(crate) fn try_again(&mut self) -> Option<Chore> {
         self.measure();
         if std::mem::take(&mut self.rests) { self.chore() } else { None }
     }
 
-    /// Asks how much the disk has left.
+    /// Refreshes the cached amount of free disk space.
     pub(super) fn measure(&mut self) {
         if let Ok(free) = self.fs.free_bytes(&self.dir) {
             self.free_bytes = free;
         }
     }
 
-    /// Whether there is room for a snapshot like the last one, for the next segment, and for the
-    /// manifest.
+    /// Returns `true` if there is space for a snapshot of the expected size, the next segment and
+    /// the manifest.
     pub(super) fn has_room(&self) -> bool {
         let spare = if self.spares.is_empty() { self.next_length() } else { 0 };
         let last = self.manifest.snapshots.first().map_or(0, |file| file.length);
@@ -85,7 +88,7 @@ impl Wal {
         !refused && self.free_bytes >= spare + snapshot + KEPT_FREE_BYTES
     }
 
-    /// What the log can still take without more of the disk.
+    /// Returns the number of bytes that can be appended without allocating more disk space.
     pub(super) fn room_bytes(&self) -> u64 {
         let spares: u64 = self.spares.iter().map(|spare| spare.length).sum();
         let active = match (&self.active, self.segments.back()) {
@@ -95,7 +98,7 @@ impl Wal {
         spares + active
     }
 
-    /// The next bytes of a snapshot are written only if they leave room for the manifest.
+    /// Checks that staging `bytes` more of a snapshot leaves enough space for the manifest.
     pub(super) fn check_staging(&mut self, bytes: usize) -> Result<(), WalError> {
         let Some(staging) = &self.staging else {
             return Ok(());
@@ -104,13 +107,13 @@ impl Wal {
         if free >= bytes as u64 + KEPT_FREE_BYTES {
             return Ok(());
         }
-        // Nobody knows how long it gets: each further attempt begins with more room.
+        // The final size is unknown, so require more free space for each new attempt.
         self.snapshot_wanted = (staging.length() + bytes as u64) * 3 / 2;
         Err(WalError::no_space("write", staging.path()))
     }
 
-    /// How long the next segment is: as long as the log already is, so that a small one stays
-    /// small.
+    /// Returns the length of the next segment. It grows with the log, so that a small log uses
+    /// little space.
     pub(super) fn next_length(&self) -> u64 {
         self.options.next_length(self.log_bytes())
     }
@@ -120,6 +123,6 @@ impl Wal {
     }
 }
 
-/// What the log leaves to others: to fill a disk would harm more than this member. A manifest
-/// takes a block of it.
+/// The disk space that the log leaves free, because a full disk harms other processes too. A
+/// manifest may use one block of it.
 pub(in crate::wal) const KEPT_FREE_BYTES: u64 = 1 << 20;

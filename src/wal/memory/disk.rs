@@ -1,4 +1,4 @@
-//! The disk: its files by name, what is durable of the names, and what goes wrong.
+//! The state of the simulated disk: files, durable and pending directory entries, and faults.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +15,7 @@ use super::{
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Disk {
-    /// By numbers that are never used again.
+    /// The files by inode number. Numbers are never reused.
     pub(super) nodes: BTreeMap<u64, Node>,
     pub(super) next_node: u64,
     pub(super) names: BTreeMap<PathBuf, u64>,
@@ -26,17 +26,17 @@ pub(super) struct Disk {
     pub(super) counts: Counts,
     pub(super) dark: bool,
     pub(super) lying: bool,
-    /// Bytes of files that have room on it.
+    /// The maximum total size of the files, if limited.
     pub(super) capacity: Option<u64>,
-    /// Handles of an earlier life are dead.
+    /// The number of crashes. Handles opened before the last crash are invalid.
     pub(super) life: u64,
-    /// Numbers the writes.
+    /// The number of writes so far, used to order them.
     pub(super) written: u64,
-    /// While changes are recorded: the disk after each.
+    /// While recording, a copy of the disk after each change.
     pub(super) moments: Option<Vec<Disk>>,
 }
 
-/// How often what was done since faults were last armed.
+/// Operation counts since faults were last armed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Counts {
     pub(super) operations: u64,
@@ -46,7 +46,7 @@ pub(super) struct Counts {
     pub(super) openings: u64,
 }
 
-/// A change of names that is not durable yet.
+/// A directory change that is not yet durable.
 #[derive(Clone, Debug)]
 pub(super) struct NameChange {
     pub(super) gone: Option<PathBuf>,
@@ -54,8 +54,10 @@ pub(super) struct NameChange {
 }
 
 impl Disk {
-    /// Counts an operation. The power may go at it: whether it still had an effect is then open,
-    /// so a change is made first, and [`lit`](Self::lit) returns the error after.
+    /// Counts an operation and triggers any fault armed for it.
+    ///
+    /// An operation that is hit by a power cut may still take effect, so the caller applies its
+    /// change first and then gets the error from [`lit`](Self::lit).
     pub(super) fn operation(&mut self) -> io::Result<()> {
         self.lit()?;
         self.counts.operations += 1;
@@ -67,7 +69,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Whether the power is still there.
+    /// Fails if the power has been cut.
     pub(super) fn lit(&self) -> io::Result<()> {
         match self.dark {
             true => Err(power_cut()),
@@ -75,7 +77,7 @@ impl Disk {
         }
     }
 
-    /// Counts an operation that changes nothing, or that must not be half done.
+    /// Counts an operation that has no effect if the power is cut during it.
     pub(super) fn quiet_operation(&mut self) -> io::Result<()> {
         self.operation()?;
         self.lit()
@@ -90,7 +92,7 @@ impl Disk {
         }
     }
 
-    /// Files grow by so many bytes.
+    /// Fails if there is not enough space for files to grow by `bytes`.
     pub(super) fn take_space(&self, bytes: u64) -> io::Result<()> {
         match bytes > self.free_bytes() {
             true => Err(io::ErrorKind::StorageFull.into()),
@@ -123,12 +125,12 @@ impl Disk {
         self.next_node
     }
 
-    /// A file's bytes; of one that has no name any more, what was written since.
+    /// Returns a file by inode number. An unlinked file that was already freed starts out empty.
     pub(super) fn node(&mut self, number: u64) -> &mut Node {
         self.nodes.entry(number).or_default()
     }
 
-    /// Something has changed that a crash would find.
+    /// Records a copy of the disk, if recording. Called after each change that can affect a crash.
     pub(super) fn changed(&mut self) {
         if let Some(mut moments) = self.moments.take() {
             moments.push(self.copy());
@@ -136,14 +138,14 @@ impl Disk {
         }
     }
 
-    /// The same bytes and names, with nothing open and no faults armed.
+    /// Copies the files and directory entries, without open handles or armed faults.
     pub(super) fn copy(&self) -> Self {
         let mut copy = Self { moments: None, ..self.clone() };
         copy.calm();
         copy
     }
 
-    /// No locks, no faults.
+    /// Releases all locks and clears all faults.
     pub(super) fn calm(&mut self) {
         self.locked.clear();
         self.faults.clear();
@@ -152,8 +154,7 @@ impl Disk {
         self.lying = false;
     }
 
-    /// Makes the first so many sectors that were not synced durable, in the order in which they
-    /// were written, and takes the others back.
+    /// Makes the first `sectors` unsynced sectors durable, in write order, and reverts the rest.
     pub(super) fn keep_first(&mut self, sectors: u64) {
         let mut undos = Vec::new();
         for (number, node) in &mut self.nodes {
@@ -176,7 +177,7 @@ impl Disk {
         }
     }
 
-    /// Frees the bytes of files that have no name any more.
+    /// Frees the contents of unlinked files.
     pub(super) fn forget_nameless(&mut self) {
         let mut named: BTreeSet<u64> = self.names.values().copied().collect();
         named.extend(self.durable_names.values());

@@ -1,31 +1,31 @@
-//! The bytes of a file, and what a power cut leaves of them.
+//! The contents of a simulated file, and the effect of a power cut on them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
-/// The bytes of a file.
+/// The inode of a simulated file.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Node {
-    /// Blocks that were ever written to with anything but zeros.
+    /// The data blocks. A block is `None` if it has only ever contained zeros.
     pub(super) blocks: Vec<Option<Arc<[u8]>>>,
     pub(super) length: u64,
     pub(super) durable_length: u64,
-    /// What stood there before each write that was not synced, oldest first.
+    /// The undo records of unsynced writes, oldest first.
     pub(super) undo: Vec<Undo>,
-    /// Durable content of sectors whose later content can no longer become durable.
+    /// The durable contents of sectors whose cached contents will never be written back.
     pub(super) lost: BTreeMap<u64, Vec<u8>>,
 }
 
-/// What a write replaced, from a sector's start on.
+/// The previous contents of the sectors that a write changed.
 #[derive(Clone, Debug)]
 pub(super) struct Undo {
-    /// Which write of the disk it was.
+    /// The disk-wide sequence number of the write.
     pub(super) write: u64,
     pub(super) sector: u64,
     pub(super) sectors: u64,
-    /// `None` for zeros.
+    /// The previous bytes, or `None` if they were all zeros.
     pub(super) before: Option<Vec<u8>>,
 }
 
@@ -36,7 +36,7 @@ impl Node {
         count
     }
 
-    /// Reads whatever the blocks hold, zeros beyond them.
+    /// Reads from the blocks regardless of the file length. Missing blocks read as zeros.
     pub(super) fn read_blocks(&self, buffer: &mut [u8], offset: u64) {
         for (block, within, piece) in pieces(offset, buffer.len()) {
             let out = &mut buffer[piece];
@@ -94,7 +94,7 @@ impl Node {
         self.undo.clear();
     }
 
-    /// What a failed sync does: nothing is durable, and nothing will be written back any more.
+    /// Simulates a failed sync: dirty pages are marked clean without being written back.
     pub(super) fn mark_clean(&mut self) {
         for undo in std::mem::take(&mut self.undo) {
             for (sector, before) in undo.sectors() {
@@ -103,7 +103,7 @@ impl Node {
         }
     }
 
-    /// Only what is durable is read from here on, and what is still to be written.
+    /// Evicts clean pages, so that reads return only durable or dirty data.
     pub(super) fn drop_cached(&mut self) {
         let dirty: BTreeSet<u64> =
             self.undo.iter().flat_map(|it| it.sector..it.sector + it.sectors).collect();
@@ -119,7 +119,7 @@ impl Node {
         let mut kept = BTreeSet::new();
         for undo in std::mem::take(&mut self.undo).into_iter().rev() {
             for (sector, before) in undo.sectors() {
-                // A sector that a later write has reached is not undone by an earlier one.
+                // If a later write to this sector survived, do not undo an earlier one.
                 if kept.contains(&sector) {
                     continue;
                 }
@@ -155,12 +155,13 @@ impl Undo {
     }
 }
 
-/// Whether there are zeros only; by the line, which is much faster than by the byte.
+/// Returns `true` if all bytes are zero. Checking 64 at a time is much faster than one at a time.
 fn is_blank(bytes: &[u8]) -> bool {
     bytes.chunks(64).all(|line| line.iter().fold(0, |any, byte| any | byte) == 0)
 }
 
-/// Cuts a range at blocks: block, offset in it, and where in the caller's bytes.
+/// Splits a range at block boundaries. Yields the block index, the offset in the block, and the
+/// range in the caller's buffer.
 fn pieces(
     offset: u64,
     length: usize,
@@ -180,5 +181,5 @@ fn pieces(
 }
 
 pub(super) const SECTOR: u64 = 512;
-/// Copies of a disk share blocks until one of them writes there.
+/// The unit of copy-on-write sharing between copies of a disk.
 const BLOCK: usize = 1 << 12;

@@ -1,10 +1,13 @@
-//! A disk in memory that loses what was not synced, and fails when it is told to.
+//! An in-memory file system that simulates crashes and injected faults.
 //!
-//! **What was not synced is lost, kept or torn by the sector; names and bytes apart.** Bytes and
-//! lengths become durable by `sync_data` of their file, names by `sync_dir` of their directory, and
-//! neither implies the other. A failed sync marks the pages clean: they are read back as long as
-//! the machine runs, are lost by a power cut, and no later sync saves them unless they are written
-//! again. Blocks of zeros that were never written to take no memory.
+//! **In a crash, unsynced data is lost, kept, or torn at sector boundaries.** File contents and
+//! lengths become durable through `sync_data`, and directory entries through `sync_dir`. Neither
+//! implies the other.
+//!
+//! A failed sync marks the dirty pages clean. They remain readable until a power cut loses them,
+//! and no later sync persists them unless they are written again.
+//!
+//! Blocks that have only ever contained zeros use no memory.
 
 mod disk;
 mod file;
@@ -21,75 +24,78 @@ use self::{
 };
 use crate::wal::{Fs, FsFile};
 
-/// A file system in memory. Clones are the same disk.
+/// An in-memory file system. Clones share the same simulated disk.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryFs {
     disk: Arc<Mutex<Disk>>,
 }
 
-/// What shall go wrong. Numbers count from 1, from the moment when the fault is armed.
+/// A fault to inject.
+///
+/// The number `n` in each variant counts operations from 1, starting when the fault is armed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Fault {
-    /// This write fails; half of it is in the page cache.
+    /// The `n`th write fails after half of its data has reached the page cache.
     FailWrite(u64),
-    /// This write, and all after it, find the disk full.
+    /// The `n`th write and all later ones fail because the disk is full.
     NoSpace(u64),
-    /// This read fails.
+    /// The `n`th read fails.
     FailRead(u64),
-    /// This sync of a file fails, and its pages are marked clean.
+    /// The `n`th file sync fails, and the file's dirty pages are marked clean.
     FailSync(u64),
-    /// From this sync of a file on, all say that they worked and did nothing.
+    /// The `n`th file sync and all later ones report success without persisting anything.
     LieSync(u64),
-    /// The power goes at this operation; it and all after it fail until [`MemoryFs::crash`].
+    /// The power is cut at the `n`th operation. It and all later operations fail until
+    /// [`MemoryFs::crash`] is called.
     PowerCut(u64),
-    /// This operation, of whatever kind, fails and does nothing.
+    /// The `n`th operation of any kind fails without effect.
     Fail(u64),
-    /// This opening, and all after it, find that the process has no descriptors left. Files are
-    /// opened when they are made, and directories when they are synced.
+    /// The `n`th open and all later ones fail because the process has no file descriptors left.
+    /// Creating a file and syncing a directory also count as opens.
     NoDescriptors(u64),
 }
 
-/// What a power cut leaves of what was not synced.
+/// The unsynced changes that survive a power cut.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Keep {
-    /// Nothing of it.
+    /// No unsynced change survives.
     Nothing,
-    /// All of it.
+    /// All unsynced changes survive.
     Everything,
-    /// Each sector of 512 bytes, each length and each name at random.
+    /// Each 512-byte sector, file length and directory change survives at random.
     Random {
-        /// The same seed keeps the same.
+        /// The random seed. The same seed keeps the same changes.
         seed: u64,
     },
-    /// The first sectors of 512 bytes that were written, and the first names that were changed; a
-    /// file ends where what is kept of it does. [`MemoryFs::unsynced`] says how many there are.
+    /// The earliest 512-byte sector writes and the earliest directory changes survive. A file grows
+    /// only as far as its surviving data. [`MemoryFs::unsynced`] returns the totals.
     First {
-        /// So many sectors.
+        /// The number of sector writes to keep.
         sectors: u64,
-        /// So many changes of names.
+        /// The number of directory changes to keep.
         names: u64,
     },
 }
 
-/// What a power cut could take away.
+/// The number of changes that a power cut could lose.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Unsynced {
-    /// Sectors of 512 bytes; one that was written twice counts twice.
+    /// The number of 512-byte sector writes. A sector that was written twice counts twice.
     pub sectors: u64,
-    /// Files that were made, renamed and removed.
+    /// The number of file creations, renames and removals.
     pub names: u64,
 }
 
 impl MemoryFs {
-    /// An empty disk on which nothing fails.
+    /// Creates an empty file system with no faults armed.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Arms faults, in place of those that were armed; counting starts again.
+    /// Replaces the armed faults and resets the operation counts.
     pub fn arm(&self, faults: &[Fault]) {
         let mut disk = self.disk();
         disk.faults = faults.to_vec();
@@ -97,13 +103,15 @@ impl MemoryFs {
         disk.lying = false;
     }
 
-    /// The disk has room for so many bytes of files from now on; at first there is no end.
+    /// Limits the total size of all files to `bytes`. The default is unlimited.
     pub fn set_capacity(&self, bytes: u64) {
         self.disk().capacity = Some(bytes);
     }
 
-    /// Cuts the power and brings it back: what was not synced is lost as `keep` says, open files
-    /// are dead, locks are free, faults are disarmed.
+    /// Simulates a power cut and a restart.
+    ///
+    /// `keep` selects the unsynced changes that survive. Open handles become invalid, locks are
+    /// released, and faults are disarmed.
     pub fn crash(&self, keep: Keep) {
         let mut disk = self.disk();
         let mut random = match keep {
@@ -134,15 +142,15 @@ impl MemoryFs {
         disk.life += 1;
     }
 
-    /// What a power cut could take away now.
+    /// Returns the number of changes that a power cut could lose now.
     pub fn unsynced(&self) -> Unsynced {
         let disk = self.disk();
         let sectors = disk.nodes.values().flat_map(|node| &node.undo).map(|undo| undo.sectors);
         Unsynced { sectors: sectors.sum(), names: disk.renames.len() as u64 }
     }
 
-    /// From now on keeps a copy of the disk after each change: a write, a sync, a file that is
-    /// made, renamed or removed. These are the moments at which a crash can find it.
+    /// Starts recording a copy of the disk after each write, sync, file creation, rename and
+    /// removal. These are all the states in which a crash can occur.
     ///
     /// ```
     /// # use std::{path::Path, sync::Arc};
@@ -162,20 +170,21 @@ impl MemoryFs {
         self.disk().moments = Some(Vec::new());
     }
 
-    /// The copies since [`record`](Self::record) or since they were last taken, oldest first; with
-    /// nothing open and no faults armed.
+    /// Takes the copies made since [`record`](Self::record) or the previous call, oldest first.
+    /// They have no open handles or armed faults.
     pub fn recorded(&self) -> Vec<Self> {
         let moments = self.disk().moments.as_mut().map(std::mem::take).unwrap_or_default();
         let disk = |disk| Self { disk: Arc::new(Mutex::new(disk)) };
         moments.into_iter().map(disk).collect()
     }
 
-    /// How many operations there were since faults were armed; each is a moment for a power cut.
+    /// Returns the number of operations since faults were last armed. Each is a possible point for
+    /// a power cut.
     pub fn operations(&self) -> u64 {
         self.disk().counts.operations
     }
 
-    /// A file's bytes as they are read, or `None` when there is none.
+    /// Returns the current contents of a file, or `None` if it does not exist.
     pub fn contents(&self, path: &Path) -> Option<Vec<u8>> {
         let disk = self.disk();
         let node = disk.nodes.get(disk.names.get(path)?)?;
@@ -184,7 +193,7 @@ impl MemoryFs {
         Some(bytes)
     }
 
-    /// Puts a durable file with these bytes there, as damage or an operator would.
+    /// Durably creates or replaces a file, to simulate corruption or an operator's action.
     pub fn put(&self, path: &Path, bytes: &[u8]) {
         let mut disk = self.disk();
         let mut node = Node::default();
@@ -195,14 +204,14 @@ impl MemoryFs {
         disk.durable_names.insert(path.to_path_buf(), number);
     }
 
-    /// Takes a file away, durably; says whether there was one.
+    /// Durably removes a file. Returns `true` if it existed.
     pub fn take(&self, path: &Path) -> bool {
         let mut disk = self.disk();
         disk.durable_names.remove(path);
         disk.names.remove(path).is_some()
     }
 
-    /// A disk of its own in the same state, with nothing open and no faults armed.
+    /// Returns an independent copy of the disk, without open handles or armed faults.
     pub fn fork(&self) -> Self {
         let disk = self.disk().copy();
         Self { disk: Arc::new(Mutex::new(disk)) }
@@ -323,7 +332,7 @@ struct MemoryFile {
 }
 
 impl MemoryFile {
-    /// The disk, unless the power was cut since the file was opened.
+    /// Locks the disk. Fails if it has crashed since the file was opened.
     fn disk(&self) -> io::Result<MutexGuard<'_, Disk>> {
         let disk = self.disk.lock().unwrap_or_else(PoisonError::into_inner);
         if disk.life != self.life {
@@ -408,7 +417,7 @@ impl Drop for MemoryFile {
     }
 }
 
-/// SplitMix64.
+/// Returns the next output of a SplitMix64 generator.
 fn next_random(state: &mut u64) -> u64 {
     *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let mixed = (*state ^ (*state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
