@@ -1,4 +1,4 @@
-//! What frames say: one kind of body for each thing that members tell each other.
+//! Frame bodies: one variant for each kind of message between members.
 
 use std::collections::BTreeSet;
 
@@ -11,18 +11,18 @@ use crate::{
     proto,
 };
 
-/// What a frame says.
+/// The message in a frame.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum Body {
     Hello(Hello),
     Refused {
         reason: Refusal,
         known: Option<Pin>,
-        /// What the refused opening lacks.
+        /// The state that the rejected boot has lost.
         promise: Promise,
     },
     Raft(RaftMessage),
-    /// Length-delimited commands for the leader's next entry.
+    /// Commands forwarded to the leader for its next entry.
     Forward(Forward),
     ReadIndex {
         context: [u8; 16],
@@ -56,7 +56,7 @@ pub(crate) enum Body {
     },
     Marks {
         after: Zxid,
-        /// Ascending, and all after `after`.
+        /// Pairs of zxid and digest, in ascending order. All zxids are greater than `after`.
         items: Vec<(Zxid, u64)>,
     },
     StateAsk {
@@ -69,69 +69,69 @@ pub(crate) enum Body {
     ChangeAsk(ChangeAsk),
     ChangeRefused {
         context: [u8; 16],
-        /// `None`: not now; it may be asked for again.
+        /// The reason, or `None` if the rejection is temporary and the request can be retried.
         why: Option<ChangeRefusal>,
     },
-    /// Hand your leadership to that voter.
+    /// A request that the leader transfer leadership to the voter `to`.
     TransferAsk {
         to: NodeId,
         term: u64,
-        /// Of the same sequence as that of a [`Forward`].
+        /// A sequence number, shared with [`Forward`].
         number: u64,
     },
 }
 
-/// What a member's state comes to after an entry (docs/design/divergence.md, "Comparing").
+/// A member's state digest after applying an entry (docs/design/divergence.md, "Comparing").
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct DigestReport {
     pub(crate) index: u64,
-    /// How it is made: those of two versions tell nothing.
+    /// The version of the digest algorithm. Digests of different versions are not comparable.
     pub(crate) version: u32,
     pub(crate) digest: u64,
 }
 
-/// Commands of one member for the leader's next entry.
+/// Commands that a member forwards to the leader for its next entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Forward {
-    /// Length-delimited.
+    /// The length-delimited commands.
     pub(crate) commands: Bytes,
-    /// The leader's term: it takes them in no other.
+    /// The leader's term. The commands are accepted only in this term.
     pub(crate) term: u64,
-    /// Grows with each such frame of one opening of its sender.
+    /// A sequence number that increases with each such frame within one boot of the sender.
     pub(crate) number: u64,
 }
 
-/// A change of the membership that a member asks its leader for.
+/// A membership change request from a member to the leader.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ChangeAsk {
-    /// The content of the entry that is to be.
+    /// The data of the entry to propose.
     pub(crate) change: Bytes,
-    /// The leader's term: it takes it in no other.
+    /// The leader's term. The request is accepted only in this term.
     pub(crate) term: u64,
-    /// Of the same sequence as that of a [`Forward`].
+    /// A sequence number, shared with [`Forward`].
     pub(crate) number: u64,
-    /// Also if the voters that are heard are no majority afterwards.
+    /// Whether to proceed even if the responsive voters would no longer form a quorum.
     pub(crate) force: bool,
 }
 
-/// Why a leader does not propose a change; the node says what the numbers mean.
+/// The leader's reason for rejecting a membership change. The node interprets the numeric fields.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ChangeRefusal {
     pub(crate) reason: u32,
     pub(crate) node: u64,
     pub(crate) number: u64,
-    /// The voters that are not heard, if that is why.
+    /// The unresponsive voters, if they are the reason.
     pub(crate) silent: BTreeSet<NodeId>,
 }
 
-/// A piece of a snapshot on its way.
+/// A chunk of a snapshot transfer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Chunk {
     pub(crate) index: u64,
     pub(crate) term: u64,
     pub(crate) offset: u64,
     pub(crate) bytes: Bytes,
-    /// In the last chunk: CRC32C of the whole snapshot.
+    /// The CRC32C of the whole snapshot. Set only in the last chunk.
     pub(crate) crc: Option<u32>,
 }
 
@@ -160,7 +160,7 @@ impl Body {
         }
     }
 
-    /// An upper bound that saves the buffer from growing.
+    /// Estimates the encoded size generously, to avoid reallocating the buffer.
     pub(super) fn encoded_len(&self) -> usize {
         match self {
             Self::Raft(message) => 128 + message.entries_len() + message.context.len(),
@@ -242,7 +242,7 @@ impl Body {
         }
     }
 
-    /// What members ask of their leader, to change the membership and the leadership.
+    /// Encodes the messages for membership changes and leadership transfer.
     fn encode_of_members(&self, out: &mut Vec<u8>) {
         match self {
             Self::ChangeAsk(ChangeAsk { change, term, number, force }) => {
@@ -319,7 +319,7 @@ impl Body {
         })
     }
 
-    /// What members ask of their leader, to change the membership and the leadership.
+    /// Decodes the messages for membership changes and leadership transfer.
     fn decode_of_members(kind: u16, bytes: Bytes) -> Result<Self, FrameError> {
         Ok(match kind {
             17 => {
@@ -343,7 +343,7 @@ impl Body {
         })
     }
 
-    /// What members say when they compare and mend their states.
+    /// Decodes the messages for detecting and repairing state divergence.
     fn decode_of_states(kind: u16, bytes: Bytes) -> Result<Self, FrameError> {
         Ok(match kind {
             11 => {
@@ -382,7 +382,7 @@ fn context(bytes: &[u8]) -> Result<[u8; 16], FrameError> {
     bytes.try_into().map_err(|_| FrameError::Field { field: "context" })
 }
 
-/// Ids of 8 bytes each, no more than there can be members.
+/// Decodes a set of 8-byte member ids, limited to the maximum cluster size.
 fn nodes(bytes: &[u8]) -> Result<BTreeSet<NodeId>, FrameError> {
     let field = FrameError::Field { field: "silent" };
     if bytes.len() % 8 != 0 || bytes.len() > MEMBERS_MAX * 8 {
@@ -419,7 +419,7 @@ fn marks_from_bytes(after: Zxid, bytes: &[u8]) -> Result<Vec<(Zxid, u64)>, Frame
     Ok(items)
 }
 
-/// Marks of one frame.
+/// The maximum number of marks (per-transaction digests) in one frame.
 pub(crate) const MARKS_MAX: usize = 1_024;
-/// A zxid and a number.
+/// The encoded size of a mark: a zxid and a digest.
 const MARK_BYTES: usize = 16;

@@ -1,4 +1,4 @@
-//! The entries of the replicated log, and the hard state beside them.
+//! Raft log entries and hard state.
 
 use bytes::{Buf, Bytes};
 use prost::Message as _;
@@ -6,51 +6,51 @@ use prost::Message as _;
 use super::FrameError;
 use crate::proto;
 
-/// One entry of the replicated log.
+/// An entry of the replicated log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct LogEntry {
-    /// Its place in the log, from 1.
+    /// The index of the entry, starting at 1.
     pub index: u64,
-    /// The term of the leader that made it.
+    /// The term of the leader that created the entry.
     pub term: u64,
-    /// What it carries.
+    /// The kind of entry.
     pub kind: EntryKind,
-    /// Its content, opaque to the log.
+    /// The payload, which is opaque to the log.
     pub data: Bytes,
 }
 
 impl LogEntry {
-    /// An entry with these parts.
+    /// Creates an entry.
     pub fn new(index: u64, term: u64, kind: EntryKind, data: Bytes) -> Self {
         Self { index, term, kind, data }
     }
 }
 
-/// What a log entry carries.
+/// The kind of a log entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 #[non_exhaustive]
 pub enum EntryKind {
-    /// Commands, or nothing.
+    /// A batch of commands, or an empty entry.
     Normal,
-    /// A change of the membership.
+    /// A membership change.
     Membership,
 }
 
-/// What a member must never forget of its votes: term, vote, and how far it knew the commit.
+/// The Raft state that a member must persist: current term, vote and commit index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct HardState {
     /// The latest term that the member has seen.
     pub term: u64,
-    /// Whom it voted for in that term; 0 for nobody.
+    /// The id of the candidate that the member voted for in that term, or 0 if it has not voted.
     pub vote: u64,
-    /// The highest index that it knew to be committed.
+    /// The highest index known to be committed.
     pub commit: u64,
 }
 
 impl HardState {
-    /// A hard state with these parts.
+    /// Creates a hard state.
     pub fn new(term: u64, vote: u64, commit: u64) -> Self {
         Self { term, vote, commit }
     }
@@ -68,7 +68,7 @@ impl LogEntry {
     pub(super) fn decode_all(mut bytes: Bytes) -> Result<Vec<Self>, FrameError> {
         let mut entries = Vec::new();
         while bytes.has_remaining() {
-            // An empty record is one byte on the wire and 56 in memory: cap the count, too.
+            // An empty record takes 1 byte on the wire but 56 in memory, so limit the count too.
             if entries.len() == ENTRIES_MAX {
                 return Err(FrameError::Field { field: "number of entries" });
             }
@@ -87,5 +87,6 @@ impl LogEntry {
     }
 }
 
-/// Entries of one message: with room to grow, less than a mebibyte of them.
+/// The maximum number of entries in one message. It keeps the decoded vector below 1 MiB, including
+/// spare capacity.
 pub(crate) const ENTRIES_MAX: usize = 8_192;

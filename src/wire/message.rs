@@ -1,4 +1,4 @@
-//! Raft's messages between members, and where a snapshot stands.
+//! The wire representation of Raft messages and snapshot metadata.
 
 use bytes::{Buf, Bytes};
 use prost::{
@@ -9,10 +9,10 @@ use prost::{
 use super::{FrameError, LogEntry};
 use crate::{config::MEMBERS_MAX, proto, record::put_delimited};
 
-/// A raft message of a type that is allowed between members.
+/// A Raft message between members.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(crate) struct RaftMessage {
-    /// `eraftpb::MessageType` as a number; `consensus` knows which are allowed.
+    /// The numeric `eraftpb::MessageType`. `consensus` checks that the type is allowed.
     pub(crate) kind: u32,
     pub(crate) term: u64,
     pub(crate) log_term: u64,
@@ -26,18 +26,18 @@ pub(crate) struct RaftMessage {
     pub(crate) context: Bytes,
     pub(crate) priority: i64,
     pub(crate) request_snapshot: u64,
-    /// Of a leader: up to here its log is on its disk.
+    /// In a leader's message, the index up to which its log is durable.
     pub(crate) durable: u64,
 }
 
-/// Where a snapshot stands in the log, and the voters and learners at that point.
+/// The index and term of a snapshot, and the voters and learners at that index.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct SnapshotMeta {
     pub(crate) index: u64,
     pub(crate) term: u64,
-    /// Ascending.
+    /// The voter ids, in ascending order.
     pub(crate) voters: Vec<u64>,
-    /// Ascending.
+    /// The learner ids, in ascending order.
     pub(crate) learners: Vec<u64>,
 }
 
@@ -46,7 +46,7 @@ impl RaftMessage {
         self.entries.iter().map(|entry| entry.data.len() + 40).sum()
     }
 
-    /// Writes the entries straight into the frame, so that their data is copied once.
+    /// Encodes the message, writing entries directly into `out` so that their data is copied once.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         let record = proto::RaftRecord {
             kind: self.kind,
@@ -129,5 +129,5 @@ fn ids_from_bytes(bytes: &[u8]) -> Result<Vec<u64>, FrameError> {
     Ok(bytes.chunks_exact(8).map(|mut id| id.get_u64_le()).collect())
 }
 
-/// The number of `RaftRecord.entries` in proto/quorate.proto.
+/// The field number of `RaftRecord.entries` in proto/quorate.proto.
 const RAFT_ENTRIES_TAG: u32 = 7;

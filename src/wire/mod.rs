@@ -1,6 +1,6 @@
-//! Frames between members, and their codec.
+//! The frames that members exchange, and their codec.
 //!
-//! A frame is a fixed header and a body. Everything in it is checked before anything acts on it;
+//! A frame consists of a fixed-size header and a body. It is fully validated before it is used, and
 //! bytes from a peer never reach raft's own protobuf parser.
 //!
 //! ```text
@@ -33,7 +33,7 @@ use crate::{
     release::Release,
 };
 
-/// A checked frame.
+/// A validated frame.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Frame {
     pub(crate) cluster: ClusterId,
@@ -43,50 +43,50 @@ pub(crate) struct Frame {
     pub(crate) body: Body,
 }
 
-/// Why bytes are not a frame.
+/// An error from decoding a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum FrameError {
-    /// The bytes end too early, or go on after the body.
+    /// The frame is truncated or has trailing bytes.
     #[error("a frame of {expected} bytes came as {actual} bytes")]
     Length {
-        /// What the header asks for.
+        /// The length declared by the header, or the header size if the header itself is truncated.
         expected: usize,
-        /// What came.
+        /// The number of bytes received.
         actual: usize,
     },
-    /// The bytes are longer than any frame.
+    /// The frame exceeds the maximum length.
     #[error("a frame has at most {max} bytes, not {actual}")]
     TooLong {
-        /// What came.
+        /// The number of bytes received.
         actual: usize,
-        /// The limit.
+        /// The maximum length.
         max: usize,
     },
-    /// The first bytes are not those of a frame.
+    /// The frame does not start with the magic number.
     #[error("the bytes do not start with a frame's magic")]
     Magic,
-    /// The sender speaks another version of the format.
+    /// The frame has an unsupported format version.
     #[error("the frame has format version {actual}; this release speaks {}", FRAME_VERSION)]
     Version {
-        /// Its version.
+        /// The version in the frame.
         actual: u16,
     },
     /// The checksum does not match.
     #[error("the frame's checksum does not match its bytes")]
     Checksum,
-    /// A field has a value that it cannot have.
+    /// A field has an invalid value.
     #[error("the frame's field `{field}` is not valid")]
     Field {
-        /// The field.
+        /// The name of the field.
         field: &'static str,
     },
 }
 
 impl Frame {
-    /// The bytes of this frame, copied once.
+    /// Encodes the frame, copying its payload once.
     pub(crate) fn encode(&self) -> Bytes {
-        // Numbers go byte by byte into it, which costs a `BytesMut` several times as much.
+        // Varints are written byte by byte, which is several times slower with a `BytesMut`.
         let mut out = Vec::with_capacity(HEADER_BYTES + self.body.encoded_len());
         out.put_slice(MAGIC);
         out.put_u16_le(FRAME_VERSION);
@@ -106,7 +106,7 @@ impl Frame {
         out.into()
     }
 
-    /// Checks bytes from a peer; `bytes_max` is the longest frame allowed.
+    /// Decodes and validates a frame from a peer, rejecting frames longer than `bytes_max`.
     pub(crate) fn decode(bytes: &Bytes, bytes_max: usize) -> Result<Self, FrameError> {
         let actual = bytes.len();
         if actual > bytes_max {
@@ -154,20 +154,20 @@ fn checksum(frame: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&frame[..HEADER_BYTES - 4]), &frame[HEADER_BYTES..])
 }
 
-/// Bytes before the body.
+/// The size of the frame header.
 pub(crate) const HEADER_BYTES: usize = 80;
-/// No member sends a longer frame, whatever its limits are; they may differ from the receiver's.
-/// It is one command, and what stands around it in a frame of its leader.
+/// The maximum frame size under any configuration, since sender and receiver may have different
+/// limits. It fits the largest command plus the overhead of a leader's frame.
 pub(crate) const FRAME_BYTES_MAX: usize = COMMAND_BYTES_MAX + 16 * RECORD_BYTES;
-/// The longest command: the largest of the first release, with as many guards and operations as
-/// there can be.
+/// The maximum command size: the largest command of the first release, with the maximum number of
+/// guards and operations.
 pub(crate) const COMMAND_BYTES_MAX: usize =
     COMMAND_NAMES_MAX + (Txn::GUARDS_MAX + TXN_OPS_MAX as usize) * RECORD_BYTES;
-/// What a command names and brings along: payloads, and guards and operations on the longest paths
-/// of the first release; a list names up to three.
+/// The maximum size of the payloads and paths in a command. It allows three paths (as in a list
+/// operation) of the first release's maximum length for each guard and operation.
 pub(crate) const COMMAND_NAMES_MAX: usize = SIZE_BYTES_MAX
     + (Txn::GUARDS_MAX + Release::FIRST_TXN_OPS_MAX) * 3 * Release::FIRST_PATH_BYTES_MAX;
-/// What stands around a field or a record at most.
+/// An upper bound on the encoding overhead of a field or a record.
 const RECORD_BYTES: usize = 128;
 /// The version of the frame format.
 pub(crate) const FRAME_VERSION: u16 = 1;

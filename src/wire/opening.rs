@@ -1,4 +1,4 @@
-//! Greetings: who a store is, what its opening starts from, and what it was heard to promise
+//! The handshake between members, which detects wiped and rolled-back stores
 //! (docs/design/identity.md, "Greetings").
 
 use bytes::{Buf, Bytes};
@@ -12,7 +12,7 @@ use crate::{
     release::Release,
 };
 
-/// Who a store is, and what it knows of the others.
+/// A handshake message, with the sender's initial state and its knowledge of the other stores.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Hello {
     pub(crate) bootstrap: u32,
@@ -21,58 +21,59 @@ pub(crate) struct Hello {
     pub(crate) pins: Vec<Pin>,
     pub(crate) reply: bool,
     pub(crate) opening: Opening,
-    /// The store that the sender's log names for whom it greets.
+    /// The receiver's store id, according to the sender's log.
     pub(crate) receiver: Option<StoreId>,
-    /// What the sender runs.
+    /// The release that the sender runs.
     pub(crate) release: Release,
-    /// Its disk has no room for more.
+    /// Whether the sender's disk is full.
     pub(crate) disk_full: bool,
-    /// If the sender does not hear [`receiver`](Self::receiver): since when it is a member, in ms
-    /// since 1970. Else 0.
+    /// If the sender is not hearing from [`receiver`](Self::receiver), the time at which the sender
+    /// became a member, in milliseconds since the Unix epoch. Otherwise 0.
     pub(crate) member_since_ms: u64,
-    /// Among founders: whether the receiver has told the sender of the very stores in `pins`.
+    /// Between founders, whether the receiver has reported exactly the stores in `pins` to the
+    /// sender.
     pub(crate) agrees: bool,
 }
 
-/// What an opening of a store starts from.
+/// The state of a store at the start of a boot.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Opening {
     pub(crate) before: Openings,
     pub(crate) term: u64,
-    /// In that term; 0 for nobody.
+    /// The vote in `term`, or 0 if there is none.
     pub(crate) vote: u64,
     pub(crate) last_index: u64,
-    /// A tail was cut off that may have been acknowledged.
+    /// Whether recovery truncated a log tail that may have been acknowledged.
     pub(crate) recovering: bool,
 }
 
-/// The earlier openings of a store.
+/// The recent boots of a store.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Openings {
-    /// Oldest first.
+    /// The earlier boots, oldest first.
     pub(crate) earlier: Vec<Boot>,
-    /// From this boot counter on none that has spoken is missing.
+    /// The boot counter from which `earlier` includes every boot that sent a message.
     pub(crate) since: u64,
 }
 
-/// What a member has told a peer that it has on its disk.
+/// The state that a member's messages to a peer have shown to be durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Promise {
     pub(crate) term: u64,
-    /// Whom it voted for in that term, if that is known; or 0.
+    /// The member's vote in `term`, or 0 if unknown.
     pub(crate) vote: u64,
-    /// The last entry that it acknowledged in that term; or 0.
+    /// The index of the last entry that the member acknowledged in `term`, or 0.
     pub(crate) index: u64,
 }
 
-/// A member's store and the newest opening that was seen of it.
+/// The store that a member is known to use, and the latest boot seen from it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Pin {
     pub(crate) node: NodeId,
     pub(crate) incarnation: Incarnation,
 }
 
-/// Why a member does not listen to another.
+/// The reason why a member rejects messages from a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub(crate) enum Refusal {
     Wiped,
@@ -156,7 +157,7 @@ impl Openings {
         self.earlier.iter().flat_map(both).flatten().collect::<Vec<u8>>().into()
     }
 
-    /// `None` if they are none, or too many.
+    /// Decodes the list. Returns `None` if it is malformed or too long.
     pub(crate) fn from_bytes(mut bytes: &[u8], since: u64) -> Option<Self> {
         if bytes.len() % 16 != 0 || bytes.len() > EARLIER_MAX * 16 {
             return None;
@@ -168,7 +169,7 @@ impl Openings {
         Some(Self { earlier, since })
     }
 
-    /// An earlier opening is known, and the oldest is forgotten if there are many.
+    /// Records an earlier boot, evicting the oldest if the list is full.
     pub(crate) fn push(&mut self, boot: Boot) {
         self.earlier.push(boot);
         if self.earlier.len() > EARLIER_MAX {
@@ -176,8 +177,8 @@ impl Openings {
         }
     }
 
-    /// Whether the opening `own`, which follows these, comes after `known`, or is it, as far as it
-    /// can be said.
+    /// Returns `true` if `own`, the boot that follows this list, is `known` or descends from it. A
+    /// boot that is too old to be in the list is assumed to be an ancestor.
     pub(crate) fn descends(&self, own: Boot, known: Boot) -> bool {
         own == known
             || self.earlier.contains(&known)
@@ -186,8 +187,10 @@ impl Openings {
 }
 
 impl Promise {
-    /// Whether an opening starts without it. What is promised in a term is not taken back in it,
-    /// and terms only grow: so nothing else is to be compared.
+    /// Returns `true` if a store that boots with `opening` has lost this state.
+    ///
+    /// Votes and acknowledgements are never retracted within a term, and terms only increase, so
+    /// they need to be compared only if the terms are equal.
     pub(crate) fn is_lost(&self, opening: &Opening) -> bool {
         let Self { term, vote, index } = *self;
         let voted_otherwise = vote != 0 && vote != opening.vote;
@@ -216,8 +219,11 @@ impl Pin {
         })
     }
 
-    /// Reads length-delimited pins. They are of the members, and of some whose removal is not known
-    /// yet; each takes 20 bytes at least, so that the bytes bound their number.
+    /// Decodes length-delimited pins.
+    ///
+    /// The count is not limited to the cluster size, because the list may include members whose
+    /// removal the sender has not seen. Each pin takes at least 20 bytes, so the input size bounds
+    /// the count.
     pub(crate) fn decode_all(mut bytes: Bytes) -> Result<Vec<Self>, FrameError> {
         let mut pins = Vec::with_capacity(bytes.len() / PIN_BYTES_MIN);
         while bytes.has_remaining() {
@@ -252,8 +258,8 @@ impl Refusal {
     }
 }
 
-/// Earlier openings that are known of a store. One that was rolled back has to be started so often
-/// before a peer tells it that it was.
+/// The number of earlier boots that a store remembers. A rolled-back store goes undetected only if
+/// it boots more often than this before a peer rejects it.
 const EARLIER_MAX: usize = 16;
-/// A pin behind its length: a store of 16 bytes, and a node.
+/// The minimum encoded size of a pin: a length prefix, a 16-byte store id and a node id.
 const PIN_BYTES_MIN: usize = 1 + 2 + 16 + 2;
