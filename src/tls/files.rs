@@ -1,4 +1,4 @@
-//! Certificates in PEM files, read again when they have changed.
+//! Loading certificates from PEM files, and detecting changes to the files.
 
 use std::{
     fs,
@@ -23,7 +23,7 @@ pub(super) struct PemFiles {
     certificate: PathBuf,
     key: PathBuf,
     authorities: PathBuf,
-    /// As they were when they were read last.
+    /// The modification time and length of each file when it was last read.
     seen: Mutex<[Option<(SystemTime, u64)>; 3]>,
 }
 
@@ -45,7 +45,7 @@ impl PemFiles {
         })
     }
 
-    /// Makes configurations of what the files hold.
+    /// Reads the files and builds the client and server configurations.
     pub(super) fn read(&self) -> Result<Current, TlsError> {
         *self.seen.lock() = self.look();
         let unfit = |why: String| TlsError::Certificate { path: self.certificate.clone(), why };
@@ -70,7 +70,7 @@ impl PemFiles {
             .with_root_certificates(Arc::clone(&authorities))
             .with_client_auth_cert(chain.clone(), key.clone_key());
         let mut client = client.map_err(|error| unfit(error.to_string()))?;
-        // Each connection looks at the certificates anew.
+        // Disable session resumption, so that every connection verifies certificates.
         client.resumption = Resumption::disabled();
         let server = |open: bool| {
             let verifier = WebPkiClientVerifier::builder_with_provider(
@@ -100,8 +100,10 @@ impl PemFiles {
     }
 }
 
-/// Unlike others it needs no tools to be built. Later releases of `rustls` advise against it, as it
-/// has no algorithms that withstand quantum computers: whoever wants them installs a provider.
+/// Returns the `ring` provider, which unlike the alternatives needs no extra build tools.
+///
+/// Later `rustls` releases discourage it because it has no post-quantum algorithms. Applications
+/// that need them can install another provider.
 #[allow(deprecated, reason = "only some releases of rustls say so")]
 fn own_provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())

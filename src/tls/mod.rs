@@ -1,4 +1,4 @@
-//! Certificates: who a member or a server is, and whom it trusts.
+//! TLS certificates and trusted certificate authorities (CAs) for members and servers.
 //!
 //! ```no_run
 //! use quorate::{tcp::TcpOptions, tls::{Certificates, MemberCertificates}};
@@ -9,9 +9,11 @@
 //! # Ok::<(), quorate::tls::TlsError>(())
 //! ```
 //!
-//! New files are taken up while the member runs, within a minute; connections that stand stay.
-//! TLS 1.2 and 1.3 are spoken, by `rustls` with its `ring` provider, unless the application has
-//! installed another one.
+//! Changed certificate files are reloaded within a minute while the member runs. Established
+//! connections are not affected.
+//!
+//! TLS 1.2 and 1.3 are supported through `rustls`. The `ring` crypto provider is used unless the
+//! application has installed another default provider.
 
 mod files;
 mod renewal;
@@ -40,33 +42,33 @@ use thiserror::Error;
 use self::files::PemFiles;
 pub(crate) use self::{renewal::Renewal, subject::subject};
 
-/// A certificate with its key, and the authorities whose certificates are taken.
+/// A certificate, its private key, and the CAs trusted to sign the certificates of peers.
 #[derive(Clone, Debug)]
 pub struct Certificates {
     files: Option<Arc<PemFiles>>,
     current: Arc<Mutex<Current>>,
 }
 
-/// What new connections use.
+/// The TLS configuration for new connections.
 #[derive(Clone)]
 pub(crate) struct Current {
     client: Arc<ClientConfig>,
-    /// Takes nobody without a certificate.
+    /// The server configuration that requires a client certificate.
     server: Arc<ServerConfig>,
-    /// Takes clients without a certificate, too.
+    /// The server configuration in which a client certificate is optional.
     open_server: Arc<ServerConfig>,
     ends_at: Option<SystemTime>,
-    /// The certificate, if it came from a file.
+    /// The leaf certificate, if it was loaded from a file.
     own: Option<CertificateDer<'static>>,
 }
 
 impl Certificates {
-    /// Reads three PEM files: a certificate with those between it and the authority, its key, and
-    /// the authorities.
+    /// Loads three PEM files: the certificate followed by any intermediates, its private key, and
+    /// the trusted CA certificates.
     ///
     /// # Errors
     ///
-    /// [`TlsError`] names the file, and what is wrong with it.
+    /// Returns a [`TlsError`] that identifies the file and the problem.
     pub fn from_files(
         certificate: impl AsRef<Path>,
         key: impl AsRef<Path>,
@@ -77,24 +79,27 @@ impl Certificates {
         Ok(Self { files: Some(Arc::new(files)), current })
     }
 
-    /// Takes configurations of `rustls`, for what files cannot say: `client` for connections that
-    /// are made from here, and `server` for those that come. A member's must ask for a certificate.
+    /// Uses custom `rustls` configurations, for settings that PEM files cannot express.
+    ///
+    /// `client` is used for outgoing connections and `server` for incoming ones. On a member,
+    /// `server` must request a client certificate.
     pub fn from_configs(client: Arc<ClientConfig>, server: Arc<ServerConfig>) -> Self {
         let open_server = Arc::clone(&server);
         let current = Current { client, server, open_server, ends_at: None, own: None };
         Self { files: None, current: Arc::new(Mutex::new(current)) }
     }
 
-    /// When the certificate ends, if it came from a file.
+    /// Returns the expiry time of the certificate, if it was loaded from a file.
     pub fn ends_at(&self) -> Option<SystemTime> {
         self.current.lock().ends_at
     }
 
-    /// Takes up new files, if there are some. To be called where it delays nobody.
+    /// Reloads the files if they have changed, and returns whether it did. This blocks, so it must
+    /// not be called on the event loop.
     ///
     /// # Errors
     ///
-    /// Those of [`from_files`](Self::from_files): what was read before stays in use.
+    /// Fails like [`from_files`](Self::from_files). The previous certificates then remain in use.
     pub(crate) fn reload(&self) -> Result<bool, TlsError> {
         let Some(files) = self.files.as_ref().filter(|files| files.have_changed()) else {
             return Ok(false);
@@ -104,21 +109,21 @@ impl Certificates {
         Ok(true)
     }
 
-    /// The side that is connected to; `open` takes clients without a certificate, too.
+    /// Creates a server-side TLS session. If `open` is set, a client certificate is optional.
     pub(crate) fn accept(&self, open: bool) -> io::Result<Connection> {
         let current = self.current.lock().clone();
         let config = if open { current.open_server } else { current.server };
         ServerConnection::new(config).map(Connection::from).map_err(io::Error::other)
     }
 
-    /// The side that connects to somebody of this name.
+    /// Creates a client-side TLS session that expects the server to be called `name`.
     pub(crate) fn connect(&self, name: ServerName<'static>) -> io::Result<ClientConnection> {
         let config = Arc::clone(&self.current.lock().client);
         ClientConnection::new(config, name).map_err(io::Error::other)
     }
 }
 
-/// Whether both take up the same files, or are clones of each other.
+/// Two values are equal if they are clones of the same original, and so reload together.
 impl PartialEq for Certificates {
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.current, &other.current)
@@ -133,7 +138,7 @@ impl fmt::Debug for Current {
     }
 }
 
-/// Certificates with which the members of one cluster know each other.
+/// The certificates with which the members of a cluster authenticate each other.
 #[derive(Clone, Debug)]
 pub struct MemberCertificates {
     certificates: Certificates,
@@ -141,12 +146,14 @@ pub struct MemberCertificates {
 }
 
 impl MemberCertificates {
-    /// A member's certificate has the name `member.CLUSTER` among its DNS names, which no client's
-    /// may have: else a client could pose as a member.
+    /// Uses `certificates` to authenticate the members of `cluster`.
+    ///
+    /// Every member's certificate must have `member.CLUSTER` among its DNS names. Client
+    /// certificates must not have that name, or a client could impersonate a member.
     ///
     /// # Errors
     ///
-    /// [`TlsError::Name`] when a certificate cannot name the cluster.
+    /// Returns [`TlsError::Name`] if `cluster` cannot be used in a DNS name.
     pub fn new(certificates: Certificates, cluster: &str) -> Result<Self, TlsError> {
         let name = ServerName::try_from(format!("member.{cluster}"));
         match name {
@@ -163,42 +170,43 @@ impl MemberCertificates {
         self.certificates.connect(self.name.clone()).map(Connection::from)
     }
 
-    /// The name of members, if its own certificate lacks it.
+    /// Returns the DNS name required of members if this member's own certificate lacks it.
     pub(crate) fn missing_name(&self) -> Option<String> {
         let own = self.certificates.current.lock().own.clone()?;
         (!self.is_member(&own)).then(|| self.name.to_str().into_owned())
     }
 
-    /// Whether this certificate, which an authority has signed, is a member's.
+    /// Returns `true` if `certificate` has the DNS name of a member. Its chain must already have
+    /// been verified.
     pub(crate) fn is_member(&self, certificate: &CertificateDer<'_>) -> bool {
         let parsed = ParsedCertificate::try_from(certificate);
         parsed.is_ok_and(|it| verify_server_name(&it, &self.name).is_ok())
     }
 }
 
-/// Why certificates cannot be used.
+/// An error from loading or configuring certificates.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum TlsError {
-    /// A file cannot be read, or holds no PEM of the right kind.
+    /// A file cannot be read, or does not contain the expected kind of PEM data.
     #[error("{} holds no {what}: {why}", path.display())]
     File {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What was looked for.
+        /// The expected contents.
         what: &'static str,
-        /// What was found.
+        /// The underlying error.
         why: String,
     },
-    /// The certificate, the key and the authorities do not fit.
+    /// A certificate is invalid, or cannot be used with the given key and CAs.
     #[error("the certificate in {} cannot be used: {why}", path.display())]
     Certificate {
-        /// Its file.
+        /// The path of the certificate file.
         path: PathBuf,
-        /// What is wrong.
+        /// The underlying error.
         why: String,
     },
-    /// A certificate cannot have this name.
+    /// The cluster name cannot be used in a certificate's DNS name.
     #[error(
         "a certificate cannot name the cluster `{cluster}`: use letters, digits, `-` and `.` alone"
     )]

@@ -1,4 +1,4 @@
-//! New certificates taken up while connections are served, and a word before the old ones end.
+//! Reloading certificates at run time, and warning before they expire.
 
 use std::time::{Duration, SystemTime};
 
@@ -10,7 +10,7 @@ use crate::{
     time::Now,
 };
 
-/// Looks after the files of certificates, on a thread of its own.
+/// A periodic task that reloads changed certificate files on a background thread.
 #[derive(Debug)]
 pub(crate) struct Renewal {
     certificates: Certificates,
@@ -26,7 +26,7 @@ impl Renewal {
         Self { certificates, logger, looks_at, look: None, warns_at }
     }
 
-    /// Takes time. Returns when it is to go on.
+    /// Runs any reload or expiry check that is due, and returns the time of the next reload check.
     pub(crate) fn tick(&mut self, now: Duration, wall: Now, bell: &Bell) -> Duration {
         let logger = &self.logger;
         match self.look.as_mut().and_then(Errand::take) {

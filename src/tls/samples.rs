@@ -1,4 +1,4 @@
-//! Authorities and certificates for tests, as files.
+//! Generation of CA and certificate files for tests.
 #![expect(clippy::disallowed_methods, reason = "certificates are read from files")]
 
 use std::{fs, path::PathBuf};
@@ -9,7 +9,7 @@ use rcgen::{
 };
 use tempfile::TempDir;
 
-/// Signs certificates.
+/// A certificate authority for tests.
 pub(crate) struct Authority {
     dir: TempDir,
     issuer: Issuer<'static, KeyPair>,
@@ -26,8 +26,8 @@ impl Authority {
         Self { dir, issuer: Issuer::new(params, key) }
     }
 
-    /// Puts a new certificate for these names into the files of this subject: that, its key, and
-    /// the authority's.
+    /// Issues a certificate for `names` and writes it to the files of `subject`. Returns the paths
+    /// of the certificate, its key and the CA certificate.
     pub(crate) fn write(&self, names: &[&str], subject: &str, last_year: i32) -> [PathBuf; 3] {
         let names: Vec<String> = names.iter().map(|it| (*it).to_owned()).collect();
         let mut params = CertificateParams::new(names).expect("sound names");

@@ -1,7 +1,8 @@
-//! What a certificate says, read without a copy: nobody makes this side allocate by a length.
+//! Parsing of a certificate's subject and expiry. The parser borrows its input, so a length field
+//! from a peer cannot trigger an allocation.
 //!
-//! Whom it names is written as Java writes it (`X500Principal.getName()`), so that lists of rights
-//! which were made for Apache's servers match.
+//! The subject is formatted like Java's `X500Principal.getName()`, so that ACLs written for Apache
+//! ZooKeeper match.
 
 use std::{
     fmt::Write as _,
@@ -14,7 +15,7 @@ use der::{
 };
 use rustls::pki_types::CertificateDer;
 
-/// The subject of a certificate; `None` if it cannot be read.
+/// Returns the subject of a certificate, or `None` if it cannot be parsed.
 pub(crate) fn subject(certificate: &CertificateDer<'_>) -> Option<String> {
     let [_, subject] = validity_and_subject(certificate)?;
     let names: Option<Vec<String>> = parts(subject)
@@ -28,7 +29,7 @@ pub(crate) fn subject(certificate: &CertificateDer<'_>) -> Option<String> {
     Some(names.join(","))
 }
 
-/// When a certificate ends.
+/// Returns the expiry time of a certificate.
 pub(super) fn ends_at(certificate: &CertificateDer<'_>) -> Option<SystemTime> {
     let [validity, _] = validity_and_subject(certificate)?;
     let end = parts(validity).nth(1)??;
@@ -41,13 +42,14 @@ pub(super) fn ends_at(certificate: &CertificateDer<'_>) -> Option<SystemTime> {
 
 fn validity_and_subject<'a>(certificate: &'a CertificateDer<'_>) -> Option<[AnyRef<'a>; 2]> {
     let signed = parts(AnyRef::from_der(certificate).ok()?).next()??;
-    // A version stands first, or nothing, and then number, algorithm and issuer.
+    // Skip the optional version, then the serial number, signature algorithm and issuer.
     let has_version = parts(signed).next()??.tag().is_context_specific();
     let mut parts = parts(signed).skip(usize::from(has_version) + 3);
     Some([parts.next()??, parts.next()??])
 }
 
-/// What stands in a sequence or a set; `None` where it cannot be read, and then no more.
+/// Iterates over the elements of a DER sequence or set. Yields `None` for a malformed element, and
+/// then stops.
 fn parts(value: AnyRef<'_>) -> impl Iterator<Item = Option<AnyRef<'_>>> {
     let mut reader = SliceReader::new(value.value()).ok();
     std::iter::from_fn(move || {
@@ -101,7 +103,7 @@ fn escaped(text: &str) -> String {
     escaped
 }
 
-/// Those that RFC 2253 has a word for.
+/// The attribute types that have a keyword in RFC 2253.
 const KEYWORDS: [(&str, &str); 9] = [
     ("2.5.4.3", "CN"),
     ("2.5.4.6", "C"),
