@@ -1,15 +1,16 @@
-//! What was logged of whom: nobody fills a log by knocking.
+//! Rate limiting for connection warnings, so that remote hosts cannot flood the log.
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
-/// Complaints of the last minute.
+/// The warnings logged in the last minute, by address and message.
 #[derive(Debug, Default)]
 pub(crate) struct Complaints {
     said: BTreeMap<(IpAddr, String), Duration>,
 }
 
 impl Complaints {
-    /// Whether this is to be said now: it was not said of this address within a minute.
+    /// Returns `true`, and records the warning, if it should be logged: it was not logged for this
+    /// address in the last minute, and the overall limit has not been reached.
     pub(crate) fn is_due(&mut self, of: IpAddr, what: String, now: Duration) -> bool {
         self.said.retain(|_, said_at| now.saturating_sub(*said_at) < MINUTE);
         let is_due =
@@ -22,7 +23,7 @@ impl Complaints {
 }
 
 const MINUTE: Duration = Duration::from_secs(60);
-/// In a minute, whoever they are about.
+/// The maximum number of warnings per minute, across all addresses.
 const COMPLAINTS_MAX: usize = 256;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Work that blocks, done beside a loop: the system takes as long as it likes.
+//! Blocking tasks, which run off the event loop because they can take arbitrarily long.
 
 use std::{
     fmt, io,
@@ -10,18 +10,18 @@ use parking_lot::Mutex;
 
 use super::Bell;
 
-/// What a thread of its own finds out.
+/// A handle to a blocking task that runs on its own thread.
 pub(crate) struct Errand<T> {
     found: Arc<Mutex<Option<T>>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl<T: Send + 'static> Errand<T> {
-    /// Begins, and rings when it is done.
+    /// Runs `work` on a new thread, and wakes the service through `bell` when it finishes.
     ///
     /// # Errors
     ///
-    /// What the system says when it has no thread left.
+    /// Fails if the thread cannot be spawned.
     pub(crate) fn start(
         bell: &Bell,
         work: impl FnOnce() -> T + Send + 'static,
@@ -37,11 +37,12 @@ impl<T: Send + 'static> Errand<T> {
         Ok(Self { found, thread: Some(thread) })
     }
 
-    /// What was found, once.
+    /// Takes the result. Returns `None` if the task is still running or the result was already
+    /// taken.
     pub(crate) fn take(&mut self) -> Option<T> {
         let found = self.found.lock().take()?;
         if let Some(thread) = self.thread.take() {
-            // It has nothing more to do.
+            // The thread is about to exit, so this does not block for long.
             let _ = thread.join();
         }
         Some(found)
@@ -54,5 +55,5 @@ impl<T> fmt::Debug for Errand<T> {
     }
 }
 
-/// Nothing here recurses or keeps large values on the stack.
+/// The stack size of a task. Tasks do not recurse or keep large values on the stack.
 const STACK_BYTES: usize = 512 << 10;

@@ -1,7 +1,7 @@
-//! A thread that waits for many sockets at once, and gives each service its turns.
+//! An event loop that polls many sockets on one thread and runs the services that own them.
 //!
-//! Invariants: no news is lost between a look at what there is to do and the wait for more; nobody
-//! pays for waking a loop that is awake.
+//! Invariants: no wakeup is lost between checking for work and going to sleep, and waking a loop
+//! that is already awake costs no system call.
 #![expect(clippy::disallowed_methods, reason = "this room waits for sockets, with real deadlines")]
 
 use std::{
@@ -20,29 +20,30 @@ use std::{
 use mio::{Events, Interest, Poll, Registry, Token, event::Event, event::Source};
 use parking_lot::Mutex;
 
-/// A protocol with its sockets.
+/// A protocol handler that owns sockets on an event loop.
 ///
-/// The first turn comes by itself. Its sockets may be ready from before: nobody tells of that.
+/// The loop runs the first turn without waiting for an event. Sockets that were already ready may
+/// not get an event.
 pub(crate) trait Service: Send {
-    /// There is news of the socket that was registered with this number.
+    /// Handles a readiness event for the socket registered under `number`.
     fn notice(&mut self, number: usize, event: &Event);
 
-    /// Does a bounded part of what there is to do.
+    /// Performs a bounded amount of pending work.
     fn turn(&mut self) -> After;
 }
 
-/// What a service wants after its turn.
+/// The schedule for a service's next turn.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum After {
-    /// Another turn at once.
+    /// Run again immediately.
     Again,
-    /// Another turn after this time, unless there is news before.
+    /// Run again after this delay, or earlier on an event or a wakeup.
     Within(Duration),
-    /// No further turn: it is dropped.
+    /// The service has finished and is dropped.
     Over,
 }
 
-/// Runs services on the thread that has it.
+/// An event loop that runs services on the thread that owns it.
 pub(crate) struct EventLoop {
     poll: Poll,
     events: Events,
@@ -50,13 +51,13 @@ pub(crate) struct EventLoop {
     shared: Arc<Shared>,
 }
 
-/// A way to a loop for other threads.
+/// A handle for accessing an event loop from other threads.
 #[derive(Clone, Debug)]
 pub(crate) struct LoopHandle {
     shared: Arc<Shared>,
 }
 
-/// Where a service stands on a loop: there it registers its sockets.
+/// A service's registration with an event loop, through which it registers its sockets.
 #[derive(Debug)]
 pub(crate) struct Place {
     registry: Registry,
@@ -64,7 +65,7 @@ pub(crate) struct Place {
     bell: Bell,
 }
 
-/// Asks for a turn of one service.
+/// A waker that schedules a turn for one service.
 #[derive(Clone, Debug)]
 pub(crate) struct Bell {
     state: Arc<BellState>,
@@ -79,7 +80,7 @@ struct BellState {
 struct Seat {
     service: Box<dyn Service>,
     bell: Bell,
-    /// There was news, or there is more to do.
+    /// Whether the service has received an event or has work left.
     is_due: bool,
     due_at: Instant,
 }
@@ -88,25 +89,25 @@ struct Seat {
 struct Shared {
     registry: Registry,
     waker: mio::Waker,
-    /// It waits, or is about to.
+    /// Whether the loop is blocked in `poll`, or is about to be.
     asleep: AtomicBool,
     newcomers: Mutex<Newcomers>,
 }
 
 #[derive(Default)]
 struct Newcomers {
-    /// A bit for each seat that is taken.
+    /// A bitmap of the occupied service slots.
     taken: u64,
     waiting: Vec<(usize, Seat)>,
     closed: bool,
 }
 
 impl EventLoop {
-    /// A loop without services.
+    /// Creates an event loop without services.
     ///
     /// # Errors
     ///
-    /// What the system says when it has no descriptor left.
+    /// Fails if no file descriptors are available.
     pub(crate) fn new() -> io::Result<Self> {
         let poll = Poll::new()?;
         let shared = Shared {
@@ -119,11 +120,11 @@ impl EventLoop {
         Ok(Self { poll, events, seats: BTreeMap::new(), shared: Arc::new(shared) })
     }
 
-    /// Runs one service on a thread of its own, until it is over.
+    /// Runs a single service on a new thread until the service finishes.
     ///
     /// # Errors
     ///
-    /// Those of `make`, and what the system says when it has no thread or descriptor left.
+    /// Fails if `make` fails, or if no threads or file descriptors are available.
     pub(crate) fn spawn(
         name: String,
         make: impl FnOnce(Place) -> io::Result<Box<dyn Service>>,
@@ -144,7 +145,7 @@ impl EventLoop {
         LoopHandle { shared: Arc::clone(&self.shared) }
     }
 
-    /// Serves the sockets until there is news for whoever runs the loop, at most for `timeout`.
+    /// Runs the services until `has_news` reports work for the caller, or `timeout` elapses.
     pub(crate) fn serve_until(&mut self, timeout: Duration, has_news: impl Fn() -> bool) {
         let start = Instant::now();
         self.serve();
@@ -158,7 +159,7 @@ impl EventLoop {
         }
     }
 
-    /// Gives each service a turn that has something to do.
+    /// Runs one turn of each service that is due.
     fn serve(&mut self) {
         self.seat_newcomers();
         let now = Instant::now();
@@ -167,7 +168,7 @@ impl EventLoop {
             if !(seat.bell.take() | seat.is_due) && now < seat.due_at {
                 return true;
             }
-            // A bug in one protocol ends neither the others nor the node.
+            // A panic in one service must not stop the other services or the node.
             let turn = catch_unwind(AssertUnwindSafe(|| seat.service.turn()));
             let after = turn.unwrap_or(After::Over);
             seat.is_due = after == After::Again;
@@ -181,16 +182,16 @@ impl EventLoop {
         });
     }
 
-    /// Waits for sockets and bells, unless there is something to do already. Returns whether there
-    /// was news for whoever runs the loop.
+    /// Waits for socket events and wakeups, without blocking if work is already pending. Returns
+    /// the result of `has_news` before the wait.
     fn wait(&mut self, timeout: Duration, has_news: impl Fn() -> bool) -> bool {
-        // From here on whoever has news wakes it; what came before is seen now.
+        // Set the flag first: later work wakes the loop, and the checks below see earlier work.
         self.shared.asleep.store(true, Ordering::SeqCst);
         let had_news = has_news();
         let is_due = |seat: &Seat| seat.is_due || seat.bell.is_rung();
         let is_busy = had_news || self.seats.values().any(is_due) || self.shared.has_newcomers();
         let timeout = if is_busy { Duration::ZERO } else { timeout.min(self.next_turn()) };
-        // An interrupted wait is a short one.
+        // Treat an interrupted poll as one without events.
         let waited = self.poll.poll(&mut self.events, Some(timeout));
         self.shared.asleep.store(false, Ordering::SeqCst);
         for event in self.events.iter().filter(|_| waited.is_ok()) {
@@ -203,7 +204,7 @@ impl EventLoop {
         had_news
     }
 
-    /// How long it is until a service wants its turn.
+    /// Returns the time until the earliest scheduled turn.
     fn next_turn(&self) -> Duration {
         let due_at = self.seats.values().map(|seat| seat.due_at).min();
         due_at.map_or(WAIT_MAX, |due_at| due_at.saturating_duration_since(Instant::now()))
@@ -227,12 +228,12 @@ impl Drop for EventLoop {
 }
 
 impl LoopHandle {
-    /// Puts a service on the loop.
+    /// Adds a service to the loop.
     ///
     /// # Errors
     ///
-    /// Those of `make`; `NotConnected` when the loop has ended; `QuotaExceeded` when it has no room
-    /// for one more.
+    /// Fails if `make` fails, if all service slots are in use, or with `NotConnected` if the loop
+    /// has been dropped.
     pub(crate) fn seat(
         &self,
         make: impl FnOnce(Place) -> io::Result<Box<dyn Service>>,
@@ -258,20 +259,20 @@ impl LoopHandle {
         Ok(bell)
     }
 
-    /// Whether it can take one more service.
+    /// Returns `true` if the loop can accept another service.
     pub(crate) fn is_open(&self) -> bool {
         let newcomers = self.shared.newcomers.lock();
         !newcomers.closed && newcomers.taken != u64::MAX
     }
 
-    /// There is news for whoever runs the loop.
+    /// Wakes the loop because its owner has work to do.
     pub(crate) fn wake(&self) {
         self.shared.wake();
     }
 }
 
 impl Place {
-    /// The loop tells of this socket from now on, under this number.
+    /// Registers a socket with the loop, which reports its events under `number`.
     pub(crate) fn register(
         &self,
         socket: &mut impl Source,
@@ -282,9 +283,9 @@ impl Place {
         self.registry.register(socket, Token(token + self.seat), interest)
     }
 
-    /// The loop forgets this socket.
+    /// Removes a socket from the loop.
     pub(crate) fn deregister(&self, socket: &mut impl Source) {
-        // One that it does not know is forgotten already.
+        // Ignore the error for a socket that is not registered.
         let _ = self.registry.deregister(socket);
     }
 
@@ -299,7 +300,7 @@ impl Bell {
         self.state.shared.wake();
     }
 
-    /// Rings when a future wakes it.
+    /// Returns a task waker that schedules a turn for the service.
     pub(crate) fn waker(&self) -> Waker {
         Arc::clone(&self.state).into()
     }
@@ -322,7 +323,7 @@ impl Wake for BellState {
 impl Shared {
     fn wake(&self) {
         if self.asleep.swap(false, Ordering::SeqCst) {
-            // It fails only when the loop is gone.
+            // This fails only if the loop no longer exists.
             let _ = self.waker.wake();
         }
     }
@@ -344,11 +345,11 @@ impl fmt::Debug for Newcomers {
     }
 }
 
-/// Places for services: the loop's own waker has the first.
+/// The number of service slots. Slot 0 is reserved for the loop's own waker.
 const SEATS_MAX: usize = u64::BITS as usize;
 const WAKER: Token = Token(0);
 const EVENTS_MAX: usize = 1024;
-/// What waits longer is looked at once in between.
+/// The maximum duration of a single wait. Longer delays are capped to it.
 const WAIT_MAX: Duration = Duration::from_secs(3600);
 
 #[cfg(test)]
@@ -393,8 +394,8 @@ mod tests {
         assert_eq!(calm.load(Ordering::SeqCst), 2);
     }
 
-    /// Whoever has news writes it down before he wakes the loop, which looks after it has said that
-    /// it sleeps: one of them sees the other.
+    /// The producer publishes its work before waking the loop, and the loop checks for work after
+    /// setting `asleep`, so at least one of them sees the other's write.
     #[test]
     fn no_news_is_slept_through() {
         let mut own = EventLoop::new().expect("descriptors are left");

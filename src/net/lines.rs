@@ -1,10 +1,10 @@
-//! A log that tests read.
+//! Log capture for tests.
 
 use std::sync::{Arc, Mutex};
 
 use slog::{Drain, KV, Logger, Never, OwnedKVList, Record, o};
 
-/// Everything that is logged, as text.
+/// A drain that collects all log records as text.
 #[derive(Clone, Default)]
 pub(crate) struct Lines(Arc<Mutex<String>>);
 

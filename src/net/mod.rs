@@ -1,8 +1,8 @@
-//! One loop for all sockets of a member, and the one kind of connection that protocols stand on.
+//! The event loop for a member's sockets, and the connection type that all protocols use.
 //!
-//! A driver's thread runs an [`EventLoop`] beside its node: what comes from a socket, what the node
-//! makes of it, and what leaves then cost no switch between threads. A protocol is a [`Service`] on
-//! such a loop. One whose node has no driver gets a thread of its own.
+//! The driver thread runs an [`EventLoop`] alongside its node, so that receiving a message,
+//! processing it and sending the response need no thread switch. Each protocol is a [`Service`] on
+//! such a loop. If the node has no driver, the service runs on a dedicated thread.
 #![cfg_attr(
     not(all(feature = "tcp", feature = "zookeeper")),
     allow(dead_code, unused_imports, reason = "each protocol uses a part of it")

@@ -1,4 +1,4 @@
-//! A connection as protocols use it: what can be read or written at once, and no more.
+//! A non-blocking TCP connection with optional TLS.
 
 use std::{
     io::{self, IoSlice, Read, Write},
@@ -9,29 +9,29 @@ use mio::{Interest, event::Event, net::TcpStream};
 
 use super::Place;
 
-/// A socket that never blocks, and what its loop has said of it.
+/// A non-blocking connection and its readiness state.
 #[derive(Debug)]
 pub(crate) struct Stream {
     socket: Socket,
-    /// There may be more to read.
+    /// Whether more data may be available to read.
     readable: bool,
     writable: bool,
     #[cfg(feature = "tls")]
     session: Option<Box<rustls::Connection>>,
 }
 
-/// The bytes on the wire.
+/// The TCP socket below the TLS layer, and its readiness state.
 #[derive(Debug)]
 struct Socket {
     tcp: TcpStream,
     readable: bool,
     writable: bool,
-    /// The peer has said its last, or the socket has failed: to be read up to there.
+    /// Whether the peer has closed or the socket has failed. If so, read until EOF or the error.
     ends: bool,
 }
 
 impl Stream {
-    /// Nobody has told yet whether there is something to read or room to write: it is tried.
+    /// Wraps a socket. Its readiness is unknown, so it is assumed to be readable and writable.
     pub(crate) fn new(tcp: TcpStream) -> Self {
         let (readable, writable) = (true, true);
         Self {
@@ -47,7 +47,7 @@ impl Stream {
         TcpStream::connect(address).map(Self::new)
     }
 
-    /// The place tells of it from now on, under this number.
+    /// Registers the socket with the event loop, which reports its events under `number`.
     pub(crate) fn register(&mut self, place: &Place, number: usize) -> io::Result<()> {
         (self.readable, self.writable) = (true, true);
         (self.socket.readable, self.socket.writable) = (true, true);
@@ -59,7 +59,7 @@ impl Stream {
         place.deregister(&mut self.socket.tcp);
     }
 
-    /// Takes what the loop says of it.
+    /// Updates the readiness state from an event, and flushes pending TLS data.
     pub(crate) fn notice(&mut self, event: &Event) {
         let socket = &mut self.socket;
         socket.ends |= event.is_read_closed() || event.is_error();
@@ -69,7 +69,7 @@ impl Stream {
         self.writable |= socket.writable;
         #[cfg(feature = "tls")]
         if self.session.is_some() && self.send_sealed().is_err() {
-            // Reading says why.
+            // The next read reports the error.
             self.readable = true;
         }
     }
@@ -82,25 +82,25 @@ impl Stream {
         self.writable
     }
 
-    /// Says that nothing more comes from here.
+    /// Shuts down the write side of the connection.
     pub(crate) fn finish(&mut self) {
         #[cfg(feature = "tls")]
         if let Some(session) = &mut self.session {
             session.send_close_notify();
-            // A peer that is gone needs no farewell.
+            // Ignore errors: the peer may already be gone.
             let _ = self.send_sealed();
         }
         let _ = self.socket.tcp.shutdown(Shutdown::Write);
     }
 
-    /// Whether the connection stands, or why it cannot; `None` while it is being made.
+    /// Returns the result of connecting, or `None` while the attempt is in progress.
     pub(crate) fn is_connected(&self) -> Option<io::Result<()>> {
         let tcp = &self.socket.tcp;
         if let Ok(Some(error)) = tcp.take_error() {
             return Some(Err(error));
         }
         match (tcp.peer_addr(), tcp.local_addr()) {
-            // The system may do so when nobody listens on a local port.
+            // A TCP self-connection, which can happen if a local port has no listener.
             (Ok(peer), Ok(local)) if peer == local => {
                 Some(Err(io::Error::other("nobody listens there")))
             }
@@ -110,7 +110,7 @@ impl Stream {
         }
     }
 
-    /// Answers leave at once, however short they are.
+    /// Sets `TCP_NODELAY`, so that small responses are sent immediately.
     pub(crate) fn hurry(&self) -> io::Result<()> {
         self.socket.tcp.set_nodelay(true)
     }
@@ -118,14 +118,14 @@ impl Stream {
 
 #[cfg(feature = "tls")]
 impl Stream {
-    /// From here on all is sealed by this session, its handshake first.
+    /// Switches the connection to TLS, starting with the handshake of `session`.
     pub(crate) fn secure(&mut self, mut session: rustls::Connection) {
         session.set_buffer_limit(Some(SEALED_BYTES_MAX));
         self.session = Some(Box::new(session));
         (self.readable, self.writable) = (true, true);
     }
 
-    /// The first byte that came, which stays to be read; `None` as long as there is none.
+    /// Peeks at the first received byte. Returns `None` if no data has arrived yet.
     pub(crate) fn first_byte(&mut self) -> io::Result<Option<u8>> {
         if !self.readable {
             return Ok(None);
@@ -142,7 +142,7 @@ impl Stream {
         }
     }
 
-    /// The certificate of the other side, once it has shown one that can be trusted.
+    /// Returns the peer's certificate, once it has presented a trusted one.
     pub(crate) fn certificate(&self) -> Option<&rustls::pki_types::CertificateDer<'static>> {
         self.session.as_ref()?.peer_certificates()?.first()
     }
@@ -151,7 +151,7 @@ impl Stream {
         self.session.is_some()
     }
 
-    /// Writes what the session has ready, as far as the socket takes it.
+    /// Writes pending TLS data until the socket would block.
     fn send_sealed(&mut self) -> io::Result<()> {
         let Some(session) = &mut self.session else { return Ok(()) };
         while session.wants_write() {
@@ -171,12 +171,12 @@ impl Stream {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 result => return result,
             }
-            // An end without a farewell is an end, too: frames and packets have lengths.
+            // Accept EOF without `close_notify`: length prefixes reveal any truncated message.
             if session.read_tls(&mut self.socket)? == 0 {
                 return Ok(0);
             }
             let processed = session.process_new_packets();
-            // Also what is wrong is told.
+            // Flush before returning an error, so that the peer receives the TLS alert.
             let sent = self.send_sealed();
             processed.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
             sent?;
@@ -193,7 +193,7 @@ impl Stream {
 
 #[cfg(feature = "zookeeper")]
 impl Stream {
-    /// Writes what the end of the connection follows at once: both leave in the same packet.
+    /// Writes the last bytes before a close, so that they can share a packet with the FIN.
     pub(crate) fn write_last(&mut self, bytes: &[u8]) -> io::Result<usize> {
         #[cfg(feature = "tls")]
         if self.is_sealed() {
@@ -210,7 +210,8 @@ impl Stream {
         self.write(bytes)
     }
 
-    /// Whether all that has come was read: then nothing is taken back if it is closed at once.
+    /// Returns `true` if all received data has been read. Closing then causes no reset that could
+    /// discard data already sent.
     pub(crate) fn is_read_empty(&self) -> bool {
         let is_empty = || match self.socket.tcp.peek(&mut [0]) {
             Ok(count) => count == 0,
@@ -221,7 +222,7 @@ impl Stream {
 }
 
 impl Read for Stream {
-    /// `WouldBlock` says that the loop tells when there is more.
+    /// Reads available data. After `WouldBlock`, the event loop reports when there is more.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if !self.readable {
             return Err(io::ErrorKind::WouldBlock.into());
@@ -229,7 +230,7 @@ impl Read for Stream {
         #[cfg(feature = "tls")]
         if self.is_sealed() {
             let result = self.read_sealed(buffer);
-            // What fits into less than there is room for was all that is unsealed.
+            // A short read means that no decrypted data is left.
             let is_more = |count: &usize| *count == buffer.len() || self.socket.readable;
             self.readable = result.as_ref().is_ok_and(is_more);
             return result;
@@ -272,7 +273,7 @@ impl Read for Socket {
         }
         let result = again(|| self.tcp.read(buffer));
         self.readable = match &result {
-            // A socket that gives less than there is room for has no more.
+            // A short read means that the socket is drained.
             Ok(count) => self.ends || *count == buffer.len() || !TELLS_BY_COUNT,
             Err(_) => false,
         };
@@ -299,7 +300,7 @@ impl Write for Socket {
     }
 }
 
-/// Does it once more when a signal came between.
+/// Retries `call` while it is interrupted by a signal.
 fn again<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {
@@ -309,9 +310,9 @@ fn again<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     }
 }
 
-/// What a session keeps for a socket that takes nothing.
+/// The maximum outgoing data that a TLS session buffers while the socket is not writable.
 #[cfg(feature = "tls")]
 const SEALED_BYTES_MAX: usize = 256 << 10;
-/// Where the system tells anew when more has come to a socket that was read empty, though nobody
-/// was told that it is (`epoll(7)`).
+/// Whether a short read is enough to get a new readiness event when more data arrives, without
+/// reading until `WouldBlock` (see `epoll(7)`).
 const TELLS_BY_COUNT: bool = cfg!(any(target_os = "linux", target_os = "android"));
