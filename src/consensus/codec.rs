@@ -1,9 +1,9 @@
-//! What depends on the codec that raft is built with.
+//! Accessors that hide which protobuf codec raft is built with.
 //!
-//! `protobuf-codec` keeps payloads as `Bytes`, as everything here does; `prost-codec` keeps them as
-//! vectors, which cost a copy when somebody else holds the bytes, too. Cargo.toml chooses by
-//! platform, and `--cfg quorate_prost` chooses the second (docs/building.md). All of `consensus`
-//! compiles with either, so nothing here asks which one it is.
+//! `protobuf-codec` stores payloads as `Bytes`, like this crate. `prost-codec` stores them as
+//! vectors, which costs a copy if the bytes are shared. Cargo.toml selects the codec by platform,
+//! and `--cfg quorate_prost` forces the latter (docs/building.md). All of `consensus` compiles with
+//! either codec, without conditional compilation.
 
 #![allow(clippy::useless_conversion, reason = "a conversion does nothing with one of the two")]
 

@@ -1,7 +1,7 @@
-//! What the node asks of consensus: proposals, reads, transfers, and what it has applied.
+//! Commands from the node to consensus: proposals, reads, leadership transfer and apply progress.
 //!
-//! raft answers most refusals with one word, or with silence; here each has its own error, checked
-//! before raft is asked (L6 in docs/design/raft.md, "Hazards").
+//! raft reports most rejections with one generic error, or not at all. Here each cause has its own
+//! error and is checked before calling raft (L6 in docs/design/raft.md, "Hazards").
 
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
@@ -19,181 +19,183 @@ use super::{
     status::Replication,
 };
 
-/// Why a proposal was not taken.
+/// The reason why a proposal was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub(crate) enum ProposeError {
-    /// Only the leader proposes.
+    /// This node is not the leader.
     #[error("this node is not the leader")]
     NotLeader {
         /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// The leadership is on its way to another node.
+    /// A leadership transfer is in progress.
     #[error("the leadership is being transferred")]
     Transferring,
-    /// Too much is proposed and not committed.
+    /// The size of the uncommitted entries would exceed the limit.
     #[error("{bytes} bytes are proposed and not committed; the limit is {max}")]
     Overloaded {
-        /// What would be under way.
+        /// The uncommitted bytes, including this proposal.
         bytes: usize,
         /// The limit.
         max: usize,
     },
-    /// A write is out.
+    /// A barrier write is in flight.
     #[error("a write is out")]
     WriteOut,
-    /// The consensus has ended.
+    /// Consensus has stopped.
     #[error("the consensus has ended")]
     Ended,
 }
 
-/// Why a change of the membership was not proposed.
+/// The reason why a membership change was not proposed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub(crate) enum ChangeError {
-    /// As for any proposal.
+    /// The change failed a check that applies to all proposals.
     #[error(transparent)]
     Propose(#[from] ProposeError),
-    /// Another change, or the leader's first entry, is not applied yet.
+    /// Another change, or the leader's first entry, has not been applied yet.
     #[error("another change is under way")]
     UnderWay,
-    /// The node is a member already, or a voter.
+    /// The node is already a member or, for a promotion, already a voter.
     #[error("node {0} is a member already")]
     AlreadyMember(NodeId),
-    /// The node is no learner.
+    /// The node is not a learner.
     #[error("node {0} is not a learner")]
     NotALearner(NodeId),
-    /// The node is no member.
+    /// The node is not a member.
     #[error("node {0} is not a member")]
     NotAMember(NodeId),
-    /// A learner votes only when it has nearly all of the log, and follows it.
+    /// The learner must be actively replicating and nearly up to date before it is promoted.
     #[error("learner {node} is {behind} entries behind")]
     NotCaughtUp {
         /// The learner.
         node: NodeId,
-        /// How many entries it lacks.
+        /// The number of log entries by which it lags.
         behind: u64,
     },
-    /// A leader does not remove itself.
+    /// The leader cannot remove itself.
     #[error("the leader does not remove itself")]
     RemovesLeader,
-    /// Somebody must vote.
+    /// The last voter cannot be removed.
     #[error("the last voter cannot be removed")]
     LastVoter,
-    /// There are as many members as there can be.
+    /// The cluster already has the maximum number of members.
     #[error("a cluster has at most {0} members")]
     TooMany(u64),
 }
 
-/// Why a read index was not asked for.
+/// The reason why a read index request was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub(crate) enum ReadError {
-    /// Only the leader knows.
+    /// This node is not the leader.
     #[error("this node is not the leader")]
     NotLeader {
         /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// The leader has committed nothing in its term, and may not know all commits.
+    /// The leader has not committed an entry in its term, so its commit index may be stale.
     #[error("the leader has not committed in its term")]
     NotReady,
-    /// A context is used once: an old answer must not confirm a new question.
+    /// The context was used before. Reuse would let an old response confirm a new request.
     #[error("the read context was used before")]
     UsedContext,
-    /// Too many rounds are out.
+    /// Too many read index requests are in flight.
     #[error("{max} read rounds are out")]
     Overloaded {
         /// The limit.
         max: usize,
     },
-    /// A write is out.
+    /// A barrier write is in flight.
     #[error("a write is out")]
     WriteOut,
-    /// The consensus has ended.
+    /// Consensus has stopped.
     #[error("the consensus has ended")]
     Ended,
 }
 
-/// Why the leadership is not transferred.
+/// The reason why a leadership transfer was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub(crate) enum TransferError {
-    /// Only the leader does.
+    /// This node is not the leader.
     #[error("this node is not the leader")]
     NotLeader {
         /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// The receiver is no voter, or leads already.
+    /// The target is not a voter, or is already the leader.
     #[error("node {0} is not another voter")]
     NotAnotherVoter(NodeId),
-    /// A write is out.
+    /// A barrier write is in flight.
     #[error("a write is out")]
     WriteOut,
-    /// The consensus has ended.
+    /// Consensus has stopped.
     #[error("the consensus has ended")]
     Ended,
 }
 
-/// Why the node does not campaign.
+/// The reason why the node cannot start an election.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub(crate) enum CampaignError {
-    /// It leads.
+    /// The node is already the leader.
     #[error("this node leads already")]
     Leads,
-    /// It is no voter, or lost a part of its log and has not caught up.
+    /// The node is not a voter, or has not caught up after losing its log tail.
     #[error("this node may not vote")]
     MayNotVote,
-    /// A write is out, or something waits to be drained.
+    /// A write is in flight or has not been drained yet.
     #[error("entries are not durable yet")]
     WriteOut,
-    /// The consensus has ended.
+    /// Consensus has stopped.
     #[error("the consensus has ended")]
     Ended,
 }
 
-/// Why an entry cannot be applied as a change of the membership.
+/// The reason why an entry cannot be applied as a membership change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub(crate) enum ApplyError {
-    /// Entries are applied once, in order.
+    /// The entry was already applied. Entries must be applied once, in order.
     #[error("entry {index} was applied before; everything up to {applied} is")]
     OutOfOrder {
-        /// The entry.
+        /// The index of the entry.
         index: u64,
-        /// What is applied.
+        /// The last applied index.
         applied: u64,
     },
-    /// The consensus has ended, maybe because nobody can read this entry.
+    /// Consensus has stopped, possibly because this entry cannot be decoded.
     #[error("the consensus has ended")]
     Ended,
 }
 
 impl Consensus {
-    /// Puts one entry into the log.
+    /// Proposes a log entry.
     ///
     /// # Errors
     ///
-    /// If it was not taken; then it has no effect, ever.
+    /// Fails if the proposal is rejected, in which case it never takes effect.
     pub(crate) fn propose(&mut self, data: Bytes) -> Result<(), ProposeError> {
         self.check_propose(data.len())?;
         self.propose_entry(EntryKind::Normal, data)
     }
 
-    /// Whether an entry of so many bytes would be taken.
+    /// Returns `true` if a proposal of `bytes` would be accepted.
     pub(crate) fn has_room(&self, bytes: usize) -> bool {
         self.check_propose(bytes).is_ok()
     }
 
-    /// Puts one change of the membership into the log; `context` comes back when it is applied.
+    /// Proposes a membership change. `context` is returned when the change is applied.
+    ///
+    /// An accepted change may still be replaced by an empty entry, or be invalid when it is
+    /// applied. Only `applied_change` gives the outcome.
     ///
     /// # Errors
     ///
-    /// If it is not possible now. It may still be replaced by an empty entry, or be impossible
-    /// when it is applied: only `applied_change` tells.
+    /// Fails if the change is not currently allowed.
     pub(crate) fn propose_change(
         &mut self,
         change: MembershipChange,
@@ -205,15 +207,15 @@ impl Consensus {
         Ok(self.propose_entry(EntryKind::Membership, data)?)
     }
 
-    /// Whether a change of the membership is possible now.
+    /// Checks whether a membership change can be proposed now.
     ///
     /// # Errors
     ///
-    /// If it is not.
+    /// Returns the reason why it cannot.
     pub(crate) fn check_change(&self, change: MembershipChange) -> Result<(), ChangeError> {
         self.check_propose(0)?;
-        // Without a commit in its term a leader may not know the last change (the flaw in the
-        // single-server change that Raft's author reported in 2015).
+        // A leader that has not committed in its term may not know of the latest change. This is
+        // the bug in single-server membership changes that Raft's author reported in 2015.
         if !self.committed_in_term() || self.raw.raft.has_pending_conf() || !self.changes.is_empty()
         {
             return Err(ChangeError::UnderWay);
@@ -229,11 +231,12 @@ impl Consensus {
         Ok(())
     }
 
-    /// Asks for a read index; it comes with `context` in a later batch, or never.
+    /// Requests a read index. It is returned with `context` in a later batch, unless the request is
+    /// lost.
     ///
     /// # Errors
     ///
-    /// If this node cannot answer, or the context was used before.
+    /// Fails if this node cannot serve the request, or `context` was used before.
     pub(crate) fn read_index(&mut self, context: [u8; 16]) -> Result<(), ReadError> {
         if self.ended.is_some() {
             return Err(ReadError::Ended);
@@ -260,12 +263,12 @@ impl Consensus {
         self.call("read_index", |raw| raw.read_index(context.to_vec())).ok_or(ReadError::Ended)
     }
 
-    /// Hands the leadership to another voter; proposals are refused until it is there, or an
-    /// election timeout has passed.
+    /// Starts transferring leadership to another voter. Proposals are rejected until the transfer
+    /// completes or an election timeout elapses.
     ///
     /// # Errors
     ///
-    /// If this node does not lead, or `to` is not another voter.
+    /// Fails if this node is not the leader, or `to` is not another voter.
     pub(crate) fn transfer_leader(&mut self, to: NodeId) -> Result<(), TransferError> {
         if self.ended.is_some() {
             return Err(TransferError::Ended);
@@ -283,11 +286,11 @@ impl Consensus {
             .ok_or(TransferError::Ended)
     }
 
-    /// Starts an election, without waiting for the timeout.
+    /// Starts an election without waiting for the election timeout.
     ///
     /// # Errors
     ///
-    /// If this node cannot be elected now.
+    /// Fails if this node cannot currently be a candidate.
     pub(crate) fn campaign(&mut self) -> Result<(), CampaignError> {
         if self.ended.is_some() {
             return Err(CampaignError::Ended);
@@ -307,13 +310,14 @@ impl Consensus {
         }
     }
 
-    /// Applies a committed membership entry: each of them, in order, before `applied` of its index.
+    /// Applies a committed membership entry.
     ///
-    /// All members decide alike, by what the log made of the membership so far.
+    /// Must be called for every such entry, in order, before calling `applied` with its index. The
+    /// outcome depends only on the preceding log, so it is the same on all members.
     ///
     /// # Errors
     ///
-    /// If it is not the next one, or nobody can read it: then the consensus has ended.
+    /// Fails if the entry is out of order or cannot be decoded. The latter stops consensus.
     pub(crate) fn applied_change(&mut self, entry: &LogEntry) -> Result<AppliedChange, ApplyError> {
         if self.ended.is_some() {
             return Err(ApplyError::Ended);
@@ -322,7 +326,7 @@ impl Consensus {
         if index <= applied.max(self.raw.store().members_since()) {
             return Err(ApplyError::OutOfOrder { index, applied });
         }
-        // raft replaces a change that it ignores by an empty entry (H10).
+        // raft replaces an ignored change with an empty entry (H10).
         if entry.kind != EntryKind::Membership || entry.data.is_empty() {
             return Ok(AppliedChange { change: None, context: Bytes::new(), removed_self: false });
         }
@@ -345,7 +349,7 @@ impl Consensus {
         Ok(AppliedChange { change: Some(change), context, removed_self })
     }
 
-    /// Everything up to `index` is applied.
+    /// Records that all entries up to `index` have been applied.
     pub(crate) fn applied(&mut self, index: u64) {
         self.call("applied", |raw| {
             let log = &raw.raft.raft_log;
@@ -357,15 +361,16 @@ impl Consensus {
         });
     }
 
-    /// Drops the log up to and including `to` from memory, but nothing that is not applied.
+    /// Drops applied entries up to and including `to` from memory.
     pub(crate) fn compact(&mut self, to: u64) {
         self.call("compact", |raw| raw.mut_store().compact(to));
     }
 
-    /// The message that makes `to` install the snapshot (index, term), which it has staged.
+    /// Builds the message that makes `to` install its staged snapshot with this index and term.
     ///
-    /// Any leader whose log goes on after the snapshot may hand it out, whoever made it. `None` if
-    /// this node does not lead, or its log does not, or the snapshot does not name its receiver.
+    /// Any leader whose log continues from the snapshot can send it, whichever member created the
+    /// snapshot. Returns `None` if this node is not such a leader, or if `to` is not in the
+    /// snapshot's membership.
     pub(crate) fn snapshot_message(
         &self,
         to: NodeId,
@@ -414,12 +419,12 @@ impl Consensus {
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgPropose);
         message.from = self.id.as_u64();
-        // The leader's raft gives the entry its index and term.
+        // raft assigns the index and the term.
         let entry = convert::entry_to_raft(LogEntry::new(0, 0, kind, data));
         codec::set_entries(&mut message, vec![entry]);
         match self.call("propose", |raw| raw.step(message)) {
             Some(Ok(())) => Ok(()),
-            // All reasons were checked before; this one is nearest to the truth.
+            // All known causes were checked earlier, so report the closest match.
             Some(Err(_)) => Err(ProposeError::NotLeader { leader: self.leader() }),
             None => Err(ProposeError::Ended),
         }
@@ -450,9 +455,9 @@ impl From<Refused> for ChangeError {
     }
 }
 
-/// Read contexts that are remembered, to refuse a repeat.
+/// The number of read contexts that are remembered to detect reuse.
 const CONTEXTS_KEPT: usize = 64;
-/// Read rounds that are out at once.
+/// The maximum number of read index requests in flight.
 const READS_MAX: usize = 64;
-/// Entries that a learner may lack and still become a voter.
+/// The maximum number of entries by which a learner may lag and still be promoted.
 pub(super) const BEHIND_MAX: u64 = 256;

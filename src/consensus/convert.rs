@@ -1,6 +1,6 @@
-//! Our wire messages and raft's, field by field.
+//! Conversions between this crate's wire types and raft's.
 //!
-//! Payloads move, they are not copied; raft's own protobuf parser never sees a peer's bytes.
+//! Payloads are moved, not copied. raft's own protobuf parser never sees bytes from a peer.
 
 use raft::eraftpb;
 
@@ -11,7 +11,7 @@ use crate::{
 
 use super::{codec, membership::Members};
 
-/// A checked message from a peer, as raft takes it.
+/// Converts a validated peer message to a raft message.
 pub(super) fn incoming(
     kind: eraftpb::MessageType,
     from: NodeId,
@@ -40,8 +40,9 @@ pub(super) fn incoming(
     out
 }
 
-/// A message of raft's for the peers; appends are cut at `bytes_max`, because raft joins appends
-/// to one peer without asking how long they get. Only members are receivers.
+/// Converts a raft message for sending, dropping it if the receiver is not a valid id.
+///
+/// Appends are split at `bytes_max`, because raft merges appends to one peer without a size limit.
 pub(super) fn outgoing(
     mut message: eraftpb::Message,
     bytes_max: usize,
@@ -150,7 +151,7 @@ pub(super) fn meta(index: u64, term: u64, members: &Members) -> SnapshotMeta {
     SnapshotMeta { index, term, voters: members.voters.clone(), learners: members.learners.clone() }
 }
 
-/// Bytes of an entry beside its data, in memory and on the wire, rounded up.
+/// The per-entry overhead in memory and on the wire, rounded up.
 pub(super) const ENTRY_OVERHEAD: usize = 64;
 
 #[cfg(test)]

@@ -1,58 +1,58 @@
-//! Why a node's consensus has ended, and what its operator is to do.
+//! Fatal consensus errors, and their remedies for the operator.
 
 use std::fmt;
 
 use crate::id::NodeId;
 
-/// A fault of our own state: from here on no vote, no acknowledgement, no proposal, no read.
+/// A fatal fault in the local state. The node stops voting, acknowledging, proposing and reading.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub(crate) enum Ended {
-    /// A leader knows that this node had entries which it has no more.
+    /// The node has lost entries that it had acknowledged to the leader.
     LogLost {
         /// The leader.
         leader: NodeId,
-        /// What the leader knows this node to have had.
+        /// The index that the leader knows this node to have reached.
         commit: u64,
-        /// Where the log ends.
+        /// The last index in the local log.
         last_index: u64,
     },
-    /// What is committed here is not what is committed elsewhere.
+    /// This node and a peer disagree about the leader of a term or a committed entry.
     Divergence(Divergence),
-    /// Something durable, or committed, cannot be what this code wrote.
+    /// Durable or committed data is invalid.
     Corrupt {
-        /// What, and where.
+        /// A description of the problem and its location.
         what: String,
     },
-    /// raft panicked: a bug, caught as the last belt.
+    /// raft panicked. This is a bug, caught as a last resort.
     Panicked {
-        /// What was being done.
+        /// The operation that panicked.
         during: &'static str,
-        /// What the panic said.
+        /// The panic message.
         message: String,
     },
 }
 
-/// Two truths about the same thing.
+/// A violation of Raft's safety properties.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub(crate) enum Divergence {
-    /// Two nodes lead in one term.
+    /// Two nodes claim leadership in the same term.
     TwoLeaders {
         /// The term.
         term: u64,
-        /// Who was known to lead in it.
+        /// The previously known leader of the term.
         known: NodeId,
-        /// Who leads in it now.
+        /// The other node that claims to be its leader.
         other: NodeId,
     },
-    /// A leader has another entry where this node's is committed.
+    /// The leader's log conflicts with an entry that is committed on this node.
     Committed {
-        /// The entry.
+        /// The index of the entry.
         index: u64,
-        /// Its term here.
+        /// The term of the entry in the local log.
         local_term: u64,
-        /// Its term at the leader.
+        /// The term of the entry in the leader's log.
         leader_term: u64,
         /// The leader.
         leader: NodeId,

@@ -1,17 +1,18 @@
-//! Who belongs to the cluster, and single changes of it, decided alike on every member.
+//! Cluster membership and single-server changes, evaluated deterministically on every member.
 //!
-//! A change is judged twice: before it is proposed, and when it is applied, against the members
-//! that the log itself made. Only the second counts. Joint changes are never made (a leader that
-//! steps down inside one may never leave it), so one change moves one member.
+//! A change is checked before it is proposed, and again when it is applied, against the membership
+//! that results from the log. Only the second check is authoritative. Each change affects one
+//! member. Joint consensus is not used, because the cluster may never leave a joint configuration
+//! if the leader steps down during it.
 
 use bytes::Bytes;
 use prost::Message as _;
 
 use crate::{config::MEMBERS_MAX, id::NodeId, proto, wire::SnapshotMeta};
 
-/// The voters and learners at one point of the log.
+/// The voters and learners at one log index.
 ///
-/// Invariant: both ascend, share no id, and every id is one of a [`NodeId`].
+/// Invariant: both lists are sorted and disjoint, and every id is a valid [`NodeId`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Members {
     pub(super) voters: Vec<u64>,
@@ -19,13 +20,14 @@ pub(super) struct Members {
 }
 
 impl Members {
-    /// The members of a snapshot; `None` unless they are canonical and someone votes.
+    /// Returns the membership of a snapshot, or `None` if it violates the invariant or has no
+    /// voters.
     pub(super) fn of_snapshot(meta: &SnapshotMeta) -> Option<Self> {
         let members = Self { voters: meta.voters.clone(), learners: meta.learners.clone() };
         members.is_canonical().then_some(members)
     }
 
-    /// Makes the change, if it is possible here.
+    /// Applies the change if it is valid for this membership.
     pub(super) fn apply(&mut self, change: MembershipChange) -> Result<(), Refused> {
         self.check(change)?;
         let id = change.node().as_u64();
@@ -39,7 +41,7 @@ impl Members {
         Ok(())
     }
 
-    /// Whether the change is possible here.
+    /// Checks that the change is valid for this membership.
     pub(super) fn check(&self, change: MembershipChange) -> Result<(), Refused> {
         let node = change.node();
         match change {
@@ -67,7 +69,7 @@ impl Members {
         self.voters.binary_search(&node.as_u64()).is_ok()
     }
 
-    /// Nobody: a joiner that has not got its first snapshot.
+    /// Returns `true` if there are no members, as on a joining node before its first snapshot.
     pub(super) fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -89,26 +91,27 @@ impl Members {
     }
 }
 
-/// One step of the membership.
+/// A single-server membership change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum MembershipChange {
-    /// A new member that gets the log and does not vote.
+    /// Adds a member that replicates the log but does not vote.
     AddLearner(NodeId),
-    /// A learner becomes a voter.
+    /// Promotes a learner to voter.
     Promote(NodeId),
-    /// A member leaves, for ever.
+    /// Removes a member permanently.
     Remove(NodeId),
 }
 
 impl MembershipChange {
-    /// The member that the change is about.
+    /// Returns the affected member.
     pub(crate) fn node(self) -> NodeId {
         match self {
             Self::AddLearner(node) | Self::Promote(node) | Self::Remove(node) => node,
         }
     }
 
-    /// The content of a membership entry: raft parses what it proposed itself, field by field.
+    /// Encodes the data of a membership entry. raft parses proposed changes, so the fields match
+    /// those of its `ConfChange`.
     pub(crate) fn encode(self, context: Bytes) -> Bytes {
         let change_type = match self {
             Self::Promote(_) => ADD_VOTER,
@@ -120,7 +123,7 @@ impl MembershipChange {
         record.encode_to_vec().into()
     }
 
-    /// The change and its context in a membership entry; `None` if it is not one.
+    /// Decodes the change and its context from a membership entry, or returns `None` if malformed.
     pub(crate) fn decode(data: Bytes) -> Option<(Self, Bytes)> {
         let record = proto::ChangeMember::decode(data).ok()?;
         let node = NodeId::new(record.node_id)?;
@@ -134,19 +137,19 @@ impl MembershipChange {
     }
 }
 
-/// What a committed membership entry did.
+/// The outcome of applying a committed membership entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct AppliedChange {
-    /// The change; `None` if the entry is empty, or the change was not possible any more.
+    /// The change, or `None` if the entry is empty or the change was no longer valid.
     pub(crate) change: Option<MembershipChange>,
-    /// What the proposer gave along; opaque here.
+    /// The proposer's opaque context.
     pub(crate) context: Bytes,
-    /// Whether this node itself was removed: it is to stop, but if it just led, only after the
-    /// others had an election: until they know of the removal, they may need its vote.
+    /// Whether this node was removed and must stop. If it was the leader, it must first wait for
+    /// the next election, because the others may need its vote until they learn of the removal.
     pub(crate) removed_self: bool,
 }
 
-/// Why a change is not possible with these members.
+/// The reason why a change is invalid for a membership.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Refused {
     AlreadyMember(NodeId),
@@ -168,7 +171,7 @@ fn remove(ids: &mut Vec<u64>, id: u64) {
     }
 }
 
-/// `eraftpb.ConfChangeType`.
+/// The values of `eraftpb.ConfChangeType`.
 const ADD_VOTER: i32 = 0;
 const REMOVE: i32 = 1;
 const ADD_LEARNER: i32 = 2;

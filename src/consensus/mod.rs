@@ -1,17 +1,24 @@
-//! raft-rs, contained: bytes in, bytes out.
+//! A sans-IO wrapper that isolates raft-rs from the rest of the crate.
 //!
-//! **Feed messages and ticks, drain until there is nothing, persist each write, in order.** This is
-//! the only module that names `raft::`. raft 0.7 trusts its peers, its caller and its disk; this
-//! module trusts none of the first, and keeps the duties of docs/design/raft.md, "Hazards", for the
-//! others. What it must not know: znodes, sessions, stores, frames, time.
+//! **Feed in messages and ticks, drain until there is no output, and persist each write in order.**
 //!
-//! Invariants: writes become durable in the order in which they were handed out. While a barrier (a
-//! write of a term, a vote or a snapshot) is out, raft is not stepped (C3); behind plain entries it
-//! goes on. A campaign starts only when all entries are durable (C4). No vote, no acknowledgement,
-//! and no message of a term that is not durable, leaves before `persisted`
-//! (docs/design/run-loop.md, "The contract"). After every call to raft the election timeout is a
-//! function of (seed, id, term, role) (H20). A fault of our own state ends the consensus, for good,
-//! in a typed state; a panic of raft, should one be left, is caught and ends it, too.
+//! This is the only module that uses `raft::`. raft 0.7 trusts its peers, its caller and its
+//! storage. This module validates all peer input, and meets the requirements on caller and storage
+//! listed in docs/design/raft.md, "Hazards". It must not depend on znodes, sessions, stores, frames
+//! or time.
+//!
+//! Invariants:
+//!
+//! - Writes become durable in the order in which they were issued.
+//! - raft is not stepped while a barrier (a write of a term, a vote or a snapshot) is in flight
+//!   (C3). Writes of ordinary entries do not block it.
+//! - A campaign starts only when all entries are durable (C4).
+//! - Votes, acknowledgements, and messages of a term that is not yet durable are held until
+//!   `persisted` (docs/design/run-loop.md, "The contract").
+//! - After every call into raft, the election timeout is a function of seed, id, term and role
+//!   (H20).
+//! - A fault in the local state stops consensus permanently, with a typed reason. So does any
+//!   remaining panic in raft, which is caught.
 
 mod codec;
 mod command;
@@ -59,81 +66,82 @@ pub(crate) use self::{
     validate::Rejected,
 };
 
-/// One member's part in the consensus.
+/// The Raft state machine of one member.
 pub(crate) struct Consensus {
     id: NodeId,
     options: Options,
     raw: RawNode<TailStore>,
-    /// The hard state on the disk.
+    /// The last persisted hard state.
     durable: HardState,
-    /// The writes that are out, oldest first; a barrier is the last one.
+    /// The writes in flight, oldest first. Only the last one can be a barrier.
     out: VecDeque<Out>,
-    /// What became possible with the last write, for the next batch.
+    /// The output released by the last persisted barrier, for the next batch.
     pending: Pending,
-    /// Changes of the membership to tell raft as soon as it may be called.
+    /// Membership changes to pass to raft once the barrier in flight is durable.
     changes: Vec<(u64, MembershipChange)>,
-    /// The last snapshot that raft took its members from.
+    /// The index of the last snapshot from which raft took its membership.
     members_floor: u64,
-    /// The snapshot that the node has staged and verified.
+    /// The index and term of the snapshot that the node has staged and verified.
     staged: Option<(u64, u64)>,
-    /// The last term whose leader is known, and that leader.
+    /// The latest term with a known leader, and that leader.
     term_leader: Option<(u64, NodeId)>,
     may_vote: bool,
-    /// Until the node may vote: what the leader announced.
+    /// The leader's commit progress, tracked while the node may not vote.
     announced: Announced,
-    /// The term in which the node started, and who leads in it, once that is known.
+    /// The term in which the node started, and the leader of that term once it is known.
     opened: (u64, Option<NodeId>),
-    /// The term and index that the leader was told last, since its last heartbeat.
+    /// The term and index last acknowledged to the leader since its last heartbeat.
     acknowledged: Option<(u64, u64)>,
-    /// The last read contexts; a fresh one is none of them.
+    /// The recently used read contexts, to reject reuse.
     contexts: VecDeque<[u8; 16]>,
     ended: Option<Ended>,
     rejected: BTreeMap<Rejected, u64>,
 }
 
-/// What a leader says of itself.
+/// The term and commit index announced by a leader.
 struct Announced {
     term: u64,
-    /// The highest one.
+    /// The highest commit index announced in `term`.
     commit: u64,
 }
 
-/// One drain.
+/// The output of one call to `drain`.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(crate) struct Batch {
-    /// May leave at once.
+    /// Messages that can be sent immediately.
     pub(crate) messages: Vec<(NodeId, RaftMessage)>,
-    /// Who needs a snapshot, and from where on the log could follow it; nothing was sent.
+    /// The peers that need a snapshot, each with a position from which the log can continue. No
+    /// message has been sent to them.
     pub(crate) snapshots_needed: Vec<(NodeId, SnapshotMeta)>,
-    /// What must be durable: then call `persisted`, once for each write and in their order.
+    /// The data to persist. Afterwards call `persisted`, once for each write and in order.
     pub(crate) write: Option<RaftWrite>,
-    /// To apply now, in order, before an install in `write`; durable here.
+    /// Committed, locally durable entries. Apply them in order, before any install in `write`.
     pub(crate) committed: Vec<LogEntry>,
-    /// Reads that may be served once the index is applied.
+    /// The context and read index of each read. Serve it once that index is applied.
     pub(crate) reads: Vec<([u8; 16], u64)>,
 }
 
-/// What must be durable, all of it: the snapshot first, then the entries, then the hard state.
+/// The data that must be persisted in full, in the order snapshot, entries, hard state.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(crate) struct RaftWrite {
     pub(crate) hard_state: Option<HardState>,
     pub(crate) entries: Vec<LogEntry>,
-    /// The staged snapshot becomes the current one, and the log before it is dropped.
+    /// The staged snapshot to make current, discarding the log before it.
     pub(crate) install: Option<SnapshotMeta>,
-    /// Nothing is taken until this write is durable.
+    /// Whether all input is blocked until this write is durable.
     pub(crate) barrier: bool,
 }
 
-/// A write that is out.
+/// A write in flight.
 struct Out {
-    /// raft's number of it.
+    /// The number of raft's `Ready`.
     number: u64,
     hard_state: HardState,
     held: Vec<(NodeId, RaftMessage)>,
     barrier: Option<Barrier>,
 }
 
-/// What raft learns of only when it is durable.
+/// The parts of a barrier write that are passed back to raft only once they are durable.
 struct Barrier {
     ready: Ready,
     entries: Vec<Entry>,
@@ -147,11 +155,11 @@ struct Pending {
 }
 
 impl Consensus {
-    /// Starts from what the disk gave back.
+    /// Creates the state machine from the recovered log.
     ///
     /// # Errors
     ///
-    /// If the options are not possible, or what is restored does not fit together.
+    /// Fails if the options are invalid or the recovered state is inconsistent.
     pub(crate) fn open(options: Options, restored: RestoredLog) -> Result<Self, OpenError> {
         let durable = restored.hard_state;
         let may_vote = restored.may_vote;
@@ -185,9 +193,11 @@ impl Consensus {
         Ok(consensus)
     }
 
-    // Feed.
+    // Input.
 
-    /// One tick has passed. While something waits to be drained, time stands still.
+    /// Advances time by one tick.
+    ///
+    /// The tick is ignored during a barrier, and on a non-leader that has unpersisted entries.
     pub(crate) fn tick(&mut self) {
         let undrained = self.undrained();
         if self.is_blocked() || (undrained && self.role() != Role::Leader) {
@@ -196,7 +206,7 @@ impl Consensus {
         if self.may_vote {
             self.call("tick", |raw| raw.tick());
             let (raft, patience) = (&mut self.raw.raft, self.options.election_ticks as usize * 2);
-            // A learner never campaigns, so no election tells it that its leader is gone.
+            // A learner never campaigns, so it must time out its leader explicitly.
             if !raft.promotable() && raft.election_elapsed >= patience {
                 raft.leader_id = raft::INVALID_ID;
             }
@@ -205,37 +215,41 @@ impl Consensus {
         }
     }
 
-    /// A peer's message, of a frame that was checked.
+    /// Processes a peer's message from a validated frame.
     ///
     /// # Errors
     ///
-    /// If it had no effect. If it showed a fault of this node's own state, the consensus has ended.
+    /// Returns the reason if the message was rejected. If it revealed a fault in the local state,
+    /// consensus has stopped.
     pub(crate) fn step(&mut self, from: NodeId, message: RaftMessage) -> Result<(), Rejected> {
         self.try_step(from, message).inspect_err(|&rejected| {
             *self.rejected.entry(rejected).or_default() += 1;
         })
     }
 
-    /// Messages to `peer` get lost.
+    /// Reports that messages to `peer` are being lost.
     pub(crate) fn unreachable(&mut self, peer: NodeId) {
         self.call("unreachable", |raw| raw.report_unreachable(peer.as_u64()));
     }
 
-    /// The one snapshot (index, term) that is staged and verified, if any; forgotten once it is
-    /// installed.
+    /// Sets the index and term of the staged and verified snapshot, if any. The value is cleared
+    /// when the snapshot is installed.
     pub(crate) fn expect_snapshot(&mut self, staged: Option<(u64, u64)>) {
         self.staged = staged;
     }
 
-    /// How a transfer ended. Each needed snapshot must be reported: raft sends nothing until then.
+    /// Reports the result of a snapshot transfer.
+    ///
+    /// Must be called for every needed snapshot, because raft pauses replication to the peer until
+    /// then.
     pub(crate) fn report_snapshot(&mut self, to: NodeId, delivered: bool) {
         let status = if delivered { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
         self.call("report_snapshot", |raw| raw.report_snapshot(to.as_u64(), status));
     }
 
-    // Drain.
+    // Output.
 
-    /// What there is to do, or nothing. While a barrier is out there is nothing.
+    /// Returns the next batch of output, or `None` if there is none or a barrier is in flight.
     pub(crate) fn drain(&mut self) -> Option<Batch> {
         if self.is_blocked() {
             return None;
@@ -255,7 +269,7 @@ impl Consensus {
         Some(batch)
     }
 
-    /// The oldest write that is out is durable: what was held until then.
+    /// Marks the oldest write in flight as durable, and returns the messages that were held for it.
     pub(crate) fn persisted(&mut self) -> Vec<(NodeId, RaftMessage)> {
         let Some(out) = self.out.pop_front() else {
             return Vec::new();
@@ -269,7 +283,7 @@ impl Consensus {
         if self.ended.is_some() { Vec::new() } else { out.held }
     }
 
-    // Private.
+    // Private helpers.
 
     fn barrier_persisted(&mut self, barrier: Barrier) {
         let Barrier { ready, entries, install } = barrier;
@@ -357,7 +371,8 @@ impl Consensus {
         validate::validate(&view, from, message)
     }
 
-    /// A node without its tail learns how far it must catch up, and takes no commit beyond its log.
+    /// While the node recovers from a truncated tail, records how far it must catch up, and clamps
+    /// a heartbeat's commit index to the local log.
     fn note_announced(&mut self, kind: MessageType, message: &mut RaftMessage) {
         use MessageType::{MsgAppend, MsgHeartbeat};
         if matches!(kind, MsgAppend | MsgHeartbeat) && message.term >= self.term() {
@@ -371,9 +386,11 @@ impl Consensus {
         }
     }
 
-    /// raft answers each append. Where one only told of a commit, the answer repeats the last one,
-    /// which a leader ignores, so it is dropped. After a heartbeat it is sent, as the last one may
-    /// be lost.
+    /// Drops a redundant append response.
+    ///
+    /// raft responds to every append. If the append only advanced the commit index, the response
+    /// repeats the previous one and the leader would ignore it. After a heartbeat it is sent
+    /// anyway, because the previous response may have been lost.
     fn note_acknowledged(&mut self, kind: MessageType, only_commits: bool, waiting: usize) {
         match kind {
             MessageType::MsgHeartbeat => self.acknowledged = None,
@@ -390,7 +407,7 @@ impl Consensus {
         }
     }
 
-    /// Moves what raft has ready into the batch, or into the write that is then out.
+    /// Distributes a `Ready` between the batch and, if it has anything to persist, a new write.
     fn fill(&mut self, batch: &mut Batch, pending: Pending, mut ready: Ready) {
         let raft = &self.raw.raft;
         let vote = if Mutant::VoteForgotten.active() { 0 } else { raft.vote };
@@ -407,11 +424,11 @@ impl Consensus {
         messages.extend(ready.take_messages());
         let mut held = ready.take_persisted_messages();
         if elected {
-            // Whoever leads in a term that is not durable yet may forget it, and what it sent
-            // (docs/design/run-loop.md, "The contract").
+            // Hold all messages: after a crash, a leader could forget a term that is not durable,
+            // along with the messages it sent in it (docs/design/run-loop.md, "The contract").
             held.splice(0..0, mem::take(&mut messages));
         } else {
-            // These acknowledge nothing but the term.
+            // Heartbeat responses acknowledge only the term, so they need not wait.
             let at_once = |it: &Message| it.get_msg_type() == MessageType::MsgHeartbeatResponse;
             let (now, later): (Vec<_>, Vec<_>) = held.into_iter().partition(at_once);
             messages.extend(now);
@@ -426,8 +443,9 @@ impl Consensus {
         self.tell_durable(batch.messages.iter_mut().chain(&mut held));
         let number = ready.number();
         if !elected && entries.is_empty() && install.is_none() {
-            // Nothing must be durable, so raft goes on at once. A commit rides on the next write.
-            // An answer may acknowledge what is in the last write that is out.
+            // There is nothing to persist, so advance raft now. A new commit index is saved with
+            // the next write. Responses may acknowledge the last write in flight, so hold them for
+            // it.
             match self.out.back_mut() {
                 Some(last) => last.held.extend(held),
                 None => batch.messages.extend(held),
@@ -461,7 +479,7 @@ impl Consensus {
         self.out.push_back(Out { number, hard_state, held, barrier });
     }
 
-    /// A leader says up to where its log is on its disk.
+    /// Adds the leader's durable index to its appends and heartbeats.
     fn tell_durable<'a>(&self, messages: impl Iterator<Item = &'a mut (NodeId, RaftMessage)>) {
         let (append, heartbeat) = (MessageType::MsgAppend, MessageType::MsgHeartbeat);
         for (_, message) in messages.filter(|it| it.1.term == self.term()) {
@@ -482,7 +500,7 @@ impl Consensus {
         Some((meta, members))
     }
 
-    /// Tells raft of a change that was applied, unless raft has it from a later snapshot.
+    /// Passes an applied membership change to raft, unless a later snapshot already includes it.
     fn tell_change(&mut self, index: u64, change: MembershipChange) {
         let pending_snapshot = self.raw.snap().map_or(0, |snap| snap.get_metadata().index);
         if index <= self.members_floor.max(pending_snapshot) {
@@ -496,7 +514,7 @@ impl Consensus {
         });
         let removed_self = change == MembershipChange::Remove(self.id);
         let told = self.call("apply_conf_change", |raw| {
-            // raft panics on a leader that is no member (C5).
+            // Step down first: raft panics if the leader is not a member (C5).
             if removed_self {
                 let term = raw.raft.term;
                 raw.raft.become_follower(term, raft::INVALID_ID);
@@ -509,7 +527,8 @@ impl Consensus {
         }
     }
 
-    /// The only way to raft: nothing after the end, no panic gets out, and time stays a function.
+    /// Calls into raft, catching panics and restoring the deterministic election timeout. Returns
+    /// `None` if consensus has stopped. All calls that drive raft must go through here.
     fn call<R>(
         &mut self,
         during: &'static str,
@@ -531,7 +550,7 @@ impl Consensus {
         }
     }
 
-    /// After each call: the timeout, who leads, and whether the node has caught up to vote.
+    /// Updates the election timeout, the known leader and `may_vote` after a call into raft.
     fn settle(&mut self) {
         let raft = &mut self.raw.raft;
         let (id, term, role) = (raft.id, raft.term, raft.state as u64);
@@ -549,20 +568,23 @@ impl Consensus {
         }
     }
 
-    /// Whether all is durable here that the leader of this term has committed, by an entry of its
-    /// own term: only then does its commit cover all that was ever committed before.
+    /// Returns `true` if all entries committed by the current leader are durable locally.
+    ///
+    /// The leader's commit index must point to an entry of its own term. Only then does it cover
+    /// everything committed in earlier terms.
     fn has_caught_up(&self) -> bool {
         let Announced { term, commit } = self.announced;
         let reached = self.raw.store().term_at(commit) == Some(term);
         term > 0 && term == self.term() && reached && self.out.is_empty()
     }
 
-    /// A node that lost its tail moves on from the term in which it started, when it has caught up.
+    /// Advances to the next term once a node with a truncated tail has caught up in its initial
+    /// term.
     ///
-    /// The leader of that term may still count an acknowledgement of what was lost, also for
-    /// entries that it commits later, so to have caught up with it proves nothing. A leader of a
-    /// later term starts to count from nothing. To wait for one would leave the cluster with a
-    /// voter less, and nobody would know.
+    /// Catching up with the leader of that term proves nothing: it may still count an
+    /// acknowledgement of the lost entries, even towards entries that it commits later. A leader of
+    /// a later term starts counting afresh. Waiting for an election to happen by itself would
+    /// silently leave the cluster one voter short.
     fn leave_opening_term(&mut self) {
         let same_term = self.term() == self.opened.0;
         if same_term && self.has_caught_up() && self.raw.raft.promotable() {
@@ -573,7 +595,7 @@ impl Consensus {
         }
     }
 
-    /// Whether there are entries, or a snapshot, that are not durable yet.
+    /// Returns `true` if any entries or a snapshot are not yet durable.
     fn undrained(&self) -> bool {
         let unstable = self.raw.raft.raft_log.unstable();
         !unstable.entries.is_empty() || unstable.snapshot.is_some() || !self.out.is_empty()
@@ -585,7 +607,7 @@ impl Batch {
         *self == Self::default()
     }
 
-    /// Converts raft's messages; those with a snapshot become a need of one, and are not sent.
+    /// Converts raft's messages. Snapshot messages are recorded in `snapshots_needed` instead.
     fn sort(&mut self, messages: Vec<Message>, bytes_max: usize) -> Vec<(NodeId, RaftMessage)> {
         let mut sorted = Vec::with_capacity(messages.len());
         for message in messages {

@@ -1,7 +1,7 @@
-//! How consensus starts: from what the disk gave back, checked before raft sees it.
+//! Consensus startup: validates the recovered state before passing it to raft.
 //!
-//! raft takes what it is given here as durable (H5 in docs/design/raft.md, "Hazards"), so the log
-//! must have been synced before it was read; and it panics on what does not fit together (C1).
+//! raft assumes that its initial state is durable (H5 in docs/design/raft.md, "Hazards"), so the
+//! log must have been synced during recovery. raft also panics if that state is inconsistent (C1).
 
 use raft::ReadOnlyOption;
 use slog::{Drain, Level, Logger, Never, OwnedKVList, Record};
@@ -20,26 +20,26 @@ use super::{
     validate::NUMBER_END,
 };
 
-/// How a member's consensus is set up.
+/// The consensus configuration of a member.
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
     pub(crate) id: NodeId,
     pub(crate) seed: u64,
     pub(crate) election_ticks: u32,
     pub(crate) heartbeat_ticks: u32,
-    /// Bytes of entries in one message, unless one entry is larger.
+    /// The maximum size of the entries in one message, unless a single entry is larger.
     pub(crate) message_bytes_max: usize,
-    /// Messages to a follower that wait for its answer.
+    /// The maximum number of unacknowledged messages to one follower.
     pub(crate) inflight_max: usize,
-    /// Bytes of entries that are proposed and not committed.
+    /// The maximum total size of uncommitted entries.
     pub(crate) uncommitted_bytes_max: usize,
-    /// Bytes of committed entries in one drain, unless one entry is larger.
+    /// The maximum size of the committed entries in one batch, unless a single entry is larger.
     pub(crate) committed_bytes_max: usize,
     pub(crate) logger: Logger,
 }
 
 impl Options {
-    /// Where raft logs.
+    /// Returns the logger to pass to raft.
     pub(super) fn logger_for_raft(&self) -> Logger {
         Logger::root(RaftLog(self.logger.clone()), slog::o!())
     }
@@ -51,21 +51,21 @@ impl Options {
             election_tick: self.election_ticks as usize,
             heartbeat_tick: self.heartbeat_ticks as usize,
             applied,
-            // raft asks for this order; a leader never sends more than it may hold.
+            // raft requires the message limit to be at most the uncommitted limit.
             max_size_per_msg: (self.message_bytes_max as u64).min(uncommitted),
             max_inflight_msgs: self.inflight_max,
             check_quorum: true,
             pre_vote: true,
-            // A lease holds only while clocks and pauses behave; a round of heartbeats always.
+            // Lease reads depend on bounded clock drift and pauses. A heartbeat round does not.
             read_only_option: match Mutant::ReadUnconfirmed.active() {
                 true => ReadOnlyOption::LeaseBased,
                 false => ReadOnlyOption::Safe,
             },
             batch_append: true,
-            // One electable node with the log must be enough, so all are equal.
+            // Use equal priorities: any one voter with an up-to-date log must be electable.
             priority: 0,
             max_uncommitted_size: uncommitted,
-            // One drain joins what raft hands out before, with and after a Ready.
+            // One batch combines the entries that raft returns before, with and after a Ready.
             max_committed_size_per_ready: (self.committed_bytes_max as u64 / 3).max(1),
             ..raft::Config::default()
         };
@@ -82,9 +82,11 @@ impl Options {
     }
 }
 
-/// Takes raft's records at debug level: whatever they say that concerns a person, the node says,
-/// too. Raft's own debug records are left out. They hold whole messages, and with them what clients
-/// write and who they are.
+/// A drain that logs raft's records at debug level, because the node itself logs everything that
+/// matters to an operator.
+///
+/// raft's own debug records are dropped. They contain whole messages, including client data and
+/// identities.
 struct RaftLog(Logger);
 
 impl Drain for RaftLog {
@@ -100,71 +102,71 @@ impl Drain for RaftLog {
     }
 }
 
-/// What the disk gave back.
+/// The Raft state recovered from disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct RestoredLog {
     pub(crate) hard_state: HardState,
-    /// The current snapshot; index 0 and nobody in a member that has nothing yet.
+    /// The current snapshot. It has index 0 and no members if the store is still empty.
     pub(crate) snapshot: SnapshotMeta,
-    /// Contiguous; from the one after the snapshot, or from one that the snapshot covers.
+    /// Contiguous entries, starting directly after the snapshot or overlapping it.
     pub(crate) entries: Vec<LogEntry>,
-    /// False after a damaged last record was cut off that may have been acknowledged.
+    /// `false` if recovery truncated a corrupt tail that may have been acknowledged.
     pub(crate) may_vote: bool,
 }
 
-/// Why consensus does not start.
+/// The reason why consensus cannot start.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub(crate) enum OpenError {
-    /// The set-up is not possible.
+    /// The options are invalid.
     #[error("raft refuses the set-up: {0}")]
     Options(String),
-    /// Without a snapshot there is no log.
+    /// There is a log but no snapshot.
     #[error("there is a log (hard state {hard_state:?}, {entries} entries) but no snapshot")]
     NoSnapshot {
-        /// The hard state.
+        /// The recovered hard state.
         hard_state: HardState,
-        /// How many entries there are.
+        /// The number of recovered entries.
         entries: usize,
     },
-    /// The snapshot names no possible members, or has no possible place in a log.
+    /// The snapshot has an invalid membership, index or term.
     #[error("the snapshot at {index} (term {term}) is not one that a cluster starts from")]
     Snapshot {
-        /// Its index.
+        /// The index of the snapshot.
         index: u64,
-        /// Its term.
+        /// The term of the snapshot.
         term: u64,
     },
-    /// The entries do not follow on each other, or on the snapshot.
+    /// An entry is inconsistent with the preceding entry or the snapshot.
     #[error("entry {index} (term {term}) follows entry {previous_index} (term {previous_term})")]
     Entries {
-        /// The entry.
+        /// The index of the entry.
         index: u64,
-        /// Its term.
+        /// The term of the entry.
         term: u64,
-        /// The one before it.
+        /// The index of the preceding entry.
         previous_index: u64,
-        /// Its term.
+        /// The term of the preceding entry.
         previous_term: u64,
     },
-    /// The hard state knows of commits that the log does not have.
+    /// The commit index is beyond the end of the log.
     #[error("entries up to {commit} were committed, but the log ends at {last_index}")]
     CommitLost {
-        /// What was committed.
+        /// The commit index.
         commit: u64,
-        /// Where the log ends.
+        /// The last index in the log.
         last_index: u64,
     },
-    /// The hard state has numbers that no member writes.
+    /// The hard state has a term or a vote that is out of range.
     #[error("no member writes the hard state {0:?}")]
     HardState(HardState),
-    /// raft refuses to start, which the checks before it should have found.
+    /// raft failed to start for a reason that the earlier checks should have caught.
     #[error("raft refuses to start: {0}")]
     Raft(String),
 }
 
 impl RestoredLog {
-    /// Checks everything, and gives raft's view of it and the hard state to go on from.
+    /// Validates the state, and returns raft's storage and the initial hard state.
     pub(super) fn into_store(self) -> Result<(TailStore, HardState), OpenError> {
         let HardState { term, vote, .. } = self.hard_state;
         if term >= NUMBER_END || vote >= NUMBER_END {
@@ -176,7 +178,7 @@ impl RestoredLog {
         let last = entries.last().map_or(base, position);
         let hard_state = raise(self.hard_state, snapshot, last)?;
         let start = convert::hard_state_to_raft(hard_state);
-        // What the snapshot covers counts as applied; members are known from there on.
+        // Entries covered by the snapshot count as applied. Membership is known from its index on.
         let mut store = TailStore::new(base, Members::default(), start);
         store.append(entries.into_iter().map(convert::entry_to_raft).collect());
         store.restore_members(snapshot.index, members);
@@ -201,8 +203,10 @@ impl RestoredLog {
     }
 }
 
-/// The entry before the tail, and the tail: entries that the snapshot covers stay, if the log goes
-/// on to it without a gap; the first of them then gives its term to the place before the tail.
+/// Returns the position before the in-memory tail, and the tail's entries.
+///
+/// Entries covered by the snapshot are kept if the log reaches the snapshot without a gap. The
+/// first of them is then removed and becomes the position before the tail.
 fn tail(
     snapshot: Position,
     mut entries: Vec<LogEntry>,
@@ -243,8 +247,10 @@ fn position(entry: &LogEntry) -> Position {
     Position { index: entry.index, term: entry.term }
 }
 
-/// What was applied was committed; and who has an entry has seen its term. A crash can cut a write
-/// between its entries and its hard state.
+/// Raises the commit index to the snapshot's index, and the term to that of the last entry.
+///
+/// Applied entries are committed, and holding an entry implies having seen its term. The hard state
+/// can lag because a crash can interrupt a write between its entries and its hard state.
 fn raise(
     mut hard_state: HardState,
     snapshot: Position,

@@ -1,4 +1,4 @@
-//! What can be seen of consensus.
+//! Read-only accessors for the consensus state.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -11,40 +11,40 @@ use crate::{
 
 use super::{Consensus, Ended, Rejected, command::BEHIND_MAX};
 
-/// What a member does in its term.
+/// The Raft role of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Role {
-    /// Follows, or waits for a leader.
+    /// Following a leader, or waiting for one.
     Follower,
-    /// Asks whether an election could be won.
+    /// Running a pre-vote to find out whether it could win an election.
     PreCandidate,
-    /// Asks for votes.
+    /// Requesting votes.
     Candidate,
-    /// Leads.
+    /// Leading the cluster.
     Leader,
 }
 
-/// How far a leader has come with one member.
+/// The leader's view of one member's replication progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Progress {
-    /// What the member is known to have.
+    /// The highest index known to be replicated on the member.
     pub(crate) matched: u64,
-    /// What it is sent next.
+    /// The index of the next entry to send.
     pub(crate) next: u64,
-    /// Whether it was heard of since the last check of the quorum.
+    /// Whether the member has responded since the last quorum check.
     pub(crate) active: bool,
-    /// How it is fed.
+    /// The replication state.
     pub(crate) replication: Replication,
 }
 
-/// How a leader feeds a member.
+/// The state of replication from the leader to one member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Replication {
-    /// It looks for the place where the logs agree.
+    /// The leader is searching for the last index at which the logs match.
     Probe,
-    /// It sends entries as they come.
+    /// The leader is streaming new entries.
     Replicate,
-    /// It waits for the report on a snapshot.
+    /// The leader is waiting for the result of a snapshot transfer.
     Snapshot,
 }
 
@@ -62,17 +62,17 @@ impl Consensus {
         self.raw.raft.term
     }
 
-    /// Whom this node voted for in its term; 0 for nobody.
+    /// Returns the id that this node voted for in the current term, or 0 if it has not voted.
     pub(crate) fn vote(&self) -> u64 {
         self.raw.raft.vote
     }
 
-    /// The leader of this term, if known; it may be this node.
+    /// Returns the leader of the current term, if known. It may be this node.
     pub(crate) fn leader(&self) -> Option<NodeId> {
         NodeId::new(self.raw.raft.leader_id)
     }
 
-    /// The ticks that pass before the next heartbeat is sent, or should have come.
+    /// Returns the number of idle ticks before the next heartbeat is due to be sent or received.
     #[cfg(feature = "driver")]
     pub(crate) fn idle_ticks(&self) -> u32 {
         let raft = &self.raw.raft;
@@ -92,11 +92,11 @@ impl Consensus {
         self.raw.store().applied()
     }
 
-    /// What a message of `from` says that it has on its disk, if it says so.
+    /// Returns the state that `message` shows to be durable on `from`, if any.
     pub(crate) fn promise(&self, from: NodeId, message: &RaftMessage) -> Option<Promise> {
         use MessageType as M;
         let is = |kind: M| message.kind == kind as u32;
-        // What is asked for or granted before a campaign is of a term that nobody is in yet.
+        // Pre-vote messages carry a future term that the sender has not entered.
         if is(M::MsgRequestPreVote) || is(M::MsgRequestPreVoteResponse) {
             return None;
         }
@@ -112,12 +112,12 @@ impl Consensus {
         Some(Promise { term: message.term, vote, index })
     }
 
-    /// Up to here the log is on the disk.
+    /// Returns the index up to which the log is durable.
     pub(crate) fn durable_index(&self) -> u64 {
         self.raw.raft.raft_log.persisted
     }
 
-    /// The first entry in memory.
+    /// Returns the index of the first entry in memory.
     pub(crate) fn first_index(&self) -> u64 {
         self.raw.raft.raft_log.first_index()
     }
@@ -126,18 +126,18 @@ impl Consensus {
         self.raw.raft.raft_log.last_index()
     }
 
-    /// The term of the last entry.
+    /// Returns the term of the last entry.
     pub(crate) fn last_term(&self) -> u64 {
         self.raw.raft.raft_log.last_term()
     }
 
-    /// Term and checksum of an entry, if it is in memory.
+    /// Returns the term and checksum of an entry, if it is in memory.
     #[cfg(feature = "sim")]
     pub(crate) fn entry(&self, index: u64) -> Option<(u64, u32)> {
         self.raw.store().entry(index)
     }
 
-    /// The term of an entry in memory, or of the one before the first.
+    /// Returns the term of an entry in memory, or of the entry just before the first.
     pub(crate) fn term_at(&self, index: u64) -> Option<u64> {
         let log = &self.raw.raft.raft_log;
         if index > log.last_index() || index < log.first_index() - 1 {
@@ -146,24 +146,25 @@ impl Consensus {
         log.term(index).ok()
     }
 
-    /// Whether this node leads, and knows all that was committed before its term.
+    /// Returns `true` if this node is the leader and has committed an entry in its term, so that it
+    /// knows all earlier commits.
     pub(crate) fn committed_in_term(&self) -> bool {
         self.role() == Role::Leader && self.raw.raft.commit_to_current_term()
     }
 
     #[cfg(test)]
-    /// The voters after everything that was applied, ascending.
+    /// Returns the voters as of the last applied entry, in ascending order.
     pub(crate) fn voters(&self) -> Vec<NodeId> {
         self.raw.store().members().voters.iter().copied().filter_map(NodeId::new).collect()
     }
 
     #[cfg(test)]
-    /// The learners after everything that was applied, ascending.
+    /// Returns the learners as of the last applied entry, in ascending order.
     pub(crate) fn learners(&self) -> Vec<NodeId> {
         self.raw.store().members().learners.iter().copied().filter_map(NodeId::new).collect()
     }
 
-    /// How far this leader has come with `peer`; of no meaning elsewhere.
+    /// Returns the replication progress of `peer`. Only meaningful on the leader.
     pub(crate) fn progress(&self, peer: NodeId) -> Option<Progress> {
         let progress = self.raw.raft.prs().get(peer.as_u64())?;
         Some(Progress {
@@ -178,42 +179,45 @@ impl Consensus {
         })
     }
 
-    /// Whether this leader sends entries to a member as they come, and it lacks the newest at most.
+    /// Returns `true` if this leader is streaming entries to `peer`, and `peer` is nearly up to
+    /// date.
     pub(crate) fn keeps_up(&self, peer: NodeId) -> bool {
         self.progress(peer).is_some_and(|it| match it.replication {
             Replication::Replicate => it.matched + BEHIND_MAX >= self.last_index(),
-            // Nothing was sent since it came back, for it has everything.
+            // A peer that returns with a complete log is probed until there is a new entry.
             Replication::Probe => it.matched == self.last_index(),
             Replication::Snapshot => false,
         })
     }
 
-    /// Whether the leadership is on its way to another node.
+    /// Returns `true` if a leadership transfer is in progress.
     pub(crate) fn is_transferring(&self) -> bool {
         self.raw.raft.lead_transferee.is_some()
     }
 
-    /// False until a node that lost an ambiguous tail has caught up; to be kept durably until then.
+    /// Returns `false` until a node that lost a possibly acknowledged tail has caught up. The
+    /// caller must persist this state until then.
     pub(crate) fn may_vote(&self) -> bool {
         self.may_vote
     }
 
-    /// Whether raft has taken a leader's word for the staged snapshot, and installs it.
+    /// Returns `true` if raft has accepted the leader's message for the staged snapshot and is
+    /// installing it.
     pub(crate) fn installs(&self) -> bool {
         self.raw.snap().is_some()
     }
 
-    /// Whether a barrier is out: then nothing is taken.
+    /// Returns `true` if a barrier is in flight, during which all input is rejected.
     pub(crate) fn is_blocked(&self) -> bool {
         self.out.back().is_some_and(|out| out.barrier.is_some())
     }
 
-    /// Why the consensus has ended, if it has.
+    /// Returns the reason why consensus has stopped, if it has.
     pub(crate) fn ended(&self) -> Option<&Ended> {
         self.ended.as_ref()
     }
 
-    /// How many messages had no effect, by reason.
+    /// Returns the number of rejected messages, by reason.
     pub(crate) fn counters(&self) -> &BTreeMap<Rejected, u64> {
         &self.rejected
     }

@@ -1,9 +1,9 @@
-//! What raft sees of the durable log: its tail, in memory.
+//! raft's `Storage` implementation: the tail of the log, held in memory.
 //!
-//! Every answer comes from memory, so none can fail: bytes and checksums are the disk's business
-//! (C2 in docs/design/raft.md, "Hazards"). What is in it is durable, or in a write that is out. The
-//! term before the first entry is always kept (P10), and entries above what is applied are never
-//! dropped.
+//! All queries are served from memory, so they cannot fail with I/O errors. Encoding and checksums
+//! are left to the write-ahead log (C2 in docs/design/raft.md, "Hazards"). Every entry here is
+//! durable or part of a write in flight. The term before the first entry is always kept (P10), and
+//! unapplied entries are never compacted.
 
 use std::collections::VecDeque;
 
@@ -19,27 +19,27 @@ use super::{
     membership::Members,
 };
 
-/// Where an entry stands in the log.
+/// The index and term of a log entry.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Position {
     pub(super) index: u64,
     pub(super) term: u64,
 }
 
-/// The tail of the log, and who belonged to the cluster along it.
+/// The tail of the log, and the membership history over that range.
 #[derive(Debug)]
 pub(super) struct TailStore {
-    /// The entry before the first; all 0 in a store that holds nothing yet.
+    /// The position just before the first entry. All zeros in an empty store.
     base: Position,
     /// Invariant: contiguous from `base.index + 1`.
     entries: VecDeque<Entry>,
     bytes: usize,
     /// Invariant: `base.index <= applied <= last_index`.
     applied: u64,
-    /// The members from each index on, ascending; as far back as `base` where that is known.
-    /// Invariant: never empty.
+    /// Each membership with the index at which it took effect, in ascending order, going back to
+    /// `base` if known. Invariant: never empty.
     members: VecDeque<(u64, Members)>,
-    /// What raft starts from; not kept up to date.
+    /// raft's initial hard state. Never updated.
     start: HardState,
 }
 
@@ -55,8 +55,8 @@ impl TailStore {
         }
     }
 
-    /// Takes entries that are durable or on their way; they replace what stands at the first one
-    /// and after.
+    /// Appends entries that are durable or in flight, replacing any existing entries from the first
+    /// one's index onwards.
     pub(super) fn append(&mut self, entries: Vec<Entry>) {
         let Some(first) = entries.first() else {
             return;
@@ -72,7 +72,7 @@ impl TailStore {
         self.entries.extend(entries);
     }
 
-    /// Goes on from a snapshot that is durable now.
+    /// Resets the store to a snapshot that has become durable.
     pub(super) fn install(&mut self, meta: &SnapshotMeta, members: Members) {
         self.entries.clear();
         self.bytes = 0;
@@ -81,19 +81,19 @@ impl TailStore {
         self.members = VecDeque::from([(meta.index, members)]);
     }
 
-    /// Starts from a snapshot that may lie inside the tail: it is what is applied, and nothing is
-    /// known of the members before it.
+    /// Sets the applied index and the membership from a snapshot, which may lie within the tail.
+    /// Earlier memberships are unknown.
     pub(super) fn restore_members(&mut self, index: u64, members: Members) {
         self.applied = index;
         self.members = VecDeque::from([(index, members)]);
     }
 
-    /// Everything up to `index` is applied.
+    /// Records that all entries up to `index` have been applied.
     pub(super) fn set_applied(&mut self, index: u64) {
         self.applied = self.applied.max(index.min(self.last()));
     }
 
-    /// From `index` on, these are the members.
+    /// Records the membership that takes effect at `index`.
     pub(super) fn set_members(&mut self, index: u64, members: Members) {
         if self.members.len() == MEMBERSHIPS_MAX {
             self.members.pop_front();
@@ -101,7 +101,7 @@ impl TailStore {
         self.members.push_back((index, members));
     }
 
-    /// Drops entries up to and including `to`, but none above what is applied.
+    /// Drops applied entries up to and including `to`.
     pub(super) fn compact(&mut self, to: u64) {
         let to = to.min(self.applied);
         while self.base.index < to {
@@ -133,7 +133,7 @@ impl TailStore {
         self.bytes
     }
 
-    /// The term of an entry, or of the one before the first.
+    /// Returns the term of an entry, or of the entry just before the first.
     pub(super) fn term_at(&self, index: u64) -> Option<u64> {
         if index == self.base.index {
             return Some(self.base.term);
@@ -141,14 +141,14 @@ impl TailStore {
         Some(self.entries.get(self.place(index)?)?.term)
     }
 
-    /// Term and checksum of an entry.
+    /// Returns the term and checksum of an entry.
     #[cfg(feature = "sim")]
     pub(super) fn entry(&self, index: u64) -> Option<(u64, u32)> {
         let entry = self.entries.get(self.place(index)?)?;
         Some((entry.term, crc32c::crc32c(&entry.data)))
     }
 
-    /// The members after the entry at `index` was applied, where that is still known.
+    /// Returns the membership after applying the entry at `index`, if it is still known.
     pub(super) fn members_at(&self, index: u64) -> Option<&Members> {
         if index < self.base.index || index > self.applied {
             return None;
@@ -157,12 +157,12 @@ impl TailStore {
         Some(&self.members.get(after.checked_sub(1)?)?.1)
     }
 
-    /// The members after everything that was applied.
+    /// Returns the membership as of the last applied entry.
     pub(super) fn members(&self) -> &Members {
         &self.members[self.members.len() - 1].1
     }
 
-    /// The index from which on [`members`](Self::members) are what they are.
+    /// Returns the index at which the current [`members`](Self::members) took effect.
     pub(super) fn members_since(&self) -> u64 {
         self.members[self.members.len() - 1].0
     }
@@ -220,10 +220,11 @@ impl Storage for TailStore {
         Ok(self.last())
     }
 
-    /// Metadata only: the bytes are streamed by the node (docs/design/snapshots.md, "Transfer").
+    /// Returns only metadata: the node streams the data (docs/design/snapshots.md, "Transfer").
     ///
-    /// A snapshot that does not name its receiver would be ignored for ever (L2):
-    /// raft asks again once the change that added it is applied.
+    /// A receiver would ignore forever a snapshot whose membership does not include it (L2). The
+    /// snapshot is therefore reported as unavailable, and raft retries, until the change that adds
+    /// the receiver is applied.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let (index, members) = (self.applied, self.members_at(self.applied));
         let named = |members: &&Members| {
@@ -243,7 +244,7 @@ fn bytes_of(entry: &Entry) -> usize {
     entry.data.len() + ENTRY_OVERHEAD
 }
 
-/// Changes of the membership that are remembered along the tail.
+/// The maximum number of memberships that are kept in the history.
 const MEMBERSHIPS_MAX: usize = 1024;
 
 #[cfg(test)]

@@ -1,24 +1,24 @@
-//! Election timeouts: a pure function, so that a run repeats (H20 in docs/design/raft.md,
-//! "Hazards").
+//! Deterministic election timeouts, which make runs reproducible (H20 in
+//! docs/design/raft.md, "Hazards").
 //!
-//! raft-rs draws them from the thread's random numbers; the consensus module replaces what it drew
-//! after every call. The draws of one term lie apart for different ids, because two voters that
-//! time out together split the votes.
+//! raft-rs takes its timeouts from the thread-local random generator, so the consensus module
+//! overwrites them after every call. Within a term, the timeouts of different ids are spread apart,
+//! because voters that time out together split the vote.
 
-/// The ticks that `id` waits in `term` as `role` before it campaigns: from `election` up to, but
-/// not including, twice as many.
+/// Returns the election timeout in ticks for `id` in `term` and `role`, in the range
+/// `election..2 * election`.
 pub(super) fn timeout_ticks(seed: u64, id: u64, term: u64, role: u64, election: u32) -> u32 {
     let shared = mix(seed ^ mix(term ^ mix(role)));
-    // Multiples of the golden ratio spread any few consecutive ids over the whole range.
+    // Multiples of the golden ratio spread a few consecutive ids over the whole range.
     let spread = id.wrapping_mul(GOLDEN);
-    // A small part differs by term, so that unlucky ids do not meet in every term.
+    // Add per-term jitter, so that ids that happen to collide do not do so in every term.
     let own = mix(shared ^ id) >> 2;
     let place = shared.wrapping_add(spread).wrapping_add(own);
     let offset = (u128::from(place) * u128::from(election)) >> 64;
     election.saturating_add(u32::try_from(offset).unwrap_or(0))
 }
 
-/// The finalizer of splitmix64.
+/// Applies the SplitMix64 finalizer.
 fn mix(value: u64) -> u64 {
     let mut z = value.wrapping_add(GOLDEN);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -53,7 +53,7 @@ mod tests {
         for (ids, together_max) in [
             ([1, 2, 3], 100),
             ([1, 4, 6], 250),
-            // Distances that the golden ratio alone would map onto one place.
+            // Ids that the golden ratio alone would map to the same timeout.
             ([1, 90, 234], 600),
             ([1 << 40, 7, 99], 600),
         ] {

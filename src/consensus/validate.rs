@@ -1,8 +1,8 @@
-//! What raft may see of a peer's message (docs/design/raft.md, "Hazards").
+//! Validation of peer messages before they reach raft (docs/design/raft.md, "Hazards").
 //!
-//! raft 0.7 trusts its input: it panics on some of it, and acts unsafely on more. `validate` is a
-//! total function of what this node knows and the message; it changes nothing. The frame's
-//! checksum, cluster, sender and receiver are checked before (`wire`, `node`).
+//! raft 0.7 trusts its input: some messages make it panic, and others make it violate safety.
+//! `validate` is a pure, total function of the local state and the message. The frame's checksum,
+//! cluster, sender and receiver have already been checked by `wire` and `node`.
 
 use raft::eraftpb::MessageType;
 
@@ -17,135 +17,135 @@ use super::{
     membership::{Members, MembershipChange},
 };
 
-/// What the node knows, as far as a message may clash with it.
+/// The local state that a message is validated against.
 pub(super) struct View<'a> {
     pub(super) id: NodeId,
     pub(super) term: u64,
-    /// Whether this node leads in `term`.
+    /// Whether this node is the leader in `term`.
     pub(super) leads: bool,
-    /// Whom this node follows now.
+    /// The current leader, if known.
     pub(super) leader: Option<NodeId>,
-    /// The last term whose leader is known, and that leader.
+    /// The latest term with a known leader, and that leader.
     pub(super) term_leader: Option<(u64, NodeId)>,
     pub(super) commit: u64,
     pub(super) last_index: u64,
-    /// The terms of the entries that are still in memory.
+    /// Looks up the term of an entry that is still in memory.
     pub(super) term_at: &'a dyn Fn(u64) -> Option<u64>,
-    /// The snapshot that the node has staged and verified.
+    /// The index and term of the snapshot that the node has staged and verified.
     pub(super) staged: Option<(u64, u64)>,
     pub(super) may_vote: bool,
-    /// Whom a node without its tail may vote for all the same: the leader of the term in which it
-    /// started has everything that it ever acknowledged.
+    /// The one candidate that a node with a truncated tail may still vote for: the leader of the
+    /// term in which the node started, which has every entry that the node ever acknowledged.
     pub(super) trusted: Option<NodeId>,
-    /// A joiner knows no members, and nothing that its votes could stand for.
+    /// Whether the node is joining. It has no membership or log yet on which to base a vote.
     pub(super) joiner: bool,
-    /// Whether the node holds entries or a snapshot that are not durable yet.
+    /// Whether the node has entries or a snapshot that are not yet durable.
     pub(super) undrained: bool,
 }
 
-/// What becomes of a message.
+/// The result of validating a message.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) enum Verdict {
     Accept(MessageType),
     Reject(Rejected),
-    /// The message shows that this node's own state is at fault.
+    /// The message reveals a fault in the local state.
     End(Ended),
 }
 
-/// Why a message had no effect.
+/// The reason why a message was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub(crate) enum Rejected {
-    /// It is fine, but of no use to this node now.
+    /// The message is valid, but this node cannot use it now.
     #[error("ignored: {0}")]
     Ignored(Ignored),
-    /// No correct peer sends it.
+    /// A correct peer would never send this message.
     #[error("misbehaving peer: {0}")]
     Misbehaving(Misbehaving),
 }
 
-/// Why a message is of no use now.
+/// The reason why a valid message is ignored.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub(crate) enum Ignored {
-    /// The node has ended, maybe by this message.
+    /// The node has stopped, possibly because of this message.
     #[error("the node has ended")]
     Ended,
-    /// A write is out.
+    /// A barrier write is in flight.
     #[error("a write is out")]
     WriteOut,
-    /// A response of somebody who is no member.
+    /// The message is a response from a non-member.
     #[error("the sender is not a member")]
     NotAMember,
-    /// The node lost an ambiguous tail, or knows no members: it does not vote.
+    /// The node cannot vote, because it lost a possibly acknowledged tail or is still joining.
     #[error("this node may not vote")]
     MayNotVote,
-    /// Entries must be durable before a campaign.
+    /// The node cannot campaign until its entries are durable.
     #[error("entries are not durable yet")]
     Undrained,
-    /// The snapshot is not the one that is staged and verified.
+    /// The snapshot is not the staged and verified one.
     #[error("the snapshot is not the staged one")]
     NotStaged,
-    /// The snapshot does not name this node.
+    /// The snapshot's membership does not include this node.
     #[error("the snapshot does not name this node")]
     NotInSnapshot,
-    /// A wish of somebody who is not the leader, or of another term.
+    /// The request to campaign is not from the leader of the current term.
     #[error("not from the leader of this term")]
     NotTheLeader,
-    /// An answer to a question of another term.
+    /// The response belongs to a request from another term.
     #[error("it belongs to another term")]
     Stale,
-    /// raft had no use for it.
+    /// raft dropped the message.
     #[error("raft dropped it")]
     Dropped,
 }
 
-/// What is wrong with a message.
+/// A protocol violation in a message.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub(crate) enum Misbehaving {
-    /// A number that is no message type.
+    /// The message type is unknown.
     #[error("unknown message type")]
     UnknownKind,
-    /// A type that members do not send each other.
+    /// The message type is not allowed between members.
     #[error("forbidden message type")]
     ForbiddenKind,
     /// The sender has this node's own id.
     #[error("the sender has this node's id")]
     FromSelf,
-    /// Term 0, a term from 2^62 on, or 2^32 ahead.
+    /// The term is 0, at least 2^62, or at least 2^32 ahead of the local term.
     #[error("term out of range")]
     Term,
-    /// An index from 2^62 on.
+    /// An index is at least 2^62.
     #[error("index out of range")]
     Index,
-    /// A priority, which nobody has.
+    /// The priority is not 0. Priorities are not used.
     #[error("a priority")]
     Priority,
-    /// A snapshot is asked for, which nobody does.
+    /// The message requests a snapshot, which members never do.
     #[error("a request for a snapshot")]
     RequestSnapshot,
-    /// A context that the type does not have.
+    /// The context is invalid for the message type.
     #[error("unexpected context")]
     Context,
-    /// A field that the type does not have.
+    /// A field is set that the message type does not use.
     #[error("unexpected {0}")]
     Unexpected(&'static str),
-    /// The term of the entry before does not fit.
+    /// The term of the preceding entry is impossible.
     #[error("impossible log term")]
     LogTerm,
-    /// Entries with gaps, or terms that fall or are not the sender's.
+    /// The entries have a gap, a decreasing term or a term above the sender's, or are malformed.
     #[error("impossible entries")]
     Entries,
-    /// Something acknowledged that was never sent.
+    /// The message acknowledges entries that were never sent.
     #[error("acknowledges what this leader never had")]
     Acknowledgement,
-    /// A snapshot that no leader makes.
+    /// The snapshot metadata is missing or invalid.
     #[error("impossible snapshot")]
     Snapshot,
 }
 
-/// Judges a message.
+/// Validates a message from a peer.
 pub(super) fn validate(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Verdict {
     match check(view, from, message) {
         Ok(kind) => Verdict::Accept(kind),
@@ -193,7 +193,7 @@ fn allowed_kind(kind: u32) -> Result<MessageType, Verdict> {
 
 fn check_common(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Result<(), Verdict> {
     require(from != view.id, Misbehaving::FromSelf)?;
-    // Term 0 would pass as a local message, and put a candidate back to term 0 (H1).
+    // raft treats term 0 as a local message, which would reset a candidate to term 0 (H1).
     let term = message.term;
     let first = u64::from(!Mutant::TermZeroTaken.active());
     require((first..NUMBER_END).contains(&term), Misbehaving::Term)?;
@@ -206,7 +206,7 @@ fn check_common(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Result<
     require(message.request_snapshot == 0, Misbehaving::RequestSnapshot)
 }
 
-/// Each type has its own fields, and no others.
+/// Checks that only the fields used by the message type are set.
 fn check_fields(kind: MessageType, message: &RaftMessage) -> Result<(), Verdict> {
     use MessageType as M;
     let only = |kinds: &[M], given: bool, name| {
@@ -230,8 +230,8 @@ fn check_fields(kind: MessageType, message: &RaftMessage) -> Result<(), Verdict>
 
 fn check_append(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Result<(), Verdict> {
     check_leader(view, from, message.term)?;
-    // Every log starts after a snapshot with index and term from 1 on (H12), so nothing is ever
-    // appended after index 0; raft would take it as a match anywhere beyond the log (H3).
+    // Every log starts after a snapshot with index and term of at least 1 (H12), so an append never
+    // follows index 0. raft would treat log term 0 as matching any index beyond the log (H3).
     require(message.index != 0 && message.log_term != 0, Misbehaving::LogTerm)?;
     let (mut index, mut term) = (message.index, message.log_term);
     check_committed(view, from, index, term)?;
@@ -248,8 +248,8 @@ fn check_append(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Result<
 fn check_heartbeat(view: &View<'_>, from: NodeId, message: &RaftMessage) -> Result<(), Verdict> {
     check_leader(view, from, message.term)?;
     let (commit, last_index) = (message.commit, view.last_index);
-    // A leader announces no more than this node has acknowledged to it. Without its cut tail a
-    // node has less, knows it, and does not vote until it has it again.
+    // A heartbeat's commit index never exceeds what this node has acknowledged. A node with a
+    // truncated tail is expected to have less, and does not vote until it has caught up.
     if commit > last_index && view.may_vote {
         let leader = from;
         return Err(Verdict::End(Ended::LogLost { leader, commit, last_index }));
@@ -304,14 +304,14 @@ fn check_vote_request(view: &View<'_>, from: NodeId, message: &RaftMessage) -> R
 }
 
 fn check_pre_vote(view: &View<'_>, message: &RaftMessage) -> Result<(), Verdict> {
-    // raft counts a grant whatever its term, also one of an earlier campaign.
+    // raft counts a granted pre-vote regardless of its term, even one from an earlier campaign.
     if !message.reject && message.term != view.term + 1 {
         return Err(ignored(Ignored::Stale));
     }
     Ok(())
 }
 
-/// One term has one leader (H6).
+/// Checks that a term has only one leader (H6).
 fn check_leader(view: &View<'_>, from: NodeId, term: u64) -> Result<(), Verdict> {
     match view.term_leader {
         Some((known_term, known)) if known_term == term && known != from => {
@@ -322,7 +322,7 @@ fn check_leader(view: &View<'_>, from: NodeId, term: u64) -> Result<(), Verdict>
     }
 }
 
-/// What is committed here is committed everywhere.
+/// Checks that the leader's log does not conflict with a locally committed entry.
 fn check_committed(
     view: &View<'_>,
     leader: NodeId,
@@ -341,7 +341,8 @@ fn check_committed(
     }
 }
 
-/// What is committed is applied everywhere, so what nobody can read is stopped before.
+/// Returns `true` if the entry can be decoded. Every member applies a committed entry, so a
+/// malformed one must be rejected before it is appended.
 fn readable(entry: &LogEntry) -> bool {
     match entry.kind {
         EntryKind::Normal => true,
@@ -363,10 +364,10 @@ fn ignored(reason: Ignored) -> Verdict {
     Verdict::Reject(Rejected::Ignored(reason))
 }
 
-/// Terms and indexes end here, so that sums and steps on them never overflow (P9).
+/// The exclusive upper bound for terms and indexes, so that arithmetic cannot overflow (P9).
 pub(super) const NUMBER_END: u64 = 1 << 62;
-/// How far ahead another's term may be.
+/// The exclusive upper bound on how far a peer's term may be ahead of the local term.
 const TERMS_AHEAD_END: u64 = 1 << 32;
 const READ_CONTEXT_BYTES: usize = 16;
-/// raft's mark on the vote requests of a leadership transfer.
+/// The context that raft sets on vote requests during a leadership transfer.
 const CAMPAIGN_TRANSFER: &[u8] = b"CampaignTransfer";
