@@ -120,20 +120,20 @@ fn due_nodes_come_in_pages() {
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn quick() -> Parameters {
+pub(super) fn quick() -> Parameters {
     Parameters { advance_us_max: 1 << 40, ..parameters() }
 }
 
 impl Fixture {
-    fn advance(&mut self, us: u64) {
+    pub(super) fn advance(&mut self, us: u64) {
         self.ns.begin_entry(us, 0);
     }
 
-    fn due(&self) -> Vec<(Path, Zxid)> {
+    pub(super) fn due(&self) -> Vec<(Path, Zxid)> {
         self.ns.due_nodes(self.ns.clock_us(), 9)
     }
 
-    fn reap(&mut self, at: &str, czxid: Zxid) -> bool {
+    pub(super) fn reap(&mut self, at: &str, czxid: Zxid) -> bool {
         match self.ns.apply(Command::ReapNode { path: path(at), czxid }) {
             Applied::Reaped { path: it } if it == path(at) => true,
             Applied::NotReaped { path: it } if it == path(at) => false,

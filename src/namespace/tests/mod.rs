@@ -7,6 +7,7 @@ mod history;
 mod lease;
 mod lifetime;
 pub(crate) mod model;
+mod put;
 mod random;
 mod session;
 mod snapshot;
@@ -19,7 +20,7 @@ use bytes::Bytes;
 
 use self::model::{
     Model,
-    commands::{Random, create, delete, origin, path, secret, set, tight},
+    commands::{Random, create, delete, delete_if_present, origin, path, put, secret, set, tight},
     compare::{check_indexes, encoder, restored, snapshot},
 };
 use super::*;

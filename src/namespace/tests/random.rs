@@ -6,7 +6,7 @@ use super::{
     model::compare::{apply_to_both, compare, compare_past},
     *,
 };
-use crate::op::{LimitName, OpError};
+use crate::op::{Lifetime, LimitName, OpError};
 
 /// Replies, changes, tree, sessions and history are those of the model, and a state that goes
 /// through its snapshot goes on as if nothing had been.
@@ -40,6 +40,7 @@ fn commands_do_what_the_model_does(seed: u64) {
     let mut model = Model::new(parameters);
     let mut ns = Namespace::new(parameters);
     let (mut random, mut reached) = (Random::new(seed), BTreeSet::new());
+    let mut puts = BTreeSet::new();
     if seed % 2 == 0 {
         let raise = Command::RaiseRelease { origin: None, release: Release::OWN };
         apply_to_both(&mut ns, &mut model, raise);
@@ -51,7 +52,12 @@ fn commands_do_what_the_model_does(seed: u64) {
             ns.begin_entry(advance_us, wall_ms);
         }
         let command = random.command(&model);
-        reached.extend(of_leases(&apply_to_both(&mut ns, &mut model, command)));
+        let cases = put_cases(&command, &model);
+        let applied = apply_to_both(&mut ns, &mut model, command);
+        reached.extend(of_leases(&applied));
+        if let Applied::Plain { reply, .. } = &applied {
+            puts.extend(cases.into_iter().map(|case| (case, reply.result.is_ok())));
+        }
         if step % 1024 == 0 {
             compare(&ns, &model, &mut random);
         }
@@ -64,6 +70,7 @@ fn commands_do_what_the_model_does(seed: u64) {
     // The generator reaches what it is to reach; a short run may miss one.
     let missed = 8 - reached.len();
     assert!(missed == 0 || cfg!(debug_assertions) && missed == 1, "{reached:?}");
+    assert_eq!(puts.len(), 6, "each case must be both applied and refused: {puts:?}");
     assert!(model.zxid > STEPS / 8, "{}", model.zxid);
     assert!(model.next_session > STEPS / 250, "{}", model.next_session);
     assert!(model.floor.as_u64() > STEPS / 9, "{:?}", model.floor);
@@ -123,6 +130,32 @@ fn a_snapshot_is_written_while_the_tree_changes() {
         assert!(encoder.into_state().zxid() < ns.zxid());
         assert_ne!(snapshot(&ns), at_once);
     }
+}
+
+/// The state that a `Put` or a `DeleteIfPresent` finds at its path.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum PutCase {
+    Container,
+    MissingParent,
+    NothingToDelete,
+}
+
+/// Returns the cases that a transaction outside a session covers, before it is applied.
+fn put_cases(command: &Command, model: &Model) -> Vec<PutCase> {
+    let Command::PlainTxn { txn, .. } = command else {
+        return Vec::new();
+    };
+    let case = |op: &Op| match op {
+        Op::Put { path, .. } => match model.stat(path.as_str()) {
+            Some(stat) => (stat.lifetime == Lifetime::Container).then_some(PutCase::Container),
+            None => model.stat(path.parent_str()?).is_none().then_some(PutCase::MissingParent),
+        },
+        Op::DeleteIfPresent { path } => {
+            model.stat(path.as_str()).is_none().then_some(PutCase::NothingToDelete)
+        }
+        _ => None,
+    };
+    txn.ops().filter_map(case).collect()
 }
 
 /// What a command did with leases, and which of their bounds it met.

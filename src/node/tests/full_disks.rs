@@ -50,3 +50,14 @@ fn a_burst_goes_into_the_room_that_a_full_log_has_left_bit_by_bit() {
     }
     assert!(cluster.nodes[&leader].status().commit > commit + 5, "more than one entry");
 }
+
+#[test]
+fn a_full_disk_refuses_put_and_accepts_delete_if_present() {
+    let mut cluster = Cluster::elected(3);
+    cluster.write(id(1), create("/a")).expect("there is room");
+    fill(&mut cluster, 1, true);
+    let path: crate::Path = "/a".parse().expect("a valid path");
+    let put = Op::Put { path: path.clone(), data: Bytes::new() };
+    assert_eq!(cluster.node(id(1)).submit(plain(put.into())), Err(SubmitError::DiskFull));
+    assert_eq!(cluster.write(id(1), Op::DeleteIfPresent { path }.into()), Ok(Outcome::Deleted));
+}

@@ -39,12 +39,12 @@ use super::{
 };
 use crate::{
     ClusterId, Config, Limits, Now,
-    command::Command,
+    command::{Command, Entry},
     consensus::MembershipChange,
     id::{Boot, NodeId, Origin as OriginId, Secret, SessionId, StoreId},
     op::{CreateMode, List, Op, Outcome, Txn},
     release::Release,
-    wire::{Frame, HardState, LogEntry},
+    wire::{EntryKind, Frame, HardState, LogEntry},
 };
 
 pub(super) fn id(id: u64) -> NodeId {
@@ -194,8 +194,10 @@ pub(super) struct Cluster {
     pub(super) backup: Option<Vec<Bytes>>,
     /// Things that came out to be dropped elsewhere.
     pub(super) garbage: usize,
-    /// Members that run an earlier release.
+    /// Members that run release 0.1.
     pub(super) earlier: BTreeSet<NodeId>,
+    /// Members that run release 0.2.
+    pub(super) on_0_2: BTreeSet<NodeId>,
 }
 
 pub(super) const TICK: Duration = Duration::from_millis(50);
@@ -225,6 +227,7 @@ impl Cluster {
             backup: None,
             garbage: 0,
             earlier: BTreeSet::new(),
+            on_0_2: BTreeSet::new(),
         };
         for id in founders {
             let store = u8::try_from(id.as_u64()).expect("few");
@@ -288,6 +291,7 @@ impl Cluster {
         let config = builder.limits(self.limits.clone()).build().expect("a valid set-up");
         match self.earlier.contains(&member) {
             true => Config { release: Release::FIRST, ..config },
+            false if self.on_0_2.contains(&member) => Config { release: Release::V0_2, ..config },
             false => config,
         }
     }
@@ -453,6 +457,20 @@ impl Cluster {
     pub(super) fn exists(&self, at: NodeId, path: &str) -> bool {
         let stat = self.nodes[&at].view().stat(&path.parse().expect("valid"));
         stat.expect("it sees everything").is_some()
+    }
+
+    /// Returns the commands in a member's persisted log.
+    pub(super) fn logged(&self, at: NodeId) -> Vec<Command> {
+        let mut commands = Vec::new();
+        for entry in &self.disks[&at].entries {
+            if entry.kind == EntryKind::Normal && !entry.data.is_empty() {
+                let mut batch = Entry::decode(entry.data.clone()).expect("valid").commands;
+                while let Some(command) = batch.next_command() {
+                    commands.push(command.expect("valid"));
+                }
+            }
+        }
+        commands
     }
 
     /// Every live node has applied the same.

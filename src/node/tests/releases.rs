@@ -198,3 +198,133 @@ fn long_paths_and_long_transactions_wait_for_the_release_that_takes_them() {
     }
     cluster.assert_agreement();
 }
+
+/// Returns transactions that need release 0.3, with the new operation in each possible place.
+fn txns_of_0_3() -> Vec<Txn> {
+    let path: crate::Path = "/new/value".parse().expect("valid");
+    let old = Op::Exists { path: path.clone() };
+    let put = Op::Put { path: path.clone(), data: "x".into() };
+    let places = |op: Op| {
+        [Txn::new(op.clone()), Txn::all([old.clone(), op.clone()]), Txn::all([]).or_else([op])]
+    };
+    [put, Op::DeleteIfPresent { path }].into_iter().flat_map(places).collect()
+}
+
+/// Elects member 1, by restarting any other member that wins.
+fn elect_first(cluster: &mut Cluster) {
+    for _ in 0..50 {
+        let leader = cluster.elect();
+        if leader == id(1) {
+            return;
+        }
+        cluster.restart(leader);
+    }
+    panic!("member 1 never won an election");
+}
+
+/// Asserts that member 1 refuses the operations of 0.3 and that the refusals leave no trace.
+fn assert_0_3_is_refused(cluster: &mut Cluster, rules: Release, held_back_by: &[NodeId]) {
+    let session = cluster.open_session(id(1), 1, Duration::from_secs(10)).session;
+    let state = |cluster: &Cluster| {
+        let node = &cluster.nodes[&id(1)];
+        (node.image().checksum(), node.namespace.digest())
+    };
+    let before = state(cluster);
+    let held_back_by = held_back_by.iter().copied().collect();
+    let refused = Err(SubmitError::NeedsRelease { needed: Release::V0_3, held_back_by });
+    for txn in txns_of_0_3() {
+        assert_eq!(cluster.node(id(1)).submit(plain(txn.clone())), refused);
+        assert_eq!(cluster.submit_seq(id(1), session, 1, txn), refused);
+    }
+    cluster.settle();
+    assert_eq!(state(cluster), before);
+
+    for command in cluster.logged(id(1)) {
+        let needed = match &command {
+            Command::SessionTxn { txn, .. } | Command::PlainTxn { txn, .. } => txn.min_release(),
+            Command::RaiseRelease { release, .. } => *release,
+            _ => continue,
+        };
+        assert!(needed <= rules, "{command:?}");
+    }
+    let snapshot = cluster.nodes[&id(1)].image().chunks().collect::<Vec<_>>().concat();
+    let record = proto::SnapshotRecord::decode_length_delimited(&snapshot[..]).expect("valid");
+    let Some(proto::snapshot_record::Kind::Head(head)) = record.kind else {
+        panic!("a snapshot starts with its head");
+    };
+    let expected = if rules == Release::FIRST { (1, 0) } else { (2, 2) };
+    assert_eq!((head.version, head.release), expected);
+    cluster.assert_agreement();
+}
+
+#[test]
+fn put_and_delete_if_present_wait_for_the_rules_of_0_3() {
+    // One member of each release.
+    let mut cluster = earlier(3);
+    cluster.earlier = [id(3)].into();
+    cluster.on_0_2 = [id(2)].into();
+    [1, 2].into_iter().for_each(|member| cluster.restart(id(member)));
+    elect_first(&mut cluster);
+    let delay = delay_ticks(&cluster);
+    cluster.run(delay + 50);
+    assert_eq!(in_force(&cluster), [Release::FIRST; 3]);
+    assert_0_3_is_refused(&mut cluster, Release::FIRST, &[id(2), id(3)]);
+    let limits = cluster.limits.clone();
+    let refused = SubmitError::NeedsRelease { needed: Release::V0_2, held_back_by: [id(3)].into() };
+    assert_eq!(cluster.node(id(1)).submit(Request::SetLimits(limits)), Err(refused));
+
+    // The 0.3 leader raises the rules as far as the 0.2 member can follow.
+    cluster.earlier.clear();
+    cluster.restart(id(3));
+    cluster.run(delay + 50);
+    assert_eq!(cluster.leader(), Some(id(1)));
+    assert_eq!(in_force(&cluster), [Release::V0_2; 3]);
+    assert_0_3_is_refused(&mut cluster, Release::V0_2, &[id(2)]);
+
+    // All members run 0.3, but the upgrade can still be rolled back.
+    cluster.on_0_2.clear();
+    cluster.restart(id(2));
+    cluster.run(50);
+    assert_0_3_is_refused(&mut cluster, Release::V0_2, &[]);
+
+    cluster.change(id(1), Request::FinishUpgrade).expect("all members run 0.3");
+    for txn in txns_of_0_3() {
+        cluster.write(id(2), txn).expect("the rules of 0.3 are in force");
+    }
+    cluster.restart(id(3));
+    cluster.run(50);
+    assert!(cluster.exists(id(3), "/new"));
+    cluster.assert_agreement();
+}
+
+#[test]
+fn the_delay_restarts_when_all_members_reach_a_later_release() {
+    let mut cluster = earlier(3);
+    cluster.earlier = [id(3)].into();
+    [1, 2].into_iter().for_each(|member| cluster.restart(id(member)));
+    elect_first(&mut cluster);
+    cluster.earlier.clear();
+    cluster.on_0_2 = [id(3)].into();
+    cluster.restart(id(3));
+    let delay = delay_ticks(&cluster);
+    cluster.run(delay / 2);
+    cluster.on_0_2.clear();
+    cluster.restart(id(3));
+    cluster.run(delay - 50);
+    assert_eq!(in_force(&cluster), [Release::FIRST; 3]);
+    cluster.run(100);
+    assert_eq!(in_force(&cluster), [Release::OWN; 3]);
+}
+
+#[test]
+fn mixed_founders_start_with_the_rules_of_the_oldest_one() {
+    for old in 1..=3 {
+        let mut cluster = Cluster::new(0);
+        cluster.founders = (1..=3).map(id).collect();
+        cluster.on_0_2 = [id(old)].into();
+        (1..=3).for_each(|member| cluster.join(member));
+        cluster.elect();
+        cluster.run(3);
+        assert_eq!(in_force(&cluster), [Release::V0_2; 3], "member {old} runs 0.2");
+    }
+}

@@ -180,8 +180,10 @@ impl Random {
         let at = self.node(model);
         let crowded = model.nodes.len() > 60;
         match self.below(if crowded { 10 } else { 22 }) {
-            0..=2 => set(&at, &data, version(self)),
-            3..=5 => delete(&at, version(self)),
+            0 => put(&self.descendant(&at), &data),
+            1 | 2 => set(&at, &data, version(self)),
+            3 => delete_if_present(&self.descendant(&at)),
+            4 | 5 => delete(&at, version(self)),
             _ if self.one_in(15) => self.access(&at),
             _ if self.one_in(9) => match self.one_in(3) {
                 true => Op::Revoke { lease: self.lease(model, session) },
@@ -225,6 +227,21 @@ impl Random {
                 }
             }
         }
+    }
+
+    /// Returns `at`, or sometimes a path below it, occasionally deep enough to exceed a limit.
+    fn descendant(&mut self, at: &str) -> String {
+        let levels = match self.below(24) {
+            0 => 10,
+            levels @ 1..=4 if at.matches('/').count() < 4 => levels,
+            _ => 0,
+        };
+        let mut path = at.to_string();
+        for _ in 0..levels {
+            let name = NAMES[self.below(NAMES.len() as u64) as usize];
+            path = format!("{}/{name}", path.trim_end_matches('/'));
+        }
+        path
     }
 
     /// Mostly one of the session's leases, or its own.
@@ -386,6 +403,14 @@ pub(in crate::namespace) fn set(at: &str, data: &str, version: Option<u64>) -> O
 
 pub(in crate::namespace) fn delete(at: &str, version: Option<u64>) -> Op {
     Op::Delete { path: path(at), version }
+}
+
+pub(in crate::namespace) fn put(at: &str, data: &str) -> Op {
+    Op::Put { path: path(at), data: Bytes::copy_from_slice(data.as_bytes()) }
+}
+
+pub(in crate::namespace) fn delete_if_present(at: &str) -> Op {
+    Op::DeleteIfPresent { path: path(at) }
 }
 
 pub(in crate::namespace) fn secret(number: u64) -> SecretHash {

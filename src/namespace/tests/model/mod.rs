@@ -3,6 +3,7 @@
 pub(in crate::namespace) mod commands;
 pub(in crate::namespace) mod compare;
 mod lease;
+mod put;
 mod rights;
 mod session;
 mod txn;

@@ -101,7 +101,7 @@ impl Model {
         let mut sum = 0;
         for op in txn.ops() {
             let bytes = match op {
-                Op::Create { data, .. } | Op::Set { data, .. } => data.len(),
+                Op::Create { data, .. } | Op::Set { data, .. } | Op::Put { data, .. } => data.len(),
                 Op::Check(guard) => value_bytes(guard),
                 Op::SetAcl { acl, .. } => acl.bytes(),
                 _ => 0,
@@ -129,7 +129,7 @@ impl Model {
         }
     }
 
-    fn step(
+    pub(super) fn step(
         &mut self,
         step: &Step,
         actor: Option<SessionId>,
@@ -184,6 +184,8 @@ impl Model {
                 done.push(self.unlink(path.as_str()));
                 Ok(Outcome::Deleted)
             }
+            Op::Put { path, data } => self.put(path, data, who, done),
+            Op::DeleteIfPresent { path } => self.delete_if_present(path, who, done),
             Op::DeleteTree { path } => self.delete_tree(path, who, done),
             Op::SetAcl { path, acl, version } => {
                 self.existing(path)?;
