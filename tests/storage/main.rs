@@ -2,6 +2,8 @@
 //! stride; `examples/storage_faults.rs` takes every point.
 
 mod damage;
+#[cfg(feature = "tcp")]
+mod member_directories;
 mod model;
 mod points;
 mod releases;
