@@ -11,7 +11,7 @@ mod sizes;
 mod source;
 mod texts;
 
-use std::{fmt::Write as _, fs, path::Path};
+use std::{fmt::Write as _, fs, path::Path, sync::LazyLock};
 
 use source::Source;
 
@@ -56,16 +56,21 @@ fn files(folder: &str, endings: &[&str]) -> Vec<Source> {
     found
 }
 
-fn core() -> Vec<Source> {
-    let found = files("src", &[".rs"]);
-    assert!(found.len() > 10, "the sources are not where they are looked for");
-    found.into_iter().filter(|file| file.path != "src/proto.rs").collect()
+/// Returns the sources of the library, without the generated code.
+fn core() -> &'static [Source] {
+    let count = all_code().iter().take_while(|file| file.path.starts_with("src/")).count();
+    assert!(count > 10, "the sources of the library were not found");
+    &all_code()[..count]
 }
 
-fn all_code() -> Vec<Source> {
-    let folders = ["cli", "tests", "examples", "benches", "tools", "fuzz"];
-    let others = folders.iter().flat_map(|folder| files(folder, &[".rs"]));
-    core().into_iter().chain(others).collect()
+/// Returns all Rust sources, those of the library first. They are parsed once for all tests.
+fn all_code() -> &'static [Source] {
+    static CODE: LazyLock<Vec<Source>> = LazyLock::new(|| {
+        let folders = ["src", "cli", "tests", "examples", "benches", "tools", "fuzz"];
+        let all = folders.iter().flat_map(|folder| files(folder, &[".rs"]));
+        all.filter(|file| file.path != "src/proto.rs").collect()
+    });
+    &CODE
 }
 
 fn documents() -> Vec<Source> {
@@ -106,9 +111,10 @@ fn references_lead_somewhere() {
     let pages = documents().into_iter().filter(|it| it.path.ends_with(".md"));
     let mut found: Vec<Finding> = pages.flat_map(|it| references::links(&it, read)).collect();
     // The checks themselves have samples.
-    let checked = |it: &Source| !it.path.starts_with("tests/tidy/");
-    let files = all_code().into_iter().chain(documents()).filter(checked);
-    found.extend(files.flat_map(|it| references::pages(&it, read)));
+    let checked = |it: &&Source| !it.path.starts_with("tests/tidy/");
+    let documents = documents();
+    let files = all_code().iter().chain(&documents).filter(checked);
+    found.extend(files.flat_map(|it| references::pages(it, read)));
     report(found);
 }
 
@@ -119,7 +125,7 @@ fn raft_stays_in_its_module() {
 
 #[test]
 fn no_file_is_dead() {
-    report(imports::dead(&core()));
+    report(imports::dead(core()));
 }
 
 #[test]
@@ -142,9 +148,9 @@ fn nothing_is_left_over() {
 
 #[test]
 fn programs_print_the_sentence_of_an_error() {
-    let folders = ["cli", "examples", "benches"];
-    let programs = folders.iter().flat_map(|folder| files(folder, &[".rs"]));
-    report(programs.flat_map(|file| texts::mains(&file)).collect());
+    let folders = ["cli/", "examples/", "benches/"];
+    let is_program = |file: &&Source| folders.iter().any(|folder| file.path.starts_with(folder));
+    report(all_code().iter().filter(is_program).flat_map(texts::mains).collect());
 }
 
 #[test]
@@ -160,9 +166,10 @@ fn the_oldest_rust_can_read_it() {
 
 #[test]
 fn sources_and_documents_are_ascii_and_name_no_machine() {
-    let sources: Vec<_> = all_code().into_iter().chain(documents()).collect();
-    report(sources.iter().flat_map(texts::ascii).collect());
-    report(sources.iter().flat_map(texts::machine_paths).collect());
+    let documents = documents();
+    let sources = || all_code().iter().chain(&documents);
+    report(sources().flat_map(texts::ascii).collect());
+    report(sources().flat_map(texts::machine_paths).collect());
 }
 
 #[test]
