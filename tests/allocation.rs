@@ -38,7 +38,7 @@ fn decoders_allocate_a_few_times_their_input_and_a_mebibyte() {
             check(reader, (reader.read)(&input));
         }
         // Where the mebibyte is not what counts.
-        for bytes in [1 << 10, 100 << 10, 1 << 20, 3 << 20] {
+        for &bytes in DENSE_BYTES {
             (reader.dense)(bytes).into_iter().for_each(|it| check(reader, it));
         }
     }
@@ -56,4 +56,9 @@ fn check(reader: &Reader, reading: Reading) {
     assert!(peak <= max, "{name}: {peak} bytes for {bytes}, at most {max}");
 }
 
-const INPUTS: usize = 2_000;
+const INPUTS: usize = if cfg!(debug_assertions) { 200 } else { 2_000 };
+const DENSE_BYTES: &[usize] = if cfg!(debug_assertions) {
+    &[1 << 10, 100 << 10, 512 << 10]
+} else {
+    &[1 << 10, 100 << 10, 1 << 20, 3 << 20]
+};

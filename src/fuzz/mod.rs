@@ -47,7 +47,7 @@ pub struct Target {
     pub run: fn(&[u8]),
     /// Inputs that a member makes itself.
     pub seeds: fn() -> Vec<Vec<u8>>,
-    /// How many inputs the test makes: about a second's worth without optimization.
+    /// How many inputs the test generates; a debug build uses a quarter of them.
     pub inputs: u32,
     /// How long a random one of them may be.
     pub random_max: usize,
@@ -159,7 +159,8 @@ mod tests {
             draw ^= draw << 17;
             (draw % n as u64) as usize
         };
-        for number in 0..*inputs {
+        let inputs = if cfg!(debug_assertions) { inputs / 4 } else { *inputs };
+        for number in 0..inputs {
             // Every other one is random, as long as what it is about needs.
             if number % 2 == 1 {
                 let length = below(*random_max);

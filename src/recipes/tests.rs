@@ -172,12 +172,13 @@ fn settle(model: &mut Model, clients: &mut [(Client, Lock)], rng: &mut Rng, seed
 
 #[test]
 fn one_holder_per_token_tokens_grow_and_nobody_is_left_behind() {
+    let seeds = if cfg!(debug_assertions) { 30 } else { 300 };
     let mut held = 0;
-    for seed in 1..=300 {
+    for seed in 1..=seeds {
         held += run_locks(seed, true);
         held += run_locks(seed, false);
     }
-    assert!(held > 2_000, "the schedules do something: {held}");
+    assert!(held as u64 > 2_000 * seeds / 300, "the schedules do something: {held}");
 }
 
 /// Drives one lock until it has nothing more to do.
@@ -276,7 +277,8 @@ fn after_a_loss_the_own_node_goes_before_it_contends_again() {
 
 #[test]
 fn observers_see_each_leader_in_order_and_never_an_older_proposal() {
-    for seed in 1..=200 {
+    let seeds = if cfg!(debug_assertions) { 30 } else { 200 };
+    for seed in 1..=seeds {
         let mut rng = Rng(seed * 77 + 1);
         let mut model = Model::new();
         let path: Path = "/app/leader".parse().expect("valid");

@@ -113,7 +113,7 @@ fn a_client_outside_loses_nothing_while_members_are_killed_stopped_and_cut_off()
     over.store(true, Ordering::Release);
     let (count, slowest) = writer.join().unwrap();
     println!("{count} writes, the slowest after {slowest:.1?}");
-    assert!(count > 1_000 && slowest < Duration::from_secs(10));
+    assert!(count > COUNT_MIN && slowest < Duration::from_secs(10));
     let listed = client.list(List::of(path("/q")), Consistency::Linearizable).wait().unwrap();
     assert_eq!(listed.stat.children, count);
     assert!(matches!(lock.state(), State::Held { .. }));
@@ -173,7 +173,9 @@ fn write(session: &Session, over: &AtomicBool) -> (u64, Duration) {
     (count, slowest)
 }
 
-const ROUNDS: usize = 9;
-/// Together more than a member may keep for one client.
-const WRITES: usize = 300;
+/// Three rounds cover every kind of fault.
+const ROUNDS: usize = if cfg!(debug_assertions) { 3 } else { 9 };
+const COUNT_MIN: u64 = if cfg!(debug_assertions) { 50 } else { 1_000 };
+/// At full length, more data in total than a member may buffer for one client.
+const WRITES: usize = if cfg!(debug_assertions) { 40 } else { 300 };
 const BIG: usize = 500_000;

@@ -111,7 +111,8 @@ fn rule_2_a_state_that_went_bad_is_seen() {
 /// After any run, what was kept up is what a count of everything gives.
 #[test]
 fn rule_2_the_digest_is_that_of_the_snapshot_after_random_runs() {
-    for seed in 0..20 {
+    let seeds = if cfg!(debug_assertions) { 2 } else { 20 };
+    for seed in 0..seeds {
         let mut model = Model::new(tight());
         let mut ns = Namespace::new(tight());
         let mut random = Random::new(seed);

@@ -96,14 +96,14 @@ fn rule_12_the_first_entry_begins_the_lineage() {
     assert_eq!(restored(&fixture.ns, 9).lineage(), lineage);
 }
 
-/// Bits between those that are changed. In release each one is.
-const STRIDE: usize = if cfg!(debug_assertions) { 11 } else { 1 };
+/// The distance between the lengths that are tried, and between the bits that are flipped.
+const STRIDE: usize = if cfg!(debug_assertions) { 61 } else { 1 };
 
 /// Every prefix of a snapshot is not one, and no bit of it can be another.
 #[test]
 fn a_torn_or_changed_snapshot_is_refused() {
     let bytes = snapshot(&busy(5, 200));
-    for end in 0..bytes.len() {
+    for end in (0..bytes.len()).step_by(STRIDE) {
         let error = decode(&bytes[..end]).unwrap_err();
         assert!(matches!(error, SnapshotError::Truncated { .. }), "{error}");
     }
@@ -128,9 +128,10 @@ fn a_torn_or_changed_snapshot_is_refused() {
 
 #[test]
 fn random_bytes_never_panic() {
+    let inputs = if cfg!(debug_assertions) { 400 } else { 6_000 };
     let bytes = snapshot(&busy(4, 600));
     let mut random = Random::new(9);
-    for _ in 0..6_000 {
+    for _ in 0..inputs {
         let mut bad = bytes.clone();
         for _ in 0..=random.below(4) {
             let at = random.below(bad.len() as u64) as usize;

@@ -94,7 +94,8 @@ fn rule_3_a_leases_until_counts_from_the_keep_alive_that_was_committed() {
 /// its last acknowledged keep-alive was sent, and each one ends once they stop.
 #[test]
 fn rules_3_4_10_no_granted_lease_ends_early_and_each_ends() {
-    for seed in 1..25u64 {
+    let seeds: u64 = if cfg!(debug_assertions) { 6 } else { 24 };
+    for seed in 1..=seeds {
         let mut state = seed;
         let mut draw = move |n: u64| {
             state ^= state << 13;

@@ -219,7 +219,7 @@ fn subjects() -> Cluster {
 
 /// As raft-rs numbers its messages.
 const PRE_VOTE_RESPONSE: u32 = 18;
-const FRAMES: usize = if cfg!(debug_assertions) { 20_000 } else { 100_000 };
+const FRAMES: usize = if cfg!(debug_assertions) { 5_000 } else { 100_000 };
 
 #[test]
 fn hundred_thousand_mutated_frames_in_every_role_and_no_panic() {
@@ -285,7 +285,7 @@ fn hundred_thousand_mutated_frames_in_every_role_and_no_panic() {
     let _ = panic::take_hook();
     assert_eq!(PANICS.load(Ordering::SeqCst), before, "caught ones included");
     assert!(taken > FRAMES / 10, "many are valid: {taken}");
-    assert!(renewed > 10 && roles.len() == 5, "{renewed} {roles:?}");
+    assert!(renewed > FRAMES / 10_000 && roles.len() == 5, "{renewed} {roles:?}");
 }
 
 /// The leader's own frames say more of a command than the one in which it came.

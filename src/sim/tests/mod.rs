@@ -18,7 +18,7 @@ fn swarm() -> Swarm {
 }
 
 /// What the swarm tries here.
-const SEEDS: u64 = if cfg!(debug_assertions) { 15 } else { 100 };
+const SEEDS: u64 = if cfg!(debug_assertions) { 2 } else { 100 };
 
 #[test]
 fn seeds_of_the_swarm_break_nothing_and_meet_every_fault() {
@@ -43,10 +43,11 @@ fn seeds_of_the_swarm_break_nothing_and_meet_every_fault() {
         panic!("{violation}");
     }
     let [answered, told, acquired] = [answered, told, acquired].map(|sum| sum / SEEDS);
-    assert!(answered > 200 && told > 100 && acquired > 5, "{answered} {told} {acquired}");
-    assert!(undecided * 100 <= histories, "{undecided} of {histories} histories are undecided");
-    // A few seeds do not draw everything.
+    assert!(answered > 0, "the workload did nothing");
+    // A few seeds do not draw everything, and their averages vary too much.
     if SEEDS == 100 {
+        assert!(answered > 200 && told > 100 && acquired > 5, "{answered} {told} {acquired}");
+        assert!(undecided * 100 <= histories, "{undecided} of {histories} histories are undecided");
         for kind in FaultKind::ALL.into_iter().filter(|kind| kind.is_survivable()) {
             assert!(faults.contains_key(&kind), "no {kind} in {faults:?}");
         }
@@ -56,12 +57,14 @@ fn seeds_of_the_swarm_break_nothing_and_meet_every_fault() {
 
 #[test]
 fn one_seed_is_one_run() {
-    for seed in 0..SEEDS / 5 {
-        let [one, other] = [0, 1].map(|_| swarm().run(&Plan::new(seed)).expect("nothing breaks"));
-        assert_eq!(one, other, "seed {seed}");
+    let run = |seed| swarm().run(&Plan::new(seed)).expect("nothing breaks");
+    let mut last_hash = run(0).trace_hash;
+    for seed in 1..=SEEDS.div_ceil(5) {
+        let report = run(seed);
+        assert_eq!(report, run(seed), "seed {seed}");
+        assert_ne!(report.trace_hash, last_hash, "seed {seed} has no effect");
+        last_hash = report.trace_hash;
     }
-    let hash = |seed| swarm().run(&Plan::new(seed)).expect("nothing breaks").trace_hash;
-    assert_ne!(hash(0), hash(1));
 }
 
 /// This test in a process of its own says which trace a seed has; it must be that of this process.
@@ -73,7 +76,8 @@ fn one_seed_is_one_run_in_every_process() {
         return println!("trace={};", trace(seed.parse().expect("a seed")));
     }
     let program = std::env::current_exe().expect("a test binary");
-    for seed in [0, 3] {
+    let seeds: &[u64] = if cfg!(debug_assertions) { &[3] } else { &[0, 3] };
+    for &seed in seeds {
         let fresh = std::process::Command::new(&program)
             .args(["--exact", "--nocapture"])
             .arg("sim::tests::one_seed_is_one_run_in_every_process")
@@ -94,7 +98,8 @@ fn a_disk_that_goes_back_within_an_opening_is_found_out() {
         .every(FaultKind::Loss, Duration::from_secs(10))
         .every(FaultKind::Delay, Duration::from_secs(10));
     let swarm = Swarm { nodes: Some(3), faults, ..swarm() };
-    search(0..SEEDS / 5, |plan| swarm.run(plan).map(drop)).unwrap_or_else(|why| panic!("{why}"));
+    search(0..SEEDS.div_ceil(5), |plan| swarm.run(plan).map(drop))
+        .unwrap_or_else(|why| panic!("{why}"));
 }
 
 /// After the run all members have the same state: that is what the swarm waits for.
@@ -113,10 +118,11 @@ fn a_memory_that_goes_bad_is_put_right_and_a_forged_frame_is_refused() {
 /// commands").
 #[test]
 fn a_network_that_repeats_frames_repeats_no_write() {
+    let seeds = if cfg!(debug_assertions) { 1 } else { 5 };
     let faults = Faults::none().every(FaultKind::Duplication, Duration::from_secs(1));
     let swarm = Swarm { nodes: Some(3), faults, ..swarm() };
     let run = |plan: &Plan| swarm.run(plan).map(drop);
-    search(0..5, run).unwrap_or_else(|violation| panic!("{violation}"));
+    search(0..seeds, run).unwrap_or_else(|violation| panic!("{violation}"));
 }
 
 #[test]

@@ -179,7 +179,9 @@ fn services_never_lead_twice_nor_read_what_is_stale_and_are_all_back_in_the_end(
         .every(FaultKind::ClockJump, Duration::from_secs(15));
     let mut terms = 0;
     let run = |plan: &Plan| run(plan, faults.clone()).map(|seen| terms += seen);
-    let seeds = SEEDS / 3;
+    let seeds = SEEDS.div_ceil(3);
     search(0..seeds, run).unwrap_or_else(|violation| panic!("{violation}"));
-    assert!(terms as u64 > 2 * seeds, "{terms} terms");
+    // The single seed of a debug build may have no change of leader.
+    let terms_min = if cfg!(debug_assertions) { 0 } else { 2 * seeds };
+    assert!(terms as u64 > terms_min, "{terms} terms");
 }

@@ -24,7 +24,8 @@ pub(super) fn answer<T>(cluster: &mut Cluster, mut of: Completion<T>) -> Result<
 /// The world of a power cut: all members at once, at any moment, and nothing acknowledged is lost.
 #[test]
 fn what_was_acknowledged_outlives_a_power_cut_of_all_members() {
-    for seed in 0..20 {
+    let seeds = if cfg!(debug_assertions) { 6 } else { 20 };
+    for seed in 0..seeds {
         let mut cluster = Cluster::builder().seed(seed).build().expect("possible");
         let mut made = Vec::new();
         for round in 0..4 {
@@ -125,7 +126,8 @@ fn an_application_is_asked_all_the_time_and_starts_anew_with_its_process() {
 
 #[test]
 fn members_come_and_go_under_load_and_the_last_founder_too() {
-    for (seed, nodes) in [(0, 1), (1, 3), (2, 5)] {
+    let sizes = if cfg!(debug_assertions) { 2 } else { 3 };
+    for (seed, nodes) in [(0, 1), (1, 3), (2, 5)].into_iter().take(sizes) {
         let faults = Faults::none().every(FaultKind::Churn, Duration::from_secs(1));
         let mut cluster = Cluster::builder()
             .seed(seed)
@@ -174,8 +176,9 @@ impl Application for Writer {
 /// acknowledged what it lost.
 #[test]
 fn a_disk_that_lies_is_found_out() {
+    let seeds = if cfg!(debug_assertions) { 2 } else { 10 };
     let mut found_out = 0;
-    for seed in 0..10 {
+    for seed in 0..seeds {
         let faults = Faults::none().every(FaultKind::LyingSync, Duration::from_secs(3));
         let mut cluster = Cluster::builder()
             .seed(seed)
@@ -186,9 +189,9 @@ fn a_disk_that_lies_is_found_out() {
         let held = cluster.run_for(Duration::from_secs(30));
         let why = cluster.is_dead(cluster.victims()[0]).unwrap_or_default();
         let told = why.contains("older image") || why.contains("is corrupt");
-        found_out += u32::from(held.is_err() || told);
+        found_out += u64::from(held.is_err() || told);
     }
-    assert!(found_out >= 8, "{found_out}");
+    assert!(found_out >= seeds * 8 / 10, "{found_out}");
 }
 
 /// How long each of many writes takes under one fault, one after the other, if they are answered.

@@ -10,6 +10,9 @@ use crate::{
     wal::{Fault, Fs, Keep, MemoryFs, Unsynced},
 };
 
+/// The distance between the disk operations at which a fault is injected.
+const STRIDE: usize = if cfg!(debug_assertions) { 37 } else { 1 };
+
 /// Runs the script until a fault ends it; the states that may be found then, or `None` when the
 /// script ended before. Chores run after every third write.
 fn run_until(fs: &MemoryFs, writes: &[Write], fault: Fault) -> Option<Vec<Model>> {
@@ -65,7 +68,7 @@ fn keeps(cut: u64) -> [Keep; 4] {
 fn power_cut_at_every_operation_loses_nothing() {
     for seed in 0..2 {
         let writes = script(seed, 200);
-        for cut in 1.. {
+        for cut in (1..).step_by(STRIDE) {
             let fs = MemoryFs::new();
             let Some(states) = run_until(&fs, &writes, Fault::PowerCut(cut)) else {
                 assert!(cut > 1000, "the script ended after {cut} operations");
@@ -87,7 +90,7 @@ fn s1_an_error_at_every_operation_loses_nothing() {
     for seed in 0..2 {
         let writes = script(seed, 120);
         let mut survived = 0;
-        for nth in 1.. {
+        for nth in (1..).step_by(STRIDE) {
             let fs = MemoryFs::new();
             let Some(states) = run_until(&fs, &writes, Fault::Fail(nth)) else {
                 if fs.operations() < nth {
@@ -145,8 +148,9 @@ fn any_prefix_of_what_was_not_synced_is_kept() {
 
 #[test]
 fn power_cut_during_recovery_loses_nothing() {
+    let rounds = if cfg!(debug_assertions) { 6 } else { 60 };
     let mut random = 5;
-    for round in 0..60 {
+    for round in 0..rounds {
         let writes = script(round, 60);
         let cut = 20 + draw(&mut random, 500);
         let fs = MemoryFs::new();

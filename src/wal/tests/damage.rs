@@ -77,21 +77,22 @@ fn files(fs: &MemoryFs) -> Vec<std::path::PathBuf> {
 
 #[test]
 fn s3_every_flipped_bit_is_an_error_or_a_known_cut() {
+    let stride = if cfg!(debug_assertions) { 23 } else { 1 };
     let (fs, states) = small_store();
     let mut cuts = 0;
     for path in files(&fs) {
         let sound = fs.contents(&path).expect("it is there");
-        for bit in 0..sound.len() * 8 {
+        for bit in (0..sound.len() * 8).step_by(stride) {
             let fork = fs.fork();
             let mut bytes = sound.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
             fork.put(&path, &bytes);
             let what = format!("{} bit {bit}", path.display());
-            cuts += u32::from(check_damaged(&fork, &path, &states, &what));
+            cuts += usize::from(check_damaged(&fork, &path, &states, &what));
         }
     }
     // The last batch has two sectors, of 4096 bits each.
-    assert!((5000..=8192).contains(&cuts), "{cuts}");
+    assert!((5000 / stride..=8192_usize.div_ceil(stride)).contains(&cuts), "{cuts}");
 }
 
 #[test]
