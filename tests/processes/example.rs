@@ -26,8 +26,10 @@ pub(crate) fn executable(example: &str) -> PathBuf {
             build.env_remove(name);
         }
     }
+    // The packages and features of `cargo test --workspace --all-features`. Any other selection
+    // gives the dependencies other features, and compiles them and the library again.
     let built = build
-        .args(["build", "--package", "quorate", "--example", example])
+        .args(["build", "--workspace", "--example", example])
         .args(["--all-features", "--profile", profile])
         .args(["--message-format", "json-render-diagnostics", "--target-dir"])
         .arg(target)

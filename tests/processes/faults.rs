@@ -2,7 +2,7 @@
 //! while clients write, read and lock: their histories are those of one tree, and a holder that was
 //! stopped for longer than its session lives writes nothing any more.
 //!
-//! `QUORATE_ROUNDS=100 cargo test --all-features --test processes stopped` does so for longer.
+//! `QUORATE_ROUNDS=100 cargo test --workspace --all-features --test processes stopped` runs longer.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
