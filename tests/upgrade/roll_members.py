@@ -1,6 +1,6 @@
 """Replaces the members of a running cluster one by one, and back, while clients write and hold locks.
 
-roll.py OLD NEW: two builds of the example `member`. Ends with 0 if each write that was acknowledged took
+roll_members.py OLD NEW: two builds of the example `member`. Ends with 0 if each write that was acknowledged took
 effect once and in order, no lock had two holders, and all members have the same state in the end.
 """
 import re

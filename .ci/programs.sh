@@ -1,0 +1,69 @@
+#!/usr/bin/env bash
+# .ci/programs.sh 0.1|0.2
+#
+# Compiles the examples, integration tests, benchmarks and packages of that release against this
+# tree, and runs the tests and examples. The benchmarks are only compiled.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+. .ci/release.sh
+
+# The workspace has the library of this tree at its root, as symbolic links, and the packages of the
+# release as its members. Cargo identifies a package by its path within the workspace, so it reuses
+# the optimized library of .ci/run. The programs themselves are not optimized.
+workspace=$target/release-$release/workspace
+rm -rf "$workspace"
+mkdir -p "$workspace/.cargo"
+ln -s "$tree"/{README.md,benches,docs,examples,src,tests} "$workspace"
+cp Cargo.lock "$workspace"
+cp .ci/optimized.toml "$workspace/.cargo/config.toml"
+members=$(toml_list programs "${packages[@]/#/programs/}")
+awk -v members="$members" '
+    /^\[/ { skip = /^\[workspace\]/; if (skip) print "[workspace]\nmembers = " members }
+    !skip' Cargo.toml >"$workspace/Cargo.toml"
+export_release "$workspace/programs"
+cd "$workspace/programs"
+
+# The root package of the release loses its library and depends on the new one instead. Its other
+# sources stay, because some tests include or read them.
+rm src/lib.rs
+features=$(toml_list metrics sim tls tracing zookeeper)
+sed -i -e 's/^name = "quorate"$/name = "programs"/' \
+    -e "/^\[dependencies\]$/a quorate = { path = \"..\", features = $features }" Cargo.toml
+for package in "${packages[@]}"; do
+    sed -i '/^quorate = /s|path = "|path = "../|' "$package/Cargo.toml"
+done
+# It checks the style of that release's own files.
+rm -r tests/tidy
+
+skipped=()
+case $release in
+    0.1)
+        # These use `quorate::fuzz` and `Replica`, which are hidden.
+        rm -r tests/allocation.rs benches/namespace
+        sed -i '/^\[\[bench\]\]$/{N;/"namespace"/{N;N;d}}' Cargo.toml
+        # The number of steps in which a snapshot is written was never a guarantee.
+        sed -i '/staged_behind > 20/d' tests/power_cut.rs
+        # A container has no owner, as in ZooKeeper.
+        sed -i '/as ZooKeeper marks containers/d' tests/zookeeper/tree.rs
+        # A single server now listens for an existing cluster before its first start.
+        sed -i '/^const READY_MAX/s/from_secs(2)/from_secs(8)/' tests/zookeeper_server.rs
+        # The first checks that release's own files. The example of the second can crash in glibc,
+        # when threads exit while they are being detached.
+        skipped=(--skip the_index_names_tests_that_exist --skip kills::)
+        ;;
+    0.2)
+        # The tests build the examples of the root package by its name.
+        sed -i 's/"--package", "quorate"/"--workspace", "--exclude", "quorate"/' \
+            tests/processes/example.rs
+        ;;
+esac
+
+build=(--workspace --exclude quorate --all-features)
+cargo build "${build[@]}" --all-targets
+cargo test "${build[@]}" -- "${skipped[@]}"
+for example in quickstart embed config_watch simulated_app "swarm --seeds 50" \
+    "storage_faults --stride 500"; do
+    echo "example $example"
+    # shellcheck disable=SC2086 # the words are the program and its arguments
+    "$target/debug/examples/"$example
+done

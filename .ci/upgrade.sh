@@ -1,0 +1,46 @@
+#!/usr/bin/env bash
+# .ci/upgrade.sh 0.1|0.2
+#
+# Replaces the members of a running cluster of that release by members of this tree, one by one, and
+# then rolls them back. From 0.2 on, also does so with `Member`s (examples/service), and runs remote
+# clients of both releases against them.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+. .ci/release.sh
+
+work=$target/release-$release
+export_release "$work/source"
+cp Cargo.lock "$work/source"
+# Cargo must not take an earlier build of this tree, with the same version, for the release.
+sed -i 's/^version = "\(.*\)"$/version = "\1+released"/' "$work/source/Cargo.toml"
+{
+    printf '\n[workspace]\nmembers = %s\n\n' "$(toml_list "${packages[@]}")"
+    awk '/^\[/ { keep = /^\[profile\./ } keep' Cargo.toml
+} >>"$work/source/Cargo.toml"
+
+targets=(--example member)
+programs=(examples/member)
+if [ "$release" != 0.1 ]; then
+    cp tests/upgrade/client.rs "$work/source/examples/upgrade_client.rs"
+    targets+=(--bin service --example upgrade_client)
+    programs+=(service examples/upgrade_client)
+fi
+
+# build WORKSPACE OUTPUT: both builds write to the same paths, so the programs are copied.
+build() {
+    local program
+    (cd "$1" && cargo build --workspace --all-features "${targets[@]}")
+    rm -rf "$2"
+    mkdir -p "$2/examples"
+    for program in "${programs[@]}"; do
+        cp "$target/debug/$program" "$2/$program"
+    done
+}
+
+build "$work/source" "$work/old"
+build "$tree" "$work/new"
+
+python3 tests/upgrade/roll_members.py "$work/old/examples/member" "$work/new/examples/member"
+if [ "$release" != 0.1 ]; then
+    python3 tests/upgrade/roll_services.py "$release" "$work/old" "$work/new"
+fi

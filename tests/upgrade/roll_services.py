@@ -1,0 +1,165 @@
+"""Upgrades a running cluster of `Member`s one by one, rolls it back, and uses remote clients of both releases.
+
+roll_services.py OLD_RULES OLD_DIR NEW_DIR
+
+Each directory is the output of a Cargo build, with `service` and `examples/upgrade_client`. OLD_RULES is
+the earlier release, such as 0.2. Exits with 0 if:
+
+- the leader's job keeps counting, and no count is acknowledged twice;
+- both clients pass their checks on old members, on every mix, and on a new cluster with the new rules;
+- a lock, a watch and a follower of each client survive the upgrade and the rollback.
+"""
+import itertools
+import os
+import socket
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+import urllib.request
+
+TIMEOUT = 60
+MEMBERS = range(3)
+ROOTS = (f"/checks/{number}" for number in itertools.count())
+
+
+def wait_until(what, condition):
+    deadline = time.monotonic() + TIMEOUT
+    while not condition():
+        if time.monotonic() > deadline:
+            raise SystemExit(f"timed out after {TIMEOUT} s waiting for {what}")
+        time.sleep(0.1)
+
+
+def free_addresses(count):
+    sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
+    addresses = [f"127.0.0.1:{listener.getsockname()[1]}" for listener in sockets]
+    for listener in sockets:
+        listener.close()
+    return addresses
+
+
+class Cluster:
+    """Three processes of examples/service. Kills its processes and clients when the `with` block ends."""
+
+    def __init__(self, build):
+        self.first_build = build
+        self.data = tempfile.TemporaryDirectory()
+        addresses = free_addresses(2 * len(MEMBERS))
+        self.addresses = addresses[: len(MEMBERS)]
+        self.probes = addresses[len(MEMBERS) :]
+        self.members = {}
+        self.processes = []
+        self.counts = []
+
+    def __enter__(self):
+        for index in MEMBERS:
+            self.start(index, self.first_build)
+        return self
+
+    def __exit__(self, *_):
+        for process in self.processes:
+            process.kill()
+            process.wait()
+        self.data.cleanup()
+
+    def spawn(self, command, **options):
+        process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, **options)
+        self.processes.append(process)
+        return process
+
+    def start(self, index, build):
+        command = [f"{build}/service", self.addresses[index], f"{self.data.name}/{index}", ",".join(self.addresses)]
+        environment = {**os.environ, "PROBES": self.probes[index]}
+        environment.pop("SECRET_FILE", None)
+        self.members[index] = self.spawn(command, env=environment)
+        threading.Thread(target=self.read_counts, args=(self.members[index],), daemon=True).start()
+
+    def read_counts(self, process):
+        for line in process.stdout:
+            if line.startswith("counted "):
+                self.counts.append(int(line.split()[1]))
+
+    def replace(self, index, build):
+        self.members[index].terminate()
+        if self.members[index].wait(TIMEOUT) != 0:
+            raise SystemExit(f"member {index} did not stop cleanly")
+        self.start(index, build)
+
+    def probe(self, index, name):
+        if self.members[index].poll() is not None:
+            raise SystemExit(f"member {index} exited with {self.members[index].returncode}")
+        without_proxy = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        try:
+            with without_proxy.open(f"http://{self.probes[index]}/{name}", timeout=5):
+                return True
+        except OSError:
+            return False
+
+    def wait_healthy(self):
+        """Waits until every member is ready and votes, and the job has made progress."""
+        for index in MEMBERS:
+            wait_until(f"member {index} to be ready", lambda: self.probe(index, "ready"))
+            wait_until(f"member {index} to vote", lambda: self.probe(index, "votes"))
+        before = len(self.counts)
+        wait_until("the job to count", lambda: len(self.counts) >= before + 3)
+        counts = list(self.counts)
+        if len(set(counts)) != len(counts):
+            raise SystemExit(f"a count was acknowledged twice: {counts}")
+
+    def client(self, build, index, *arguments):
+        command = [f"{build}/examples/upgrade_client", self.addresses[index], *arguments]
+        return subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=2 * TIMEOUT, check=True).stdout
+
+    def rules(self):
+        return self.client(self.first_build, 0, "rules").strip()
+
+    def check_clients(self, builds):
+        for build, index in itertools.product(builds, MEMBERS):
+            self.client(build, index, "check", next(ROOTS))
+
+    def hold(self, build):
+        command = [f"{build}/examples/upgrade_client", self.addresses[0], "hold", next(ROOTS)]
+        holder = self.spawn(command, stdin=subprocess.PIPE)
+        if holder.stdout.readline() != "holding\n":
+            raise SystemExit(f"the client in {build} did not get its lock")
+        return holder
+
+
+def release(holders):
+    for holder in holders:
+        holder.stdin.close()
+        if holder.wait(TIMEOUT) != 0:
+            raise SystemExit(f"{holder.args[0]} lost its lock, its watch or its follower")
+
+
+def main(old_rules, old, new):
+    with Cluster(old) as cluster:
+        cluster.wait_healthy()
+        wait_until(f"the rules of {old_rules}", lambda: cluster.rules() == old_rules)
+        cluster.check_clients([old, new])
+        print("both clients work with old members", flush=True)
+
+        holders = [cluster.hold(old), cluster.hold(new)]
+        for name, build in (("new", new), ("old", old)):
+            for index in MEMBERS:
+                cluster.replace(index, build)
+                cluster.wait_healthy()
+                cluster.check_clients([old, new])
+                print(f"member {index} runs the {name} release; counted to {max(cluster.counts)}", flush=True)
+        release(holders)
+
+    with Cluster(new) as cluster:
+        cluster.wait_healthy()
+        wait_until("the new rules", lambda: cluster.rules() not in ("0.1", old_rules))
+        cluster.check_clients([old, new])
+        holders = [cluster.hold(old), cluster.hold(new)]
+        cluster.replace(0, new)
+        cluster.wait_healthy()
+        release(holders)
+        print(f"both clients work with new members under the rules of {cluster.rules()}")
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
