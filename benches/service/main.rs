@@ -1,0 +1,116 @@
+//! Checks that the cost of `Service` calls does not grow with size or history.
+//!
+//! `cargo bench --bench service -- [--quick] [--only SCENARIO,..] [--dir DIR]`
+//!
+//! Each scenario runs on three members over loopback TCP, once through a Raft follower and once
+//! through a remote client of that follower. All figures are CPU time of the whole process, which
+//! includes the three members. The exit code is 1 if a target is missed.
+
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "a benchmark measures time and disks, and finds free ports"
+)]
+
+#[path = "../measure/disk.rs"]
+mod disk;
+mod load;
+#[path = "../measure/members.rs"]
+mod members;
+mod scenarios;
+mod table;
+
+use std::{error::Error, path::PathBuf, process::ExitCode, time::Duration};
+
+use quorate::client::Client;
+use tokio::{runtime, task::LocalSet};
+
+use crate::{
+    scenarios::{Scale, Scenario},
+    table::Row,
+};
+
+type Outcome<T = ()> = Result<T, Box<dyn Error>>;
+
+/// How the application reaches the cluster.
+#[derive(Clone, Copy, Debug)]
+enum Access {
+    Member,
+    Remote,
+}
+
+struct Arguments {
+    scale: Scale,
+    scenarios: Vec<Scenario>,
+    dir: PathBuf,
+}
+
+fn main() -> ExitCode {
+    match benchmark() {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("error: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn benchmark() -> Outcome {
+    let arguments = Arguments::parse()?;
+    println!("{}", disk::machine(&arguments.dir)?);
+    table::print_header();
+    let mut missed = 0;
+    for &scenario in &arguments.scenarios {
+        for access in [Access::Member, Access::Remote] {
+            let result = run(&arguments, scenario, access);
+            missed += usize::from(!result.as_ref().is_ok_and(Row::meets_target));
+            table::print_row(scenario, access, &result);
+        }
+    }
+    table::print_legend(&arguments.scenarios, arguments.scale);
+    match missed {
+        0 => Ok(()),
+        _ => Err(format!("{missed} of {} targets missed", 2 * arguments.scenarios.len()).into()),
+    }
+}
+
+/// Measures one row on a new cluster.
+fn run(arguments: &Arguments, scenario: Scenario, access: Access) -> Outcome<Row> {
+    let dir = tempfile::tempdir_in(&arguments.dir)?;
+    let members = members::members(dir.path(), 3)?;
+    let follower = &members[(members::leader(&members)? + 1) % members.len()];
+    let client = match access {
+        Access::Member => follower.client().clone(),
+        Access::Remote => Client::connect([follower.transport().local_addr()]).start()?,
+    };
+    let runtime = runtime::Builder::new_current_thread().enable_time().build()?;
+    LocalSet::new().block_on(&runtime, async {
+        let row = tokio::time::timeout(ROW_TIMEOUT, scenario.measure(&client, arguments.scale));
+        row.await.map_err(|_| format!("not finished after {ROW_TIMEOUT:?}"))?
+    })
+}
+
+impl Arguments {
+    fn parse() -> Outcome<Self> {
+        let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR"));
+        let mut arguments = Self { scale: Scale::Full, scenarios: Scenario::ALL.to_vec(), dir };
+        let mut words = std::env::args().skip(1);
+        while let Some(word) = words.next() {
+            match word.as_str() {
+                "--quick" => arguments.scale = Scale::Quick,
+                "--dir" => arguments.dir = words.next().ok_or("--dir needs a directory")?.into(),
+                "--only" => {
+                    let names = words.next().ok_or("--only needs scenarios")?;
+                    let scenarios = names.split(',').map(|name| name.trim().parse());
+                    arguments.scenarios = scenarios.collect::<Result<_, _>>()?;
+                }
+                "--bench" => {}
+                other => return Err(format!("unknown argument {other:?}").into()),
+            }
+        }
+        Ok(arguments)
+    }
+}
+
+/// Bounds a row whose cost has become quadratic.
+const ROW_TIMEOUT: Duration = Duration::from_secs(120);
