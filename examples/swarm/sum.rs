@@ -43,6 +43,8 @@ impl Sum {
         total.moves += report.moves;
         total.exchanged += report.exchanged;
         total.shown += report.shown;
+        total.service_calls += report.service_calls;
+        total.service_jobs += report.service_jobs;
         total.killed += report.killed;
         total.cut += report.cut;
         match report.recovery {
@@ -98,6 +100,7 @@ impl Sum {
             self.total.exchanged, self.total.shown
         );
         println!("{} locks won, {} sessions moved", self.total.acquired, self.total.moves);
+        println!("{} service calls, {} jobs", self.total.service_calls, self.total.service_jobs);
         println!("{} changes of the membership", self.total.changes);
         println!("{} of {} histories undecided", self.total.undecided, self.total.histories);
         println!("{} ended in need of an operator (cut tails, bad states)", self.stuck);

@@ -403,6 +403,12 @@ impl Node {
         self.namespace.view()
     }
 
+    /// Returns the replicated state, for the simulator's checks.
+    #[cfg(feature = "sim")]
+    pub(crate) fn namespace(&self) -> &Namespace {
+        &self.namespace
+    }
+
     /// The same, as somebody may see it: what they may not read is refused.
     ///
     /// # Errors

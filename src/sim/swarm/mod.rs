@@ -10,6 +10,7 @@ mod exchange;
 mod fading;
 mod lapse;
 mod queue;
+pub(super) mod services;
 mod subtrees;
 mod traveller;
 mod vault;
@@ -24,10 +25,11 @@ use crate::{
     node::{Consistency, Divergence, Waiting},
     op::{CreateMode, OpError},
     path::Path,
-    sim::{Cluster, DeedKind, FaultKind, Faults, Plan, Rng, Violation},
+    sim::{Application, Cluster, DeedKind, FaultKind, Faults, Instance, Plan, Rng, Violation},
 };
 
 use books::Books;
+use services::Workload;
 use worker::Worker;
 
 /// What a run is made of.
@@ -91,6 +93,10 @@ pub struct Report {
     pub exchanged: u64,
     /// What readers were told of nodes that are not for everybody.
     pub shown: u64,
+    /// Calls of a `Service` whose result was read.
+    pub service_calls: u64,
+    /// Jobs that ran under a lock or leadership of a `Service`.
+    pub service_jobs: u64,
     /// Faults by kind.
     pub faults: BTreeMap<FaultKind, u64>,
     /// Members that were killed after all other faults, for good.
@@ -101,7 +107,8 @@ pub struct Report {
     /// members had lost the end of their logs that an operator would have to decide, see
     /// [`accept_cut_tail`](ConfigBuilder::accept_cut_tail).
     pub recovery: Option<(Duration, Duration)>,
-    /// Histories that were asked for an order: that of each register, and that of transactions.
+    /// Histories that were asked for an order: that of each register, that of transactions, and
+    /// that of the `Service` calls.
     pub histories: u64,
     /// Those of them that had too many orders to be decided: one in 500 is usual.
     pub undecided: u64,
@@ -121,11 +128,12 @@ impl Swarm {
         // By eights, so that there are such runs of each size.
         let marks = plan.seed() / NODES.len() as u64 % MARKS_EVERY == MARKS_EVERY - 2;
         let books = Rc::new(RefCell::new(Books::new(self.pace, marks)));
-        let mut cluster = self.cluster(plan, self.nodes.unwrap_or(turn), &books);
+        let services = Workload::new(self.service_options(plan));
+        let mut cluster = self.cluster(plan, self.nodes.unwrap_or(turn), &books, &services);
         cluster.run_for(FOUNDING + self.faulty)?;
         cluster.heal();
         let doomed = doom(&mut cluster, &mut rng);
-        let recovery = match self.recover(&mut cluster, &doomed, (&books, &mut rng)) {
+        let recovery = match self.recover(&mut cluster, &doomed, &books, &services, &mut rng) {
             // Without an operator nothing can be done, and nothing may be.
             Err(it) if it.check == "progress" && needs_operator(&cluster, &doomed) => None,
             recovery => Some(recovery?),
@@ -136,8 +144,24 @@ impl Swarm {
             books.look_back(&cluster, &live(&cluster, &doomed)).map_err(broken)?;
         }
         let undecided = books.judge().map_err(broken)?;
-        let histories = worker::REGISTERS + 1;
-        Ok(Report { histories, undecided, ..report(&cluster, &books, recovery) })
+        let summary = services.check(&[]).map_err(|it| cluster.violation(it.check, it.message))?;
+        Ok(Report {
+            histories: worker::REGISTERS + 2,
+            undecided: undecided + u64::from(!summary.is_decided),
+            service_calls: summary.answered,
+            service_jobs: summary.jobs,
+            ..report(&cluster, &books, recovery)
+        })
+    }
+
+    fn service_options(&self, plan: &Plan) -> services::Options {
+        let is_remote = Rng::stream(plan.seed(), OUTSIDE).chance(250_000);
+        services::Options {
+            pace: self.pace * SERVICE_PACE_FACTOR,
+            is_reliable: false,
+            is_remote: self.outside.unwrap_or(is_remote),
+            has_old_rules: false,
+        }
     }
 
     /// A leader, a write and the same state everywhere: gives how long the first two took.
@@ -145,7 +169,9 @@ impl Swarm {
         &self,
         cluster: &mut Cluster,
         doomed: &[NodeId],
-        (books, rng): (&RefCell<Books>, &mut Rng),
+        books: &RefCell<Books>,
+        services: &Workload,
+        rng: &mut Rng,
     ) -> Result<(Duration, Duration), Violation> {
         let healed = cluster.now();
         cluster.run_until(LEADER_MAX, |it| it.leader().filter(|id| !doomed.contains(id)))?;
@@ -159,25 +185,40 @@ impl Swarm {
             calm::check(cluster, &live, rng)?;
         }
         books.borrow_mut().close();
+        services.stop();
         cluster.run_for(ORPHANS_MAX)?;
         self.agree(cluster, doomed)?;
-        settle(cluster, doomed, books)?;
+        settle(cluster, doomed, books, services)?;
         Ok((leader_after, write_after))
     }
 
-    fn cluster(&self, plan: &Plan, nodes: u64, books: &Rc<RefCell<Books>>) -> Cluster {
+    fn cluster(
+        &self,
+        plan: &Plan,
+        nodes: u64,
+        books: &Rc<RefCell<Books>>,
+        services: &Workload,
+    ) -> Cluster {
         let (seat, ledger) = (Rc::clone(books), Rc::clone(books));
         let disk_thread = Rng::stream(plan.seed(), DISK_THREAD).chance(500_000);
-        let outside = Rng::stream(plan.seed(), OUTSIDE).chance(250_000);
+        let options = services.options();
+        let applications = services.clone();
+        let observer = services.clone();
         let builder = Cluster::builder()
             .plan(plan)
-            .outside(self.outside.unwrap_or(outside))
+            .outside(options.is_remote)
             .disk_thread(self.disk_thread.unwrap_or(disk_thread))
             .nodes(nodes)
             .faults(self.faults.clone())
             .grace(FOUNDING)
             .config(small)
-            .application(move |node| Worker::new(node, Rc::clone(&seat)))
+            .application(move |node| Workloads {
+                core: Worker::new(node, Rc::clone(&seat)),
+                service: applications.application(node),
+            })
+            .invariants(move |cluster| {
+                observer.observe(cluster).map_err(|it| (it.check, it.message))
+            })
             .invariants(move |cluster| ledger.borrow_mut().look(cluster));
         builder.build().expect("these limits are possible")
     }
@@ -226,6 +267,19 @@ impl Swarm {
     }
 }
 
+/// The two workloads of one process.
+struct Workloads<S> {
+    core: Worker,
+    service: S,
+}
+
+impl<S: Application> Application for Workloads<S> {
+    fn poll(&mut self, at: &mut Instance<'_>) {
+        self.core.poll(at);
+        self.service.poll(at);
+    }
+}
+
 fn report(cluster: &Cluster, books: &Books, recovery: Option<(Duration, Duration)>) -> Report {
     let by_hand = |is: fn(DeedKind) -> bool| {
         cluster.by_hand().iter().filter(|deed| is(deed.kind)).count() as u64
@@ -241,6 +295,8 @@ fn report(cluster: &Cluster, books: &Books, recovery: Option<(Duration, Duration
         moves: books.moves.moves(),
         exchanged: books.transactions.answered() as u64,
         shown: books.leaks.seen(),
+        service_calls: 0,
+        service_jobs: 0,
         faults: cluster.fault_counts().clone(),
         killed: by_hand(|it| it == DeedKind::Kill),
         cut: by_hand(|it| matches!(it, DeedKind::Cut(_))),
@@ -280,11 +336,13 @@ fn settle(
     cluster: &mut Cluster,
     doomed: &[NodeId],
     books: &RefCell<Books>,
+    services: &Workload,
 ) -> Result<(), Violation> {
     let awaited = |cluster: &Cluster| {
         // One that was asked to leave may stand still.
         let live = live(cluster, doomed).into_iter().filter(|node| !cluster.is_leaving(*node));
-        books.borrow().awaited(live)
+        let core = books.borrow().awaited(live.clone());
+        core.or_else(|| live.into_iter().find_map(|node| services.unsettled(node)))
     };
     let settled = cluster.run_until(ANSWER_MAX, |it| awaited(it).is_none().then_some(()));
     match awaited(cluster) {
@@ -363,3 +421,5 @@ const OUTSIDE: u64 = 7 << 32;
 /// Founders, by the seed.
 const NODES: [u64; 8] = [3, 5, 1, 3, 7, 3, 5, 3];
 const MARKS_EVERY: u64 = 5;
+/// The service workload acts this much less often than the other one, as its actions are larger.
+const SERVICE_PACE_FACTOR: u32 = 12;

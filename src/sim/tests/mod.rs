@@ -3,6 +3,7 @@
 mod faults;
 #[cfg(feature = "tcp")]
 mod instances;
+mod model;
 mod service;
 mod world;
 

@@ -1,0 +1,186 @@
+//! Reads followed values, and compares them with the history.
+
+use std::{
+    cell::RefCell,
+    collections::BTreeMap,
+    future::poll_fn,
+    pin::{Pin, pin},
+    rc::Rc,
+    task::Poll,
+};
+
+use bytes::Bytes;
+
+use super::{
+    Failure, REGISTRY,
+    calls::Positions,
+    history::{Moment, Version},
+    log::{CallId, Log},
+};
+use crate::{
+    client::Completion,
+    path::Path,
+    service::{Followed, Service},
+};
+
+/// The record of one followed value.
+pub(super) struct Follower {
+    pub(super) call: CallId,
+    target: Target,
+    readings: Vec<Reading>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Target {
+    Value(Path),
+    Tree(Path),
+    Living,
+}
+
+#[derive(PartialEq, Eq, Debug)]
+enum Value {
+    Single(Option<Bytes>),
+    Tree(BTreeMap<Path, Bytes>),
+    Living(Vec<Bytes>),
+}
+
+struct Reading {
+    at: Moment,
+    /// The number of writes that the process knew to be acknowledged.
+    acknowledged: usize,
+    value: Value,
+}
+
+/// The task that reads one follower.
+pub(super) struct Reader {
+    log: Rc<RefCell<Log>>,
+    call: CallId,
+    /// An index into [`Log::followers`].
+    index: usize,
+    /// Whether each value is kept until the next one, which prevents updates in place.
+    keeps_values: bool,
+}
+
+impl Reader {
+    /// Starts to follow `target`, and returns the future that records its values.
+    pub(super) fn start(
+        log: &Rc<RefCell<Log>>,
+        service: &Service,
+        call: CallId,
+        target: Target,
+        keeps_values: bool,
+    ) -> Pin<Box<dyn Future<Output = ()>>> {
+        let index = log.borrow().followers.len();
+        let follower = Follower { call, target: target.clone(), readings: Vec::new() };
+        log.borrow_mut().followers.push(follower);
+        let reader = Self { log: Rc::clone(log), call, index, keeps_values };
+        match target {
+            Target::Value(path) => {
+                Box::pin(reader.run(service.follow(path), |it| Value::Single(it.clone())))
+            }
+            Target::Tree(path) => {
+                Box::pin(reader.run(service.follow_tree(path), |it| Value::Tree((**it).clone())))
+            }
+            Target::Living => {
+                Box::pin(reader.run(service.living(REGISTRY), |it| Value::Living(it.clone())))
+            }
+        }
+    }
+
+    /// Records the value after each change, and after each acknowledged write of the process.
+    async fn run<T>(self, started: Completion<Followed<T>>, convert: fn(&T) -> Value) {
+        let started = started.await;
+        let result = started.as_ref().map(|_| None).map_err(Clone::clone);
+        self.log.borrow_mut().answer(self.call, result);
+        let Ok(followed) = started else { return };
+        let mut value = followed.get();
+        loop {
+            let at = self.log.borrow().history.now();
+            let acknowledged = self.acknowledged();
+            let reading = Reading { at, acknowledged, value: convert(&value) };
+            self.log.borrow_mut().followers[self.index].readings.push(reading);
+            let _kept = self.keeps_values.then_some(value);
+            let mut changed = pin!(followed.changed());
+            let next = poll_fn(|cx| match changed.as_mut().poll(cx) {
+                Poll::Pending if self.acknowledged() > acknowledged => {
+                    Poll::Ready(Ok(followed.get()))
+                }
+                poll => poll,
+            });
+            value = match next.await {
+                Ok(value) => value,
+                Err(error) => {
+                    let mut log = self.log.borrow_mut();
+                    let message = format!("{} ended with {error:?}", log.calls[self.call.0]);
+                    return log.fail("service followers", message);
+                }
+            };
+        }
+    }
+
+    fn acknowledged(&self) -> usize {
+        self.log.borrow().process_of(self.call).acknowledged.len()
+    }
+}
+
+impl Follower {
+    /// Returns whether the last value that was read is the one in `version`.
+    pub(super) fn shows(&self, version: &Version) -> bool {
+        self.readings.last().is_some_and(|reading| reading.value == self.target.value_in(version))
+    }
+}
+
+impl Target {
+    fn value_in(&self, version: &Version) -> Value {
+        match self {
+            Self::Value(path) => Value::Single(version.value(path).cloned()),
+            Self::Tree(root) => {
+                let znodes = version.znodes.iter().filter(|(path, _)| root.contains(path));
+                Value::Tree(znodes.map(|(path, it)| (path.clone(), it.data.clone())).collect())
+            }
+            Self::Living => {
+                let znodes = version.children(REGISTRY).filter(|znode| znode.is_ephemeral);
+                Value::Living(znodes.map(|znode| znode.data.clone()).collect())
+            }
+        }
+    }
+}
+
+/// Checks that each follower shows states of the history, in order, and none that is too old.
+pub(super) fn check(log: &Log, positions: &Positions) -> Result<(), Failure> {
+    let history = &log.history;
+    for follower in &log.followers {
+        let call = &log.calls[follower.call.0];
+        let process = log.process_of(follower.call);
+        // A member that has caught up and then lost the quorum may start from its local tree.
+        let is_fresh = log.options.is_reliable || log.options.is_remote;
+        let mut position = history.before(if is_fresh { call.called } else { process.started });
+        let mut acknowledged = 0;
+        for (index, reading) in follower.readings.iter().enumerate() {
+            let writes = &process.acknowledged[acknowledged..reading.acknowledged];
+            acknowledged = reading.acknowledged;
+            let written = writes.iter().filter_map(|write| positions.of(*write)).max();
+            let oldest = position.max(written.unwrap_or(0));
+            let shows = |version: &Version| follower.target.value_in(version) == reading.value;
+            position = history.find(oldest..=history.after(reading.at), shows).ok_or_else(|| {
+                let version = &history.versions()[oldest];
+                let reason = match index {
+                    _ if oldest > position => "an acknowledged write",
+                    0 => "its start",
+                    _ => "its previous value",
+                };
+                let message = format!(
+                    "{call} of {:?} shows {:?} at {}, but {reason} requires the state of {} or a \
+                     later one: {:?}",
+                    follower.target,
+                    reading.value,
+                    reading.at,
+                    version.applied,
+                    follower.target.value_in(version),
+                );
+                Failure::new("service followers", message)
+            })?;
+        }
+    }
+    Ok(())
+}

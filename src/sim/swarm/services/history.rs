@@ -1,0 +1,157 @@
+//! The workload's subtree as a plain map, after each transaction that changed it.
+//!
+//! The changes are read from the members' state machines, so the history does not depend on the
+//! watches, sessions and handles that are being tested.
+
+use std::{collections::BTreeMap, fmt, ops::RangeInclusive, time::Duration};
+
+use bytes::Bytes;
+
+use super::ROOT;
+use crate::{
+    id::Zxid,
+    op::{Detail, Event},
+    path::Path,
+    sim::{Cluster, member::Member},
+};
+
+pub(super) struct History {
+    root: Path,
+    /// Starts with the empty tree. An index into this is a *position*.
+    versions: Vec<Version>,
+    /// The newest transaction that was read, whether or not it changed the subtree.
+    zxid: Zxid,
+    now: Moment,
+    is_complete: bool,
+}
+
+/// The subtree after one transaction.
+#[derive(Default)]
+pub(super) struct Version {
+    /// The step in which the first member applied the transaction.
+    pub(super) applied: Moment,
+    pub(super) events: Vec<Event>,
+    pub(super) znodes: BTreeMap<Path, Znode>,
+}
+
+#[derive(Clone)]
+pub(super) struct Znode {
+    pub(super) data: Bytes,
+    pub(super) czxid: Zxid,
+    pub(super) is_ephemeral: bool,
+}
+
+/// One step of the simulation.
+#[derive(Clone, Copy, Default, Debug)]
+pub(super) struct Moment {
+    step: u64,
+    /// The time of the previous step.
+    pub(super) time: Duration,
+}
+
+impl History {
+    pub(super) fn new() -> Self {
+        Self {
+            root: ROOT.parse().expect("valid"),
+            versions: vec![Version::default()],
+            zxid: Zxid::ZERO,
+            now: Moment { step: 1, time: Duration::ZERO },
+            is_complete: true,
+        }
+    }
+
+    /// Appends the transactions that were first applied in the step that has just ended.
+    pub(super) fn record(&mut self, cluster: &Cluster) {
+        for process in cluster.members.iter().filter_map(Member::process) {
+            let namespace = process.node().namespace();
+            if namespace.zxid() <= self.zxid {
+                continue;
+            }
+            match namespace.history_after(self.zxid) {
+                Ok(changes) => {
+                    let root = self.root.clone();
+                    let changes = changes.filter(|change| root.contains(&change.path));
+                    let events = changes.filter_map(|change| change.event(Detail::BeforeAndAfter));
+                    events.for_each(|event| self.push(event));
+                }
+                // One step applied more changes than a member retains.
+                Err(_) => self.is_complete = false,
+            }
+            self.zxid = namespace.zxid();
+        }
+        self.now = Moment { step: self.now.step + 1, time: cluster.now() };
+    }
+
+    fn push(&mut self, event: Event) {
+        if self.latest().events.last().is_none_or(|last| last.zxid != event.zxid) {
+            let znodes = self.latest().znodes.clone();
+            self.versions.push(Version { applied: self.now, events: Vec::new(), znodes });
+        }
+        let version = self.versions.last_mut().expect("never empty");
+        match &event.after {
+            Some(after) => {
+                let data = after.data.clone();
+                let is_ephemeral = after.stat.owner.is_some();
+                let znode = Znode { data, czxid: event.czxid, is_ephemeral };
+                version.znodes.insert(event.path.clone(), znode)
+            }
+            None => version.znodes.remove(&event.path),
+        };
+        version.events.push(event);
+    }
+
+    /// Returns the step that is running.
+    pub(super) fn now(&self) -> Moment {
+        self.now
+    }
+
+    /// Returns whether no transaction was missed.
+    pub(super) fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
+    pub(super) fn versions(&self) -> &[Version] {
+        &self.versions
+    }
+
+    pub(super) fn latest(&self) -> &Version {
+        self.versions.last().expect("never empty")
+    }
+
+    /// Returns the newest position that was committed before `moment` began.
+    pub(super) fn before(&self, moment: Moment) -> usize {
+        self.versions.partition_point(|version| version.applied.step < moment.step) - 1
+    }
+
+    /// Returns the newest position that any member had applied when `moment` ended.
+    pub(super) fn after(&self, moment: Moment) -> usize {
+        self.versions.partition_point(|version| version.applied.step <= moment.step) - 1
+    }
+
+    /// Returns the first position in `range` at which `condition` holds.
+    pub(super) fn find(
+        &self,
+        mut range: RangeInclusive<usize>,
+        condition: impl Fn(&Version) -> bool,
+    ) -> Option<usize> {
+        range.find(|&position| condition(&self.versions[position]))
+    }
+}
+
+impl Version {
+    pub(super) fn value(&self, path: &Path) -> Option<&Bytes> {
+        self.znodes.get(path).map(|znode| &znode.data)
+    }
+
+    pub(super) fn children(&self, parent: &str) -> impl Iterator<Item = &Znode> {
+        let children =
+            self.znodes.iter().filter(move |(path, _)| path.parent_str() == Some(parent));
+        children.map(|(_, znode)| znode)
+    }
+}
+
+impl fmt::Display for Moment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:.3} s", self.time.as_secs_f64())
+    }
+}

@@ -1,0 +1,449 @@
+//! The random calls of one process. They use only the public API of [`Service`].
+
+use std::{
+    cell::{Cell, RefCell},
+    future::pending,
+    rc::{Rc, Weak},
+    time::Duration,
+};
+
+use bytes::Bytes;
+
+use super::{
+    REGISTRY, ROOT,
+    calls::registered,
+    followers::{Reader, Target},
+    jobs::{Job, Plan},
+    log::{CallId, Expect, Log, ProcessId, Request, ServiceId},
+    tasks::{Schedule, Tasks},
+};
+use crate::{
+    client::{Client, Error, LeaseState},
+    id::NodeId,
+    path::Path,
+    request::SubmitError,
+    service::{Service, Term},
+    sim::{Instance, Rng},
+};
+
+pub(super) struct ServiceUser {
+    log: Rc<RefCell<Log>>,
+    process: ProcessId,
+    /// `None` before the first poll.
+    caller: Option<Caller>,
+}
+
+struct Caller {
+    log: Rc<RefCell<Log>>,
+    process: ProcessId,
+    client: Client,
+    rng: Rng,
+    service: Service,
+    service_id: ServiceId,
+    next_action: Duration,
+    /// The term of the newest job, which is also used after that job has ended.
+    last_term: Option<KeptTerm>,
+    requests: Tasks,
+    jobs: Tasks,
+    registrations: Tasks,
+    followers: Tasks,
+}
+
+#[derive(Clone)]
+struct KeptTerm {
+    term: Term,
+    service: ServiceId,
+    job: Weak<Job>,
+}
+
+impl ServiceUser {
+    pub(super) fn new(node: NodeId, log: Rc<RefCell<Log>>) -> Self {
+        let process = log.borrow_mut().add_process(node);
+        Self { log, process, caller: None }
+    }
+
+    pub(super) fn process(&self) -> ProcessId {
+        self.process
+    }
+
+    pub(super) fn poll(&mut self, at: &mut Instance<'_>) {
+        self.caller.get_or_insert_with(|| Caller::new(&self.log, self.process, at)).poll();
+    }
+
+    /// Describes a call without a result, or a follower or registration that is not up to date.
+    pub(super) fn unsettled(&self) -> Option<String> {
+        let caller = self.caller.as_ref()?;
+        let log = self.log.borrow();
+        let tasks = [&caller.requests, &caller.jobs, &caller.registrations, &caller.followers];
+        let mut calls = tasks.into_iter().flat_map(Tasks::calls).map(|id| &log.calls[id.0]);
+        if let Some(call) = calls.find(|call| call.answer.is_none()) {
+            return Some(format!("{call} has no result"));
+        }
+        if !log.history.is_complete() {
+            return None;
+        }
+        let latest = log.history.latest();
+        let is_read = |call| caller.followers.calls().any(|id| id == call);
+        if let Some(stale) = log.followers.iter().find(|it| is_read(it.call) && !it.shows(latest)) {
+            return Some(format!("{} does not show the newest state", log.calls[stale.call.0]));
+        }
+        let services = log.services.iter().filter(|service| service.process == self.process);
+        let calls = services.flat_map(|service| &service.calls).map(|id| &log.calls[id.0]);
+        calls.filter(|call| matches!(call.request, Request::Register)).find_map(|call| {
+            let is_kept = caller.registrations.calls().any(|id| id == call.id);
+            let expected = usize::from(is_kept && !log.services[call.service.0].is_closed);
+            let found = registered(latest, call.id);
+            (found != expected).then(|| format!("{call} has {found} znodes instead of {expected}"))
+        })
+    }
+}
+
+impl Caller {
+    fn new(log: &Rc<RefCell<Log>>, process: ProcessId, at: &mut Instance<'_>) -> Self {
+        let mut rng = Rng::new(at.rng.next());
+        let mut caller = Self {
+            log: Rc::clone(log),
+            process,
+            client: at.client.clone(),
+            service: new_service(at.client, &mut rng),
+            service_id: log.borrow_mut().add_service(process),
+            rng,
+            next_action: Duration::ZERO,
+            last_term: None,
+            requests: Tasks::default(),
+            jobs: Tasks::default(),
+            registrations: Tasks::default(),
+            followers: Tasks::default(),
+        };
+        // The member has not caught up yet, so its own tree is empty or old.
+        caller.follow();
+        caller.follow();
+        caller
+    }
+
+    fn poll(&mut self) {
+        let now = self.client.now();
+        let is_stopping = self.log.borrow().is_stopping;
+        let acknowledged = self.acknowledged();
+        self.requests.run(now, is_stopping);
+        if self.acknowledged() > acknowledged {
+            self.followers.wake_all();
+        }
+        self.followers.run(now, is_stopping);
+        self.registrations.run(now, is_stopping);
+        self.jobs.run(now, is_stopping);
+        if is_stopping {
+            return;
+        }
+        for job in self.running_jobs() {
+            job.check_term();
+            if job.plan.closes_service && job.plan.service == self.service_id {
+                self.close();
+            }
+        }
+        if now >= self.next_action {
+            self.act();
+            self.next_action = now + self.rng.exponential(self.log.borrow().options.pace);
+        }
+    }
+
+    fn act(&mut self) {
+        match self.rng.below(100) {
+            0..50 => self.burst(),
+            50..75 => self.start_job(),
+            75..88 => self.follow(),
+            88..96 => self.register(),
+            96..98 => self.close(),
+            _ => {
+                // The writes of a dropped service must still be carried out.
+                self.burst();
+                self.replace_service();
+            }
+        }
+    }
+
+    /// Makes several calls without waiting, most of them on one path.
+    fn burst(&mut self) {
+        let mut path = self.value_path();
+        for _ in 0..=self.rng.below(BURST_MAX) {
+            if self.requests.len() >= REQUESTS_MAX {
+                return;
+            }
+            if self.rng.chance(300_000) {
+                path = self.value_path();
+            }
+            match self.rng.below(100) {
+                0..35 => self.put(&path),
+                35..55 => self.delete(&path),
+                55..75 => self.get(&path),
+                75..93 => self.put_through_term(&path),
+                _ => self.write_invalid(&path),
+            }
+        }
+    }
+
+    fn put(&mut self, path: &Path) {
+        let call = self.add_write(Request::Put { path: path.clone(), token: None });
+        let result = self.service.clone().put(path, call.data());
+        self.consume(call, result, |()| None);
+    }
+
+    fn delete(&mut self, path: &Path) {
+        let call = self.add_write(Request::Delete(path.clone()));
+        let result = self.service.delete(path);
+        self.consume(call, result, |()| None);
+    }
+
+    fn get(&mut self, path: &Path) {
+        let call = self.add_call(Request::Get(path.clone()), Expect::Success);
+        let result = self.service.get(path);
+        self.consume(call, result, |value| value);
+    }
+
+    fn write_invalid(&mut self, path: &Path) {
+        let call = self.add_call(Request::Invalid, Expect::Refusal);
+        let result = match self.rng.below(2) {
+            0 => self.service.put("relative", call.data()),
+            _ => self.service.put(path, vec![0; OVERSIZED_BYTES]),
+        };
+        self.consume(call, result, |()| None);
+    }
+
+    fn put_through_term(&mut self, path: &Path) {
+        if let Some(job) = self.running_jobs().pop() {
+            let term = job.term.clone();
+            let service = job.plan.service;
+            self.last_term = Some(KeptTerm { term, service, job: Rc::downgrade(&job) });
+        }
+        let Some(KeptTerm { term, service, job }) = self.last_term.clone() else { return };
+        let state = term.state();
+        let expect = match state {
+            _ if job.strong_count() == 0 => Expect::Refusal,
+            LeaseState::Held { .. } => Expect::Success,
+            _ => Expect::Either,
+        };
+        let request = Request::Put { path: path.clone(), token: Some(term.token()) };
+        let call = self.log.borrow_mut().add_call(service, request, expect);
+        let result = term.put(path, call.data());
+        let log = Rc::clone(&self.log);
+        let client = self.client.clone();
+        let checked = async move {
+            let result = result.await;
+            // A lease that ran out may have been renewed since, so the old deadline counts, too.
+            let was_held = matches!(state, LeaseState::Held { until } if client.now() < until);
+            match &result {
+                Err(error) if was_held && term.is_held() && !is_disk_full(error) => {
+                    let call = log.borrow().calls[call.0].to_string();
+                    let message = format!("{call} failed while its term is held: {error:?}");
+                    log.borrow_mut().fail("service terms", message);
+                }
+                _ => {}
+            }
+            result
+        };
+        self.consume(call, checked, |()| None);
+    }
+
+    /// Reads the result of a call at once, late or never.
+    fn consume<T: 'static>(
+        &mut self,
+        call: CallId,
+        result: impl Future<Output = Result<T, Error>> + 'static,
+        value: fn(T) -> Option<Bytes>,
+    ) {
+        let mut schedule = Schedule::default();
+        match self.rng.below(10) {
+            0 => return,
+            1 => schedule.cancel_at = Some(self.within(Duration::from_millis(2))),
+            2 | 3 => schedule.paused_until.set(self.within(Duration::from_secs(1))),
+            _ => {}
+        }
+        let log = Rc::clone(&self.log);
+        self.requests.spawn(call, schedule, async move {
+            let result = result.await;
+            log.borrow_mut().answer(call, result.map(value));
+        });
+    }
+
+    fn start_job(&mut self) {
+        if self.jobs.len() >= JOBS_MAX {
+            return;
+        }
+        let is_election = self.rng.chance(300_000);
+        let path = self.item_path(if is_election { "/leader" } else { "/lock" });
+        let closes_service = self.rng.chance(80_000);
+        let blocks = self.rng.chance(if closes_service { 800_000 } else { 200_000 });
+        let longest = if closes_service { 2 * JOB_GRACE } else { Duration::from_millis(600) };
+        let cancel_at = self.rng.chance(400_000).then(|| self.within(Duration::from_millis(300)));
+        let schedule = Schedule { cancel_at, ..Schedule::default() };
+        let call = self.add_write(Request::Job);
+        let plan = Rc::new(Plan {
+            call,
+            process: self.process,
+            service: self.service_id,
+            client: self.client.clone(),
+            path: path.clone(),
+            duration: self.rng.between(Duration::ZERO, longest),
+            blocks_until: blocks.then(|| Rc::clone(&schedule.paused_until)),
+            closes_service,
+            has_returned: Cell::new(false),
+        });
+        let log = Rc::clone(&self.log);
+        let service = self.service.clone();
+        self.jobs.spawn(call, schedule, async move {
+            let job = |term| Job::start(&log, &plan, term);
+            let result = match is_election {
+                true => service.lead(path, job).await,
+                false => service.with_lock(path, job).await,
+            };
+            let mut log = log.borrow_mut();
+            if result.is_ok() && !plan.has_returned.get() {
+                let message = format!("{} succeeded before its job returned", log.calls[call.0]);
+                log.fail("service locks", message);
+            }
+            log.answer(call, result.map(|()| None));
+        });
+    }
+
+    fn follow(&mut self) {
+        if self.followers.len() >= FOLLOWERS_MAX {
+            return;
+        }
+        let target = match self.rng.below(8) {
+            0..4 => Target::Value(self.value_path()),
+            4 | 5 => Target::Tree(self.item_path("")),
+            6 => Target::Tree(ROOT.parse().expect("valid")),
+            _ => Target::Living,
+        };
+        let schedule = self.schedule_of_handle();
+        let call = self.add_call(Request::Follow, Expect::Success);
+        let keeps_values = self.rng.chance(500_000);
+        let reader = Reader::start(&self.log, &self.service, call, target, keeps_values);
+        self.followers.spawn(call, schedule, reader);
+    }
+
+    fn register(&mut self) {
+        if self.registrations.len() >= REGISTRATIONS_MAX {
+            return;
+        }
+        let schedule = self.schedule_of_handle();
+        let call = self.add_write(Request::Register);
+        let result = self.service.register(REGISTRY, call.data());
+        let log = Rc::clone(&self.log);
+        self.registrations.spawn(call, schedule, async move {
+            let result = result.await;
+            log.borrow_mut().answer(call, result.as_ref().map(|_| None).map_err(Clone::clone));
+            if result.is_ok() {
+                pending::<()>().await;
+            }
+        });
+    }
+
+    /// Closes the service, makes some more calls on it, and replaces it.
+    fn close(&mut self) {
+        self.burst();
+        let service = self.service_id;
+        let mut jobs = self.running_jobs();
+        jobs.retain(|job| job.plan.service == service);
+        let call = self.add_call(Request::Close { had_jobs: !jobs.is_empty() }, Expect::Success);
+        let result = self.service.close();
+        self.log.borrow_mut().services[service.0].is_closed = true;
+        if let Some(job) = jobs.iter().find(|job| job.term.is_held()) {
+            let message = format!("the term of call {} is held after close", job.plan.call.0);
+            self.log.borrow_mut().fail("service shutdown", message);
+        }
+        let grace_end = self.client.now() + JOB_GRACE;
+        let client = self.client.clone();
+        let log = Rc::clone(&self.log);
+        let checked = async move {
+            let result = result.await;
+            let mut log = log.borrow_mut();
+            let has_job = log.jobs.running().any(|job| job.plan.service == service);
+            if has_job && client.now() < grace_end {
+                let message = format!("{} did not wait for a running job", log.calls[call.0]);
+                log.fail("service shutdown", message);
+            }
+            result
+        };
+        self.consume(call, checked, |()| None);
+        self.burst();
+        self.replace_service();
+    }
+
+    fn replace_service(&mut self) {
+        self.service = new_service(&self.client, &mut self.rng);
+        self.service_id = self.log.borrow_mut().add_service(self.process);
+    }
+
+    /// Returns the schedule of a follower or registration: kept for a while, or cancelled early.
+    fn schedule_of_handle(&mut self) -> Schedule {
+        let is_cancelled = self.rng.chance(150_000);
+        let longest = if is_cancelled { Duration::from_millis(2) } else { 2 * ITEM_INTERVAL };
+        let schedule = Schedule { cancel_at: Some(self.within(longest)), ..Schedule::default() };
+        if self.rng.chance(200_000) {
+            schedule.paused_until.set(self.within(longest / 2));
+        }
+        schedule
+    }
+
+    /// Returns a path above, at or below a lock.
+    fn value_path(&mut self) -> Path {
+        let suffixes = ["", "", "/lock", "/lock", "/lock/value", "/leader", "/value"];
+        let suffix = self.rng.pick(&suffixes).expect("not empty");
+        self.item_path(suffix)
+    }
+
+    /// Returns a path in one of the two newest items. A new item has no znodes, so a lock may be
+    /// the first to create them, and an old one is left alone until its containers are reaped.
+    fn item_path(&mut self, suffix: &str) -> Path {
+        let time = self.log.borrow().history.now().time;
+        let item = time.as_secs() / ITEM_INTERVAL.as_secs() + self.rng.below(2);
+        format!("{ROOT}/{item}{suffix}").parse().expect("valid")
+    }
+
+    /// Returns a random time between now and `longest` from now.
+    fn within(&mut self, longest: Duration) -> Duration {
+        self.client.now() + self.rng.between(Duration::ZERO, longest)
+    }
+
+    fn add_call(&self, request: Request, expect: Expect) -> CallId {
+        self.log.borrow_mut().add_call(self.service_id, request, expect)
+    }
+
+    /// Records a call that a closed service must refuse.
+    fn add_write(&self, request: Request) -> CallId {
+        let is_closed = self.log.borrow().services[self.service_id.0].is_closed;
+        self.add_call(request, if is_closed { Expect::Refusal } else { Expect::Success })
+    }
+
+    fn running_jobs(&self) -> Vec<Rc<Job>> {
+        self.log.borrow().jobs.running().filter(|job| job.plan.process == self.process).collect()
+    }
+
+    fn acknowledged(&self) -> usize {
+        self.log.borrow().processes[self.process.0].acknowledged.len()
+    }
+}
+
+fn new_service(client: &Client, rng: &mut Rng) -> Service {
+    Service::with_ttl(client.clone(), if rng.chance(250_000) { LONG_TTL } else { SHORT_TTL })
+}
+
+fn is_disk_full(error: &Error) -> bool {
+    *error == Error::Submit(SubmitError::DiskFull)
+}
+
+/// The time that `Service::close` waits for jobs, according to its documentation.
+const JOB_GRACE: Duration = Duration::from_secs(5);
+const SHORT_TTL: Duration = Duration::from_secs(2);
+/// Longer than [`JOB_GRACE`], so that a job's deadline can outlast the shutdown's wait.
+const LONG_TTL: Duration = Duration::from_secs(8);
+/// The time between two new items.
+const ITEM_INTERVAL: Duration = Duration::from_secs(3);
+/// More than a znode may hold.
+const OVERSIZED_BYTES: usize = 2 << 20;
+const BURST_MAX: u64 = 6;
+const REQUESTS_MAX: usize = 24;
+const JOBS_MAX: usize = 3;
+const FOLLOWERS_MAX: usize = 4;
+const REGISTRATIONS_MAX: usize = 2;

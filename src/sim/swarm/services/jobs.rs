@@ -1,0 +1,122 @@
+//! Jobs under locks and leaderships, and the check that they exclude each other.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    future::poll_fn,
+    rc::{Rc, Weak},
+    task::Poll,
+    time::Duration,
+};
+
+use super::log::{CallId, Log, ProcessId, ServiceId};
+use crate::{
+    client::{Client, LeaseState},
+    id::Zxid,
+    path::Path,
+    service::Term,
+};
+
+/// The jobs of all processes.
+#[derive(Default)]
+pub(super) struct Jobs {
+    running: Vec<Weak<Job>>,
+    /// The newest token of each lock.
+    tokens: BTreeMap<Path, Zxid>,
+    started: u64,
+}
+
+/// One run of a job. It exists until the job's future returns or is dropped.
+pub(super) struct Job {
+    pub(super) plan: Rc<Plan>,
+    pub(super) term: Term,
+    /// The last deadline that the term has reported, on the clock of the job's process.
+    deadline: Cell<Duration>,
+}
+
+/// The behavior of the job of one `with_lock` or `lead` call.
+pub(super) struct Plan {
+    pub(super) call: CallId,
+    pub(super) process: ProcessId,
+    pub(super) service: ServiceId,
+    pub(super) client: Client,
+    pub(super) path: Path,
+    pub(super) duration: Duration,
+    /// For blocking work, the time until which the call's future is not polled.
+    pub(super) blocks_until: Option<Rc<Cell<Duration>>>,
+    /// Whether the service is closed as soon as the job runs.
+    pub(super) closes_service: bool,
+    /// Whether the last run has returned.
+    pub(super) has_returned: Cell<bool>,
+}
+
+impl Jobs {
+    pub(super) fn running(&self) -> impl Iterator<Item = Rc<Job>> {
+        self.running.iter().filter_map(Weak::upgrade)
+    }
+
+    pub(super) fn started(&self) -> u64 {
+        self.started
+    }
+
+    /// Adds a job that is starting. Returns a description of the conflict, if there is one.
+    fn add(&mut self, job: &Rc<Job>) -> Option<String> {
+        let path = &job.plan.path;
+        let token = job.term.token();
+        let rival = self.running().find(|other| other.plan.path == *path && other.may_work());
+        let previous = self.tokens.insert(path.clone(), token);
+        self.running.retain(|job| job.strong_count() > 0);
+        self.running.push(Rc::downgrade(job));
+        self.started += 1;
+        if let Some(rival) = rival {
+            let left = rival.deadline.get().saturating_sub(rival.plan.client.now());
+            let call = rival.plan.call.0;
+            return Some(format!("got {path} while the job of call {call} may work for {left:?}"));
+        }
+        let previous = previous.filter(|previous| *previous >= token)?;
+        Some(format!("got {path} with token {token}, after token {previous}"))
+    }
+}
+
+impl Job {
+    /// Starts a run, and returns its future.
+    pub(super) fn start(
+        log: &Rc<RefCell<Log>>,
+        plan: &Rc<Plan>,
+        term: Term,
+    ) -> impl Future<Output = ()> + use<> {
+        let job = Rc::new(Self { plan: Rc::clone(plan), term, deadline: Cell::default() });
+        job.check_term();
+        let conflict = log.borrow_mut().jobs.add(&job);
+        if let Some(conflict) = conflict {
+            let message = format!("{} {conflict}", log.borrow().calls[plan.call.0]);
+            log.borrow_mut().fail("service locks", message);
+        }
+        let end = plan.client.now() + plan.duration;
+        plan.has_returned.set(false);
+        if let Some(blocks_until) = &plan.blocks_until {
+            blocks_until.set(end);
+        }
+        let log = Rc::clone(log);
+        poll_fn(move |cx| {
+            if job.plan.client.now() >= end || log.borrow().is_stopping {
+                job.plan.has_returned.set(true);
+                return Poll::Ready(());
+            }
+            cx.waker().wake_by_ref();
+            Poll::Pending
+        })
+    }
+
+    /// Reads the state of the term, as a job does before each step.
+    pub(super) fn check_term(&self) {
+        if let LeaseState::Held { until } = self.term.state() {
+            self.deadline.set(until);
+        }
+    }
+
+    /// Returns whether the job is entitled to assume that it holds its lock.
+    fn may_work(&self) -> bool {
+        self.term.is_held() || self.plan.client.now() < self.deadline.get()
+    }
+}

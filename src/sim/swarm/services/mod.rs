@@ -1,0 +1,135 @@
+//! A workload of random [`Service`](crate::service::Service) calls, and its checks
+//! (docs/design/testing.md, "The service workload").
+//!
+//! The swarm runs it under faults, and the model test runs it at a higher rate without them.
+
+mod calls;
+mod followers;
+mod history;
+mod instance;
+mod jobs;
+mod log;
+mod tasks;
+
+use std::{
+    cell::RefCell,
+    collections::BTreeMap,
+    rc::{Rc, Weak},
+    time::Duration,
+};
+
+use self::{instance::ServiceUser, log::Log};
+use crate::{
+    id::NodeId,
+    sim::{Application, Cluster, Instance},
+};
+
+/// The workload of all members in one run. Clones share their state.
+#[derive(Clone)]
+pub(in crate::sim) struct Workload {
+    log: Rc<RefCell<Log>>,
+    users: Rc<RefCell<BTreeMap<NodeId, Weak<RefCell<ServiceUser>>>>>,
+}
+
+/// The conditions of a run, which decide what the checks may demand.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::sim) struct Options {
+    /// The mean time between two actions of one process.
+    pub(in crate::sim) pace: Duration,
+    /// Whether the leader and all sessions of running processes survive, so that no call may fail
+    /// with a transient error.
+    pub(in crate::sim) is_reliable: bool,
+    /// Whether the processes are remote clients.
+    pub(in crate::sim) is_remote: bool,
+    /// Whether the cluster stays on the 0.2 rules, under which a value on a container is reaped.
+    pub(in crate::sim) has_old_rules: bool,
+}
+
+/// A violated guarantee.
+#[derive(Clone, Debug)]
+pub(in crate::sim) struct Failure {
+    pub(in crate::sim) check: &'static str,
+    pub(in crate::sim) message: String,
+}
+
+/// The amount of work that a run has checked.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::sim) struct Summary {
+    /// The calls whose result was read.
+    pub(in crate::sim) answered: u64,
+    /// The jobs that ran under a lock or leadership.
+    pub(in crate::sim) jobs: u64,
+    /// Whether the history had no gap, so that results could be compared with it.
+    pub(in crate::sim) is_decided: bool,
+}
+
+impl Workload {
+    pub(in crate::sim) fn new(options: Options) -> Self {
+        Self { log: Rc::new(RefCell::new(Log::new(options))), users: Rc::default() }
+    }
+
+    pub(in crate::sim) fn options(&self) -> Options {
+        self.log.borrow().options
+    }
+
+    /// Returns the application for a process that is starting on `node`.
+    pub(in crate::sim) fn application(&self, node: NodeId) -> impl Application + use<> {
+        let user = Rc::new(RefCell::new(ServiceUser::new(node, Rc::clone(&self.log))));
+        self.users.borrow_mut().insert(node, Rc::downgrade(&user));
+        Process(user)
+    }
+
+    /// Records the newly applied changes. Must be called after every step of the cluster.
+    pub(in crate::sim) fn observe(&self, cluster: &Cluster) -> Result<(), Failure> {
+        let mut log = self.log.borrow_mut();
+        log.history.record(cluster);
+        log.failure.take().map_or(Ok(()), Err)
+    }
+
+    /// Stops making calls, and lets all jobs return.
+    pub(in crate::sim) fn stop(&self) {
+        self.log.borrow_mut().is_stopping = true;
+    }
+
+    /// Describes a call, follower or registration on `node` that has not settled since the stop.
+    pub(in crate::sim) fn unsettled(&self, node: NodeId) -> Option<String> {
+        let user = self.users.borrow().get(&node)?.upgrade()?;
+        user.borrow().unsettled()
+    }
+
+    /// Compares all results and followed values with the history. `settled` lists the members
+    /// whose processes have completed all their calls.
+    pub(in crate::sim) fn check(&self, settled: &[NodeId]) -> Result<Summary, Failure> {
+        let log = self.log.borrow();
+        let is_decided = log.history.is_complete();
+        if is_decided {
+            let users = self.users.borrow();
+            let settled = settled.iter().filter_map(|node| users.get(node)?.upgrade());
+            let settled: Vec<_> = settled.map(|user| user.borrow().process()).collect();
+            let positions = calls::check(&log, &settled)?;
+            followers::check(&log, &positions)?;
+        }
+        let answered = log.calls.iter().filter(|call| call.answer.is_some()).count() as u64;
+        Ok(Summary { answered, jobs: log.jobs.started(), is_decided })
+    }
+}
+
+impl Failure {
+    fn new(check: &'static str, message: String) -> Self {
+        Self { check, message }
+    }
+}
+
+/// The owner of a [`ServiceUser`], which is dropped when its process dies.
+struct Process(Rc<RefCell<ServiceUser>>);
+
+impl Application for Process {
+    fn poll(&mut self, at: &mut Instance<'_>) {
+        self.0.borrow_mut().poll(at);
+    }
+}
+
+/// The subtree that the workload uses.
+const ROOT: &str = "/services";
+/// The parent of all registrations.
+const REGISTRY: &str = "/services/registry";

@@ -1,0 +1,86 @@
+//! An executor that polls futures late, or drops them early.
+//!
+//! A future is polled only after its waker was called, so a lost wake-up leaves it unsettled.
+
+use std::{
+    cell::Cell,
+    pin::Pin,
+    rc::Rc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::{Context, Wake, Waker},
+    time::Duration,
+};
+
+use super::log::CallId;
+
+#[derive(Default)]
+pub(super) struct Tasks(Vec<Task>);
+
+/// The future that consumes the result of one call.
+struct Task {
+    call: CallId,
+    future: Pin<Box<dyn Future<Output = ()>>>,
+    schedule: Schedule,
+    woken: Arc<Flag>,
+}
+
+/// The times, on the clock of its process, at which a task is polled and dropped.
+#[derive(Default)]
+pub(super) struct Schedule {
+    /// The task is neither polled nor dropped before this time.
+    pub(super) paused_until: Rc<Cell<Duration>>,
+    pub(super) cancel_at: Option<Duration>,
+}
+
+struct Flag(AtomicBool);
+
+impl Tasks {
+    pub(super) fn spawn(
+        &mut self,
+        call: CallId,
+        schedule: Schedule,
+        future: impl Future<Output = ()> + 'static,
+    ) {
+        let woken = Arc::new(Flag(AtomicBool::new(true)));
+        self.0.push(Task { call, future: Box::pin(future), schedule, woken });
+    }
+
+    /// Polls the woken tasks, and drops the cancelled ones. While the workload is stopping, no task
+    /// is paused or cancelled.
+    pub(super) fn run(&mut self, now: Duration, is_stopping: bool) {
+        self.0.retain_mut(|task| {
+            if !is_stopping && now < task.schedule.paused_until.get() {
+                return true;
+            }
+            if !is_stopping && task.schedule.cancel_at.is_some_and(|at| at <= now) {
+                return false;
+            }
+            if !task.woken.0.swap(false, Ordering::Relaxed) {
+                return true;
+            }
+            let waker = Waker::from(Arc::clone(&task.woken));
+            task.future.as_mut().poll(&mut Context::from_waker(&waker)).is_pending()
+        });
+    }
+
+    pub(super) fn wake_all(&self) {
+        self.0.iter().for_each(|task| task.woken.wake_by_ref());
+    }
+
+    pub(super) fn calls(&self) -> impl Iterator<Item = CallId> {
+        self.0.iter().map(|task| task.call)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+}
+
+impl Wake for Flag {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,117 @@
+//! The model test of `Service`: its workload at a high rate, in clusters where no call may fail
+//! with a transient error (docs/design/testing.md, "The service workload").
+
+use std::time::Duration;
+
+use crate::{
+    config::{ConfigBuilder, Limits},
+    id::NodeId,
+    sim::{
+        Cluster, Plan, Rng, Violation, search,
+        swarm::services::{Options, Workload},
+    },
+};
+
+#[test]
+fn service_matches_the_model_on_voters() {
+    check_seeds(OPTIONS, |cluster, _| cluster.run_for(DURATION));
+}
+
+#[test]
+fn service_matches_the_model_on_remote_clients() {
+    check_seeds(Options { is_remote: true, ..OPTIONS }, |cluster, _| cluster.run_for(DURATION));
+}
+
+#[test]
+fn service_matches_the_model_on_a_joining_member() {
+    check_seeds(OPTIONS, |cluster, rng| {
+        cluster.run_for(DURATION / 2)?;
+        let node = cluster.join();
+        cluster.run_for(rng.between(Duration::ZERO, OUTAGE_MAX))?;
+        let leader = cluster.client(leader(cluster)).expect("the leader runs");
+        let mut added = leader.add_learner(node);
+        cluster.run_until(SETTLE_MAX, |_| added.try_take())?.expect("the learner is added");
+        cluster.run_for(DURATION / 2)
+    });
+}
+
+#[test]
+fn service_matches_the_model_on_a_rejoining_member() {
+    check_seeds(OPTIONS, |cluster, rng| {
+        for _ in 0..3 {
+            cluster.run_for(DURATION / 4)?;
+            let leader = leader(cluster);
+            let nodes = cluster.nodes();
+            let node = *nodes.iter().find(|node| **node != leader).expect("there is a follower");
+            let down = rng.between(Duration::ZERO, OUTAGE_MAX);
+            cluster.crash(node, None, down);
+            // The member restarts with an old tree, and cannot catch up at first.
+            nodes.iter().for_each(|other| cluster.cut(node, *other));
+            cluster.run_for(down + rng.between(Duration::ZERO, OUTAGE_MAX))?;
+            nodes.iter().for_each(|other| cluster.mend(node, *other));
+        }
+        Ok(())
+    });
+}
+
+/// Runs the workload on three members during `scenario`, and checks it, for each seed.
+fn check_seeds(options: Options, scenario: fn(&mut Cluster, &mut Rng) -> Result<(), Violation>) {
+    let run = |plan: &Plan| {
+        let workload = Workload::new(options);
+        let applications = workload.clone();
+        let observer = workload.clone();
+        let mut cluster = Cluster::builder()
+            .plan(plan)
+            .outside(options.is_remote)
+            .config(configure)
+            .application(move |node| applications.application(node))
+            .invariants(move |cluster| {
+                observer.observe(cluster).map_err(|it| (it.check, it.message))
+            })
+            .build()
+            .expect("the limits are valid");
+        scenario(&mut cluster, &mut Rng::new(plan.seed()))?;
+        workload.stop();
+        cluster.run_for(2 * CONTAINER_GRACE)?;
+        let nodes = cluster.nodes();
+        let unsettled = || nodes.iter().find_map(|node| workload.unsettled(*node));
+        let settled = cluster.run_until(SETTLE_MAX, |_| unsettled().is_none().then_some(()));
+        settled.map_err(|violation| match unsettled() {
+            Some(what) if violation.check == "progress" => cluster.violation("answers", what),
+            _ => violation,
+        })?;
+        let summary =
+            workload.check(&nodes).map_err(|it| cluster.violation(it.check, it.message))?;
+        assert!(summary.is_decided && summary.answered > 300 && summary.jobs > 5, "{summary:?}");
+        Ok(())
+    };
+    search(0..SEEDS, run).unwrap_or_else(|violation| panic!("{violation}"));
+}
+
+/// Makes containers expire quickly, and a member that was away need a snapshot.
+fn configure(config: ConfigBuilder) -> ConfigBuilder {
+    config.limits(Limits {
+        container_grace: CONTAINER_GRACE,
+        snapshot_log_bytes: 24 << 10,
+        log_tail_bytes_max: 8 << 10,
+        history_count_max: 200,
+        ..Limits::default()
+    })
+}
+
+fn leader(cluster: &Cluster) -> NodeId {
+    cluster.leader().expect("no fault deposes the leader")
+}
+
+const OPTIONS: Options = Options {
+    pace: Duration::from_millis(60),
+    is_reliable: true,
+    is_remote: false,
+    has_old_rules: false,
+};
+const SEEDS: u64 = if cfg!(debug_assertions) { 2 } else { 50 };
+const DURATION: Duration = Duration::from_secs(16);
+const CONTAINER_GRACE: Duration = Duration::from_millis(500);
+/// Well below the request timeout.
+const OUTAGE_MAX: Duration = Duration::from_secs(2);
+const SETTLE_MAX: Duration = Duration::from_secs(15);
