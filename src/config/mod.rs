@@ -345,6 +345,13 @@ impl ConfigBuilder {
         self
     }
 
+    /// Makes a simulated member announce an earlier release, whose rules then stay in force.
+    #[cfg(feature = "sim")]
+    pub(crate) fn release(mut self, release: Release) -> Self {
+        self.config.release = release;
+        self
+    }
+
     /// Sets the logger.
     ///
     /// Every record includes the member id. Logging never affects the bytes that the member sends

@@ -160,7 +160,7 @@ impl Swarm {
             pace: self.pace * SERVICE_PACE_FACTOR,
             is_reliable: false,
             is_remote: self.outside.unwrap_or(is_remote),
-            has_old_rules: false,
+            has_old_rules: Rng::stream(plan.seed(), OLD_RULES).chance(125_000),
         }
     }
 
@@ -211,7 +211,7 @@ impl Swarm {
             .nodes(nodes)
             .faults(self.faults.clone())
             .grace(FOUNDING)
-            .config(small)
+            .config(move |config| small(config).release(options.release()))
             .application(move |node| Workloads {
                 core: Worker::new(node, Rc::clone(&seat)),
                 service: applications.application(node),
@@ -418,6 +418,7 @@ const TEARS_LOGS: [FaultKind; 4] =
 const RUN: u64 = 5 << 32;
 const DISK_THREAD: u64 = 6 << 32;
 const OUTSIDE: u64 = 7 << 32;
+const OLD_RULES: u64 = 8 << 32;
 /// Founders, by the seed.
 const NODES: [u64; 8] = [3, 5, 1, 3, 7, 3, 5, 3];
 const MARKS_EVERY: u64 = 5;

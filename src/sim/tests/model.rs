@@ -23,6 +23,11 @@ fn service_matches_the_model_on_remote_clients() {
 }
 
 #[test]
+fn service_matches_the_model_under_the_old_rules() {
+    check_seeds(Options { has_old_rules: true, ..OPTIONS }, |cluster, _| cluster.run_for(DURATION));
+}
+
+#[test]
 fn service_matches_the_model_on_a_joining_member() {
     check_seeds(OPTIONS, |cluster, rng| {
         cluster.run_for(DURATION / 2)?;
@@ -46,9 +51,10 @@ fn service_matches_the_model_on_a_rejoining_member() {
             let down = rng.between(Duration::ZERO, OUTAGE_MAX);
             cluster.crash(node, None, down);
             // The member restarts with an old tree, and cannot catch up at first.
-            nodes.iter().for_each(|other| cluster.cut(node, *other));
+            let others = || nodes.iter().filter(|other| **other != node);
+            others().for_each(|other| cluster.cut(node, *other));
             cluster.run_for(down + rng.between(Duration::ZERO, OUTAGE_MAX))?;
-            nodes.iter().for_each(|other| cluster.mend(node, *other));
+            others().for_each(|other| cluster.mend(node, *other));
         }
         Ok(())
     });
@@ -63,7 +69,7 @@ fn check_seeds(options: Options, scenario: fn(&mut Cluster, &mut Rng) -> Result<
         let mut cluster = Cluster::builder()
             .plan(plan)
             .outside(options.is_remote)
-            .config(configure)
+            .config(move |config| configure(config).release(options.release()))
             .application(move |node| applications.application(node))
             .invariants(move |cluster| {
                 observer.observe(cluster).map_err(|it| (it.check, it.message))

@@ -103,7 +103,7 @@ impl Reader {
             let mut changed = pin!(followed.changed());
             let next = poll_fn(|cx| match changed.as_mut().poll(cx) {
                 Poll::Pending if self.acknowledged() > acknowledged => {
-                    Poll::Ready(Ok(followed.get()))
+                    Poll::Ready(Ok(followed.latest()))
                 }
                 poll => poll,
             });

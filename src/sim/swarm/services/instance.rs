@@ -21,7 +21,6 @@ use crate::{
     client::{Client, Error, LeaseState},
     id::NodeId,
     path::Path,
-    request::SubmitError,
     service::{Service, Term},
     sim::{Instance, Rng},
 };
@@ -232,7 +231,7 @@ impl Caller {
             // A lease that ran out may have been renewed since, so the old deadline counts, too.
             let was_held = matches!(state, LeaseState::Held { until } if client.now() < until);
             match &result {
-                Err(error) if was_held && term.is_held() && !is_disk_full(error) => {
+                Err(error @ Error::TermLost { .. }) if was_held && term.is_held() => {
                     let call = log.borrow().calls[call.0].to_string();
                     let message = format!("{call} failed while its term is held: {error:?}");
                     log.borrow_mut().fail("service terms", message);
@@ -427,10 +426,6 @@ impl Caller {
 
 fn new_service(client: &Client, rng: &mut Rng) -> Service {
     Service::with_ttl(client.clone(), if rng.chance(250_000) { LONG_TTL } else { SHORT_TTL })
-}
-
-fn is_disk_full(error: &Error) -> bool {
-    *error == Error::Submit(SubmitError::DiskFull)
 }
 
 /// The time that `Service::close` waits for jobs, according to its documentation.

@@ -15,6 +15,7 @@ use crate::{
     id::{NodeId, Zxid},
     op::OpError,
     path::Path,
+    request::SubmitError,
 };
 
 pub(super) struct Log {
@@ -169,7 +170,11 @@ impl Log {
             (Request::Delete(_), _) if is_not_empty(error) => true,
             (Request::Register | Request::Job, Error::ServiceClosed) => is_closed,
             (Request::Job, Error::LockLost) if is_closed => true,
-            _ => !self.options.is_reliable || call.expect == Expect::Either,
+            _ if self.options.is_reliable && call.expect == Expect::Success => false,
+            (Request::Put { token: Some(_), .. }, _) => {
+                matches!(error, Error::TermLost { .. } | Error::Submit(SubmitError::DiskFull))
+            }
+            _ => error.is_transient(),
         }
     }
 
@@ -219,9 +224,5 @@ impl fmt::Display for Call {
 }
 
 pub(super) fn is_not_empty(error: &Error) -> bool {
-    let cause = match error.op() {
-        Some(OpError::InTxn { cause, .. }) => Some(&**cause),
-        cause => cause,
-    };
-    matches!(cause, Some(OpError::NotEmpty { .. }))
+    matches!(error.op_cause(), Some(OpError::NotEmpty { .. }))
 }

@@ -21,6 +21,7 @@ use std::{
 use self::{instance::ServiceUser, log::Log};
 use crate::{
     id::NodeId,
+    release::Release,
     sim::{Application, Cluster, Instance},
 };
 
@@ -111,6 +112,13 @@ impl Workload {
         }
         let answered = log.calls.iter().filter(|call| call.answer.is_some()).count() as u64;
         Ok(Summary { answered, jobs: log.jobs.started(), is_decided })
+    }
+}
+
+impl Options {
+    /// Returns the release that the members must be configured with.
+    pub(in crate::sim) fn release(self) -> Release {
+        if self.has_old_rules { Release::V0_2 } else { Release::OWN }
     }
 }
 
