@@ -352,8 +352,8 @@ pub struct CreateRecord {
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub data: ::core::option::Option<::prost::bytes::Bytes>,
     /// CreateMode: 0 persistent, 1 ephemeral, 2 persistent sequential, 3 ephemeral sequential,
-    /// 4 container, 5 with a time to live, 6 sequential with a time to live, 7 ephemeral of a lease,
-    /// 8 sequential of a lease.
+    /// 4 container, 5 with a time to live, 6 sequential with a time to live, 7 ephemeral of a
+    /// lease, 8 sequential of a lease.
     #[prost(uint32, tag = "3")]
     pub mode: u32,
     #[prost(uint64, tag = "4")]
@@ -948,8 +948,8 @@ pub struct Hello {
     /// The sender's disk has no room for more.
     #[prost(bool, tag = "12")]
     pub disk_full: bool,
-    /// The sender does not hear the store that its log names for the receiver: since when the sender
-    /// is a member, in ms since 1970. Else 0.
+    /// The sender does not hear the store that its log names for the receiver: since when the
+    /// sender is a member, in ms since 1970. Else 0.
     #[prost(uint64, tag = "9")]
     pub member_since_ms: u64,
     /// Among founders: the receiver has told the sender of the very stores that are in pins.
@@ -996,7 +996,8 @@ pub struct Refused {
     /// What the sender knows: the pinned store and boot, for the receiver's status.
     #[prost(message, optional, tag = "2")]
     pub known: ::core::option::Option<PinRecord>,
-    /// What the opening lacks that an earlier one has promised: a term, a vote in it, an entry in it.
+    /// What the opening lacks that an earlier one has promised: a term, a vote in it, an entry in
+    /// it.
     #[prost(uint64, tag = "3")]
     pub term: u64,
     #[prost(uint64, tag = "4")]
@@ -1021,8 +1022,8 @@ pub struct LocalRecord {
     /// Length-delimited PinRecord.
     #[prost(bytes = "bytes", tag = "6")]
     pub pins: ::prost::bytes::Bytes,
-    /// The entry after which the state differed from that of most voters: neither it nor the snapshot
-    /// is to be used. 0: none.
+    /// The entry after which the state differed from that of most voters: neither it nor the
+    /// snapshot is to be used. 0: none.
     #[prost(uint64, tag = "7")]
     pub diverged_at: u64,
     /// CRC32C of the backup that the cluster was founded from.

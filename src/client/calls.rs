@@ -121,15 +121,13 @@ macro_rules! calls {
             self.look(ReadOp::Descendants { path, max }, consistency, ReadPromise::Descendants)
         }
 
-        /// Watches, from now on or from after the transaction `from`. What was read at or before
-        /// `from` and the changes of the watch have no gap between them; it waits until this
-        /// member has applied `from`.
+        /// Watches for changes from now on, or after the transaction `from`, without a gap. Waits
+        /// for at most the request timeout until the member has applied `from` and set the watch.
         ///
-        /// What is there to begin with is in [`Watcher::view`]: list the children there, for
-        /// instance, and follow them from then on. Changes name paths; to get data with them, see
+        /// [`Watcher::view`] has the initial tree. Events contain only paths; to get data, use
         /// [`watch_with`](Self::watch_with) and [`Detail`](crate::Detail).
         ///
-        /// It tells of what may be read only: see [`Watch`](crate::node::Watch).
+        /// Only changes of readable znodes are reported: see [`Watch`](crate::node::Watch).
         pub fn watch(&self, filter: Filter, from: Option<Zxid>) -> Completion<Watcher> {
             self.watch_with(Watch { from, ..Watch::of(filter, WATCH_BUFFER) })
         }

@@ -26,8 +26,8 @@ use crate::client::{Error, NodeGone, parked::Parked, tasks::CancelOnDrop};
 /// The request is submitted by the call that returns this, and dropping this does not undo it.
 ///
 /// Unless the call's documentation says otherwise, it completes within the request timeout
-/// ([`Limits::request_ticks_max`], 10 s by default) plus 5 %, even if there is no leader or the disk
-/// hangs. There is no need to wait for a leader before the first request.
+/// ([`Limits::request_ticks_max`], 10 s by default) plus 5 %, even if there is no leader or the
+/// disk hangs. There is no need to wait for a leader before the first request.
 ///
 /// Wakers are called on the member's thread, so a waker that blocks stalls the member.
 ///

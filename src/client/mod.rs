@@ -235,7 +235,7 @@ impl Client {
 
     calls!();
 
-    /// Follows an election of any layout.
+    /// Follows the leader of an election in any layout. Returns at once.
     pub fn observe(&self, path: &Path) -> Observation {
         let cell = Arc::new(Stream::new());
         let (id, who) = (self.next_id(), self.who.clone());

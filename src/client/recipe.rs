@@ -210,8 +210,9 @@ impl LockGuard {
         self.held
     }
 
-    /// Releases the lock; answered when the own node is gone. Whatever the answer, the release goes
-    /// on until then, or until the session has ended.
+    /// Releases the lock, and waits for at most the request timeout until its znode is deleted. The
+    /// release continues after a timeout. If an ACL denies it, the lock stays taken until the
+    /// session ends.
     pub fn release(self) -> Completion<()> {
         self.held.give_up()
     }
@@ -266,8 +267,7 @@ impl LeaderGuard {
         }))
     }
 
-    /// Resigns; answered when the own node is gone. Whatever the answer, this goes on until then,
-    /// or until the session has ended.
+    /// Resigns. Waits and fails as [`LockGuard::release`] does.
     pub fn resign(self) -> Completion<()> {
         self.held.give_up()
     }

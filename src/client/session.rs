@@ -121,16 +121,16 @@ impl Session {
         }
     }
 
-    /// Waits for the fair lock at `path`, in Curator's layout. It is not reentrant: a second call
-    /// waits for the first, of the same session too. See [`lock_with`](Self::lock_with).
+    /// Waits, without a timeout, for the fair lock at `path` in Curator's layout. The lock is not
+    /// reentrant, even within one session. See [`lock_with`](Self::lock_with).
     pub fn lock(&self, path: &Path) -> Acquire<LockGuard> {
         self.lock_with(Layout::Curator, path, Bytes::new())
     }
 
-    /// Waits for the fair lock at `path`: first come, first served. Missing parents are made.
-    /// Others can read `data`, which should say who waits.
+    /// Waits, without a timeout, for the fair lock at `path`. Missing parents are created as
+    /// containers. Other clients can read `data`, which should identify the contender.
     ///
-    /// Dropping the result gives up the wait.
+    /// Dropping the result cancels the wait; see also [`Acquire::wait_timeout`].
     pub fn lock_with(
         &self,
         layout: Layout,
@@ -148,17 +148,16 @@ impl Session {
         })
     }
 
-    /// Stands for election at `path`, in Curator's `LeaderLatch` layout. A lock and an election
-    /// need paths of their own, for they would wait for each other. See
-    /// [`campaign_with`](Self::campaign_with).
+    /// Waits, without a timeout, to become the leader at `path` in Curator's `LeaderLatch` layout.
+    /// An election must not share its path with a lock. See [`campaign_with`](Self::campaign_with).
     pub fn campaign(&self, path: &Path, proposal: impl Into<Bytes>) -> Acquire<LeaderGuard> {
         self.campaign_with(Layout::Curator, path, proposal)
     }
 
-    /// Stands for election at `path`: who has waited longest leads. Missing parents are made.
-    /// `proposal` is what [observers](Client::observe) see.
+    /// Waits, without a timeout, to become the leader at `path`. The oldest candidate leads.
+    /// Missing parents are created as containers. [Observers](Client::observe) see `proposal`.
     ///
-    /// Dropping the result gives up the candidacy.
+    /// Dropping the result withdraws the candidacy.
     pub fn campaign_with(
         &self,
         layout: Layout,

@@ -65,7 +65,7 @@ impl States {
         client.block_on(Some(timeout), self.next_async()).flatten()
     }
 
-    /// The next state as a future; `None` after the last.
+    /// Waits for the next state, without a timeout. Returns `None` after the last.
     pub fn next_async(&mut self) -> impl Future<Output = Option<LeaseState>> + Send + '_ {
         poll_fn(|cx| self.poll_next(cx))
     }

@@ -87,7 +87,7 @@ impl Watcher {
         self.took(next)
     }
 
-    /// The next change as a future; `None` after the end.
+    /// Waits for the next change, without a timeout. Returns `None` after the watch has ended.
     pub fn next_async(&mut self) -> impl Future<Output = Option<Result<Changes, Error>>> + '_ {
         std::future::poll_fn(|cx| self.poll_next(cx))
     }
@@ -180,7 +180,7 @@ impl Observation {
         self.cell.take_within(Some(timeout), &self.mailbox)
     }
 
-    /// The next leadership as a future; `None` after the end.
+    /// Waits for the next leadership, without a timeout. Returns `None` after an error.
     pub fn next_async(&mut self) -> impl Future<Output = Option<Result<Leadership, Error>>> + '_ {
         std::future::poll_fn(|cx| self.cell.poll_take(cx))
     }

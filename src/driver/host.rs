@@ -255,9 +255,9 @@ impl Host {
     /// One turn: takes what has arrived, ticks when it is time, drains the node, and answers.
     /// Blocks for nothing but the log, and under a [`Driver`](crate::driver::Driver) not for that.
     ///
-    /// [`Now::mono`] may have any origin: the handles' clock ([`Client::now`]) adopts it. It must keep
-    /// pace with real time, as [`SystemClock`] does. If it falls behind, handles report their leases
-    /// as suspended early. For virtual time, use [`simulated`](Self::simulated).
+    /// [`Now::mono`] may have any origin: the handles' clock ([`Client::now`]) adopts it. It must
+    /// keep pace with real time, as [`SystemClock`] does. If it falls behind, handles report their
+    /// leases as suspended early. For virtual time, use [`simulated`](Self::simulated).
     pub fn turn(&mut self, now: Now) -> Turn {
         if let Some(clock) = &self.turn_clock {
             clock.align(now.mono);

@@ -18,7 +18,8 @@ use crate::{
 ///
 /// Stopping or dropping it first [closes](crate::service::Service::close) every service on this
 /// member, which takes at most 6 s. It then waits up to 1 s to commit the release of dropped guards
-/// and sessions, and to transfer the Raft leadership. Without a quorum, the sessions expire instead.
+/// and sessions, and to transfer the Raft leadership. Without a quorum, the sessions expire
+/// instead.
 ///
 /// ```no_run
 /// # fn example(host: quorate::driver::Host) -> Result<(), Box<dyn std::error::Error>> {

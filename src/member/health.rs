@@ -21,7 +21,8 @@ pub struct Health {
 }
 
 impl Member {
-    /// How the instance is. Answers at once, or after a second if the node does not.
+    /// Returns the liveness and readiness of this member. Blocks for at most 1 s, or for 3 s the
+    /// first time that the member is ready.
     ///
     /// ```no_run
     /// # fn example(member: &quorate::Member) {

@@ -111,8 +111,8 @@ pub enum Input {
     /// The session cannot end before this time of the caller's monotonic clock.
     ///
     /// Feed this whenever a session is opened, attached or renewed. The deadline is forgotten at
-    /// [`SessionOver`](Self::SessionOver), so a reused recipe is [suspended](State::Suspended) until
-    /// it gets that of the next session.
+    /// [`SessionOver`](Self::SessionOver), so a reused recipe is [suspended](State::Suspended)
+    /// until it gets that of the next session.
     Renewed(Duration),
     /// The session has ended here: closed, expired, or moved elsewhere. An answer that is still
     /// out must not be fed after this.

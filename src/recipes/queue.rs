@@ -21,8 +21,8 @@ pub(crate) struct SharedQueue {
     phase: Phase,
     /// Sorted by number.
     entries: VecDeque<Entry>,
-    /// The zxid of the newest event or listing. Each entry has all its live predecessors in `entries`
-    /// if it was created at or before this.
+    /// The zxid of the newest event or listing. Each entry has all its live predecessors in
+    /// `entries` if it was created at or before this.
     zxid: Zxid,
     /// The zxid of the first page of the last listing.
     listed_at: Zxid,

@@ -72,8 +72,8 @@ impl Service {
     ///
     /// The first value reflects every write that was acknowledged before this call. A member that
     /// has not yet caught up with its cluster waits for that without a timeout. One that has caught
-    /// up and then lost the quorum starts from its local tree. A remote client waits for at most the
-    /// request timeout for each response. Dropping the result cancels the call.
+    /// up and then lost the quorum starts from its local tree. A remote client waits for at most
+    /// the request timeout for each response. Dropping the result cancels the call.
     ///
     /// # Errors
     ///

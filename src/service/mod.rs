@@ -187,8 +187,8 @@ impl Service {
     /// Acquires the fair lock at `path`, runs `work` once, and releases the lock.
     ///
     /// Waits for the lock without a timeout; drop the future to cancel. The lease is checked before
-    /// each poll of the work and after the last. The release waits for the service's earlier writes,
-    /// so the next holder sees them, and then for at most the request timeout.
+    /// each poll of the work and after the last. The release waits for the service's earlier
+    /// writes, so the next holder sees them, and then for at most the request timeout.
     ///
     /// The lock is not reentrant, and must not share its path with an election.
     ///
@@ -215,7 +215,8 @@ impl Service {
     }
 
     /// Runs `work` on this thread under the lock at `path`. Waits as
-    /// [`with_lock`](Self::with_lock) does. Long work must check [`Term::is_held`] before each step.
+    /// [`with_lock`](Self::with_lock) does. Long work must check [`Term::is_held`] before each
+    /// step.
     ///
     /// # Errors
     ///
@@ -242,8 +243,8 @@ impl Service {
     ///
     /// # Errors
     ///
-    /// Fails if `parent` is invalid, an ACL, quota or limit refuses the znode, the service is closed
-    /// or the member has stopped.
+    /// Fails if `parent` is invalid, an ACL, quota or limit refuses the znode, the service is
+    /// closed or the member has stopped.
     ///
     /// ```no_run
     /// # fn example(service: quorate::service::Service) -> Result<(), quorate::client::Error> {

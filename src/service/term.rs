@@ -107,9 +107,10 @@ impl Term {
 
     /// Submits a transaction that is applied only if no other holder has taken over.
     ///
-    /// It is applied at most once, in order with the other writes of the service. It has no timeout:
-    /// without a quorum it waits until the lease runs out, which takes at most the session's TTL.
-    /// A job can still write while a [shutdown](super::Service::close) waits for it to end.
+    /// It is applied at most once, in order with the other writes of the service. It has no
+    /// timeout: without a quorum it waits until the lease runs out, which takes at most the
+    /// session's TTL. A job can still write while a [shutdown](super::Service::close) waits for it
+    /// to end.
     ///
     /// # Errors
     ///

@@ -48,10 +48,10 @@ impl Client {
     /// off or stopped; sessions, watches and what is under way go with it. What only a member has
     /// (views of the whole tree, the past) is refused, with what to use instead.
     ///
-    /// The connection closes when the last handle is dropped. When `main` returns, the process waits
-    /// up to 1 s for the cluster to release the sessions and locks that were dropped. That relies on
-    /// thread-local destructors of the main thread, which glibc runs and some platforms do not;
-    /// waiting for [`Service::close`](crate::service::Service::close) works everywhere.
+    /// The connection closes when the last handle is dropped. When `main` returns, the process
+    /// waits up to 1 s for the cluster to release the sessions and locks that were dropped. That
+    /// relies on thread-local destructors of the main thread, which glibc runs and some platforms
+    /// do not; waiting for [`Service::close`](crate::service::Service::close) works everywhere.
     ///
     /// ```no_run
     /// # fn example() -> Result<(), Box<dyn std::error::Error>> {

@@ -260,8 +260,9 @@ impl Link {
     pub(super) fn watch_ended(&mut self, number: u64, cause: WatchEnd) {
         let Some(watch) = self.watches.get_mut(&number) else { return };
         match cause {
-            // A follower that has missed events is reloaded before any further response. If the history
-            // runs out again during that reload, the watch ends, so that requests do not wait forever.
+            // A follower that has missed events is reloaded before any further response. If the
+            // history runs out again during that reload, the watch ends, so that requests do not
+            // wait forever.
             WatchEnd::Compacted { .. } if watch.content == Some(Load::Done) => {
                 watch.content = Some(Load::Pending);
                 watch.disconnected();
