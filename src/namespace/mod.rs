@@ -19,6 +19,7 @@ mod frozen;
 mod history;
 mod lease;
 mod list;
+mod look_ahead;
 mod names;
 mod numbering;
 mod past;
@@ -68,7 +69,7 @@ use crate::{
     config::Parameters,
     id::{LeaseId, Lineage, Origin, SecretHash, SessionId, Zxid},
     mutant::Mutant,
-    op::{Acl, Detail, Identities, LimitName, Op, OpError, Outcome, Reply, Txn},
+    op::{Acl, Detail, Identities, LimitName, OpError, Outcome, Reply, Txn},
     path::Path,
     release::Release,
 };
@@ -164,31 +165,6 @@ impl Namespace {
         state.clock_us = state.clock_us.saturating_add(advance_us);
         let least_ms = if state.release == Release::FIRST { state.wall_ms } else { 0 };
         state.wall_ms = wall_ms.max(least_ms);
-    }
-
-    /// Reads what these commands will need, and changes nothing. A processor fetches from memory at
-    /// once what does not depend on each other, and waits for each where one change follows the
-    /// other.
-    pub(crate) fn look_ahead<'a>(&self, commands: impl Iterator<Item = &'a Command>) {
-        let ops = commands.filter_map(|it| match it {
-            Command::SessionTxn { txn, .. } | Command::PlainTxn { txn, .. } => Some(txn.ops()),
-            _ => None,
-        });
-        let paths = ops.flatten().filter_map(|it| match it {
-            Op::Set { path, .. }
-            | Op::Put { path, .. }
-            | Op::Delete { path, .. }
-            | Op::DeleteIfPresent { path } => Some(path.as_str()),
-            Op::Create { path, .. } => Some(path.as_str()),
-            _ => None,
-        });
-        // More would not stay in its caches until they are needed.
-        let mut ahead = [""; PATHS_AHEAD];
-        let count = ahead.iter_mut().zip(paths).map(|(place, path)| *place = path).count();
-        if count > 1 {
-            self.state.tree.look_ahead(&ahead[..count]);
-            self.state.history.look_ahead(count);
-        }
     }
 
     /// Applies a command, and keeps its changes for a test to look at.
@@ -593,8 +569,6 @@ pub(crate) enum Applied {
     Nothing,
 }
 
-/// Nodes that are read ahead at once.
-const PATHS_AHEAD: usize = 32;
 /// Zxids, and ids of sessions and leases, that a restored cluster leaves to the one before it.
 const RESTORE_JUMP: u64 = 1 << 40;
 

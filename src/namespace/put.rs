@@ -48,7 +48,7 @@ impl Tree {
 
     /// Returns the ancestors of `path` that do not exist, topmost first.
     ///
-    /// Each lookup hashes a whole path. Charging the budget during the search bounds that work, too.
+    /// Each lookup hashes a whole path. Charging the budget during the search bounds that work.
     fn missing_parents(&self, path: &Path, budget: ParentBudget) -> Result<Vec<Path>, OpError> {
         let mut missing = Vec::new();
         let mut path_bytes = budget.path_bytes_used as u64;

@@ -1,0 +1,33 @@
+//! Prefetches the znodes that the next commands will touch.
+
+use crate::{command::Command, namespace::Namespace, op::Op};
+
+impl Namespace {
+    /// Reads what these commands will need, and changes nothing. A processor fetches from memory at
+    /// once what does not depend on each other, and waits for each where one change follows the
+    /// other.
+    pub(crate) fn look_ahead<'a>(&self, commands: impl Iterator<Item = &'a Command>) {
+        let ops = commands.filter_map(|it| match it {
+            Command::SessionTxn { txn, .. } | Command::PlainTxn { txn, .. } => Some(txn.ops()),
+            _ => None,
+        });
+        let paths = ops.flatten().filter_map(|it| match it {
+            Op::Set { path, .. }
+            | Op::Put { path, .. }
+            | Op::Delete { path, .. }
+            | Op::DeleteIfPresent { path } => Some(path.as_str()),
+            Op::Create { path, .. } => Some(path.as_str()),
+            _ => None,
+        });
+        // More would not stay in its caches until they are needed.
+        let mut ahead = [""; PATHS_AHEAD];
+        let count = ahead.iter_mut().zip(paths).map(|(place, path)| *place = path).count();
+        if count > 1 {
+            self.state.tree.look_ahead(&ahead[..count]);
+            self.state.history.look_ahead(count);
+        }
+    }
+}
+
+/// Nodes that are read ahead at once.
+const PATHS_AHEAD: usize = 32;
