@@ -194,8 +194,8 @@ settings! {
     /// most that may be: the bytes of a transaction, and of its results, bound it before.
     txn_ops_max: usize = 1 << 16, "operations of a transaction", 1..=TXN_OPS_MAX
         => 12 txn_ops_max;
-    /// Nodes that the operations of one transaction remove as subtrees, or count for a new quota,
-    /// all together (*replicated*). Default: 10,000.
+    /// Total number of znodes that one transaction may remove as subtrees, count for a new quota,
+    /// or create as the missing parents of a put (*replicated*). Default: 10,000.
     subtree_nodes_max: usize = 10_000, "nodes of a subtree", 1..=1 << 20 => 13 subtree_nodes_max;
     /// Whether hard quotas only warn, as those of a ZooKeeper without `enforceQuota` do
     /// (*replicated*). Default: false, they refuse.
@@ -209,9 +209,12 @@ settings! {
     /// once, one is late by an interval for each so many before it, and for each
     /// `ephemerals_max / 2` nodes that those own. Default: 1,000.
     expiries_max: usize = 1_000, "expiries", 1..=1 << 16;
-    /// Containers and nodes past their time to live that a leader removes in one renewal interval.
-    /// Default: 100.
-    reaps_max: usize = 100, "reaped nodes", 1..=1 << 16;
+    /// Base size of a batch in which the leader removes empty containers and expired TTL znodes.
+    ///
+    /// While znodes are due, the leader proposes up to one batch per tick. A batch grows by the
+    /// number of containers and TTL znodes created since the previous one, so this is the number of
+    /// znodes by which a backlog shrinks per batch, at any rate of creation. Default: 1,000.
+    reaps_max: usize = 1_000, "reaped nodes", 1..=1 << 16;
     /// Requests that wait for an answer, writes and reads each. Default: 65,536.
     pending_count_max: usize = 65_536, "pending count", 1..=1 << 32;
     /// Bytes of writes that wait for an answer. Default: 64 MiB.

@@ -23,7 +23,7 @@ use crate::{
         quota::Metered,
         znode::{Listing, Value},
     },
-    op::{Content, Detail, Event, EventKind},
+    op::{Content, Detail, Event, EventKind, Lifetime},
     path::Path,
 };
 
@@ -81,6 +81,12 @@ impl Change {
             acl: None,
             acl_above: None,
         })
+    }
+
+    /// Returns whether this change creates a container or a TTL znode.
+    pub(crate) fn creates_reapable(&self) -> bool {
+        self.kind == Some(EventKind::Created)
+            && self.after.as_ref().is_some_and(|value| value.lifetime() != Lifetime::Unlimited)
     }
 
     /// With its hash, given that of the path, and those of the node and its data before.

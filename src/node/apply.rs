@@ -203,6 +203,9 @@ impl Node {
     /// Does what a command of an entry says; the state may have `covered` it. Returns whether it
     /// does more than to ask for a comparison of states.
     fn take_command(&mut self, command: &Command, covered: bool) -> bool {
+        if let (Command::ReapNode { .. }, Some(leadership)) = (command, &mut self.leadership) {
+            leadership.reaper.record_reap();
+        }
         match *command {
             Command::PinStore { node, store } => {
                 self.membership.pin(node, store);
@@ -228,6 +231,9 @@ impl Node {
         let before = self.namespace.zxid();
         let applied = self.namespace.apply_telling(command, |changes, namespace| {
             self.watches.fire(changes, namespace, &mut self.drain.outputs);
+            if let Some(leadership) = &mut self.leadership {
+                leadership.reaper.record_changes(changes);
+            }
         });
         let zxid = self.namespace.zxid();
         if zxid != before {

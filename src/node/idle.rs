@@ -22,6 +22,9 @@ impl Node {
     fn ticks_before_renewal(&self) -> u32 {
         let leadership = self.leadership.as_ref().filter(|_| self.namespace.has_deadlines());
         let Some(leadership) = leadership else { return u32::MAX };
+        if leadership.reaper.is_active() {
+            return 0;
+        }
         let renewal_us = self.namespace.parameters().renewal_us;
         let left_us = renewal_us.saturating_sub(leadership.since_renewal_us + 1);
         u32::try_from(left_us / as_micros(self.config.tick_interval)).unwrap_or(u32::MAX)

@@ -8,12 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::Node;
+use super::{Node, reaper::Reaper};
 use crate::{
     command::{Batch, Command, Entry, KEEP_ALIVES_MAX, KeepAlive},
-    id::{LeaseId, NodeId, SessionId, StoreId, Zxid},
+    id::{LeaseId, NodeId, SessionId, StoreId},
     mutant::Mutant,
-    path::Path,
     release::Release,
     wire::{DigestReport, FRAME_BYTES_MAX},
 };
@@ -34,6 +33,7 @@ pub(crate) struct Leadership {
     /// The newest keep-alive of each session and lease since the last renewal.
     held: BTreeMap<(SessionId, Option<LeaseId>), KeepAlive>,
     pub(super) since_renewal_us: u64,
+    pub(super) reaper: Reaper,
     /// Whose rules it has proposed to put into force.
     raised: Option<Release>,
     /// Stores of members that the log does not know yet, already proposed.
@@ -89,6 +89,7 @@ impl Leadership {
         }
         self.waiting_us += delta_us;
         self.since_renewal_us += delta_us;
+        self.reaper.tick();
         match &mut self.since_commit_us {
             Some(since) => *since += delta_us,
             None if committed_in_term => self.since_commit_us = Some(0),
@@ -150,7 +151,7 @@ impl Leadership {
 
     /// Puts the keep-alives that are held, then what is due to end, into the next entry.
     /// Call it when [`Leadership::renewal_due`] says so.
-    pub(crate) fn renew(&mut self, due: Vec<LeaseId>, due_nodes: Vec<(Path, Zxid)>) {
+    pub(crate) fn renew(&mut self, due: Vec<LeaseId>) {
         self.since_renewal_us = 0;
         let mut commands = Vec::new();
         if !self.held.is_empty() {
@@ -159,8 +160,6 @@ impl Leadership {
             commands.extend(parts.map(|part| Command::KeepAlives(part.to_vec()).encode()));
         }
         commands.extend(due.into_iter().map(|lease| Command::Expire { lease }.encode()));
-        let reap = |(path, czxid)| Command::ReapNode { path, czxid }.encode();
-        commands.extend(due_nodes.into_iter().map(reap));
         self.buffer_bytes += commands.iter().map(Bytes::len).sum::<usize>();
         self.buffer.splice(0..0, commands);
     }
@@ -237,15 +236,20 @@ impl Node {
         };
         let renewal_us = self.namespace.parameters().renewal_us;
         let mut clock_due = leadership.renewal_due(renewal_us, self.namespace.has_deadlines());
+        let clock_us = self.namespace.clock_us() + leadership.waiting_us;
         if clock_due {
-            let (mut due, mut due_nodes) = (Vec::new(), Vec::new());
+            let mut due = Vec::new();
             // Until then the members had no time to send it the keep-alives of their clients.
             if leadership.since_commit_us.is_some_and(|since| since >= renewal_us) {
-                let clock_us = self.namespace.clock_us() + leadership.waiting_us;
                 due = self.namespace.due(clock_us, self.config.limits.expiries_max);
-                due_nodes = self.namespace.due_nodes(clock_us, self.config.limits.reaps_max);
+                leadership.reaper.activate();
             }
-            leadership.renew(due, due_nodes);
+            leadership.renew(due);
+        }
+        // Removals queue behind the client commands that already wait.
+        for command in leadership.reaper.next_batch(&self.namespace, clock_us, &self.config.limits)
+        {
+            leadership.push(command);
         }
         let (bytes_max, wall_ms) = (self.config.limits.entry_bytes_max, self.clock.now.wall_ms);
         let mut room = self.disk.room_for_entries();

@@ -61,6 +61,7 @@ mod pending;
 mod rate;
 mod reads;
 mod ready;
+mod reaper;
 mod releases;
 mod snapshots;
 mod status;

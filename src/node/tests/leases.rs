@@ -311,7 +311,7 @@ fn ephemeral_nodes_end_with_their_session() {
     assert_eq!(refused, Err(SubmitError::NotAttached { session, epoch: 1 }));
 }
 
-/// The leader proposes what is due, a few in each renewal interval; the clock goes on for it.
+/// The leader proposes what is due, a few in each batch; the clock goes on for it.
 #[test]
 fn rule_10_containers_and_ttl_nodes_go_on_replicated_time() {
     let container_grace = Duration::from_secs(1);
@@ -344,7 +344,7 @@ fn rule_10_containers_and_ttl_nodes_go_on_replicated_time() {
             seen.push(now);
         }
     }
-    assert_eq!(seen, [5, 3, 1, 0], "at most two an interval");
+    assert_eq!(seen, [5, 3, 1, 0], "at most two per batch");
     let applied = cluster.nodes[&at].status().applied;
     cluster.run(50);
     assert_eq!(cluster.nodes[&at].status().applied, applied, "an idle cluster writes nothing");

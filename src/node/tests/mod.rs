@@ -16,6 +16,7 @@ mod leases;
 mod limits;
 mod members;
 mod reads;
+mod reaping;
 mod releases;
 mod restores;
 mod rights;

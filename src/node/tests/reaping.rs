@@ -1,0 +1,132 @@
+//! The rate at which the leader removes empty containers and expired TTL znodes.
+
+use super::*;
+
+const LIFETIME: Duration = Duration::from_millis(500);
+
+fn cluster(reaps_max: usize) -> Cluster {
+    let limits = Limits { reaps_max, ..Limits::default() };
+    let mut cluster = Cluster::with_limits(3, limits);
+    cluster.elect();
+    cluster
+}
+
+fn znodes(cluster: &Cluster, at: NodeId) -> usize {
+    cluster.nodes[&at].namespace.znodes().0
+}
+
+fn create_op(path: &str, mode: CreateMode) -> Op {
+    let path: crate::Path = path.parse().expect("valid");
+    Op::Create { path: path.into(), data: Bytes::new(), mode, acl: None }
+}
+
+/// Creates `count` TTL znodes that all become due after 40 ticks, which is too late for their
+/// creation to enlarge a batch.
+fn create_burst(cluster: &mut Cluster, at: NodeId, count: usize) {
+    let ops = (0..count).map(|n| create_op(&format!("/t{n}"), CreateMode::Ttl(40 * TICK)));
+    cluster.write(at, Txn::all(ops)).expect("created");
+}
+
+/// Takes and releases a lock below two containers, and creates a TTL znode.
+fn use_item(item: usize) -> Txn {
+    let holder = format!("/{item}/lock/holder");
+    Txn::all([
+        create_op(&format!("/{item}"), CreateMode::Container),
+        create_op(&format!("/{item}/lock"), CreateMode::Container),
+        create_op(&holder, CreateMode::Persistent),
+        Op::Delete { path: holder.parse().expect("valid"), version: None },
+        create_op(&format!("/ttl-{item}"), CreateMode::Ttl(LIFETIME)),
+    ])
+}
+
+#[test]
+fn reaping_keeps_up_with_creation_far_above_reaps_max() {
+    const ITEMS_PER_TICK: usize = 10;
+    let mut cluster = Cluster::new(0);
+    cluster.limits = Limits { container_grace: LIFETIME, reaps_max: 4, ..Limits::default() };
+    cluster.founders = (1..=3).map(id).collect();
+    // Reaping must not need later rules than those of the first release.
+    cluster.earlier = [id(3)].into();
+    (1..=3).for_each(|member| cluster.join(member));
+    cluster.elect();
+    let at = follower(&cluster);
+    // Each of two levels waits for its lifetime and for a renewal interval, 10 ticks each.
+    let bound = 3 * ITEMS_PER_TICK * 2 * (10 + 10);
+    for tick in 0..200 {
+        for item in 0..ITEMS_PER_TICK {
+            cluster.submit(at, plain(use_item(tick * ITEMS_PER_TICK + item)));
+        }
+        cluster.run(1);
+        let count = znodes(&cluster, at);
+        assert!(count <= bound, "{count} znodes after {tick} ticks");
+    }
+    assert!(znodes(&cluster, at) > 3 * ITEMS_PER_TICK * 10, "the items were created");
+    cluster.run(bound / 4);
+    assert_eq!(znodes(&cluster, at), 1);
+    assert_eq!(cluster.nodes[&at].status().release, Release::FIRST);
+    cluster.assert_agreement();
+}
+
+#[test]
+fn a_burst_is_reaped_within_a_few_ticks_by_default() {
+    let mut cluster = cluster(Limits::default().reaps_max);
+    create_burst(&mut cluster, id(1), 3_000);
+    // The lifetime, a renewal interval, and a tick for each batch.
+    cluster.run(40 + 11 + 3);
+    assert_eq!(znodes(&cluster, id(1)), 1);
+}
+
+#[test]
+fn a_backlog_is_reaped_in_bounded_batches_between_client_writes() {
+    let mut cluster = cluster(4);
+    let at = follower(&cluster);
+    cluster.write(at, create("/value")).expect("created");
+    create_burst(&mut cluster, at, 200);
+    let path = "/value".parse().expect("valid");
+    let set = Txn::new(Op::Set { path, data: Bytes::new(), version: None });
+    for _ in 0..40 + 11 + 200 / 4 {
+        let before = znodes(&cluster, at);
+        cluster.run(1);
+        cluster.write(at, set.clone()).expect("answered without waiting for the backlog");
+        assert!(before - znodes(&cluster, at) <= 4);
+    }
+    assert_eq!(znodes(&cluster, at), 2);
+}
+
+#[test]
+fn a_batch_is_not_proposed_again_while_it_is_uncommitted() {
+    let mut cluster = cluster(4);
+    let leader = cluster.leader().expect("elected");
+    create_burst(&mut cluster, leader, 40);
+    for _ in 0..100 {
+        if znodes(&cluster, leader) <= 40 {
+            break;
+        }
+        cluster.run(1);
+    }
+    cluster.lose = Box::new(|_| true);
+    cluster.run(4);
+    cluster.lose = Box::new(|_| false);
+    cluster.run(30);
+    assert_eq!(znodes(&cluster, leader), 1);
+    let is_reap = |command: &&Command| matches!(command, Command::ReapNode { .. });
+    assert_eq!(cluster.logged(leader).iter().filter(is_reap).count(), 40);
+}
+
+#[test]
+fn long_paths_end_a_batch_early() {
+    let limits =
+        Limits { uncommitted_bytes_max: 8_192, entry_bytes_max: 1_024, ..Limits::default() };
+    let mut cluster = Cluster::with_limits(3, limits);
+    let leader = cluster.elect();
+    for n in 0..20 {
+        let path = format!("/{n:0>999}");
+        cluster.write(leader, create_op(&path, CreateMode::Ttl(LIFETIME)).into()).expect("created");
+    }
+    for _ in 0..40 {
+        let before = znodes(&cluster, leader);
+        cluster.run(1);
+        assert!(before - znodes(&cluster, leader) <= 5, "five commands exceed 4,096 bytes");
+    }
+    assert_eq!(znodes(&cluster, leader), 1);
+}
