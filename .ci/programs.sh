@@ -34,29 +34,25 @@ for package in "${packages[@]}"; do
 done
 # It checks the style of that release's own files.
 rm -r tests/tidy
+# The helper that builds examples for the tests must select the same packages as this script.
+sed 's/"--workspace", "--example"/"--workspace", "--exclude", "quorate", "--example"/' \
+    "$tree/tests/processes/example.rs" >tests/processes/example.rs
 
 skipped=()
-case $release in
-    0.1)
-        # These use `quorate::fuzz` and `Replica`, which are hidden.
-        rm -r tests/allocation.rs benches/namespace
-        sed -i '/^\[\[bench\]\]$/{N;/"namespace"/{N;N;d}}' Cargo.toml
-        # The number of steps in which a snapshot is written was never a guarantee.
-        sed -i '/staged_behind > 20/d' tests/power_cut.rs
-        # A container has no owner, as in ZooKeeper.
-        sed -i '/as ZooKeeper marks containers/d' tests/zookeeper/tree.rs
-        # A single server now listens for an existing cluster before its first start.
-        sed -i '/^const READY_MAX/s/from_secs(2)/from_secs(8)/' tests/zookeeper_server.rs
-        # The first checks that release's own files. The example of the second can crash in glibc,
-        # when threads exit while they are being detached.
-        skipped=(--skip the_index_names_tests_that_exist --skip kills::)
-        ;;
-    0.2)
-        # The tests build the examples of the root package by its name.
-        sed -i 's/"--package", "quorate"/"--workspace", "--exclude", "quorate"/' \
-            tests/processes/example.rs
-        ;;
-esac
+if [ "$release" = 0.1 ]; then
+    # These use `quorate::fuzz` and `Replica`, which are hidden.
+    rm -r tests/allocation.rs benches/namespace
+    sed -i '/^\[\[bench\]\]$/{N;/"namespace"/{N;N;d}}' Cargo.toml
+    # The number of steps in which a snapshot is written was never a guarantee.
+    sed -i '/staged_behind > 20/d' tests/power_cut.rs
+    # A container has no owner, as in ZooKeeper.
+    sed -i '/as ZooKeeper marks containers/d' tests/zookeeper/tree.rs
+    # A single server now listens for an existing cluster before its first start.
+    sed -i '/^const READY_MAX/s/from_secs(2)/from_secs(8)/' tests/zookeeper_server.rs
+    # The first checks that release's own files. The example of the second can crash in glibc,
+    # when threads exit while they are being detached.
+    skipped=(--skip the_index_names_tests_that_exist --skip kills::)
+fi
 
 build=(--workspace --exclude quorate --all-features)
 cargo build "${build[@]}" --all-targets
