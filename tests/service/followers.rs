@@ -36,6 +36,12 @@ impl Followers {
         let in_tree = self.tree.get().get("/config/limit").cloned();
         [self.value.get(), in_tree, self.living.get().pop()]
     }
+
+    /// Returns the same as [`get`](Self::get), without marking it as seen.
+    fn latest(&self) -> [Option<Bytes>; 3] {
+        let in_tree = self.tree.latest().get("/config/limit").cloned();
+        [self.value.latest(), in_tree, self.living.latest().pop()]
+    }
 }
 
 fn all(text: &str) -> [Option<Bytes>; 3] {
@@ -172,6 +178,22 @@ fn get_does_not_hide_a_change_from_a_pending_changed() {
         assert_eq!(sim.wait(changed_value), Ok(value("2")));
         assert_eq!(sim.wait(changed_tree).unwrap()["/config/limit"], "2");
         assert_eq!(sim.wait(changed_living).unwrap(), ["2"]);
+    });
+}
+
+#[test]
+fn latest_does_not_hide_a_change_from_a_later_changed() {
+    on_member_and_remote(|mut sim| {
+        let publisher = Publisher::on_peer(&mut sim, "1");
+        let followers = sim.wait(Followers::start(&sim.service(sim.local))).unwrap();
+        for text in ["2", "3"] {
+            followers.get();
+            sim.wait(publisher.publish(text));
+            sim.run_until(|| followers.latest() == all(text));
+            assert_eq!(sim.wait(followers.value.changed()), Ok(value(text)));
+            assert_eq!(sim.wait(followers.tree.changed()).unwrap()["/config/limit"], text);
+            assert_eq!(sim.wait(followers.living.changed()).unwrap(), [text]);
+        }
     });
 }
 

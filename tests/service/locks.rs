@@ -44,6 +44,7 @@ fn run_without(right: Rights, check: impl Fn(Denied, &dyn Fn() -> usize) + Sync)
         let has_run = Cell::new(false);
         let error = job.run(&service, lock.as_str(), |_| has_run.set(true)).unwrap_err();
         assert_eq!(denied_right(&error), Some(right), "{error}");
+        assert!(!error.is_transient());
         let admin = member.client().with_identities(Identities::superuser());
         let contenders = || {
             let page = admin.list(List::of(lock.clone()), Consistency::Linearizable);
@@ -67,7 +68,7 @@ fn denied_right(error: &Error) -> Option<Rights> {
 #[test]
 fn a_lock_that_cannot_be_released_is_an_error() {
     run_without(Rights::DELETE, |denied, contenders| {
-        assert!(denied.has_run && !denied.error.is_retryable());
+        assert!(denied.has_run && matches!(denied.error, Error::NotReleased(_)));
         assert_eq!(contenders(), 1);
         denied.service.close().wait().unwrap();
         assert_eq!(contenders(), 0);
@@ -77,7 +78,7 @@ fn a_lock_that_cannot_be_released_is_an_error() {
 #[test]
 fn a_lock_that_cannot_be_read_reports_the_permission_and_leaves_no_znode() {
     run_without(Rights::READ, |denied, contenders| {
-        assert!(!denied.has_run && !denied.error.is_retryable());
+        assert!(!denied.has_run);
         wait_until(|| contenders() == 0);
     });
 }
@@ -85,7 +86,7 @@ fn a_lock_that_cannot_be_read_reports_the_permission_and_leaves_no_znode() {
 #[test]
 fn a_lock_that_cannot_be_created_reports_the_permission() {
     run_without(Rights::CREATE, |denied, contenders| {
-        assert!(!denied.has_run && !denied.error.is_retryable());
+        assert!(!denied.has_run);
         assert_eq!(contenders(), 0);
     });
 }

@@ -63,7 +63,7 @@ fn calls_time_out_when_no_member_answers() {
         ];
         for (name, error) in calls {
             let error = error().unwrap_or_else(|| panic!("{name} did not fail"));
-            assert!(error.is_retryable() || error.outcome_unknown(), "{name}: {error:?}");
+            assert!(error.is_transient(), "{name}: {error:?}");
         }
     });
 }

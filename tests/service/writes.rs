@@ -2,9 +2,9 @@
 
 use std::future::ready;
 
-use quorate::{CreateMode, List, Op, Txn, node::Consistency};
+use quorate::{CreateMode, List, Op, Rights, Txn, client::Error, node::Consistency};
 
-use crate::fixture::{Access, SECOND, Sim, on_member_and_remote, path, value};
+use crate::fixture::{Access, SECOND, Sim, acl_without, on_member_and_remote, path, value};
 
 /// Takes and releases a lock, and runs until its parent has been reaped. By then, so have all other
 /// empty containers.
@@ -161,7 +161,7 @@ fn an_unread_refusal_blocks_no_other_call() {
         sim.wait(registration.update("b")).unwrap();
         sim.wait(service.with_lock("/other-lock", |_| ready(()))).unwrap();
         for error in [sim.wait(refused_txn).unwrap_err(), sim.wait(refused_put).unwrap_err()] {
-            assert!(!error.is_retryable() && !error.outcome_unknown(), "{error:?}");
+            assert!(!error.is_transient() && !error.outcome_unknown(), "{error:?}");
         }
     });
 }
@@ -221,6 +221,13 @@ fn a_term_write_whose_response_is_delayed_is_applied_once() {
     assert_eq!(sim.read("/owner"), value("second"));
 }
 
+#[track_caller]
+fn assert_term_lost(error: &Error, lock: &str) {
+    assert!(matches!(error, Error::TermLost { path, .. } if path.as_str() == lock), "{error:?}");
+    assert!(error.to_string().contains(&format!("{lock} was lost")), "{error}");
+    assert!(error.is_transient() && !error.is_retryable());
+}
+
 #[test]
 fn a_write_in_flight_when_the_lease_runs_out_reports_the_lost_term() {
     on_member_and_remote(|mut sim| {
@@ -229,7 +236,7 @@ fn a_write_in_flight_when_the_lease_runs_out_reports_the_lost_term() {
         sim.lose_quorum();
         let error = sim.wait(term.put("/a", "1")).unwrap_err();
         assert!(!term.is_held(), "{error}");
-        assert!(error.to_string().contains("/jobs/lock was lost"), "{error}");
+        assert_term_lost(&error, "/jobs/lock");
         assert!(error.outcome_unknown());
     });
 }
@@ -240,7 +247,7 @@ fn a_write_after_the_job_has_ended_reports_the_lost_term() {
         let service = sim.service(sim.local);
         let term = sim.wait(service.lead("/jobs/leader", ready)).unwrap();
         let error = sim.wait(term.put("/a", "1")).unwrap_err();
-        assert!(error.to_string().contains("/jobs/leader was lost"), "{error}");
+        assert_term_lost(&error, "/jobs/leader");
         assert!(!error.outcome_unknown());
         assert_eq!(sim.read("/a"), None);
     });
@@ -260,10 +267,45 @@ fn a_write_that_the_fence_refuses_reports_the_lost_term() {
         let txn = term.txn(append().or_else([]));
         sim.cluster.heal();
         for error in [sim.wait(put).unwrap_err(), sim.wait(txn).unwrap_err()] {
-            assert!(error.to_string().contains("/jobs/lock was lost"), "{error}");
+            assert_term_lost(&error, "/jobs/lock");
             assert!(!error.outcome_unknown());
         }
         assert_eq!(sim.read("/a"), None);
         assert_eq!(log_length(&mut sim), 0);
+    });
+}
+
+#[test]
+fn an_outage_is_transient_and_a_refusal_is_permanent() {
+    on_member_and_remote(|mut sim| {
+        let service = sim.service(sim.local);
+        let (term, lock) = sim.hold(&service, "/lock");
+        sim.wait(service.put("/parent/child", "")).unwrap();
+        let acl = acl_without(Rights::WRITE);
+        sim.wait(service.client().set_acl(&path("/parent"), acl, None)).unwrap();
+        let refusals = [
+            service.put("no-slash", ""),
+            service.put("/parent", "denied"),
+            term.put("/parent", "denied"),
+            service.delete("/parent"),
+        ];
+        for refusal in refusals {
+            let error = sim.wait(refusal).unwrap_err();
+            assert!(!error.is_transient() && !error.outcome_unknown(), "{error:?}");
+        }
+        drop(lock);
+
+        sim.lose_quorum();
+        let put = service.put("/a", "1");
+        let get = service.get("/a");
+        for error in [sim.wait(put).unwrap_err(), sim.wait(get).unwrap_err()] {
+            assert!(error.is_transient(), "{error:?}");
+        }
+        sim.cluster.heal();
+        sim.wait(service.put("/a", "2")).unwrap();
+        assert_eq!(sim.read("/a"), value("2"));
+
+        sim.wait(service.close()).unwrap();
+        assert!(!sim.wait(service.put("/a", "3")).unwrap_err().is_transient());
     });
 }

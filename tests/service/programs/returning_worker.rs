@@ -1,4 +1,5 @@
-//! A remote worker that returns from `main` without closing anything, for `tests/service/remote.rs`.
+//! A remote worker that returns from `main` without closing anything, for
+//! `tests/service/remote.rs`.
 //!
 //! `returning_worker STYLE ADDRESS PATH TTL_SECONDS` creates one ephemeral znode below `PATH`,
 //! prints `holding`, and returns when its standard input is closed.
