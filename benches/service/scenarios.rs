@@ -32,7 +32,7 @@ pub(crate) enum Scenario {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Scale {
     Full,
-    /// A tenth of all sizes and counts, to check that the benchmark works.
+    /// One round at a tenth of all sizes and counts, to check that the benchmark works.
     Quick,
 }
 
@@ -150,7 +150,8 @@ async fn compare(
 ) -> Outcome<Row> {
     let operations = scale.of(operations);
     let mut cheapest = [Duration::MAX; 2];
-    for _ in 0..ROUNDS {
+    let rounds = if scale == Scale::Quick { 1 } else { ROUNDS };
+    for _ in 0..rounds {
         for (size, cheapest) in SIZES.into_iter().zip(&mut cheapest) {
             let service = Service::new(client.clone());
             let sample = Sample::new(service, scale.of(size), operations).await?;
