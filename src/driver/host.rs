@@ -266,7 +266,10 @@ impl Host {
         self.dispatcher.begin_turn(now.mono);
         if !self.over {
             self.node.set_disk(self.disk.disk_use());
-            if self.settle_disk() {
+            // Only a drained node takes a tick. Until its first one it dates requests at zero,
+            // which is not the origin of the application's clock.
+            let awaits_first_tick = self.turn_clock.is_some() && self.next_tick.is_zero();
+            if self.settle_disk() || awaits_first_tick {
                 self.drain(now);
             }
             self.tick(now);

@@ -66,7 +66,9 @@ impl TurnedHosts {
 
     fn open_session(&mut self, host: usize, ttl: Duration) -> Session {
         let mut opening = self.hosts[host].client().open_session(ttl);
-        self.turn_until(0, || opening.try_take()).unwrap()
+        let session = self.turn_until(0, || opening.try_take()).unwrap();
+        assert!(matches!(session.state(), LeaseState::Held { .. }), "{:?}", session.until());
+        session
     }
 }
 
