@@ -9,7 +9,7 @@ cd "$(dirname "$0")/.."
 
 # The workspace has the library of this tree at its root, as symbolic links, and the packages of the
 # release as its members. Cargo identifies a package by its path within the workspace, so it reuses
-# the optimized library of .ci/run. The programs themselves are not optimized.
+# the optimized library of .ci/full. The programs themselves are not optimized.
 workspace=$target/release-$release/workspace
 rm -rf "$workspace"
 mkdir -p "$workspace/.cargo"

@@ -2,7 +2,7 @@
 # release. Sets `$release`, `$tree` (this checkout) and `$target` (Cargo's target directory).
 #
 # The checks build in the usual target directory, with the lock file and the profiles of this tree,
-# so they reuse the builds of .ci/run.
+# so they reuse the builds of the other steps.
 
 release=${1:-}
 # `packages` are the other members of the workspace of that release.

@@ -18,9 +18,11 @@ fn a_lock_leaves_nothing_behind_and_can_be_taken_again() {
         let found = client.exists(&path(place), Consistency::Linearizable);
         trio.wait(found).expect("read").is_some()
     };
+    let mut limits = trio.wait(client.status()).expect("it runs").limits;
+    limits.container_grace = Duration::from_secs(2);
+    trio.wait(client.set_limits(limits)).expect("in range");
     let mut token = Zxid::ZERO;
-    let rounds = if cfg!(debug_assertions) { 1 } else { 2 };
-    for _ in 0..rounds {
+    for _ in 0..2 {
         for place in ["/locks/a", "/kept/b"] {
             let mut turn = session.lock(&path(place));
             let guard = trio.until("its turn", |_| turn.try_take()).expect("it is free");
@@ -29,8 +31,8 @@ fn a_lock_leaves_nothing_behind_and_can_be_taken_again() {
             trio.wait(guard.release()).expect("released");
             assert!(is_there(&mut trio, place), "the next contender may come at once");
         }
-        // One after the other, each after its own grace of a minute.
-        trio.run(Duration::from_secs(140));
+        // Each level has its own grace period.
+        trio.run(Duration::from_secs(6));
         assert!(!is_there(&mut trio, "/locks") && !is_there(&mut trio, "/kept/b"));
         assert!(is_there(&mut trio, "/kept"));
     }

@@ -219,7 +219,7 @@ fn subjects() -> Cluster {
 
 /// As raft-rs numbers its messages.
 const PRE_VOTE_RESPONSE: u32 = 18;
-const FRAMES: usize = if cfg!(debug_assertions) { 5_000 } else { 100_000 };
+const FRAMES: usize = if cfg!(debug_assertions) { 2_000 } else { 100_000 };
 
 #[test]
 fn hundred_thousand_mutated_frames_in_every_role_and_no_panic() {

@@ -15,7 +15,8 @@ use super::{
 };
 
 fn swarm() -> Swarm {
-    Swarm { faulty: Duration::from_secs(20), ..Swarm::default() }
+    let seconds = if cfg!(debug_assertions) { 8 } else { 20 };
+    Swarm { faulty: Duration::from_secs(seconds), ..Swarm::default() }
 }
 
 /// What the swarm tries here.

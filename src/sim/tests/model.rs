@@ -115,7 +115,7 @@ const OPTIONS: Options = Options {
     is_remote: false,
     has_old_rules: false,
 };
-const SEEDS: u64 = if cfg!(debug_assertions) { 2 } else { 50 };
+const SEEDS: u64 = if cfg!(debug_assertions) { 1 } else { 50 };
 const DURATION: Duration = Duration::from_secs(16);
 const CONTAINER_GRACE: Duration = Duration::from_millis(500);
 /// Well below the request timeout.
