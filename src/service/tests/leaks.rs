@@ -4,7 +4,7 @@ use std::{
     future::{Future, pending},
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll, Waker},
+    task::{Context, Waker},
     time::Duration,
 };
 
@@ -68,7 +68,7 @@ impl Harness {
         // Each call has a waker of its own, as if it ran in a task of its own.
         let waker = Waker::from(Arc::new(TaskWaker(Arc::clone(&self.wakes))));
         for _ in 0..steps {
-            if let Poll::Ready(_) = call.as_mut().poll(&mut Context::from_waker(&waker)) {
+            if call.as_mut().poll(&mut Context::from_waker(&waker)).is_ready() {
                 return true;
             }
             self.world.step();
