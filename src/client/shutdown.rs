@@ -1,6 +1,11 @@
 //! The services of a host, which are closed before it stops.
 
-use std::{collections::BTreeMap, sync::Arc, sync::Weak, time::Duration};
+use std::{
+    collections::BTreeMap,
+    pin::pin,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 
@@ -10,6 +15,9 @@ use crate::client::{Client, Completion, Error};
 pub(crate) trait Shutdown: Send + Sync {
     /// Starts to close the service. Later calls to it fail with `reason`.
     fn shut_down(self: Arc<Self>, reason: Error) -> Closing;
+
+    /// Returns the number of writes that have no result yet.
+    fn queued_writes(&self) -> usize;
 }
 
 /// The two stages of closing a service.
@@ -22,44 +30,59 @@ pub(crate) struct Closing {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Services(Mutex<BTreeMap<u64, Weak<dyn Shutdown>>>);
+pub(crate) struct Services {
+    open: Mutex<BTreeMap<u64, Weak<dyn Shutdown>>>,
+    /// Held while the services are closed, so that a concurrent stop waits for that.
+    closing: Mutex<()>,
+}
 
 impl Services {
     pub(crate) fn insert(&self, id: u64, service: Weak<dyn Shutdown>) {
-        self.0.lock().insert(id, service);
+        self.open.lock().insert(id, service);
     }
 
     pub(crate) fn remove(&self, id: u64) {
-        self.0.lock().remove(&id);
+        self.open.lock().remove(&id);
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.lock().is_empty()
+        self.open.lock().is_empty()
     }
 }
 
 impl Client {
-    /// Closes every service of this host. Blocks for at most [`JOB_GRACE`] plus [`CLOSE_WAIT`], and
-    /// must not be called on the host's thread.
+    /// Closes every service of this host. Must not be called on the host's thread.
+    ///
+    /// Blocks for at most [`JOB_GRACE`], and then until the sessions are closed or no write has
+    /// completed for [`CLOSE_WAIT`].
     pub(crate) fn close_services(&self) {
-        let services = std::mem::take(&mut *self.shared.services.0.lock());
-        let services = services.values().filter_map(Weak::upgrade);
-        let mut closing: Vec<_> = services.map(|it| it.shut_down(Error::stopped(false))).collect();
+        let _closing = self.shared.services.closing.lock();
+        let services = std::mem::take(&mut *self.shared.services.open.lock());
+        let services: Vec<_> = services.values().filter_map(Weak::upgrade).collect();
+        let shut_down = |service| Shutdown::shut_down(Arc::clone(service), Error::stopped(false));
+        let mut closing: Vec<_> = services.iter().map(shut_down).collect();
         // The results do not matter: a session that could not be closed expires.
         self.block_on(Some(JOB_GRACE), async {
             for service in &mut closing {
                 let _ = (&mut service.jobs).await;
             }
         });
-        self.block_on(Some(CLOSE_WAIT), async {
+        let mut closed = pin!(async {
             for service in closing {
                 let _ = service.session.await;
             }
         });
+        let queued = || services.iter().map(|service| service.queued_writes()).sum::<usize>();
+        loop {
+            let before = queued();
+            if self.block_on(Some(CLOSE_WAIT), &mut closed).is_some() || queued() >= before {
+                return;
+            }
+        }
     }
 }
 
 /// How long a closing service waits for its jobs to end.
 pub(crate) const JOB_GRACE: Duration = Duration::from_secs(5);
-/// How long a stopping host waits for the cluster to commit the closing of its sessions.
+/// How long a stopping host waits for the cluster to commit a write or the closing of a session.
 pub(crate) const CLOSE_WAIT: Duration = Duration::from_secs(1);

@@ -17,9 +17,9 @@ use crate::{
 /// log, and one for background tasks.
 ///
 /// Stopping or dropping it first [closes](crate::service::Service::close) every service on this
-/// member, which takes at most 6 s. It then waits up to 1 s to commit the release of dropped guards
-/// and sessions, and to transfer the Raft leadership. Without a quorum, the sessions expire
-/// instead.
+/// member, which takes at most 6 s plus the time in which queued writes keep completing. It then
+/// waits up to 1 s to commit the release of dropped guards and sessions, and to transfer the Raft
+/// leadership. Without a quorum, the sessions expire instead.
 ///
 /// ```no_run
 /// # fn example(host: quorate::driver::Host) -> Result<(), Box<dyn std::error::Error>> {

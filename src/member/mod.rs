@@ -134,8 +134,9 @@ impl Member {
     /// false, and jobs get 5 s to end. Other instances then take over at once. The lock of a job
     /// that is still running is not released, but expires with the session.
     ///
-    /// It usually blocks for milliseconds, for up to 7 s with a slow job and no quorum, and longer
-    /// if the disk hangs. In async code use `spawn_blocking`, so that jobs are still polled.
+    /// It usually blocks for milliseconds, and for up to 7 s with a slow job and no quorum. It
+    /// blocks longer if the disk hangs, or for up to the request timeout while queued writes keep
+    /// completing. In async code use `spawn_blocking`, so that jobs are still polled.
     ///
     /// # Errors
     ///

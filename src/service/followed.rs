@@ -49,8 +49,9 @@ use crate::{
 /// # }
 /// ```
 ///
-/// Znodes that the service may not read appear as absent. One that becomes unreadable keeps its
-/// last value, or drops out when the copy is reloaded, and is updated when the permission returns.
+/// Znodes that the service may not read appear as absent. The cluster reports no changes of a znode
+/// that has become unreadable, not even its deletion. It keeps its last value, or drops out when
+/// the copy is reloaded, and is updated when the permission returns.
 pub struct Followed<T> {
     source: Arc<Source>,
     select: fn(&Znodes) -> T,

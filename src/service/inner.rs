@@ -120,10 +120,14 @@ impl Shutdown for Inner {
         });
         let inner = Arc::clone(&self);
         let session = match self.closed.get() {
-            Some(_) => Completion::ready(Ok(())),
+            Some(result) => Completion::ready(result),
             None => self.client.run_cancellable(async move { inner.closed.wait().await }),
         };
         Closing { jobs, session }
+    }
+
+    fn queued_writes(&self) -> usize {
+        self.writes.len()
     }
 }
 

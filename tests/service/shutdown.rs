@@ -272,6 +272,47 @@ fn the_lock_of_a_job_that_outlasts_the_shutdown_expires_with_its_lease() {
     });
 }
 
+#[test]
+fn stop_waits_while_queued_writes_keep_completing() {
+    let (cluster, _founder) = Members::single();
+    let builder = cluster.builder("slow").configure(|config| config.session_rate(10, 1));
+    let member = builder.start().unwrap();
+    wait_until(|| member.health().ready.is_ok());
+    let puts: Vec<_> = (0..25).map(|value| member.put("/value", value.to_string())).collect();
+    member.stop().unwrap();
+    for put in puts {
+        assert_eq!(put.wait(), Ok(()));
+    }
+}
+
+#[test]
+fn a_stop_during_a_leave_waits_for_the_job_too() {
+    let (cluster, founder) = Members::single();
+    let member = cluster.builder("leaving").start().unwrap();
+    let job = RunningJob::start(JobKind::LockBlocking, member.service(), "/lock");
+    thread::scope(|scope| {
+        scope.spawn(|| member.leave(2 * SECOND));
+        wait_until(|| !job.term.is_held());
+        let stopping = scope.spawn(|| member.stop());
+        // Gives a stop that does not wait time to return.
+        thread::sleep(Duration::from_millis(500));
+        assert!(!stopping.is_finished());
+        assert_eq!(job.finish(), Err(Error::LockLost));
+        wait_until(|| children(founder.service(), "/lock").is_empty());
+    });
+}
+
+#[test]
+fn a_second_close_reports_the_failure_of_the_first() {
+    on_member_and_remote(|mut sim| {
+        let service = sim.service(sim.local);
+        sim.wait(service.put("/value", "")).unwrap();
+        sim.lose_quorum();
+        let error = sim.wait(service.close()).unwrap_err();
+        assert_eq!(sim.wait(service.close()), Err(error));
+    });
+}
+
 /// Locals go in reverse order: the guard, the session, then the member.
 #[test]
 fn the_next_one_leads_at_once_when_the_locals_of_a_leader_are_dropped() {

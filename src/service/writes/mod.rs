@@ -51,6 +51,14 @@ enum Entry {
 
 type Callback = Box<dyn FnOnce() + Send>;
 
+impl WriteQueue {
+    /// Returns the number of unresolved writes.
+    pub(super) fn len(&self) -> usize {
+        let state = self.0.lock();
+        state.accepted + state.arrivals.len()
+    }
+}
+
 impl Inner {
     /// Queues a write.
     pub(super) fn write(self: &Arc<Self>, origin: Origin, plan: Plan) -> Completion<()> {
@@ -84,14 +92,10 @@ impl Inner {
     }
 
     fn push_write(self: &Arc<Self>, write: Write) {
-        let queued = {
-            let state = self.writes.0.lock();
-            state.accepted + state.arrivals.len()
-        };
         match self.check_open() {
             // A job may save its progress while the shutdown waits for it.
             Err(closed) if write.term().is_none() => write.refuse(closed),
-            _ if queued >= QUEUED_MAX => write.refuse(Error::Full { max: QUEUED_MAX }),
+            _ if self.writes.len() >= QUEUED_MAX => write.refuse(Error::Full { max: QUEUED_MAX }),
             _ => self.push(Entry::Write(Box::new(write))),
         }
     }
