@@ -51,9 +51,9 @@ pub enum Error {
     /// The place in the queue was lost before its turn came.
     #[error("the place in the queue was lost")]
     PlaceLost,
-    /// The lock was lost before the work under it had ended: another may have had it meanwhile.
-    /// What the work has done stays done, except for what its fencing token has kept out.
-    #[error("the lock was lost before the work had ended")]
+    /// The lock was lost, or a shutdown began, before the work under it completed. The effects of
+    /// the work so far remain.
+    #[error("the lock was lost, or the service shut down, before the work completed")]
     LockLost,
     /// A write through a [`Term`](crate::service::Term) failed because the lock or leadership is no
     /// longer held. The write is never applied after another holder has taken over.
@@ -71,8 +71,8 @@ pub enum Error {
         cause: Option<Box<OpError>>,
     },
     /// The job has finished, but the cluster refused to release its lock or leadership. That stays
-    /// taken until the service is closed or its znode is deleted.
-    #[error("the job finished, but its lock stays taken until the service is closed: {0}")]
+    /// taken until the permission is granted or the session ends; the release is retried every 5 s.
+    #[error("the job finished, but its lock could not be released and stays taken: {0}")]
     NotReleased(OpError),
     /// The [`Service`](crate::service::Service) was closed.
     #[error("the service was closed")]
@@ -215,10 +215,14 @@ impl Error {
         matches!(self.op_cause(), Some(OpError::NoNode { .. }))
     }
 
-    /// Returns whether the request had no effect because its session had ended.
+    /// Returns whether the request had no effect because its session had ended, or the node that
+    /// served it. A `Member` may go on with a new node.
     pub(crate) fn is_session_lost(&self) -> bool {
-        matches!(self, Self::SessionOver { .. } | Self::Submit(SubmitError::NotAttached { .. }))
-            || matches!(self.op(), Some(OpError::SessionEnded { .. } | OpError::Moved { .. }))
+        matches!(
+            self,
+            Self::SessionOver { .. }
+                | Self::Submit(SubmitError::NotAttached { .. } | SubmitError::Ended(_))
+        ) || matches!(self.op(), Some(OpError::SessionEnded { .. } | OpError::Moved { .. }))
     }
 
     /// Returns the error of a request to a stopped host.

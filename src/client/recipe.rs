@@ -212,7 +212,7 @@ impl LockGuard {
 
     /// Releases the lock, and waits for at most the request timeout until its znode is deleted. The
     /// release continues after a timeout. If an ACL denies it, the lock stays taken until the
-    /// session ends.
+    /// permission is granted or the session ends.
     pub fn release(self) -> Completion<()> {
         self.held.give_up()
     }

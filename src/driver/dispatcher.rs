@@ -244,7 +244,7 @@ impl Dispatcher {
 
     /// Feeds the recipes and the sessions with time.
     pub(super) fn tick(&mut self, endpoint: &mut dyn Endpoint) {
-        self.recipes.tick();
+        self.recipes.tick(endpoint, &mut self.routes);
         self.gateways.tick(endpoint);
         self.remotes.tick(endpoint, self.now);
         self.follows.tick(endpoint, &mut self.routes);

@@ -4,6 +4,7 @@
 
 mod contention;
 mod queues;
+mod sweep;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -15,7 +16,7 @@ use std::{
 use bytes::Bytes;
 
 pub(super) use self::contention::Grant;
-use self::{contention::Contention, queues::Queues};
+use self::{contention::Contention, queues::Queues, sweep::Sweep};
 use crate::{
     client::{Error, NodeGone, Session, completion::Promise, recipe::PlaceCell, watcher::Stream},
     driver::{
@@ -39,11 +40,12 @@ pub(super) struct Recipes {
     /// The ids of the contenders of each session.
     by_session: BTreeSet<(SessionId, u64)>,
     queues: Queues,
+    sweep: Sweep,
     /// Those that may have something to do.
     touched: BTreeSet<u64>,
     /// Fed at the next tick.
     deferred: Vec<(u64, Input)>,
-    /// Those whose turn has come while nobody knows whether their session lives.
+    /// Recipes to run at the next tick: they wait for a renewal, or for the rate limit.
     suspended: BTreeSet<u64>,
     /// Who waits for the end of a place, and since when, in order.
     releasing: VecDeque<(Duration, u64)>,
@@ -55,6 +57,8 @@ pub(super) enum Question {
     Submit,
     List,
     Get,
+    /// Whether the znode of this watch still exists.
+    Exists(WatchId),
 }
 
 #[derive(Debug)]
@@ -62,6 +66,8 @@ struct Recipe {
     id: u64,
     machine: Machine,
     watches: Vec<(Filter, WatchId)>,
+    /// The watches that the rate limit refused, each with its starting zxid.
+    unarmed: Vec<(Filter, Zxid)>,
 }
 
 #[derive(Debug)]
@@ -70,6 +76,8 @@ enum Machine {
     /// With the identities of whoever observes.
     Observer(Box<Observer>, Identities, Arc<Stream<Leadership>>),
     Queue(Box<SharedQueue>, Identities),
+    /// A contender whose znode could not be deleted. It does not keep its session open.
+    Orphan(Box<Contender>, SessionId),
 }
 
 /// How a recipe stands after it was told everything.
@@ -77,6 +85,8 @@ enum Standing {
     Running,
     /// Its turn has come, and its session waits for a renewal.
     Suspended,
+    /// Its handles are done with it, but its znode remains.
+    Orphaned,
     Over,
 }
 
@@ -162,7 +172,9 @@ impl Recipes {
 
     /// Feeds the answer to a question.
     pub(super) fn answer(&mut self, id: u64, question: Question, output: Output) {
-        if let Some(input) = input(question, output) {
+        if let Question::Exists(watch) = question {
+            self.predecessor_checked(id, watch, &output);
+        } else if let Some(input) = input(question, output) {
             self.feed(id, input);
         }
     }
@@ -176,6 +188,7 @@ impl Recipes {
                 Question::Submit => Input::Replied { zxid, result: Err(why) },
                 Question::List => Input::Listed { zxid, result: Err(why) },
                 Question::Get => Input::Read { zxid, result: Err(why) },
+                Question::Exists(_) => return,
             },
         ));
     }
@@ -219,7 +232,8 @@ impl Recipes {
     }
 
     /// Feeds what was put off.
-    pub(super) fn tick(&mut self) {
+    pub(super) fn tick(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
+        self.sweep(endpoint, routes);
         self.touched.append(&mut self.suspended);
         self.bypass_stalled_queues();
         for (id, input) in mem::take(&mut self.deferred) {
@@ -243,8 +257,21 @@ impl Recipes {
             }
             self.answer_from_queue(id);
             let Some(recipe) = self.running.get_mut(&id) else { continue };
+            for (filter, from) in mem::take(&mut recipe.unarmed) {
+                let refusal = recipe.perform(Action::Watch { filter, from }, endpoint, routes);
+                self.deferred.extend(refusal.map(|input| (id, input)));
+            }
+            if !recipe.unarmed.is_empty() {
+                self.suspended.insert(id);
+            }
             match recipe.settle() {
                 Standing::Over => self.remove(id, endpoint, routes),
+                Standing::Orphaned => {
+                    if let Some(Machine::Contender(contention)) = self.take(id, endpoint, routes) {
+                        let Contention { contender, session, .. } = *contention;
+                        self.run(id, Machine::Orphan(Box::new(contender), session.id()));
+                    }
+                }
                 Standing::Suspended => drop(self.suspended.insert(id)),
                 Standing::Running => {}
             }
@@ -262,7 +289,7 @@ impl Recipes {
             let error = gone.error(true);
             match recipe.machine {
                 Machine::Observer(_, _, stream) => stream.end(error),
-                Machine::Queue(..) => {}
+                Machine::Queue(..) | Machine::Orphan(..) => {}
                 Machine::Contender(contention) => contention.end(&error, Err(error.clone())),
             }
         }
@@ -270,7 +297,7 @@ impl Recipes {
 
     fn run(&mut self, id: u64, machine: Machine) {
         self.by_session.extend(machine.session().map(|session| (session, id)));
-        self.running.insert(id, Recipe { id, machine, watches: Vec::new() });
+        self.running.insert(id, Recipe { id, machine, watches: Vec::new(), unarmed: Vec::new() });
         self.touched.insert(id);
     }
 
@@ -282,8 +309,10 @@ impl Recipes {
     ) -> Option<Machine> {
         let recipe = self.running.remove(&id)?;
         recipe.unwatch(endpoint, routes);
+        if let Some(session) = recipe.machine.session() {
+            self.by_session.remove(&(session, id));
+        }
         if let Machine::Contender(contention) = &recipe.machine {
-            self.by_session.remove(&(contention.session.id(), id));
             if contention.shares_queue {
                 if let Some(unused) = self.queues.leave(contention.contender.path()) {
                     self.remove(unused, endpoint, routes);
@@ -304,6 +333,7 @@ impl Recipes {
                 contention.contender.handle(input);
             }
             Machine::Queue(queue, _) => queue.handle(input),
+            Machine::Orphan(contender, _) => contender.handle(input),
             Machine::Observer(observer, _, stream) => {
                 if let Some(leadership) = observer.handle(input) {
                     stream.replace(leadership);
@@ -320,6 +350,7 @@ impl Machine {
             Self::Contender(contention) => contention.contender.action(),
             Self::Observer(observer, ..) => observer.action(),
             Self::Queue(queue, _) => queue.action(),
+            Self::Orphan(contender, _) => contender.action(),
         }
     }
 
@@ -328,6 +359,7 @@ impl Machine {
         match self {
             // In the session, so that a read waits for what was submitted before.
             Self::Contender(contention) => Caller::Session(contention.session.id()),
+            Self::Orphan(_, session) => Caller::Session(*session),
             Self::Observer(_, who, _) | Self::Queue(_, who) => Caller::Plain(who.clone()),
         }
     }
@@ -380,14 +412,19 @@ impl Recipe {
                 let credit =
                     if matches!(self.machine, Machine::Queue(..)) { u32::MAX } else { CREDIT };
                 let watch = Watch { caller, from: Some(from), ..Watch::of(filter.clone(), credit) };
-                let Ok(watch) = endpoint.watch(watch) else {
-                    return Some(Input::WatchEnded(filter));
-                };
-                self.watches.push((filter, watch));
-                routes.watch(watch, Watching::Recipe(self.id));
+                match endpoint.watch(watch) {
+                    Ok(watch) => {
+                        self.watches.push((filter, watch));
+                        routes.watch(watch, Watching::Recipe(self.id));
+                    }
+                    // An ended watch causes a read first, which would use up the next permit.
+                    Err(SubmitError::RateLimited { .. }) => self.unarmed.push((filter, from)),
+                    Err(_) => return Some(Input::WatchEnded(filter)),
+                }
                 None
             }
             Action::Unwatch(filter) => {
+                self.unarmed.retain(|(unarmed, _)| *unarmed != filter);
                 let at = self.watches.iter().position(|(armed, _)| *armed == filter)?;
                 let (_, watch) = self.watches.swap_remove(at);
                 routes.unwatch(watch, endpoint);
@@ -421,7 +458,8 @@ impl Recipe {
         match &mut self.machine {
             Machine::Contender(contention) => contention.settle(),
             Machine::Queue(queue, _) if queue.has_failed() => Standing::Over,
-            Machine::Queue(..) => Standing::Running,
+            Machine::Orphan(contender, _) if !contender.has_znode() => Standing::Over,
+            Machine::Queue(..) | Machine::Orphan(..) => Standing::Running,
             Machine::Observer(observer, _, stream) => match observer.failure() {
                 None => Standing::Running,
                 Some(error) => {

@@ -41,9 +41,13 @@ pub(crate) struct Trio {
 
 impl Trio {
     pub(crate) fn new() -> Self {
+        Self::configured(|config| config)
+    }
+
+    pub(crate) fn configured(set: fn(crate::ConfigBuilder) -> crate::ConfigBuilder) -> Self {
         let board = MemoryNetwork::new();
         let now = Arc::new(Mutex::new(Duration::ZERO));
-        let hosts = (1..=3).map(|n| Some(host(n, &board, &now))).collect();
+        let hosts = (1..=3).map(|n| Some(host_with(n, &board, &now, set))).collect();
         let mut trio = Self { hosts, board, now };
         trio.run(Duration::from_secs(3));
         trio
@@ -110,10 +114,6 @@ impl Trio {
     pub(crate) fn wait<T>(&mut self, mut answer: crate::client::Completion<T>) -> Result<T, Error> {
         self.until("an answer", |_| answer.try_take())
     }
-}
-
-fn host(n: u64, board: &MemoryNetwork, now: &Arc<Mutex<Duration>>) -> Host {
-    host_with(n, board, now, |config| config)
 }
 
 fn host_with(

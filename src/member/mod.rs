@@ -165,7 +165,7 @@ impl Member {
         self.steward.lock().leave();
         let until = self.clock.now().mono.saturating_add(patience);
         let mut removed = false;
-        while !removed && self.clock.now().mono < until {
+        while !removed && self.running.lock().is_some() && self.clock.now().mono < until {
             std::thread::park_timeout(LEAVE_PAUSE);
             removed = self.steward.lock().is_removed();
         }

@@ -328,10 +328,18 @@ impl Txn {
     /// The first limit that the transaction passes, with the value and what is allowed; looks at
     /// both branches.
     pub(crate) fn excess(&self, parameters: &Parameters) -> Option<(LimitName, u64, u64)> {
+        self.excess_over(parameters.payload_bytes_max, parameters.txn_ops_max)
+    }
+
+    /// Like [`excess`](Self::excess), with the given limits on payload bytes and operations.
+    pub(crate) fn excess_over(
+        &self,
+        payload_max: u64,
+        ops_max: u64,
+    ) -> Option<(LimitName, u64, u64)> {
         let above = |limit, value: usize, max: u64| {
             (value as u64 > max).then_some((limit, value as u64, max))
         };
-        let payload_max = parameters.payload_bytes_max;
         if let (Body::One(step), true) = (&self.body, self.guards.is_empty()) {
             return op_excess(&step.op, payload_max);
         }
@@ -341,7 +349,7 @@ impl Txn {
         // One payload may be named again and again: all together may be more than any memory.
         let bytes = guards.chain(lists).chain(data).fold(0, usize::saturating_add);
         above(LimitName::Guards, self.guards.len(), Self::GUARDS_MAX as u64)
-            .or_else(|| above(LimitName::Operations, self.ops().count(), parameters.txn_ops_max))
+            .or_else(|| above(LimitName::Operations, self.ops().count(), ops_max))
             .or_else(|| self.ops().find_map(|op| op_excess(op, payload_max)))
             .or_else(|| above(LimitName::TxnBytes, bytes, payload_max))
     }

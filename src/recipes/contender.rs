@@ -9,13 +9,16 @@ use bytes::Bytes;
 
 use crate::{
     id::Zxid,
-    mutant::Mutant,
     op::{
         Check, CreateMode, Event, EventKind, Filter, Guard, LimitName, Op, OpError, Outcome,
         Rights, Stat, Txn,
     },
     path::Path,
-    recipes::{Action, Failure, Input, State, layout::sequence},
+    recipes::{
+        Action, Failure, Input, State,
+        layout::sequence,
+        listing::{Listing, Position},
+    },
 };
 
 #[derive(Clone, Debug)]
@@ -79,29 +82,6 @@ pub(crate) enum Phase {
     Deleting,
     Lost,
     Failed(OpError),
-}
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Listing {
-    at_least: Zxid,
-    after: Option<String>,
-    /// The zxid of the oldest page: what happened after it may not show.
-    since: Option<Zxid>,
-    own_seen: bool,
-    ahead: usize,
-    predecessor: Option<(i128, String)>,
-    /// How many were ahead at the last look.
-    before: Option<usize>,
-}
-
-/// A contender's place in its queue.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Position {
-    pub(crate) ahead: usize,
-    /// The name of the contender to wait for, or `None` for the holder.
-    pub(crate) predecessor: Option<String>,
-    /// The predecessor may have been deleted after this zxid.
-    pub(crate) as_of: Zxid,
 }
 
 impl Contender {
@@ -179,6 +159,19 @@ impl Contender {
     #[cfg(feature = "driver")]
     pub(crate) fn seeking(&self) -> Option<&Own> {
         self.own.as_ref().filter(|_| matches!(self.phase, Phase::Listing(_)))
+    }
+
+    /// Returns the watch on the predecessor, while the contender waits for it.
+    #[cfg(feature = "driver")]
+    pub(crate) fn predecessor(&self) -> Option<&Filter> {
+        let own = self.own.as_ref().filter(|_| matches!(self.phase, Phase::Waiting { .. }))?;
+        self.watched.iter().find(|filter| *filter.path() != own.path)
+    }
+
+    /// Returns whether the own znode may exist.
+    #[cfg(feature = "driver")]
+    pub(crate) fn has_znode(&self) -> bool {
+        self.own.is_some()
     }
 
     #[cfg(feature = "driver")]
@@ -389,15 +382,7 @@ impl Contender {
     }
 
     fn list(&mut self, at_least: Zxid, before: Option<usize>) {
-        self.phase = Phase::Listing(Listing {
-            at_least,
-            after: None,
-            since: None,
-            own_seen: false,
-            ahead: 0,
-            predecessor: None,
-            before,
-        });
+        self.phase = Phase::Listing(Listing::new(at_least, before));
     }
 
     fn listed(&mut self, zxid: Zxid, result: Result<(Vec<String>, bool), Failure>) {
@@ -435,35 +420,14 @@ impl Contender {
         let (Phase::Listing(listing), Some(own)) = (&mut self.phase, &self.own) else {
             return;
         };
-        let since = listing.since.map_or(zxid, |since| since.min(zxid));
-        listing.since = Some(since);
-        let Some(own_number) = sequence(own.path.name()) else {
-            return;
-        };
-        for name in names {
-            listing.own_seen |= name == own.path.name();
-            let ahead = |number: &i128| match Mutant::OrderOfNames.active() {
-                true => name.as_str() < own.path.name(),
-                false => *number < own_number,
-            };
-            let Some(number) = sequence(name).filter(ahead) else {
-                continue;
-            };
-            listing.ahead += 1;
-            if listing.predecessor.as_ref().is_none_or(|it| it.0 < number) {
-                listing.predecessor = Some((number, name.clone()));
-            }
-        }
-        if let (true, Some(last)) = (more, names.last()) {
-            listing.after = Some(last.clone());
+        listing.add_page(own.path.name(), zxid, names);
+        if more && !names.is_empty() {
             return;
         }
-        if !listing.own_seen {
-            return self.lost();
+        match listing.position() {
+            Some(position) => self.take_position(position),
+            None => self.lost(),
         }
-        let predecessor = listing.predecessor.take().map(|(_, name)| name);
-        let position = Position { ahead: listing.ahead, predecessor, as_of: since };
-        self.take_position(position);
     }
 
     fn take_position(&mut self, position: Position) {

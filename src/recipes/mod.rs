@@ -16,6 +16,7 @@
 pub(crate) mod contender;
 mod election;
 mod layout;
+mod listing;
 mod lock;
 mod observer;
 #[cfg(feature = "driver")]

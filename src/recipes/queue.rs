@@ -12,7 +12,7 @@ use crate::{
     id::Zxid,
     op::{Event, EventKind, Filter},
     path::Path,
-    recipes::{Action, Failure, Input, contender::Position, layout::sequence},
+    recipes::{Action, Failure, Input, layout::sequence, listing::Position},
 };
 
 #[derive(Debug)]

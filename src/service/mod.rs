@@ -190,9 +190,7 @@ impl Service {
     /// each poll of the work and after the last. The release waits for the service's earlier
     /// writes, so the next holder sees them, and then for at most the request timeout.
     ///
-    /// The lock is not reentrant, and must not share its path with an election. Contenders must be
-    /// able to read each other's znodes, which inherit the ACL of `path`: a waiter is not notified
-    /// when an unreadable znode is deleted.
+    /// The lock is not reentrant, and must not share its path with an election.
     ///
     /// # Errors
     ///

@@ -108,7 +108,8 @@ impl Registration {
     /// Replaces the data, in this session and in later ones. Of several concurrent updates, only
     /// the last may be written.
     ///
-    /// Waits for a quorum without a timeout. Dropping the result does not cancel the update.
+    /// Waits for a quorum without a timeout. Dropping the result does not cancel the update. It is
+    /// not ordered with the service's other writes.
     ///
     /// # Errors
     ///

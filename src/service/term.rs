@@ -112,6 +112,9 @@ impl Term {
     /// session's TTL. A job can still write while a [shutdown](super::Service::close) waits for it
     /// to end.
     ///
+    /// To keep a value at or above the path of a lock, use [`Op::Put`](crate::Op::Put). Those
+    /// znodes are containers, and [`Op::Set`](crate::Op::Set) does not make them persistent.
+    ///
     /// # Errors
     ///
     /// Fails with [`Error::TermLost`] if the lease runs out or the lock is lost first, and

@@ -6,6 +6,8 @@ mod leaks;
 mod queues;
 #[cfg(all(feature = "sim", feature = "tcp"))]
 mod remote;
+#[cfg(all(feature = "sim", feature = "tcp"))]
+mod retries;
 
 use std::{
     future::Future,

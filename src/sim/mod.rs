@@ -59,13 +59,13 @@
 //!         })
 //!         .build()
 //!         .expect("the defaults are possible");
-//!     cluster.run_for(Duration::from_secs(10))?;
+//!     cluster.run_for(Duration::from_secs(2))?;
 //!     cluster.heal();
 //!     let before = done.get();
 //!     cluster.run_until(Duration::from_secs(30), |_| (done.get() > before).then_some(()))
 //! }
 //!
-//! search(0..2, run)?;
+//! search(0..1, run)?;
 //! # Ok::<(), Violation>(())
 //! ```
 //!

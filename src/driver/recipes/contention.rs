@@ -66,7 +66,7 @@ impl Contention {
                 }
                 let released = if phase == PlacePhase::Lost { Ok(()) } else { Err(phase.error()) };
                 self.released.drain(..).for_each(|promise| promise.fill(released.clone()));
-                Standing::Over
+                if self.contender.has_znode() { Standing::Orphaned } else { Standing::Over }
             }
             _ if *self.contender.phase() == Phase::Idle => {
                 for promise in self.released.drain(..) {

@@ -64,6 +64,11 @@ impl Queues {
         self.groups.remove(path)?.queue
     }
 
+    /// Returns the recipe id of the shared queue of `path`.
+    pub(super) fn queue_of(&self, path: &Path) -> Option<u64> {
+        self.groups.get(path)?.queue
+    }
+
     pub(super) fn has_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }

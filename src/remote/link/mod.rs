@@ -83,7 +83,7 @@ pub(crate) struct Link {
     ttl_min: Duration,
     /// What a member is asked about itself.
     inquiries: BTreeMap<u64, Inquiring>,
-    /// Watches that are to start from what the member has not applied yet.
+    /// Watches that the member refused for now, and that are retried at the next tick.
     early: Vec<u64>,
     /// The newest state that was shown: nothing older is shown after it.
     seen: Zxid,

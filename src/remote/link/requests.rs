@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::{Link, PENDING_BYTES_MAX, PENDING_MAX, Told, check_identities, sessions::LinkSession};
 use crate::{
+    config::TXN_OPS_MAX,
     id::{SessionId, Zxid},
     mutant::Mutant,
     op::{LimitName, OpError, Outcome},
@@ -468,9 +469,9 @@ impl Link {
             || self.pending.values().any(|it| it.times_out && !it.given_up)
     }
 
-    /// Returns whether no session has a request in flight.
+    /// Returns whether no session has a request in flight, or no member is connected.
     pub(crate) fn is_flushed(&self) -> bool {
-        self.pending.values().all(|it| it.given_up || it.what.session().is_none())
+        !self.is_up() || self.pending.values().all(|it| it.given_up || it.what.session().is_none())
     }
 
     /// The first write of a session that is not answered.
@@ -516,6 +517,10 @@ fn check_txn(txn: &crate::op::Txn) -> Result<usize, SubmitError> {
                 false => drop(Path::new(path.as_str())?),
             }
         }
+    }
+    // A member cannot decode such a transaction, and would close the connection.
+    if let Some((limit, value, max)) = txn.excess_over(u64::MAX, TXN_OPS_MAX) {
+        return Err(SubmitError::Limit { limit, value, max });
     }
     let (value, max) = (txn.bytes() as u64, PENDING_BYTES_MAX as u64);
     match value > max {

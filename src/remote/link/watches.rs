@@ -178,7 +178,7 @@ impl Link {
         self.watches_of(session).into_iter().for_each(|number| self.arm(number));
     }
 
-    /// Tries those again that were ahead of the member.
+    /// Retries the watches that were ahead of the member, or over the rate limit.
     pub(super) fn arm_early(&mut self) {
         for number in std::mem::take(&mut self.early) {
             self.arm(number);
@@ -290,6 +290,8 @@ impl Link {
         its.asked = false;
         match error {
             SubmitError::Behind { .. } => self.early.push(number),
+            // Another member would limit the rate just as this one does.
+            SubmitError::RateLimited { .. } if its.known => self.early.push(number),
             SubmitError::NotAttached { .. } => self.leave("it has another view of the session"),
             SubmitError::Compacted { resume_at, .. } if its.known => {
                 self.watch_ended(number, WatchEnd::Compacted { resume_at });

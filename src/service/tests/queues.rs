@@ -82,7 +82,7 @@ fn a_contender_that_an_acl_hides_is_not_overtaken() {
         acl,
     };
     let admin = world.trio.client(2).with_identities(Identities::superuser());
-    world.wait(admin.txn(hidden.into())).unwrap();
+    let hidden = world.wait(admin.txn(hidden.into())).unwrap();
     let mut last = enqueue(&mut world, &session);
     assert_eq!(last.ahead(), Some(5));
     for mut next in earlier {
@@ -92,6 +92,8 @@ fn a_contender_that_an_acl_hides_is_not_overtaken() {
     drop(holder);
     world.run(Duration::from_secs(1));
     assert!(last.try_take().is_none(), "the hidden contender holds the lock");
+    world.wait(admin.delete(hidden.path().unwrap(), None)).unwrap();
+    let _guard = world.until("the hidden deletion is noticed", |_| last.try_take()).unwrap();
 }
 
 /// The shared queue gets no event for the new contender's own znode, and stalls.
@@ -108,6 +110,23 @@ fn a_waiter_learns_that_it_may_no_longer_read_the_queue() {
     let error = world.until("a refusal", |_| refused.try_take()).unwrap_err();
     assert!(matches!(error.op(), Some(crate::OpError::NoAuth { .. })), "{error}");
     assert_eq!(world.wait(session.client().status()).unwrap().ephemerals, 4);
+}
+
+#[test]
+fn a_cancelled_waiter_is_deleted_once_that_is_permitted_again() {
+    let mut world = Outside::new();
+    let session = open_session(&mut world, 1);
+    let holder = world.lock(&session);
+    let cancelled = enqueue(&mut world, &session);
+    let mut next = enqueue(&mut world, &session);
+    let rights = Rights::READ | Rights::ADMIN;
+    let acl = Acl::new([Grant { principal: Principal::World, rights }]).unwrap();
+    world.wait(session.set_acl(&path("/lock"), acl, None)).unwrap();
+    drop(cancelled);
+    world.run(Duration::from_secs(1));
+    world.wait(session.set_acl(&path("/lock"), Acl::open(), None)).unwrap();
+    drop(holder);
+    let _guard = world.until("the next holder", |_| next.try_take()).unwrap();
 }
 
 #[test]

@@ -66,7 +66,7 @@ impl Outside {
         Self::of(Trio::new())
     }
 
-    fn of(trio: Trio) -> Self {
+    pub(super) fn of(trio: Trio) -> Self {
         let now = Arc::clone(&trio.now);
         let clock = Clock::new(move || *now.lock().unwrap());
         let seat = Seat::simulated(Inbox::new(), clock);
@@ -97,7 +97,7 @@ impl Outside {
     }
 
     /// The connection breaks.
-    fn hang_up(&mut self) {
+    pub(super) fn hang_up(&mut self) {
         if let Some(line) = self.line.take() {
             self.knock(&line, vec![Knock::Gone]);
             self.host.disconnected(None);

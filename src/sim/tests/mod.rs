@@ -109,7 +109,7 @@ fn a_disk_that_goes_back_within_an_opening_is_found_out() {
 fn a_memory_that_goes_bad_is_put_right_and_a_forged_frame_is_refused() {
     for kind in [FaultKind::MemoryRot, FaultKind::Forgery] {
         let faults = Faults::none().every(kind, Duration::from_secs(3));
-        let swarm = Swarm { nodes: Some(3), faults, ..swarm() };
+        let swarm = Swarm { nodes: Some(3), faults, faulty: Duration::from_secs(20), ..swarm() };
         let report = swarm.run(&Plan::new(1)).unwrap_or_else(|it| panic!("{kind}: {it}"));
         assert!(report.faults.contains_key(&kind) && report.recovery.is_some(), "{kind}");
     }
