@@ -43,6 +43,10 @@ pub(super) struct Recipes {
     sweep: Sweep,
     /// Those that may have something to do.
     touched: BTreeSet<u64>,
+    /// The recipes of sessions that have a request in flight.
+    in_flight: BTreeSet<u64>,
+    /// The requests that wait for room in `in_flight`, oldest first.
+    backlog: VecDeque<(u64, Action)>,
     /// Fed at the next tick.
     deferred: Vec<(u64, Input)>,
     /// Recipes to run at the next tick: they wait for a renewal, or for the rate limit.
@@ -174,7 +178,10 @@ impl Recipes {
     pub(super) fn answer(&mut self, id: u64, question: Question, output: Output) {
         if let Question::Exists(watch) = question {
             self.predecessor_checked(id, watch, &output);
-        } else if let Some(input) = input(question, output) {
+            return;
+        }
+        self.in_flight.remove(&id);
+        if let Some(input) = input(question, output) {
             self.feed(id, input);
         }
     }
@@ -191,6 +198,7 @@ impl Recipes {
                 Question::Exists(_) => return,
             },
         ));
+        self.in_flight.remove(&id);
     }
 
     /// Feeds a transaction's events.
@@ -251,6 +259,10 @@ impl Recipes {
                 }
                 let Some(recipe) = self.running.get_mut(&id) else { break };
                 let has_answer = action.has_answer();
+                if has_answer && recipe.machine.session().is_some() {
+                    self.backlog.push_back((id, action));
+                    continue;
+                }
                 let refusal = recipe.perform(action, endpoint, routes);
                 asked |= has_answer && refusal.is_none();
                 self.deferred.extend(refusal.map(|input| (id, input)));
@@ -276,13 +288,29 @@ impl Recipes {
                 Standing::Running => {}
             }
         }
-        asked
+        self.send_backlog(endpoint, routes) || asked
+    }
+
+    /// Sends the requests of contenders, as far as there is room. Returns whether any was sent.
+    fn send_backlog(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) -> bool {
+        let before = self.in_flight.len();
+        while self.in_flight.len() < IN_FLIGHT_MAX {
+            let Some((id, action)) = self.backlog.pop_front() else { break };
+            let Some(recipe) = self.running.get_mut(&id) else { continue };
+            match recipe.perform(action, endpoint, routes) {
+                Some(refusal) => self.deferred.push((id, refusal)),
+                None => drop(self.in_flight.insert(id)),
+            }
+        }
+        self.in_flight.len() > before
     }
 
     /// The endpoint has ended: whoever waits is told why.
     pub(super) fn end(&mut self, gone: &NodeGone) {
         self.deferred.clear();
         self.touched.clear();
+        self.in_flight.clear();
+        self.backlog.clear();
         self.by_session.clear();
         self.queues = Queues::default();
         for (_, recipe) in mem::take(&mut self.running) {
@@ -308,6 +336,7 @@ impl Recipes {
         routes: &mut Routes,
     ) -> Option<Machine> {
         let recipe = self.running.remove(&id)?;
+        self.in_flight.remove(&id);
         recipe.unwatch(endpoint, routes);
         if let Some(session) = recipe.machine.session() {
             self.by_session.remove(&(session, id));
@@ -504,5 +533,8 @@ fn input(question: Question, output: Output) -> Option<Input> {
     })
 }
 
+/// The most requests that contenders have in flight. A burst of them must leave room in a session's
+/// default limits for its writes and for closing it.
+const IN_FLIGHT_MAX: usize = 1024;
 /// Events that a recipe's watch hands out before more are asked for.
 const CREDIT: u32 = 16;

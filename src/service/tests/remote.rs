@@ -41,7 +41,7 @@ fn held(state: State) -> bool {
 /// A client outside the cluster, with a connection to one of three members.
 pub(super) struct Outside {
     pub(super) trio: Trio,
-    host: RemoteHost,
+    pub(super) host: RemoteHost,
     pub(super) client: Client,
     line: Option<Line>,
     lines: u64,

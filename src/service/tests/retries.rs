@@ -45,6 +45,15 @@ fn waiters_whose_watches_exceed_the_rate_limit_do_not_starve_writes() {
 }
 
 #[test]
+fn a_burst_of_contenders_leaves_room_to_close_the_session() {
+    let mut world = Outside::new();
+    let session = world.session(30);
+    let _waiters: Vec<_> = (0..9_000).map(|_| session.lock(&path("/"))).collect();
+    while world.host.turn(world.client.now()).more {}
+    world.wait(session.close()).unwrap();
+}
+
+#[test]
 fn a_remote_client_refuses_a_transaction_that_no_member_can_decode() {
     let mut world = Outside::new();
     let session = world.session(30);
