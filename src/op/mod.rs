@@ -131,7 +131,7 @@ pub enum Op {
     /// [`Txn::PARENT_PATH_BYTES_MAX`]. If any part is refused, nothing changes.
     ///
     /// Requires the rules of release 0.3; see
-    /// [`SubmitError::NeedsRelease`](crate::SubmitError::NeedsRelease).
+    /// [`SubmitError::NeedsRelease`](crate::node::SubmitError::NeedsRelease).
     Put {
         /// The znode.
         path: Path,
@@ -144,7 +144,7 @@ pub enum Op {
     /// exists, must grant [`Rights::DELETE`].
     ///
     /// Requires the rules of release 0.3; see
-    /// [`SubmitError::NeedsRelease`](crate::SubmitError::NeedsRelease).
+    /// [`SubmitError::NeedsRelease`](crate::node::SubmitError::NeedsRelease).
     DeleteIfPresent {
         /// The znode; not the root.
         path: Path,
