@@ -164,7 +164,10 @@ impl Log {
     fn may_fail(&self, call: &Call, error: &Error) -> bool {
         let is_closed = self.services[call.service.0].is_closed;
         match (&call.request, error) {
-            _ if call.expect == Expect::Refusal => !error.outcome_unknown(),
+            // A remote client does not know the limits, and a fault can lose the member's refusal.
+            _ if call.expect == Expect::Refusal => {
+                !error.outcome_unknown() || !self.options.is_reliable
+            }
             // This would be the effect of another write's failure.
             (_, Error::Withheld) => false,
             (Request::Delete(_), _) if is_not_empty(error) => true,
