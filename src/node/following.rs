@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 
+use super::replay::ReplayWindows;
 use super::{
     Node, SubmitError,
     leader::{Leadership, fitting},
@@ -23,6 +24,7 @@ pub(super) struct Following {
     pub(super) led_tick: u64,
     /// Of the last frame that a leader takes only once.
     last_number: u64,
+    pub(super) replays: ReplayWindows,
 }
 
 impl Following {

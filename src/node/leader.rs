@@ -4,7 +4,7 @@
 //! no earlier proposal of this leader in this term carried, a proposal that is dropped loses its
 //! ticks, and a leader's first tick does not count. The replicated clock may only run slow.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
@@ -43,41 +43,11 @@ pub(crate) struct Leadership {
     /// Whom this member has asked to take over, as it is to end.
     #[cfg(feature = "driver")]
     pub(super) heir: Option<NodeId>,
-    /// Which frames of commands have come.
-    taken: BTreeMap<NodeId, ReplayWindow>,
-}
-
-/// The frames of commands that one opening of a member has sent, as far as they have come.
-#[derive(Debug, Default)]
-struct ReplayWindow {
-    nonce: u64,
-    highest: u64,
-    /// Those below the highest that have not come: they were lost, sent to earlier leaders, or come
-    /// yet.
-    missing: BTreeSet<u64>,
 }
 
 impl Leadership {
     pub(super) fn begin(tick: u64) -> Self {
         Self { since_tick: tick, ..Self::default() }
-    }
-
-    /// Whether a frame of commands comes for the first time. Of those that did not come the newest
-    /// are remembered. An older one counts as known: whoever sent it hears nothing of it.
-    pub(crate) fn takes(&mut self, from: NodeId, nonce: u64, number: u64) -> bool {
-        let taken = self.taken.entry(from).or_default();
-        if taken.nonce != nonce {
-            *taken = ReplayWindow { nonce, ..ReplayWindow::default() };
-        }
-        if let Some(ahead) = number.checked_sub(taken.highest).filter(|ahead| *ahead > 0) {
-            taken.missing.extend(number - (ahead - 1).min(MISSING_MAX)..number);
-            while taken.missing.len() as u64 > MISSING_MAX {
-                taken.missing.pop_first();
-            }
-            taken.highest = number;
-            return true;
-        }
-        taken.missing.remove(&number) || Mutant::FrameTakenAgain.active()
     }
 
     /// Time goes on by what this member's clock measured.
@@ -284,9 +254,6 @@ impl Node {
     }
 }
 
-/// Frames of commands of one member that may come after later ones.
-const MISSING_MAX: u64 = 256;
-
 /// How many of the first parts to put together: as many bytes as allowed, or one part.
 pub(super) fn fitting(parts: &[Bytes], bytes_max: usize) -> usize {
     let mut bytes = 0;
@@ -309,19 +276,5 @@ mod tests {
         assert!(!leadership.has_room(1, 4));
         assert!(leadership.take_entry(1 << 20, 0, false).is_some());
         assert!(leadership.has_room(10, 4));
-    }
-
-    #[test]
-    fn rule_9_a_frame_is_taken_once_however_many_have_overtaken_it() {
-        let (mut leadership, from) = (Leadership::default(), NodeId::new(2).expect("not 0"));
-        let mut takes = |number| leadership.takes(from, 1, number);
-        // The first ones went to an earlier leader, or are late.
-        assert!(takes(5) && !takes(5) && takes(3) && !takes(3));
-        assert!((7..5_000).all(&mut takes));
-        assert!(takes(6) && !takes(6) && !takes(4_999) && takes(4));
-        // Of many that are missing the newest are remembered.
-        assert!(takes(10_000) && !takes(2) && takes(9_999) && !takes(9_999) && !takes(5_001));
-        assert!(takes(u64::MAX) && takes(u64::MAX - 1) && !takes(9_998));
-        assert!(leadership.takes(from, 2, 1), "another opening begins anew");
     }
 }

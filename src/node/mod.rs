@@ -63,6 +63,7 @@ mod reads;
 mod ready;
 mod reaper;
 mod releases;
+mod replay;
 mod snapshots;
 mod status;
 mod submit;

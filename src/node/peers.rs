@@ -357,8 +357,8 @@ impl Node {
     /// Whether this member leads in that term, and gets this frame for the first time.
     pub(super) fn takes_forward(&mut self, from: NodeId, term: u64, number: u64) -> bool {
         let nonce = self.identity.pins.get(&from).map_or(0, |pin| pin.boot.nonce);
-        let leadership = self.leadership.as_mut().filter(|_| term == self.consensus.term());
-        leadership.is_some_and(|leadership| leadership.takes(from, nonce, number))
+        let leads = self.leadership.is_some() && term == self.consensus.term();
+        leads && self.following.replays.accept(term, from, nonce, number)
     }
 
     /// Takes commands for the next entry, if this member leads. They are checked here, because what

@@ -157,6 +157,22 @@ fn rule_2_a_leader_whose_state_is_replaced_at_once_leads_on() {
     assert_replaced(&mut cluster, bad, None);
 }
 
+#[test]
+fn a_leader_whose_state_was_replaced_still_recognizes_a_repeated_frame() {
+    let (mut cluster, bad) = cluster(3);
+    let sender = followers(&cluster, bad)[0];
+    let term = cluster.node(bad).consensus.term();
+    assert!(cluster.node(bad).takes_forward(sender, term, 1_000));
+    cluster.node(bad).namespace.corrupt_clock();
+    for _ in 0..4 * FEW {
+        cluster.node(bad).submit(plain(set("/b"))).expect("taken");
+        cluster.settle();
+    }
+    assert!(matches!(divergence(&cluster, bad), Some(Divergence::Replaced { .. })));
+    assert!(!cluster.node(bad).takes_forward(sender, term, 1_000));
+    assert!(cluster.node(bad).takes_forward(sender, term, 1_001), "it leads in the same term");
+}
+
 /// The entry is on its disk only after its state was found to be bad.
 #[test]
 fn rule_2_nothing_is_acknowledged_in_quarantine() {
