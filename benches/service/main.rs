@@ -32,7 +32,7 @@ use crate::{
 
 type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 
-/// How the application reaches the cluster.
+/// The kind of client that a scenario uses.
 #[derive(Clone, Copy, Debug)]
 enum Access {
     Member,

@@ -82,7 +82,7 @@ impl Client {
     }
 }
 
-/// How long a closing service waits for its jobs to end.
+/// The time that a closing service waits for its jobs to end.
 pub(crate) const JOB_GRACE: Duration = Duration::from_secs(5);
-/// How long a stopping host waits for the cluster to commit a write or the closing of a session.
+/// The time that a stopping host waits for a write or the closing of a session to commit.
 pub(crate) const CLOSE_WAIT: Duration = Duration::from_secs(1);

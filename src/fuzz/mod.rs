@@ -47,7 +47,7 @@ pub struct Target {
     pub run: fn(&[u8]),
     /// Inputs that a member makes itself.
     pub seeds: fn() -> Vec<Vec<u8>>,
-    /// How many inputs the test generates; a debug build uses a quarter of them.
+    /// The number of inputs that the test generates; a debug build uses a quarter of them.
     pub inputs: u32,
     /// How long a random one of them may be.
     pub random_max: usize,

@@ -118,7 +118,7 @@ pub enum Children {
     Ephemeral,
 }
 
-/// What a [`List`] found.
+/// One page of the result of a [`List`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Page {
