@@ -301,6 +301,13 @@ impl Lineage {
         &self.0
     }
 
+    /// Parses the output of `Display`.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn from_hex(text: &str) -> Option<Self> {
+        let is_hex = text.len() == 32 && text.bytes().all(|it| it.is_ascii_hexdigit());
+        u128::from_str_radix(text, 16).ok().filter(|_| is_hex).map(|it| Self(it.to_be_bytes()))
+    }
+
     /// Derives the lineage from the first store id in the cluster's log. That id was generated at
     /// random for this cluster.
     pub(crate) const fn of(first: StoreId) -> Self {

@@ -58,7 +58,12 @@ mutants! {
     RolledBackAccepted, "rolled-back-accepted", "identity", "an older image of a store is taken";
     FounderHurries, "founder-hurries", "identity", "a founder votes before all have pinned all";
     // The members.
-    RemovesFirst, "removes-first", "membership", "a dead voter goes before its heir has the vote";
+    PromotesFirst, "promotes-first", "membership", "a replacement is promoted beside a dead voter";
+    KeepsVote, "keeps-vote", "membership", "an instance keeps a founder address that it has lost";
+    SkipsListening, "skips-listening", "membership", "empty founders bootstrap without listening";
+    RescuesTwice, "rescues-twice", "membership", "a rescue ignores an earlier one";
+    RescuesEarly, "rescues-early", "membership", "a rescue does not wait for leases to expire";
+    RepairsUnasked, "repairs-unasked", "membership", "a damaged store is replaced without a quorum";
     FoundsEarly, "founds-early", "membership", "a founder that is silent counts as an empty one";
     FoundsAgain, "founds-again", "membership", "who belonged to a cluster may found another one";
     MajorityUnchecked, "majority-unchecked", "membership", "a change may leave no majority";

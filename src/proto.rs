@@ -1107,6 +1107,7 @@ pub struct SnapshotMeta {
 /// A membership change as raft-rs stores it (eraftpb.ConfChange, field by field).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeMember {
+    /// 1 with change_type 2: demotes a voter (rules of 0.3). Otherwise 0.
     #[prost(uint64, tag = "1")]
     pub id: u64,
     /// 0 add voter, 1 remove, 2 add learner.
@@ -1313,6 +1314,27 @@ pub struct IntroductionRecord {
     /// Lineages that its own has followed, one a line.
     #[prost(string, tag = "13")]
     pub succeeded: ::prost::alloc::string::String,
+    /// The fields below were added in 0.3.
+    /// The founder address that leads to this instance, if any.
+    #[prost(string, tag = "14")]
+    pub founder: ::prost::alloc::string::String,
+    /// Further addresses at which it may be reachable, one per line.
+    #[prost(string, tag = "15")]
+    pub alternates: ::prost::alloc::string::String,
+    /// The lineage of its cluster, or of the cluster that it asks to join. Empty if unknown.
+    #[prost(bytes = "bytes", tag = "16")]
+    pub lineage: ::prost::bytes::Bytes,
+    /// The lineages that its cluster was restored or rescued from, 16 bytes each.
+    #[prost(bytes = "bytes", tag = "17")]
+    pub predecessors: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "18")]
+    pub has_leader: bool,
+    /// If not 0, its store is damaged, and it asks for proof of a quorum under this number.
+    #[prost(fixed64, tag = "19")]
+    pub challenge: u64,
+    /// In a response: the challenge of the request, once a quorum was confirmed after it.
+    #[prost(fixed64, tag = "20")]
+    pub confirmed: u64,
 }
 /// Where an instance is.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1332,6 +1354,11 @@ pub struct PlaceRecord {
     /// Told by the leader alone: whether it is heard and has caught up.
     #[prost(bool, tag = "6")]
     pub synced: bool,
+    /// As in IntroductionRecord; added in 0.3.
+    #[prost(string, tag = "7")]
+    pub founder: ::prost::alloc::string::String,
+    #[prost(string, tag = "8")]
+    pub alternates: ::prost::alloc::string::String,
 }
 /// What a client asks for. A frame has several, each behind its length.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

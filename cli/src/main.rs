@@ -6,6 +6,7 @@ mod hold;
 mod inspect;
 mod print;
 mod properties;
+mod rescue;
 mod serve;
 mod status;
 mod store;
@@ -56,7 +57,7 @@ enum Command {
     /// Begin a new cluster in an empty directory with a backup
     Restore(store::Restore),
     /// Let a cluster go on after a majority was lost for good
-    Rescue(store::Rescue),
+    Rescue(rescue::Rescue),
     /// Serve ZooKeeper's clients
     Serve(serve::Serve),
     #[command(hide = true)]

@@ -1,12 +1,10 @@
-//! Data directories of members: a new one from a backup, and the last one that is left.
+//! The `backup` and `restore` commands.
 
 use std::{
     fs::OpenOptions,
     io::{self, Write as _},
     os::unix::fs::OpenOptionsExt as _,
     path::PathBuf,
-    thread,
-    time::{Duration, Instant},
 };
 
 use clap::Args;
@@ -17,7 +15,7 @@ use quorate::{
 };
 
 use crate::{
-    cluster::{Cluster, directory},
+    cluster::Cluster,
     ended::Ended,
 };
 
@@ -104,37 +102,3 @@ impl Restore {
     }
 }
 
-#[derive(Args)]
-pub(crate) struct Rescue {
-    /// The data directory of an instance that runs, and has most of what was written
-    #[arg(long, value_name = "DIR")]
-    data: PathBuf,
-    /// The places of all members that never come back
-    #[arg(required = true, value_name = "HOST:PORT")]
-    lost: Vec<String>,
-}
-
-impl Rescue {
-    /// Asks the instance that runs there; its log says how that ends.
-    pub(crate) fn run(&self) -> Result<(), Ended> {
-        let dir = directory(&self.data)?;
-        let (file, new) = (dir.join("RESCUE"), dir.join("RESCUE.new"));
-        let named = |error| Ended::failed(format!("{}: {error}", file.display()));
-        std::fs::write(&new, self.lost.join(" ")).map_err(named)?;
-        std::fs::rename(&new, &file).map_err(named)?;
-        let until = Instant::now() + TAKEN_MAX;
-        while file.exists() {
-            if Instant::now() >= until {
-                std::fs::remove_file(&file).map_err(named)?;
-                let why = format!("no instance of `Member` runs in {}", dir.display());
-                return Err(Ended::failed(why));
-            }
-            thread::sleep(Duration::from_millis(50));
-        }
-        eprintln!("the instance was asked; its log and its health say whether it could");
-        Ok(())
-    }
-}
-
-/// An instance looks for the file every second.
-const TAKEN_MAX: Duration = Duration::from_secs(15);

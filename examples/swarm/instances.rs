@@ -1,4 +1,4 @@
-//! Runs of instances that find, found and mend their cluster by themselves.
+//! The `--instances` mode: simulations of whole `Member` instances.
 
 use std::{
     ops::Range,
@@ -12,7 +12,7 @@ use std::{
 
 use quorate::sim::{InstancesReport, run_instances};
 
-/// Runs all of these seeds, until one fails, and says what they have met.
+/// Runs the seeds until one fails, and prints a summary.
 pub(super) fn table(seeds: Range<u64>, threads: u64) -> ExitCode {
     let next = AtomicU64::new(seeds.start);
     let (sum, failure) = (Mutex::new(InstancesReport::default()), Mutex::new(None));
@@ -39,13 +39,15 @@ pub(super) fn table(seeds: Range<u64>, threads: u64) -> ExitCode {
     }
     let sum = sum.into_inner().expect("no panic");
     println!(
-        "instances: {} clusters founded; {} disks lost, {} new addresses, {} voters removed, {} \
-         majorities lost, {} other faults; whole again within {:.1?}",
+        "instances: {} seeds; {} disks lost, {} damaged, {} new addresses, {} voters removed, {} \
+         rescues, {} restores, {} common faults; longest recovery {:.1?}",
         seeds.end - seeds.start,
         sum.wiped,
+        sum.damaged,
         sum.moved,
         sum.removed,
         sum.rescued,
+        sum.restored,
         sum.faults,
         sum.recovery
     );

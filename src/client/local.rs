@@ -19,6 +19,8 @@ pub(crate) enum LocalCall {
     /// Ends this member, whose cluster has a successor.
     #[cfg(feature = "tcp")]
     Succeed(NodeId, Promise<()>),
+    #[cfg(feature = "tcp")]
+    LongestTtl(Promise<std::time::Duration>),
 }
 
 impl LocalCall {
@@ -40,6 +42,8 @@ impl LocalCall {
                 node.succeeded(id);
                 promise.fill(Ok(()));
             }
+            #[cfg(feature = "tcp")]
+            Self::LongestTtl(promise) => promise.fill(Ok(node.longest_ttl())),
         }
     }
 
@@ -52,6 +56,8 @@ impl LocalCall {
             Self::TransferLeader(_, promise) => promise.fill(Err(error)),
             #[cfg(feature = "tcp")]
             Self::Succeed(_, promise) => promise.fill(Err(error)),
+            #[cfg(feature = "tcp")]
+            Self::LongestTtl(promise) => promise.fill(Err(error)),
         }
     }
 }

@@ -324,6 +324,13 @@ impl Client {
         self.change(Request::Promote(id))
     }
 
+    /// Demotes a voter to learner. To demote the leader, transfer the leadership first.
+    ///
+    /// Requires the rules of release 0.3, and is not available to remote clients.
+    pub fn demote(&self, id: NodeId) -> Completion<()> {
+        self.change(Request::Demote(id))
+    }
+
     /// Removes a member for ever. The leader stays: hand its leadership to another one first.
     ///
     /// Let it run until another member does not name it any more ([`status`](Self::status)): of
@@ -364,6 +371,12 @@ impl Client {
     #[cfg(feature = "tcp")]
     pub(crate) fn succeed(&self, id: NodeId) -> Completion<()> {
         self.ask(|promise| Call::Local(LocalCall::Succeed(id, promise)))
+    }
+
+    /// Returns the longest TTL of any session or lease in this member's state and log.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn longest_ttl(&self) -> Completion<Duration> {
+        self.ask(|promise| Call::Local(LocalCall::LongestTtl(promise)))
     }
 
     /// The clock by which sessions and guards are measured: it goes on while the machine sleeps,

@@ -64,6 +64,9 @@ pub(crate) enum ChangeError {
     /// The node is not a learner.
     #[error("node {0} is not a learner")]
     NotALearner(NodeId),
+    /// The node is not a voter.
+    #[error("node {0} is not a voter")]
+    NotAVoter(NodeId),
     /// The node is not a member.
     #[error("node {0} is not a member")]
     NotAMember(NodeId),
@@ -222,7 +225,7 @@ impl Consensus {
         }
         self.raw.store().members().check(change)?;
         match change {
-            MembershipChange::Remove(node) if node == self.id => {
+            MembershipChange::Remove(node) | MembershipChange::Demote(node) if node == self.id => {
                 return Err(ChangeError::RemovesLeader);
             }
             MembershipChange::Promote(node) => self.check_caught_up(node)?,
@@ -448,6 +451,7 @@ impl From<Refused> for ChangeError {
         match refused {
             Refused::AlreadyMember(node) => Self::AlreadyMember(node),
             Refused::NotALearner(node) => Self::NotALearner(node),
+            Refused::NotAVoter(node) => Self::NotAVoter(node),
             Refused::NotAMember(node) => Self::NotAMember(node),
             Refused::LastVoter => Self::LastVoter,
             Refused::TooMany => Self::TooMany(MEMBERS_MAX as u64),

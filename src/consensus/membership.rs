@@ -34,7 +34,9 @@ impl Members {
         remove(&mut self.voters, id);
         remove(&mut self.learners, id);
         match change {
-            MembershipChange::AddLearner(_) => insert(&mut self.learners, id),
+            MembershipChange::AddLearner(_) | MembershipChange::Demote(_) => {
+                insert(&mut self.learners, id);
+            }
             MembershipChange::Promote(_) => insert(&mut self.voters, id),
             MembershipChange::Remove(_) => {}
         }
@@ -53,8 +55,11 @@ impl Members {
                 Err(Refused::AlreadyMember(node))
             }
             MembershipChange::Promote(_) if !self.contains(node) => Err(Refused::NotALearner(node)),
+            MembershipChange::Demote(_) if !self.is_voter(node) => Err(Refused::NotAVoter(node)),
             MembershipChange::Remove(_) if !self.contains(node) => Err(Refused::NotAMember(node)),
-            MembershipChange::Remove(_) if self.voters == [node.as_u64()] => {
+            MembershipChange::Demote(_) | MembershipChange::Remove(_)
+                if self.voters == [node.as_u64()] =>
+            {
                 Err(Refused::LastVoter)
             }
             _ => Ok(()),
@@ -98,6 +103,8 @@ pub(crate) enum MembershipChange {
     AddLearner(NodeId),
     /// Promotes a learner to voter.
     Promote(NodeId),
+    /// Demotes a voter to learner. Requires the rules of release 0.3.
+    Demote(NodeId),
     /// Removes a member permanently.
     Remove(NodeId),
 }
@@ -106,20 +113,24 @@ impl MembershipChange {
     /// Returns the affected member.
     pub(crate) fn node(self) -> NodeId {
         match self {
-            Self::AddLearner(node) | Self::Promote(node) | Self::Remove(node) => node,
+            Self::AddLearner(node)
+            | Self::Promote(node)
+            | Self::Demote(node)
+            | Self::Remove(node) => node,
         }
     }
 
     /// Encodes the data of a membership entry. raft parses proposed changes, so the fields match
     /// those of its `ConfChange`.
     pub(crate) fn encode(self, context: Bytes) -> Bytes {
-        let change_type = match self {
-            Self::Promote(_) => ADD_VOTER,
-            Self::Remove(_) => REMOVE,
-            Self::AddLearner(_) => ADD_LEARNER,
+        let (change_type, id) = match self {
+            Self::Promote(_) => (ADD_VOTER, 0),
+            Self::Remove(_) => (REMOVE, 0),
+            Self::AddLearner(_) => (ADD_LEARNER, 0),
+            Self::Demote(_) => (ADD_LEARNER, DEMOTION),
         };
-        let record =
-            proto::ChangeMember { id: 0, change_type, node_id: self.node().as_u64(), context };
+        let node_id = self.node().as_u64();
+        let record = proto::ChangeMember { id, change_type, node_id, context };
         record.encode_to_vec().into()
     }
 
@@ -130,6 +141,7 @@ impl MembershipChange {
         let change = match record.change_type {
             ADD_VOTER => Self::Promote(node),
             REMOVE => Self::Remove(node),
+            ADD_LEARNER if record.id == DEMOTION => Self::Demote(node),
             ADD_LEARNER => Self::AddLearner(node),
             _ => return None,
         };
@@ -154,6 +166,7 @@ pub(crate) struct AppliedChange {
 pub(super) enum Refused {
     AlreadyMember(NodeId),
     NotALearner(NodeId),
+    NotAVoter(NodeId),
     NotAMember(NodeId),
     LastVoter,
     TooMany,
@@ -175,3 +188,6 @@ fn remove(ids: &mut Vec<u64>, id: u64) {
 const ADD_VOTER: i32 = 0;
 const REMOVE: i32 = 1;
 const ADD_LEARNER: i32 = 2;
+/// The `id` that marks an `ADD_LEARNER` as a demotion. Without it, a repeated request to add a
+/// learner would demote that member after its promotion.
+const DEMOTION: u64 = 1;

@@ -508,14 +508,19 @@ impl Consensus {
         }
         let mut record = ConfChange { node_id: change.node().as_u64(), ..ConfChange::default() };
         record.set_change_type(match change {
-            MembershipChange::AddLearner(_) => ConfChangeType::AddLearnerNode,
+            MembershipChange::AddLearner(_) | MembershipChange::Demote(_) => {
+                ConfChangeType::AddLearnerNode
+            }
             MembershipChange::Promote(_) => ConfChangeType::AddNode,
             MembershipChange::Remove(_) => ConfChangeType::RemoveNode,
         });
         let removed_self = change == MembershipChange::Remove(self.id);
+        // A member can win an election between the proposal of its demotion and the commit.
+        let demoted_self =
+            change == MembershipChange::Demote(self.id) && self.role() != Role::Follower;
         let told = self.call("apply_conf_change", |raw| {
             // Step down first: raft panics if the leader is not a member (C5).
-            if removed_self {
+            if removed_self || demoted_self {
                 let term = raw.raft.term;
                 raw.raft.become_follower(term, raft::INVALID_ID);
             }

@@ -137,6 +137,15 @@ impl Consensus {
         self.raw.store().entry(index)
     }
 
+    /// Returns the payloads of the command entries after `index`, committed or not.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn commands_after(&self, index: u64) -> Vec<bytes::Bytes> {
+        let context = raft::GetEntriesContext::empty(false);
+        let entries = self.raw.raft.raft_log.entries(index + 1, None, context).unwrap_or_default();
+        let entries = entries.into_iter().map(super::convert::entry_from_raft);
+        entries.filter(|it| it.kind == crate::wire::EntryKind::Normal).map(|it| it.data).collect()
+    }
+
     /// Returns the term of an entry in memory, or of the entry just before the first.
     pub(crate) fn term_at(&self, index: u64) -> Option<u64> {
         let log = &self.raw.raft.raft_log;

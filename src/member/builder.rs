@@ -1,8 +1,8 @@
-//! What an instance needs to be told, and why it does not start.
+//! The options of an instance, and its startup.
 
 use std::{
     collections::BTreeSet,
-    fmt, io,
+    fmt,
     path::PathBuf,
     sync::{Arc, atomic::AtomicBool},
     thread,
@@ -12,26 +12,25 @@ use std::{
 use crossbeam_channel::Sender;
 use parking_lot::Mutex;
 use slog::Logger;
-use thiserror::Error;
 
 use super::{
-    Member, Running,
+    Member, MemberError, Running,
+    controller::Controller,
+    data_dir::DataDir,
     instance::Instance,
-    runtime::{News, Runtime},
-    steward::{Setup, Steward},
-    store::Store,
+    runtime::{Runtime, Signal},
+    settings::{Settings, node_id},
 };
 use crate::{
-    config::{Config, ConfigBuilder, ConfigError, default_logger},
+    config::{Config, ConfigBuilder, default_logger},
     driver::{Driver, Host, HostError, Inbox, Seat, SystemClock, Vacancy},
-    id::{ClusterId, NodeId},
-    node::Ended,
+    id::ClusterId,
     service::Service,
-    tcp::{ClusterSecret, Reception, TcpError, TcpHandle, TcpOptions, TcpTransport, is_address},
-    wal::{OsFs, WalError},
+    tcp::{ClusterSecret, Reception, TcpHandle, TcpOptions, TcpTransport, is_address},
+    wal::OsFs,
 };
 
-/// Collects what an instance needs to be told: the same on every one, in every start.
+/// The options of a [`Member`]. Use the same ones on every instance, and for every start.
 #[must_use = "nothing runs until `start` is called"]
 pub struct Builder {
     cluster: String,
@@ -67,41 +66,48 @@ impl Builder {
         }
     }
 
-    /// The directory of this instance; it is made if it is not there. An instance whose directory
-    /// is lost joins anew.
+    /// Sets the data directory, which is created if necessary. An instance that has lost its
+    /// directory rejoins the cluster.
     pub fn data(mut self, dir: impl Into<PathBuf>) -> Self {
         self.data = dir.into();
         self
     }
 
-    /// Where the instance listens for the others, as `host:port`: `0.0.0.0:7001` for any address.
+    /// Sets the `host:port` to listen on, such as `0.0.0.0:7001` for all interfaces.
     pub fn listen(mut self, address: impl ToString) -> Self {
         self.listen = address.to_string();
         self
     }
 
-    /// Where the others reach this instance, as `host:port`, if that is neither its place among the
-    /// founders nor the listening port at the address that they see.
+    /// Sets the `host:port` at which other instances reach this one.
+    ///
+    /// This is needed only if the port is remapped, or if the address is neither a founder address,
+    /// the listening address, nor the source address of this instance's connections.
     pub fn advertise(mut self, address: impl ToString) -> Self {
-        self.advertise = Some(place(&address));
+        self.advertise = Some(normalize(&address));
         self
     }
 
-    /// The places (`host:port`) of the instances that vote and found the cluster together, 1 to 7
-    /// of them, best 3 or 5.
+    /// Sets the addresses (`host:port`) of the instances that bootstrap the cluster and vote: one
+    /// to seven, usually three or five.
+    ///
+    /// For a sole founder, port 0 stands for the port that this instance listens on.
+    #[doc(alias = "voters", alias = "initial_cluster")]
     pub fn founders<T: ToString>(mut self, places: impl IntoIterator<Item = T>) -> Self {
-        self.founders = places.into_iter().map(|it| place(&it)).collect();
+        self.founders = places.into_iter().map(|it| normalize(&it)).collect();
         self
     }
 
-    /// Further addresses where members of the cluster may answer. One name may stand for many.
+    /// Sets further addresses at which to look for members. A name may resolve to several of them.
     pub fn seeds<T: ToString>(mut self, addresses: impl IntoIterator<Item = T>) -> Self {
-        self.seeds = addresses.into_iter().map(|it| place(&it)).collect();
+        self.seeds = addresses.into_iter().map(|it| normalize(&it)).collect();
         self
     }
 
-    /// Whether the only founder begins without listening for 5 s first, in case its cluster lives
-    /// already: for tests. One that has lost its disk founds a second cluster then. Default: false.
+    /// Lets empty founders bootstrap without first listening for an existing cluster, which takes
+    /// 1.5 s, or 5 s for a sole founder. Default: false.
+    ///
+    /// Use this only in tests: founders that have lost their disks then start a second cluster.
     pub fn found_at_once(mut self, at_once: bool) -> Self {
         self.found_at_once = at_once;
         self
@@ -175,29 +181,33 @@ impl Builder {
         self
     }
 
-    /// Starts the instance. It returns at once: the cluster may need others to be there, and
-    /// [`Member::waiting`] says whom.
+    /// Starts the instance. Returns without waiting for the cluster; see [`Member::waiting`].
     ///
     /// # Errors
     ///
-    /// What is wrong with the options, the port or the directory, and the remedy.
+    /// Fails if an option is invalid, or the port or the data directory cannot be used. A damaged
+    /// store is an error only if there is no other member to replace it from.
     pub fn start(self) -> Result<Member, MemberError> {
         self.check()?;
         let cluster = ClusterId::named(&self.cluster);
-        let nonce = u64::from_le_bytes(random()?[..8].try_into().expect("of 16 bytes"));
-        // Until it has an id, nobody knows it by this one.
-        let stranger = NodeId::new(nonce >> 2 | 1).expect("62 bits, and not 0");
+        let nonce = u64::from_le_bytes(random()?[..8].try_into().expect("it has 16 bytes"));
+        // The transport needs an id before the instance has one.
+        let temporary_id = node_id(&random()?);
         let inbox = Inbox::new();
         let mut options = self.transport.clone();
         options.logger = self.logger.clone();
         let socket =
-            TcpTransport::bind_with(stranger, cluster, &*self.listen, inbox.clone(), options)?;
-        let (transport, seat) = (socket.handle(), Seat::new(inbox));
+            TcpTransport::bind_with(temporary_id, cluster, &*self.listen, inbox.clone(), options)?;
+        let transport = socket.handle();
+        let seat = Seat::new(inbox);
         let (clock, client) = (seat.clock, seat.client());
         let mut instance = self.instance(nonce, &transport, &seat);
-        // First, so that nobody hears from a member that it is empty.
-        let first = instance.begin(clock.now().mono)?;
-        let joining = (self.configure)(Config::joining(cluster, stranger)).build()?;
+        let controller = Arc::clone(&instance.controller);
+        let (signals, received) = crossbeam_channel::bounded(1);
+        transport.receive(reception(&controller, clock, signals.clone()));
+        let first = instance.start(clock.now().mono)?;
+
+        let joining = (self.configure)(Config::joining(cluster, temporary_id)).build()?;
         let vacancy = Vacancy::new(joining, Arc::clone(&instance.waiting));
         let vacancy = vacancy.map_err(HostError::from)?;
         let (driver, hosts) =
@@ -205,47 +215,59 @@ impl Builder {
         if let Some(host) = first {
             hosts.put(host).map_err(MemberError::Thread)?;
         }
-        let (news, arrived) = crossbeam_channel::bounded(NEWS_MAX);
-        let steward = Arc::clone(&instance.steward);
-        transport.receive(reception(&steward, clock, news.clone()));
         transport.move_to(hosts.sockets()).map_err(MemberError::Thread)?;
         let runtime = Runtime { instance, hosts, transport: transport.clone(), clock };
-        let thread = thread::Builder::new().name(format!("quorate-{}-steward", self.cluster));
-        let wake = news.clone();
-        let thread =
-            thread.spawn(move || runtime.run(&arrived, wake)).map_err(MemberError::Thread)?;
-        let running = Mutex::new(Some(Running { thread, driver, socket }));
-        let service = Service::with_ttl(client.clone(), self.session_ttl);
-        let (leaves, is_back) = (self.leaves, AtomicBool::new(false));
-        Ok(Member { client, service, clock, steward, transport, news, leaves, is_back, running })
+        let wake = signals.clone();
+        let thread = thread::Builder::new()
+            .name(format!("quorate-{}-controller", self.cluster))
+            .spawn(move || runtime.run(&received, wake))
+            .map_err(MemberError::Thread)?;
+        let member = Member {
+            service: Service::with_ttl(client.clone(), self.session_ttl),
+            client,
+            clock,
+            controller,
+            transport,
+            signals,
+            leaves: self.leaves,
+            is_back: AtomicBool::new(false),
+            running: Mutex::new(Some(Running { thread, driver, socket })),
+        };
+        member.wake();
+        Ok(member)
     }
 
     fn instance(&self, nonce: u64, transport: &TcpHandle, seat: &Seat) -> Instance {
-        let setup = Setup {
+        let listen = transport.local_addr();
+        let with_port = |address: &String| match host_without_port(address) {
+            Some(host) => format!("{host}:{}", listen.port()),
+            None => address.clone(),
+        };
+        let settings = Settings {
             cluster: self.cluster.clone(),
-            founders: self.founders.clone(),
+            founders: self.founders.iter().map(with_port).collect(),
             seeds: self.seeds.clone(),
             found_at_once: self.found_at_once,
-            advertise: self.advertise.clone(),
-            port: transport.local_addr().port(),
+            advertise: self.advertise.as_ref().map(with_port),
+            listen,
+            session_ttl: self.session_ttl,
             nonce,
         };
-        let steward = Steward::new(setup, seat.clock.now().mono);
-        let store = Store {
+        let dir = DataDir {
             fs: Arc::new(OsFs),
-            dir: self.data.clone(),
+            path: self.data.clone(),
             cluster: ClusterId::named(&self.cluster),
-            draw: Box::new(|| random().map_err(|error| error.to_string())),
+            random: Box::new(|| random().map_err(|error| error.to_string())),
         };
         let (change, logger) = (Arc::clone(&self.configure), self.logger.clone());
-        let configure = move |config: ConfigBuilder| change(config.logger(logger.clone()));
-        let (line, host_seat) = (transport.clone(), seat.clone());
-        let make_host = move |config: Config, log, restored| {
-            line.set_id(config.id());
-            Host::on_seat(config, log, restored, line.line(), &host_seat)
-        };
-        let logger = self.logger.clone();
-        Instance::new(steward, seat.client(), store, configure, make_host, logger)
+        let configure = Box::new(move |config: ConfigBuilder| change(config.logger(logger.clone())));
+        let (transport, host_seat) = (transport.clone(), seat.clone());
+        let make_host = Box::new(move |config: Config, log, restored| {
+            transport.set_id(config.id());
+            Host::on_seat(config, log, restored, transport.line(), &host_seat)
+        });
+        let controller = Controller::new(settings);
+        Instance::new(controller, seat.client(), dir, configure, make_host, self.logger.clone())
     }
 
     fn check(&self) -> Result<(), MemberError> {
@@ -256,13 +278,13 @@ impl Builder {
         if self.data.as_os_str().is_empty() {
             return Err(MemberError::NoDirectory);
         }
-        if self.founders.is_empty() && self.seeds.is_empty() {
-            return Err(MemberError::NobodyNamed);
-        }
-        match self.founders.len() {
-            actual if actual > FOUNDERS_MAX => {
+        let without_port = self.founders.iter().find(|it| host_without_port(it).is_some());
+        match (self.founders.len(), without_port) {
+            (0, _) if self.seeds.is_empty() => Err(MemberError::NobodyNamed),
+            (actual, _) if actual > FOUNDERS_MAX => {
                 Err(MemberError::TooManyFounders { actual, max: FOUNDERS_MAX })
             }
+            (2.., Some(address)) => Err(MemberError::FounderPort { address: address.clone() }),
             _ => Ok(()),
         }
     }
@@ -280,22 +302,27 @@ impl fmt::Debug for Builder {
     }
 }
 
-/// A place as people type it: names of hosts are the same in capitals.
-pub(super) fn place(text: &impl ToString) -> String {
-    text.to_string().trim().to_lowercase()
+/// Normalizes an address for comparison. Host names are case-insensitive.
+pub(super) fn normalize(address: &impl ToString) -> String {
+    address.to_string().trim().to_lowercase()
 }
 
-/// Questions, and answers to its own, go to the steward on the thread of the sockets.
-fn reception(steward: &Arc<Mutex<Steward>>, clock: SystemClock, news: Sender<News>) -> Reception {
-    let (asked, told) = (Arc::clone(steward), Arc::clone(steward));
+/// Returns the host of an address whose port is 0.
+fn host_without_port(address: &str) -> Option<&str> {
+    address.rsplit_once(':').filter(|(_, port)| port.parse() == Ok(0_u16)).map(|it| it.0)
+}
+
+/// Passes probes and their results to the controller, on the thread that serves the sockets.
+fn reception(controller: &Arc<Mutex<Controller>>, clock: SystemClock, signals: Sender<Signal>) -> Reception {
+    let (responder, prober) = (Arc::clone(controller), Arc::clone(controller));
     Reception {
-        answer: Box::new(move |from, question| {
-            asked.lock().answer(from, question, clock.now().mono)
+        answer: Box::new(move |source, request| {
+            responder.lock().respond(source, request, clock.now().mono)
         }),
-        hear: Box::new(move |address, answer| {
-            told.lock().hear(address, answer, clock.now().mono);
-            // It looks soon, whatever comes.
-            let _ = news.try_send(News::Heard);
+        hear: Box::new(move |address, result| {
+            prober.lock().probe_finished(address, result, clock.now().mono);
+            // A full channel already has a signal.
+            let _ = signals.try_send(Signal::Wake);
         }),
     }
 }
@@ -307,69 +334,5 @@ fn random() -> Result<[u8; 16], MemberError> {
     Ok(bytes)
 }
 
-/// Why an instance does not start, or has ended.
-#[derive(Debug, Error)]
-#[non_exhaustive]
-pub enum MemberError {
-    /// Something is no address.
-    #[error("`{text}` is no address: write `host:port`, with a port from 0 to 65535")]
-    Place {
-        /// What was given.
-        text: String,
-    },
-    /// Nobody says where the data goes.
-    #[error("the instance needs a directory: name it with `data`")]
-    NoDirectory,
-    /// Nobody says where the others are.
-    #[error(
-        "an instance needs to know where the others are: name those that vote with `founders`, the \
-         same on every instance"
-    )]
-    NobodyNamed,
-    /// Too many are to vote.
-    #[error(
-        "{actual} founders are named, and at most {max} may vote: name three or five; all others \
-         join by themselves"
-    )]
-    TooManyFounders {
-        /// As many were named.
-        actual: usize,
-        /// As many are possible.
-        max: usize,
-    },
-    /// The port or an option of the connections cannot be used.
-    #[error(transparent)]
-    Transport(#[from] TcpError),
-    /// The directory cannot be used.
-    #[error(transparent)]
-    Store(#[from] WalError),
-    /// What the directory holds does not fit.
-    #[error(transparent)]
-    Host(#[from] HostError),
-    /// The configuration is not possible.
-    #[error(transparent)]
-    Config(#[from] ConfigError),
-    /// The system has no thread or no descriptor left.
-    #[error("the system gives no thread or no descriptor: {0}")]
-    Thread(#[source] io::Error),
-    /// The system gives no random bytes.
-    #[error("the system gives no random bytes: {why}")]
-    NoRandomness {
-        /// What it says.
-        why: String,
-    },
-    /// The node has ended, and cannot go on by itself.
-    #[error(transparent)]
-    Ended(#[from] Ended),
-    /// The cluster cannot do without this instance yet.
-    #[error(
-        "nobody has taken the vote of this instance, so it stays a member, which is down: start \
-         it again, or start another one at its place"
-    )]
-    StillNeeded,
-}
-
-/// More voters make every write slower, and hardly safer.
+/// More voters slow down every write, and add little safety.
 const FOUNDERS_MAX: usize = 7;
-/// One is enough to make the thread look.
-const NEWS_MAX: usize = 1;

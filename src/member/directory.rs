@@ -1,110 +1,206 @@
-//! Where the members are, as far as an instance has heard. What the newest opening of a store says
-//! counts, whoever tells of it.
+//! The addresses of the members, and the `MEMBERS` file that keeps them across restarts.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fmt::Write as _, iter, time::Duration};
 
-use crate::id::NodeId;
+use crate::{
+    id::{Lineage, NodeId},
+    tcp::is_address,
+};
 
-/// Where an instance is reached.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Place {
-    /// `host:port`.
-    pub(crate) address: String,
-    /// How often its store was opened.
-    pub(crate) opening: u64,
-    /// It goes for good once somebody has taken its vote.
-    pub(crate) leaves: bool,
+/// The addresses that an instance announces.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct Location {
+    /// The preferred `host:port`.
+    pub(super) address: String,
+    /// Addresses to try if `address` does not lead to the instance.
+    pub(super) alternates: Vec<String>,
+    /// The founder address that the instance claims.
+    pub(super) founder: Option<String>,
+    /// The boot counter of its store, which orders second-hand reports. 0 if it is unknown.
+    pub(super) boot: u64,
+    /// Whether the instance has asked to be removed.
+    pub(super) leaves: bool,
 }
 
+impl Location {
+    pub(super) fn at(address: &str) -> Self {
+        Self { address: address.to_owned(), ..Self::default() }
+    }
+
+    /// Returns all addresses to dial, the preferred one first.
+    pub(super) fn addresses(&self) -> impl Iterator<Item = &String> {
+        iter::once(&self.address).chain(&self.alternates)
+    }
+
+    /// Returns the name by which an operator knows the instance.
+    ///
+    /// A 0.2 instance claims a founder address by announcing it as its address.
+    pub(super) fn name(&self) -> &String {
+        self.founder.as_ref().unwrap_or(&self.address)
+    }
+}
+
+/// The last known location of each member.
 #[derive(Debug, Default)]
 pub(super) struct Directory {
-    places: BTreeMap<NodeId, Place>,
-    /// Grows with each change.
-    pub(super) version: u64,
+    locations: BTreeMap<NodeId, Location>,
+    /// For entries that are not members, the time when that was first noticed.
+    unlisted_since: BTreeMap<NodeId, Duration>,
+    /// The lineage of the cluster that this instance last belonged to.
+    lineage: Option<Lineage>,
+    version: u64,
 }
 
 impl Directory {
-    /// Takes what others tell of a member, if it is newer than what is known.
-    pub(super) fn note(&mut self, id: NodeId, place: Place) {
-        let rank = |it: &Place| (it.opening, it.leaves);
-        if self.places.get(&id).is_none_or(|known| rank(known) < rank(&place)) {
-            self.take(id, place);
+    /// Returns a number that increases with every change.
+    pub(super) fn version(&self) -> u64 {
+        self.version
+    }
+
+    pub(super) fn lineage(&self) -> Option<Lineage> {
+        self.lineage
+    }
+
+    pub(super) fn set_lineage(&mut self, lineage: Lineage) {
+        self.version += u64::from(self.lineage.replace(lineage) != Some(lineage));
+    }
+
+    /// Records a second-hand report, if it is newer than the known location.
+    pub(super) fn merge(&mut self, id: NodeId, location: Location) {
+        let rank = |it: &Location| (it.boot, it.leaves);
+        if self.locations.get(&id).is_none_or(|known| rank(known) < rank(&location)) {
+            self.set(id, location);
         }
     }
 
-    /// Takes what a member says of itself: it may have learned better where it is.
-    pub(super) fn hear(&mut self, id: NodeId, place: Place) {
-        if self.places.get(&id).is_none_or(|known| known.opening <= place.opening) {
-            self.take(id, place);
-        }
-    }
-
-    fn take(&mut self, id: NodeId, place: Place) {
-        let is_whole = !place.address.is_empty() && !place.address.starts_with(':');
-        let is_news = self.places.get(&id) != Some(&place);
-        if is_news && is_whole && self.places.len() < PLACES_MAX {
-            self.places.insert(id, place);
+    /// Replaces the location of `id`, unless the new one has no usable address.
+    pub(super) fn set(&mut self, id: NodeId, mut location: Location) {
+        let is_usable = |it: &String| it.len() <= ADDRESS_BYTES_MAX && is_address(it);
+        location.alternates.retain(is_usable);
+        location.alternates.truncate(ALTERNATES_MAX);
+        location.founder = location.founder.filter(is_usable);
+        let known = self.locations.get(&id);
+        let has_room = known.is_some() || self.locations.len() < LOCATIONS_MAX;
+        if has_room && known != Some(&location) && is_usable(&location.address) {
+            self.locations.insert(id, location);
             self.version += 1;
         }
     }
 
-    pub(super) fn get(&self, id: NodeId) -> Option<&Place> {
-        self.places.get(&id)
+    pub(super) fn get(&self, id: NodeId) -> Option<&Location> {
+        self.locations.get(&id)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (NodeId, &Place)> {
-        self.places.iter().map(|(id, place)| (*id, place))
+    pub(super) fn iter(&self) -> impl Iterator<Item = (NodeId, &Location)> {
+        self.locations.iter().map(|(id, location)| (*id, location))
     }
 
-    pub(super) fn retain(&mut self, mut stays: impl FnMut(NodeId) -> bool) {
-        let before = self.places.len();
-        self.places.retain(|id, _| stays(*id));
-        self.version += u64::from(self.places.len() != before);
+    /// Drops former members. They are kept for a while, so that they learn of their removal.
+    pub(super) fn expire(&mut self, is_member: impl Fn(NodeId) -> bool, now: Duration) {
+        let before = self.locations.len();
+        self.unlisted_since.retain(|id, _| !is_member(*id));
+        let unlisted = &mut self.unlisted_since;
+        self.locations.retain(|id, _| {
+            is_member(*id) || now.saturating_sub(*unlisted.entry(*id).or_insert(now)) < RETENTION
+        });
+        self.unlisted_since.retain(|id, _| self.locations.contains_key(id));
+        self.version += u64::from(self.locations.len() != before);
     }
 
-    /// One line for each, as a file has them.
+    /// Formats the `MEMBERS` file. Release 0.2 reads the first three words of each member's line.
     pub(super) fn to_text(&self) -> String {
-        let line = |(id, it): (&NodeId, &Place)| format!("{id} {} {}\n", it.opening, it.address);
-        self.places.iter().map(line).collect()
+        let mut text = String::new();
+        for (id, location) in &self.locations {
+            // Release 0.2 does not probe an entry with boot 0.
+            let _ = write!(text, "{id} {} {}", location.boot.max(1), location.address);
+            location.founder.iter().for_each(|founder| text.extend([" ", founder]));
+            text.push('\n');
+        }
+        if let Some(lineage) = self.lineage {
+            let _ = writeln!(text, "{}", lineage_line(lineage));
+        }
+        text
     }
 
-    /// Takes the lines that are right: they only say where to look first.
-    pub(super) fn read(&mut self, text: &str) {
+    /// Loads the readable lines of a `MEMBERS` file.
+    ///
+    /// The file may be damaged, so its boot counters are ignored: any report overrides an entry.
+    pub(super) fn load(&mut self, text: &str) {
         for line in text.lines() {
-            let mut words = line.split(' ');
-            let mut number = || words.next()?.parse::<u64>().ok();
-            let (id, opening) = (number().and_then(NodeId::new), number());
-            if let (Some(id), Some(opening), Some(address)) = (id, opening, words.next()) {
-                self.note(id, Place { address: address.to_owned(), opening, leaves: false });
+            match line.split(' ').collect::<Vec<_>>()[..] {
+                ["lineage", hex, _] => {
+                    self.lineage = Lineage::from_hex(hex).filter(|it| lineage_line(*it) == line);
+                }
+                [id, _, address, ref founder @ ..] => {
+                    let founder = founder.first().map(|it| (*it).to_owned());
+                    if let Some(id) = id.parse().ok().and_then(NodeId::new) {
+                        self.set(id, Location { founder, ..Location::at(address) });
+                    }
+                }
+                _ => {}
             }
         }
     }
 }
 
-/// More than a cluster has members.
-pub(super) const PLACES_MAX: usize = 256;
+/// A wrong lineage would block the repair of a damaged store, so its line has a checksum.
+fn lineage_line(lineage: Lineage) -> String {
+    format!("lineage {lineage} {:08x}", crc32c::crc32c(lineage.as_bytes()))
+}
+
+/// Four times the maximum number of members.
+pub(super) const LOCATIONS_MAX: usize = 256;
+pub(super) const ALTERNATES_MAX: usize = 3;
+/// The longest DNS name, and a port.
+const ADDRESS_BYTES_MAX: usize = 260;
+/// The time for which a former member is still dialed.
+const RETENTION: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn id(number: u64) -> NodeId {
+        NodeId::new(number).expect("not 0")
+    }
+
+    fn location(address: &str, boot: u64) -> Location {
+        Location { boot, ..Location::at(address) }
+    }
+
     #[test]
-    fn the_newest_opening_says_where_a_member_is() {
-        let id = |n| NodeId::new(n).expect("not 0");
-        let place =
-            |address: &str, opening| Place { address: address.to_owned(), opening, leaves: false };
+    fn a_report_from_a_later_boot_wins() {
         let mut directory = Directory::default();
-        directory.note(id(1), place("a:1", 2));
-        directory.note(id(1), place("b:1", 1));
-        directory.note(id(1), place("c:1", 2));
-        assert_eq!(directory.get(id(1)), Some(&place("a:1", 2)));
-        directory.note(id(1), place("b:1", 3));
-        directory.hear(id(1), place("d:1", 3));
-        directory.hear(id(1), place("a:1", 2));
-        assert_eq!(directory.get(id(1)), Some(&place("d:1", 3)));
-        directory.note(id(2), place("[::1]:2", 7));
-        let mut read = Directory::default();
-        read.read(&format!("0 1 x:1\nrubbish\n{}9 9", directory.to_text()));
-        assert!(read.iter().eq(directory.iter()), "{read:?}");
+        directory.merge(id(1), location("a:1", 2));
+        directory.merge(id(1), location("b:1", 1));
+        directory.merge(id(1), location("c:1", 2));
+        assert_eq!(directory.get(id(1)), Some(&location("a:1", 2)));
+        directory.merge(id(1), location("b:1", 3));
+        directory.merge(id(1), location("not an address", 4));
+        assert_eq!(directory.get(id(1)), Some(&location("b:1", 3)));
+    }
+
+    #[test]
+    fn no_flipped_bit_in_the_file_outranks_a_report() {
+        let lineage = Lineage::from_bytes([7; 16]);
+        let mut directory = Directory::default();
+        let founder = Some("a:1".to_owned());
+        directory.set(id(1), Location { founder, ..location("[::1]:2", 1) });
+        directory.set_lineage(lineage);
+        let text = directory.to_text();
+        assert!(text.starts_with("1 1 [::1]:2 a:1\n"), "0.2 reads the first three words: {text}");
+        let mut intact = Directory::default();
+        intact.load(&text);
+        assert_eq!(intact.to_text(), text);
+
+        for bit in 0..text.len() * 8 {
+            let mut bytes = text.clone().into_bytes();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            let mut loaded = Directory::default();
+            loaded.load(&String::from_utf8_lossy(&bytes));
+            assert!(loaded.lineage().is_none_or(|it| it == lineage), "bit {bit}");
+            loaded.merge(id(1), location("moved:1", 2));
+            assert_eq!(loaded.get(id(1)), Some(&location("moved:1", 2)), "bit {bit}");
+        }
     }
 }

@@ -1,27 +1,31 @@
-//! What a probe asks an instance.
+//! Liveness, readiness and pre-stop probes.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
-use super::Member;
+use super::{Member, reserved::ReservedZnodes};
 use crate::{
-    client::Error,
-    node::{Status, Waiting},
-    op::{CreateMode, OpError},
+    client::{Completion, Error},
+    id::NodeId,
+    node::{Consistency, Status},
+    op::{Check, CreateMode, Guard, Lifetime, Op, Relation, Txn, reserved},
     path::Path,
 };
 
-/// How an instance is, for whoever restarts it or sends it work. Each `Err` is the reason.
+/// The liveness and readiness of an instance. Each `Err` holds the reason.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Health {
-    /// For a liveness probe: if it is not, start the process again.
+    /// For a liveness probe. If this fails, restart the process.
     pub alive: Result<(), String>,
-    /// For a readiness probe: it belongs to its cluster, has caught up, and hears a leader.
+    /// For a readiness probe: the instance is a member, has caught up, and can reach the leader.
     pub ready: Result<(), String>,
+    /// Problems that need an operator but do not affect the probes, such as another cluster with
+    /// the same name, or voters that differ from the founders. Each is also logged.
+    pub warnings: Vec<String>,
 }
 
 impl Member {
-    /// Returns the liveness and readiness of this member. Blocks for at most 1 s, or for 3 s the
+    /// Returns the liveness and readiness of this member. Blocks for at most 1 s, or for 2 s the
     /// first time that the member is ready.
     ///
     /// ```no_run
@@ -31,135 +35,141 @@ impl Member {
     /// # }
     /// ```
     pub fn health(&self) -> Health {
-        let answer = self.client().status().wait_timeout(PATIENCE);
-        let status = match answer {
-            Some(Ok(status)) => status,
-            Some(Err(error)) => {
-                let why = self.waiting().unwrap_or_else(|| error.to_string());
-                return Health { alive: Err(why.clone()), ready: Err(why) };
-            }
-            None => {
-                let why = "the node does not answer".to_owned();
-                return Health { alive: Err(why.clone()), ready: Err(why) };
-            }
+        let warnings = self.controller.lock().report().warnings.clone();
+        let status = match self.status() {
+            Ok(status) => status,
+            Err(reason) => return Health { alive: Err(reason.clone()), ready: Err(reason), warnings },
         };
         let ready = self.readiness(&status);
         if ready.is_ok() && !self.is_back.swap(true, Ordering::Relaxed) {
-            self.give_back(&status.id.to_string());
+            self.release_permission(status.id);
         }
-        Health { alive: Ok(()), ready }
+        Health { alive: Ok(()), ready, warnings }
     }
 
-    /// Whoever has stopped by permission is back, so that the next one need not wait for its end.
-    fn give_back(&self, own: &str) {
-        let who = self.get(STOPPING).wait_timeout(PATIENCE);
-        if matches!(who, Some(Ok(Some(who))) if who == own.as_bytes()) {
-            let _ = self.delete(STOPPING).wait_timeout(PATIENCE);
-        }
-    }
-
-    /// For a pre-stop probe: whether the cluster works on without this instance. It allows one
-    /// instance at a time to stop: of three that ask together one hears yes, and the others are
-    /// told who may, and ask again. The permission ends after a minute, or when the instance is
-    /// back and its [`health`](Self::health) is ready.
+    /// Checks that the cluster keeps its quorum without this instance. For a pre-stop probe.
+    ///
+    /// Only one voter at a time gets permission to stop. The permission ends after a minute, or
+    /// when the instance has restarted and its [`health`](Self::health) is ready. Learners may
+    /// always stop. Usually returns within milliseconds, and at the latest after 6 s.
     ///
     /// # Errors
     ///
-    /// Why not now. Takes three seconds at most.
+    /// Returns the reason why the instance should not stop yet. Retry later.
     pub fn may_stop(&self) -> Result<(), String> {
-        let status = self.client.status().wait_timeout(PATIENCE);
-        let Some(Ok(status)) = status else { return Err("the node does not answer".to_owned()) };
+        let status = self.status()?;
         if !status.members.get(&status.id).is_some_and(|it| it.voter) {
             return Ok(());
         }
         self.is_back.store(true, Ordering::Relaxed);
-        self.claim(&status.id.to_string())?;
-        let others = self.others_suffice(&status);
-        if others.is_err() {
-            // It ends by itself, too.
-            let _ = self.delete(STOPPING).wait_timeout(PATIENCE);
-        }
-        others
+        self.acquire_permission(status.id)?;
+        self.check_quorum_without_self(&status).inspect_err(|_| self.release_permission(status.id))
     }
 
-    /// Takes the one permission that there is, or has it.
-    fn claim(&self, own: &str) -> Result<(), String> {
-        let failed = |error: Error| format!("the cluster does not answer: {error}");
-        let late = || "the cluster does not answer in time".to_owned();
-        let path = Path::new(STOPPING).map_err(|error| error.to_string())?;
-        let parent = path.parent().ok_or_else(late)?;
-        // It is there from the second time on.
-        let _ = self.client.create(&parent, "", CreateMode::Persistent).wait_timeout(PATIENCE);
-        let mode = CreateMode::Ttl(PERMISSION);
-        let made = self.client.create(&path, own.to_owned(), mode).wait_timeout(PATIENCE);
-        match made.ok_or_else(late)? {
-            Ok(_) => Ok(()),
-            Err(error) if matches!(error.op(), Some(OpError::NodeExists { .. })) => {
-                let who = self.get(STOPPING).wait_timeout(PATIENCE).ok_or_else(late)?;
-                match who.map_err(failed)? {
-                    Some(who) if who == own.as_bytes() => Ok(()),
-                    Some(who) => {
-                        let who = String::from_utf8_lossy(&who).into_owned();
-                        Err(format!("member {who} may stop now, and one does at a time: ask again"))
-                    }
-                    None => Err("ask again".to_owned()),
-                }
-            }
-            Err(error) => Err(failed(error)),
-        }
-    }
-
-    /// Whether the voters that are up and have caught up are a majority without this one, as the
-    /// leader says.
-    fn others_suffice(&self, status: &Status) -> Result<(), String> {
-        let voters: Vec<_> =
-            status.members.iter().filter(|it| it.1.voter).map(|it| *it.0).collect();
-        let since = self.clock.now().mono;
-        self.steward.lock().ask_all();
-        while self.clock.now().mono - since < PATIENCE {
-            let synced = self.steward.lock().synced(since);
-            if let Some(synced) = synced {
-                let is_up = |id: &&crate::NodeId| **id != status.id && synced.contains(id);
-                let up = voters.iter().filter(is_up).count();
-                return match up * 2 > voters.len() {
-                    true => Ok(()),
-                    false => Err(format!(
-                        "only {up} of {} voters are up without this instance, which is no \
-                         majority: start what is down first",
-                        voters.len()
-                    )),
-                };
-            }
-            std::thread::park_timeout(LOOK);
-        }
-        Err("no leader says which voters are up: ask again".to_owned())
+    fn status(&self) -> Result<Status, String> {
+        let result = self.client.status().wait_timeout(TIMEOUT).ok_or("the node is unresponsive")?;
+        result.map_err(|error| self.waiting().unwrap_or_else(|| error.to_string()))
     }
 
     fn readiness(&self, status: &Status) -> Result<(), String> {
-        let reason = |waiting: &Waiting| self.waiting().unwrap_or_else(|| waiting.to_string());
         if let Some(waiting) = &status.waiting {
-            return Err(reason(waiting));
+            return Err(self.waiting().unwrap_or_else(|| waiting.to_string()));
         }
         if !status.belongs {
             return Err("the instance is not a member yet".to_owned());
         }
         if status.leader.is_none() {
-            return Err("no leader is known: an election takes a second or so".to_owned());
+            return Err("no leader is known: an election usually takes about a second".to_owned());
         }
         let behind = status.commit.saturating_sub(status.applied);
         if behind > LAG_MAX {
-            return Err(format!("the instance is {behind} entries behind, and catches up"));
+            return Err(format!("the instance is catching up, and is {behind} entries behind"));
+        }
+        let peers = self.transport.status().peers;
+        let is_connected = |id: NodeId| peers.iter().any(|it| it.peer == id && it.connected);
+        if status.leader.is_some_and(|id| id != status.id && !is_connected(id)) {
+            return Err(self.waiting().unwrap_or_else(|| "cannot connect to the leader".to_owned()));
         }
         Ok(())
     }
+
+    fn acquire_permission(&self, id: NodeId) -> Result<(), String> {
+        let znodes = ReservedZnodes::new(&self.client);
+        let own = id.to_string();
+        create(znodes.create(reserved::ROOT, "", CreateMode::Persistent))?;
+        if create(znodes.create(reserved::STOPPING, &own, CreateMode::Ttl(PERMISSION)))? {
+            return Ok(());
+        }
+        let read = znodes.client().get(&stopping(), Consistency::Linearizable);
+        let (holder, stat) = wait(read)?.map_err(|error| format!("retry: {error}"))?;
+        // A client of a 0.2 member could create a znode there that never expires.
+        if stat.lifetime != Lifetime::Ttl(PERMISSION) || stat.children > 0 {
+            let unchanged = Guard { path: stopping(), check: Check::Czxid(stat.czxid) };
+            let _ = wait(znodes.txn(Txn::new(Op::DeleteTree { path: stopping() }).guard(unchanged)));
+            return Err(format!("{} was not written by a member: retry", reserved::STOPPING));
+        }
+        if holder == own.as_bytes() {
+            return Ok(());
+        }
+        let holder = String::from_utf8_lossy(&holder);
+        Err(format!("member {holder} has permission to stop, and only one may at a time: retry"))
+    }
+
+    /// Releases the permission if this member has it. If that fails, the permission expires.
+    fn release_permission(&self, id: NodeId) {
+        let check = Check::Value { is: Relation::Equal, to: id.to_string().into() };
+        let delete = Txn::new(Op::Delete { path: stopping(), version: None });
+        let delete = delete.guard(Guard { path: stopping(), check });
+        let _ = wait(ReservedZnodes::new(&self.client).txn(delete));
+    }
+
+    /// Asks the leader whether the other voters that have caught up are a quorum.
+    fn check_quorum_without_self(&self, status: &Status) -> Result<(), String> {
+        let since = self.clock.now().mono;
+        self.controller.lock().refresh();
+        self.wake();
+        let synced = loop {
+            if let Some(synced) = self.controller.lock().synced(since) {
+                break synced;
+            }
+            if self.clock.now().mono >= since + TIMEOUT {
+                return Err("the leader has not reported which voters are up: retry".to_owned());
+            }
+            std::thread::park_timeout(POLL_INTERVAL);
+        };
+        let voters = status.members.iter().filter(|it| it.1.voter).map(|it| *it.0);
+        let up = voters.clone().filter(|id| *id != status.id && synced.contains(id)).count();
+        let voters = voters.count();
+        if up * 2 > voters {
+            return Ok(());
+        }
+        Err(format!(
+            "only {up} of {voters} voters would remain, which is not a majority: start the ones \
+             that are down first"
+        ))
+    }
 }
 
-/// How long a probe waits for the node.
-const PATIENCE: Duration = Duration::from_secs(1);
-/// How often it is looked for an answer.
-const LOOK: Duration = Duration::from_millis(10);
-/// Who may stop: there for as long as that holds.
-const STOPPING: &str = "/quorate/stopping";
+fn stopping() -> Path {
+    Path::new(reserved::STOPPING).expect("the constant is a valid path")
+}
+
+fn wait<T>(mut call: Completion<T>) -> Result<Result<T, Error>, String> {
+    call.wait_timeout(TIMEOUT).ok_or_else(|| format!("the cluster did not respond within {TIMEOUT:?}"))
+}
+
+/// Waits for the creation of a znode. Returns `false` if it already existed.
+fn create<T>(call: Completion<T>) -> Result<bool, String> {
+    match wait(call)? {
+        Ok(_) => Ok(true),
+        Err(error) if ReservedZnodes::already_exists(&error) => Ok(false),
+        Err(error) => Err(format!("cannot record the permission to stop: {error}")),
+    }
+}
+
+/// The time for which a probe waits for each response.
+const TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const PERMISSION: Duration = Duration::from_secs(60);
-/// Entries that an instance may have yet to apply.
+/// The number of committed entries that a ready instance may still have to apply.
 const LAG_MAX: u64 = 1_000;

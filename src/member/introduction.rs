@@ -1,149 +1,240 @@
-//! What instances say of themselves when they ask and when they answer: a pure codec.
+//! The message that instances exchange in a probe, in both directions, and its encoding.
 
 use std::collections::BTreeSet;
 
 use bytes::BytesMut;
 use prost::Message as _;
 
-use super::directory::{PLACES_MAX, Place};
-use crate::{id::NodeId, proto, record::put_delimited, tcp::TALK_BYTES_MAX};
+use super::directory::{LOCATIONS_MAX, Location};
+use crate::{
+    id::{Lineage, NodeId},
+    proto,
+    record::put_delimited,
+    tcp::TALK_BYTES_MAX,
+};
 
-/// How far an instance has come.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Stage {
-    /// It looks for its cluster, and has founded none.
-    Seeks = 1,
-    /// It founds one with others, and nothing is decided yet.
-    Founds = 2,
-    /// It waits to be added.
-    Joins = 3,
-    /// It is a member.
-    Belongs = 4,
+/// The part of an instance's lifecycle that its peers see.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) enum Stage {
+    /// It has no data, and may bootstrap a cluster.
+    #[default]
+    Empty = 1,
+    /// It is bootstrapping a cluster with the other founders.
+    Bootstrapping = 2,
+    /// It will only join an existing cluster.
+    Joining = 3,
+    /// It has the data of a member.
+    Member = 4,
 }
 
-/// Who asks, or answers.
+/// An instance's description of itself and of its cluster.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct Introduction {
+    /// Identifies the process, so that an instance recognizes a probe of itself.
+    pub(super) nonce: u64,
+    pub(super) stage: Stage,
+    /// `None` while it runs no node.
+    pub(super) id: Option<NodeId>,
+    /// The address is empty until it is known, and has only a port until its host is.
+    pub(super) location: Location,
+    pub(super) founders: BTreeSet<String>,
+    /// In a response, the source address of the request.
+    pub(super) seen: String,
+    /// The lineage of its cluster, or of the one that it asks to join. 0.2 does not send it.
+    pub(super) lineage: Option<Lineage>,
+    /// The clusters that its own was restored or rescued from.
+    pub(super) predecessors: BTreeSet<Lineage>,
+    /// The clusters that its own has replaced in a rescue. Their members rejoin.
+    pub(super) succeeded: BTreeSet<Lineage>,
+    pub(super) has_leader: bool,
+    pub(super) log_end: LogPosition,
+    pub(super) peers: Vec<PeerEntry>,
+    /// Asks for proof of a quorum; see [`repair`](super::repair).
+    pub(super) challenge: Option<u64>,
+    /// In a response, the challenge of the request once a quorum has been confirmed.
+    pub(super) confirmed: Option<u64>,
+}
+
+/// The position of a log entry, ordered as Raft compares logs.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(super) struct LogPosition {
+    pub(super) term: u64,
+    pub(super) index: u64,
+}
+
+/// An entry of the sender's directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Introduction {
-    /// Drawn at each start, so that whoever asks itself notices.
-    pub(crate) nonce: u64,
-    pub(crate) stage: Stage,
-    /// None as long as it has no id. The address may lack its host.
-    pub(crate) own: Option<(NodeId, Place)>,
-    pub(crate) founders: BTreeSet<String>,
-    /// From which address the other side came.
-    pub(crate) seen: String,
-    /// Those that keep up, if it leads.
-    pub(crate) synced: BTreeSet<NodeId>,
-    /// The term and the index of its last entry.
-    pub(crate) last: (u64, u64),
-    /// The clusters whose place its own has taken, by their lineages.
-    pub(crate) succeeded: BTreeSet<String>,
-    /// Of whom it has heard, and whether it knows him as a member.
-    pub(crate) places: Vec<(NodeId, Place, bool)>,
+pub(super) struct PeerEntry {
+    pub(super) id: NodeId,
+    pub(super) location: Location,
+    pub(super) is_member: bool,
+    /// Whether it is responsive and has caught up. Only a leader sets this.
+    pub(super) is_synced: bool,
 }
 
 impl Introduction {
-    pub(crate) fn encode(&self) -> Vec<u8> {
-        let record = |id: NodeId, place: &Place, member| proto::PlaceRecord {
-            id: id.as_u64(),
-            address: place.address.clone(),
-            opening: place.opening,
-            leaves: place.leaves,
-            member,
-            synced: self.synced.contains(&id),
-        };
+    /// Returns whether the sender knows `id` as a member of its cluster.
+    pub(super) fn lists(&self, id: Option<NodeId>) -> bool {
+        self.peers.iter().any(|it| it.is_member && Some(it.id) == id)
+    }
+
+    /// Returns whether the sender's cluster was restored or rescued from `lineage`.
+    pub(super) fn descends_from(&self, lineage: Lineage) -> bool {
+        self.predecessors.contains(&lineage) || self.succeeded.contains(&lineage)
+    }
+
+    /// Returns `false` if the sender is known to have another lineage.
+    pub(super) fn may_share(&self, lineage: Option<Lineage>) -> bool {
+        self.lineage.zip(lineage).is_none_or(|(theirs, ours)| theirs == ours)
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
         let mut places = BytesMut::new();
-        for (id, place, member) in &self.places {
+        for peer in &self.peers {
             if places.len() < TALK_BYTES_MAX / 2 {
-                put_delimited(&mut places, &record(*id, place, *member));
+                put_delimited(&mut places, &peer.to_record());
             }
         }
-        let own = self.own.as_ref().map(|(id, place)| record(*id, place, false));
-        let own = own.unwrap_or_default();
-        let lines =
-            |all: &BTreeSet<String>| all.iter().map(String::as_str).collect::<Vec<_>>().join("\n");
+        let succeeded = self.succeeded.iter().take(LINEAGES_MAX).map(Lineage::to_string);
+        let predecessors = self.predecessors.iter().take(LINEAGES_MAX);
         let record = proto::IntroductionRecord {
             version: VERSION,
             nonce: self.nonce,
             stage: self.stage as u32,
-            id: own.id,
-            address: own.address,
-            opening: own.opening,
-            leaves: own.leaves,
-            founders: lines(&self.founders),
+            id: self.id.map_or(0, NodeId::as_u64),
+            address: self.location.address.clone(),
+            alternates: self.location.alternates.join("\n"),
+            founder: self.location.founder.clone().unwrap_or_default(),
+            opening: self.location.boot,
+            leaves: self.location.leaves,
+            founders: Vec::from_iter(self.founders.iter().cloned()).join("\n"),
             seen: self.seen.clone(),
             places: places.freeze(),
-            last_term: self.last.0,
-            last_index: self.last.1,
-            succeeded: lines(&self.succeeded),
+            last_term: self.log_end.term,
+            last_index: self.log_end.index,
+            succeeded: succeeded.collect::<Vec<_>>().join("\n"),
+            lineage: self.lineage.iter().flat_map(Lineage::as_bytes).copied().collect(),
+            predecessors: predecessors.flat_map(Lineage::as_bytes).copied().collect(),
+            has_leader: self.has_leader,
+            challenge: self.challenge.unwrap_or(0),
+            confirmed: self.confirmed.unwrap_or(0),
         };
         record.encode_to_vec()
     }
 
-    /// `None` if another release says something else, or it is no introduction.
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+    /// Returns `None` if the bytes are not an introduction.
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let record = proto::IntroductionRecord::decode(bytes).ok()?;
         let stage = match record.stage {
-            1 => Stage::Seeks,
-            2 => Stage::Founds,
-            3 => Stage::Joins,
-            4 => Stage::Belongs,
+            1 => Stage::Empty,
+            2 => Stage::Bootstrapping,
+            3 => Stage::Joining,
+            4 => Stage::Member,
             _ => return None,
         };
         let mut rest = record.places;
-        let (mut places, mut synced) = (Vec::new(), BTreeSet::new());
-        while !rest.is_empty() && places.len() < PLACES_MAX {
-            let it = proto::PlaceRecord::decode_length_delimited(&mut rest).ok()?;
-            let place = Place { address: it.address, opening: it.opening, leaves: it.leaves };
-            let id = NodeId::new(it.id)?;
-            places.push((id, place, it.member));
-            synced.extend(Some(id).filter(|_| it.synced));
+        let mut peers = Vec::new();
+        while !rest.is_empty() && peers.len() < LOCATIONS_MAX {
+            let peer = proto::PlaceRecord::decode_length_delimited(&mut rest).ok()?;
+            peers.push(PeerEntry::from_record(peer)?);
         }
-        let (address, opening) = (record.address, record.opening);
-        let place = Place { address, opening, leaves: record.leaves };
+        let lineage = |bytes: &[u8]| bytes.try_into().ok().map(Lineage::from_bytes);
         Some(Self {
             nonce: record.nonce,
             stage,
-            own: NodeId::new(record.id).map(|id| (id, place)),
+            id: NodeId::new(record.id),
+            location: Location {
+                address: record.address,
+                alternates: record.alternates.lines().map(str::to_owned).collect(),
+                founder: Some(record.founder).filter(|it| !it.is_empty()),
+                boot: record.opening,
+                leaves: record.leaves,
+            },
             founders: record.founders.lines().map(str::to_owned).collect(),
             seen: record.seen,
-            synced,
-            last: (record.last_term, record.last_index),
-            succeeded: record.succeeded.lines().map(str::to_owned).collect(),
-            places,
+            lineage: lineage(&record.lineage),
+            predecessors: record.predecessors.chunks(16).filter_map(lineage).collect(),
+            succeeded: record.succeeded.lines().filter_map(Lineage::from_hex).collect(),
+            has_leader: record.has_leader,
+            log_end: LogPosition { term: record.last_term, index: record.last_index },
+            peers,
+            challenge: Some(record.challenge).filter(|it| *it != 0),
+            confirmed: Some(record.confirmed).filter(|it| *it != 0),
         })
     }
 }
 
+impl PeerEntry {
+    fn to_record(&self) -> proto::PlaceRecord {
+        proto::PlaceRecord {
+            id: self.id.as_u64(),
+            address: self.location.address.clone(),
+            alternates: self.location.alternates.join("\n"),
+            founder: self.location.founder.clone().unwrap_or_default(),
+            opening: self.location.boot,
+            leaves: self.location.leaves,
+            member: self.is_member,
+            synced: self.is_synced,
+        }
+    }
+
+    fn from_record(record: proto::PlaceRecord) -> Option<Self> {
+        let location = Location {
+            address: record.address,
+            alternates: record.alternates.lines().map(str::to_owned).collect(),
+            founder: Some(record.founder).filter(|it| !it.is_empty()),
+            boot: record.opening,
+            leaves: record.leaves,
+        };
+        let id = NodeId::new(record.id)?;
+        Some(Self { id, location, is_member: record.member, is_synced: record.synced })
+    }
+}
+
 const VERSION: u32 = 1;
+/// Keeps an introduction within the size limit of a probe.
+const LINEAGES_MAX: usize = 256;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn an_introduction_survives_its_way_and_damage_is_no_panic() {
-        let place = |address: &str| Place { address: address.into(), opening: 3, leaves: true };
+    fn round_trips_and_does_not_panic_on_damage() {
+        let location = |address| Location {
+            alternates: vec!["10.0.0.1:1".into(), "10.0.0.2:1".into()],
+            founder: Some("a:1".into()),
+            boot: 3,
+            leaves: true,
+            ..Location::at(address)
+        };
         let id = NodeId::new(7).expect("not 0");
-        let said = Introduction {
+        let lineage = |byte| Lineage::from_bytes([byte; 16]);
+        let peer = PeerEntry { id, location: location("c:1"), is_member: true, is_synced: true };
+        let introduction = Introduction {
             nonce: 9,
-            stage: Stage::Joins,
-            own: Some((id, place(":7001"))),
+            stage: Stage::Joining,
+            id: Some(id),
+            location: location(":7001"),
             founders: ["a:1", "b:1"].map(str::to_owned).into(),
             seen: "10.0.0.7".into(),
-            synced: BTreeSet::from([id]),
-            last: (3, 9),
-            succeeded: BTreeSet::from(["0a".into()]),
-            places: vec![(id, place("c:1"), true); 3],
+            lineage: Some(lineage(1)),
+            predecessors: [lineage(2), lineage(3)].into(),
+            succeeded: [lineage(3)].into(),
+            has_leader: true,
+            log_end: LogPosition { term: 3, index: 9 },
+            peers: vec![peer; 3],
+            challenge: Some(5),
+            confirmed: Some(6),
         };
-        let bytes = said.encode();
-        assert_eq!(Introduction::decode(&bytes), Some(said.clone()));
-        let nobody = Introduction { own: None, ..said };
-        assert_eq!(Introduction::decode(&nobody.encode()), Some(nobody));
+        let bytes = introduction.encode();
+        assert_eq!(Introduction::decode(&bytes), Some(introduction));
+        let empty = Introduction::default();
+        assert_eq!(Introduction::decode(&empty.encode()), Some(empty));
         for at in 0..bytes.len() {
-            let mut bad = bytes.clone();
-            bad[at] ^= 0x15;
-            let _ = Introduction::decode(&bad);
+            let mut damaged = bytes.clone();
+            damaged[at] ^= 0x15;
+            let _ = Introduction::decode(&damaged);
             let _ = Introduction::decode(&bytes[..at]);
         }
     }

@@ -1,39 +1,49 @@
-//! An instance of a service, as a member of its cluster: one call starts it, the same on every
-//! instance and in every start.
+//! A cluster member that is embedded in a service, and started with the same options everywhere.
 //!
-//! [`Member`] finds the others, founds the cluster with them or joins it, and keeps the membership
-//! in order: nobody hands out ids, connects members, or adds, promotes and removes them by hand.
-//! It is made of a [`Driver`] and a
-//! [`TcpTransport`], which are there for who needs them otherwise.
+//! [`Member`] finds the other instances, bootstraps or joins the cluster, and manages the
+//! membership: there are no ids to assign, and no members to add, promote or remove by hand. It is
+//! built on a [`Driver`] and a [`TcpTransport`], which can also be used directly.
 //!
-//! # Who votes
+//! # Voters
 //!
-//! The instances at the places that [`founders`](Builder::founders) names, three or five of them.
-//! All others have the whole tree, too, serve reads and pass on writes. An instance that comes to
-//! the place of a dead founder gets its vote, once it has caught up.
+//! The instances at the [`founders`](Builder::founders) addresses vote. All others are learners:
+//! they replicate the tree, serve reads and forward writes. An instance that starts at the address
+//! of a dead founder takes over its vote once it has caught up.
 //!
-//! # What an instance does when it starts
+//! # Startup
 //!
-//! 1. Its directory has the state of a member: it goes on.
-//! 2. It is empty, and a member of the cluster answers: it joins.
-//! 3. It is empty, and so are *all* founders: they found the cluster.
-//! 4. Anything else: it waits, and [`Member::waiting`] says for whom, and what to do.
+//! | data directory | other instances | action |
+//! |---|---|---|
+//! | has a member's data | | resumes as that member |
+//! | empty | one of them has data | joins its cluster |
+//! | empty | all founders are empty, and no instance with data makes contact | bootstraps |
+//! | damaged | confirm a quorum without this instance | sets the store aside, and joins |
+//!
+//! In any other case the instance waits, and [`Member::waiting`] gives the reason and the remedy.
 
 mod builder;
+mod controller;
+mod data_dir;
 mod directory;
+mod discovery;
+mod error;
 mod health;
-mod heritage;
 mod instance;
 mod introduction;
+mod lifecycle;
+mod own_address;
+mod peers;
+mod reconcile;
+mod repair;
 mod rescue;
+mod rescue_file;
+mod reserved;
 mod runtime;
-mod search;
-mod steward;
-mod store;
+mod service;
+mod settings;
+mod succession;
 #[cfg(test)]
 mod tests;
-mod upkeep;
-mod work;
 
 use std::{
     sync::{Arc, atomic::AtomicBool},
@@ -44,18 +54,15 @@ use std::{
 use crossbeam_channel::Sender;
 use parking_lot::Mutex;
 
-use self::runtime::News;
-pub(crate) use self::steward::Steward;
-pub use self::{
-    builder::{Builder, MemberError},
-    health::Health,
-    rescue::RescueError,
-};
+pub(crate) use self::controller::Controller;
+use self::runtime::Signal;
+pub use self::{builder::Builder, error::MemberError, health::Health, rescue::RescueError};
 #[cfg(feature = "sim")]
 pub(crate) use self::{
-    instance::{Instance, Todo},
-    steward::{Errand, Setup},
-    store::Store,
+    controller::{Links, TransportAction},
+    data_dir::DataDir,
+    instance::Instance,
+    settings::Settings,
 };
 use crate::{
     client::Client,
@@ -86,18 +93,18 @@ pub struct Member {
     client: Client,
     service: Service,
     clock: SystemClock,
-    steward: Arc<Mutex<Steward>>,
+    controller: Arc<Mutex<Controller>>,
     transport: TcpHandle,
-    news: Sender<News>,
-    /// How long it waits to leave when it stops, if it is to leave then.
+    signals: Sender<Signal>,
+    /// The timeout of [`Builder::leave_on_stop`].
     leaves: Option<Duration>,
-    /// Somebody was told that it is ready, or may stop, since it started.
+    /// Whether a permission to stop from before this start no longer needs to be released.
     is_back: AtomicBool,
-    /// None once it was stopped.
+    /// `None` once the instance has been stopped.
     running: Mutex<Option<Running>>,
 }
 
-/// What ends with an instance.
+/// The threads and sockets of an instance.
 #[derive(Debug)]
 struct Running {
     thread: JoinHandle<Result<(), MemberError>>,
@@ -106,23 +113,23 @@ struct Running {
 }
 
 impl Member {
-    /// Begins to set up an instance of the cluster with this name.
+    /// Returns a builder for an instance of the cluster with this name.
     pub fn builder(cluster: impl Into<String>) -> Builder {
         Builder::new(cluster.into())
     }
 
-    /// A handle of the tree. What is asked for before the instance belongs to its cluster waits,
-    /// 10 s at most.
+    /// Returns the low-level client. A call that is made before the instance has joined its cluster
+    /// waits for up to 10 s.
     pub fn client(&self) -> &Client {
         &self.client
     }
 
-    /// Whom or what the instance waits for before it takes part, and the remedy.
+    /// Returns the reason why the instance cannot serve yet, with the remedy.
     pub fn waiting(&self) -> Option<String> {
-        self.steward.lock().waiting().map(str::to_owned)
+        self.controller.lock().waiting().map(str::to_owned)
     }
 
-    /// The connections to other members.
+    /// Returns the handle of the connections to other members.
     pub fn transport(&self) -> &TcpHandle {
         &self.transport
     }
@@ -162,44 +169,51 @@ impl Member {
     pub fn leave(&self, patience: Duration) -> Result<(), MemberError> {
         // A removed member can no longer close its sessions.
         self.close_services();
-        self.steward.lock().leave();
-        let until = self.clock.now().mono.saturating_add(patience);
-        let mut removed = false;
-        while !removed && self.running.lock().is_some() && self.clock.now().mono < until {
-            std::thread::park_timeout(LEAVE_PAUSE);
-            removed = self.steward.lock().is_removed();
+        self.controller.lock().leave();
+        self.wake();
+        let deadline = self.clock.now().mono.saturating_add(patience);
+        while self.controller.lock().has_left().is_none() && self.clock.now().mono < deadline {
+            std::thread::park_timeout(POLL_INTERVAL);
         }
-        // Its removal is what ends it.
+        // The node reports its removal as an error.
         let _ = self.end();
-        if removed { Ok(()) } else { Err(MemberError::StillNeeded) }
+        match self.controller.lock().has_left() {
+            Some(true) => Ok(()),
+            _ => Err(MemberError::StillNeeded),
+        }
     }
 
-    /// Lets the cluster go on when a majority of those that vote is lost for good, disks and all:
-    /// what this instance has becomes the first state of a new cluster, and all others join that.
+    /// Starts a new cluster from this instance's data, after a majority of the voters has been lost
+    /// permanently. The other survivors then join it.
     ///
-    /// `lost` names the places of all members that never come back. The others have to answer, and
-    /// the one that has most of the log is to be asked; the error names it. **If one that is called
-    /// lost lives behind a cut, there are two clusters**, until it comes back without a majority.
+    /// `lost` lists the addresses of all members that can never return. All others must be running,
+    /// and the call must be made on the one with the most recent log; the error names it. **If a
+    /// member that you declare lost is only partitioned, this causes split brain.**
     ///
-    /// Sessions end, with their locks and ephemeral nodes; tokens go on growing. Takes five seconds
-    /// or more. Without a call: write the places into a file `RESCUE` in the data directory.
+    /// Blocks for at least 5 s, and until the longest lease of the old cluster and the
+    /// [session TTL](Builder::session_ttl) have expired. All sessions end, with their locks and
+    /// ephemeral znodes. Fencing tokens continue to increase.
+    ///
+    /// `quorate rescue` does the same from the command line.
     ///
     /// # Errors
     ///
-    /// [`RescueError`] says why not, and nothing has changed then.
+    /// Fails with a [`RescueError`] if the rescue is unsafe or unnecessary.
+    #[doc(alias = "force_new_cluster", alias = "recover")]
     pub fn rescue<T: ToString>(
         &self,
         lost: impl IntoIterator<Item = T>,
     ) -> Result<(), RescueError> {
-        let lost = lost.into_iter().map(|it| builder::place(&it)).collect();
-        self.steward.lock().ask_rescue(lost, self.clock.now().mono);
-        loop {
-            std::thread::park_timeout(LEAVE_PAUSE);
-            let outcome = self.steward.lock().rescued();
-            if let Some(outcome) = outcome {
-                return outcome;
-            }
-        }
+        let lost = lost.into_iter().map(|it| builder::normalize(&it)).collect();
+        let (requester, outcome) = crossbeam_channel::bounded(1);
+        self.controller.lock().request_rescue(lost, requester, self.clock.now().mono);
+        self.wake();
+        outcome.recv().unwrap_or_else(|_| Err(RescueError::Ended { why: STOPPED.to_owned() }))
+    }
+
+    fn wake(&self) {
+        // A full channel already has a signal.
+        let _ = self.signals.try_send(Signal::Wake);
     }
 
     fn close_services(&self) {
@@ -209,14 +223,14 @@ impl Member {
     }
 
     fn end(&self) -> Result<(), MemberError> {
-        // Whoever comes second waits until it has ended.
+        // A concurrent call waits here until the instance has stopped.
         let mut running = self.running.lock();
         let Some(Running { thread, driver, socket }) = running.take() else { return Ok(()) };
         self.close_services();
-        // It has ended if it does not take this.
-        let _ = self.news.send(News::Stop);
+        // This fails if the thread has already ended.
+        let _ = self.signals.send(Signal::Stop);
         let had_ended = thread.join().unwrap_or(Ok(()));
-        self.steward.lock().end("it was stopped".to_owned());
+        self.controller.lock().stopped(STOPPED.to_owned(), false);
         let ended = driver.stop();
         drop(socket);
         had_ended.and(ended.map_or(Ok(()), |why| Err(why.into())))
@@ -230,5 +244,5 @@ impl Drop for Member {
     }
 }
 
-/// How often it is looked whether others can do without this one.
-const LEAVE_PAUSE: Duration = Duration::from_millis(20);
+const STOPPED: &str = "it was stopped";
+const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -1,274 +1,334 @@
-//! When a majority is lost for good: whether a new cluster may begin with what an instance has.
+//! The decision to start a new cluster from this instance's data after the loss of a quorum.
 //!
-//! Nobody can tell a lost member from one behind a cut, so an operator says who is lost. All others
-//! have to answer, and the one whose log is longest goes on: what was acknowledged is there, as far
-//! as anybody has it.
+//! A lost member cannot be told from a partitioned one, so an operator names the lost members. All
+//! others must respond, and only the one with the most recent log may proceed. It then waits until
+//! every lease of the old cluster has expired.
 
 use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
+use crossbeam_channel::Sender;
 use thiserror::Error;
 
 use super::{
-    directory::{Directory, Place},
-    introduction::{Introduction, Stage},
-    search::Search,
+    directory::{Directory, Location},
+    introduction::{Introduction, LogPosition, Stage},
+    peers::Peers,
 };
-use crate::{id::NodeId, node::Status};
+use crate::{id::NodeId, mutant::Mutant, node::Status};
 
-/// Where a rescue stands.
-#[derive(Debug, Default)]
-pub(super) enum Rescue {
-    #[default]
-    None,
-    /// These were called lost, and it is listened to them since then.
-    Asked {
-        lost: BTreeSet<String>,
-        since: Duration,
-    },
-    Refused(RescueError),
-    /// The node ends, and what it has becomes the first state of a new cluster.
-    Decided,
-    Done,
-}
-
-impl Rescue {
-    /// The next node runs.
-    pub(super) fn go_on(&mut self) {
-        if matches!(self, Self::Decided) {
-            *self = Self::Done;
-        }
-    }
-
-    pub(super) fn is_under_way(&self) -> bool {
-        matches!(self, Self::Asked { .. } | Self::Decided)
-    }
-
-    pub(super) fn outcome(&self) -> Option<Result<(), RescueError>> {
-        match self {
-            Self::Refused(why) => Some(Err(why.clone())),
-            Self::Done => Some(Ok(())),
-            _ => None,
-        }
-    }
-}
-
-/// Why no new cluster begins with what this instance has. Nothing has changed.
+/// The reason why a rescue was refused. Nothing has changed.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum RescueError {
-    /// The cluster lives.
-    #[error("the cluster has a leader, member {leader}: nothing is lost that needs this")]
+    /// The cluster is working.
+    #[error("the cluster has a leader, member {leader}, and needs no rescue")]
     HasLeader {
-        /// Who leads.
+        /// The leader.
         leader: NodeId,
     },
-    /// This instance has nothing of the cluster.
-    #[error("this instance has no state of its cluster: ask one that has")]
+    /// This instance has no data of the cluster.
+    #[error("this instance has no data of its cluster: run the rescue on a member that has")]
     NoState,
-    /// Somebody who was called lost lives.
-    #[error("{place} was called lost, and answers: name those alone that never come back")]
+    /// A member that was declared lost is running.
+    #[error("{place} was declared lost, but responds: name only members that can never return")]
     Answers {
-        /// Where.
+        /// The address of that member.
         place: String,
     },
-    /// Somebody neither answers nor was called lost.
-    #[error("{places} neither answers nor was called lost: start it, or call it lost, too")]
+    /// Some members neither respond nor were declared lost.
+    #[error("no response from {places}: start these members, or declare them lost as well")]
     Silent {
-        /// Where.
+        /// The addresses of those members, separated by commas.
         places: String,
     },
-    /// Enough are left to go on without this.
-    #[error("those that were not called lost are a majority: they elect a leader by themselves")]
+    /// The remaining voters are a quorum.
+    #[error("the voters that were not declared lost are a quorum, and can elect a leader")]
     Majority,
-    /// Somebody has more of the log.
-    #[error("the instance at {place} has more of what was written: ask it instead")]
+    /// Another survivor has a more recent log.
+    #[error("the instance at {place} has a more recent log: run the rescue there")]
     Behind {
-        /// Where.
+        /// The address of that survivor.
         place: String,
     },
-    /// The instance has ended.
+    /// Another survivor has already rescued the cluster.
+    #[error("the cluster has already been rescued: this instance will join {place} by itself")]
+    AlreadyRescued {
+        /// The address of a member of the new cluster.
+        place: String,
+    },
+    /// A rescue with a different list of lost members is in progress on this instance.
+    #[error("another rescue is in progress on this instance: wait for its result")]
+    InProgress,
+    /// The instance has stopped.
     #[error("the instance has ended: {why}")]
     Ended {
-        /// Why.
+        /// The reason why it has stopped.
         why: String,
     },
 }
 
-/// What the instance knows of the others.
+/// The channel on which a requester receives the outcome of a rescue.
+pub(crate) type Requester = Sender<Result<(), RescueError>>;
+
+/// A rescue in progress.
 #[derive(Debug)]
-pub(super) struct View<'a> {
-    pub(super) status: &'a Status,
-    pub(super) directory: &'a Directory,
-    pub(super) search: &'a Search,
-    pub(super) lost: &'a BTreeSet<String>,
-    /// What was heard before does not count.
-    pub(super) since: Duration,
+pub(super) struct Rescue {
+    /// The addresses or ids of the lost members.
+    lost: BTreeSet<String>,
+    requesters: Vec<Requester>,
+    requested_at: Duration,
+    /// The latest time at which the old cluster may have renewed a lease.
+    last_renewal: Duration,
+    phase: Phase,
 }
 
-impl View<'_> {
-    pub(super) fn check(&self) -> Result<(), RescueError> {
-        let status = self.status;
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Phase {
+    /// Gives all members time to respond.
+    Probing,
+    /// Waits for the node to report its longest TTL.
+    Measuring,
+    /// Waits for leases with this TTL to expire.
+    Waiting(Duration),
+}
+
+/// The inputs of the decision.
+#[derive(Debug)]
+pub(super) struct Survivor<'a> {
+    pub(super) status: &'a Status,
+    pub(super) directory: &'a Directory,
+    pub(super) peers: &'a Peers,
+    /// A member of a cluster that has replaced this one.
+    pub(super) successor: Option<&'a Introduction>,
+}
+
+impl Rescue {
+    pub(super) fn new(lost: BTreeSet<String>, requester: Requester, now: Duration) -> Self {
+        let requesters = vec![requester];
+        Self { lost, requesters, requested_at: now, last_renewal: now, phase: Phase::Probing }
+    }
+
+    /// Handles a further request. A repetition gets the outcome of this rescue.
+    pub(super) fn merge(&mut self, other: Self) {
+        if other.lost == self.lost && self.requesters.len() < REQUESTERS_MAX {
+            self.requesters.extend(other.requesters);
+        } else {
+            other.finish(&Err(RescueError::InProgress));
+        }
+    }
+
+    pub(super) fn finish(self, outcome: &Result<(), RescueError>) {
+        for requester in self.requesters {
+            // The requester may have stopped waiting.
+            let _ = requester.try_send(outcome.clone());
+        }
+    }
+
+    pub(super) fn needs_longest_ttl(&self) -> bool {
+        self.phase == Phase::Measuring
+    }
+
+    pub(super) fn set_longest_ttl(&mut self, ttl: Duration) {
+        if self.needs_longest_ttl() {
+            self.phase = Phase::Waiting(ttl);
+        }
+    }
+
+    pub(super) fn describe(&self) -> String {
+        match self.phase {
+            Phase::Probing | Phase::Measuring => "rescuing: probing the other members".to_owned(),
+            Phase::Waiting(ttl) => {
+                format!("rescuing: waiting {ttl:?} for the leases of the old cluster to expire")
+            }
+        }
+    }
+
+    /// Advances the rescue. Returns whether the new cluster may start now.
+    pub(super) fn poll(&mut self, survivor: &Survivor<'_>, now: Duration) -> Result<bool, RescueError> {
+        if survivor.status.leader.is_some() {
+            self.last_renewal = now;
+        }
+        self.check_not_superseded(survivor)?;
+        match self.phase {
+            Phase::Probing if now >= self.requested_at + PROBING => {
+                self.check_survivors(survivor, now)?;
+                self.phase = Phase::Measuring;
+                Ok(false)
+            }
+            Phase::Waiting(ttl) => {
+                // The margin covers clock drift, and responses that were in flight.
+                let expiry = self.last_renewal + ttl + ttl / 50 + Duration::from_secs(1);
+                if now < expiry && !Mutant::RescuesEarly.active() {
+                    return Ok(false);
+                }
+                self.check_survivors(survivor, now).map(|()| true)
+            }
+            Phase::Probing | Phase::Measuring => Ok(false),
+        }
+    }
+
+    /// Fails as soon as there is proof that the rescue is wrong.
+    fn check_not_superseded(&self, survivor: &Survivor<'_>) -> Result<(), RescueError> {
+        if let Some(successor) = survivor.successor.filter(|_| !Mutant::RescuesTwice.active()) {
+            return Err(RescueError::AlreadyRescued { place: successor.location.name().clone() });
+        }
+        let mut heard = survivor.heard_since(self.requested_at);
+        let alive = heard.find(|(id, it)| self.is_lost(*id, Some(&it.location)));
+        let alive = alive.map(|(_, it)| it.location.name().clone());
+        match (survivor.status.leader, alive) {
+            // Right after the loss, a member may still believe in its leader.
+            (Some(_), None) if self.phase == Phase::Probing => Ok(()),
+            (Some(leader), _) => Err(RescueError::HasLeader { leader }),
+            (None, Some(place)) => Err(RescueError::Answers { place }),
+            (None, None) => Ok(()),
+        }
+    }
+
+    /// Checks that every member is accounted for, and that this one has the most recent log.
+    fn check_survivors(&self, survivor: &Survivor<'_>, now: Duration) -> Result<(), RescueError> {
+        let status = survivor.status;
         if let Some(leader) = status.leader {
             return Err(RescueError::HasLeader { leader });
         }
-        if !status.belongs {
-            return Err(RescueError::NoState);
-        }
-        let (mut silent, mut voters, mut left) = (Vec::new(), 0, 0);
-        // Where logs are the same, one of them goes on.
-        let mut longest = ((status.last_term, status.last_index, Reverse(status.id)), None);
-        for (&id, member) in &status.members {
-            let place = self.directory.get(id).map_or(id.to_string(), |it| it.address.clone());
-            let is_lost = self.lost.contains(&place) || self.lost.contains(&id.to_string());
-            let heard = self.heard().find(|it| it.0 == id);
-            voters += usize::from(member.voter);
-            left += usize::from(member.voter && (id == status.id || heard.is_some()));
-            match heard {
-                _ if id == status.id => {}
-                Some(_) if is_lost => return Err(RescueError::Answers { place }),
-                Some((_, _, said)) => {
-                    let last = (said.last.0, said.last.1, Reverse(id));
-                    longest = longest.max((last, Some(place)));
-                }
-                None if is_lost => {}
-                // Another member has its place: nobody waits for its disk.
-                None if self.heard().any(|it| it.1.address == place) => {}
-                None => silent.push(place),
+        let since = self.requested_at.max(now.saturating_sub(RESPONSE_AGE_MAX));
+        // A member that has just restarted does not know the end of its log yet.
+        let knows_log = |it: &Introduction| it.stage != Stage::Member || it.log_end.index > 0;
+        let heard: Vec<_> = survivor.heard_since(since).filter(|it| knows_log(it.1)).collect();
+        let is_present = |id: NodeId| id == status.id || heard.iter().any(|it| it.0 == id);
+
+        let mut silent = Vec::new();
+        for &id in status.members.keys().filter(|id| !is_present(**id)) {
+            let location = survivor.directory.get(id);
+            let name = location.map_or_else(|| id.to_string(), |it| it.name().clone());
+            let has_name = |other: &NodeId| {
+                survivor.directory.get(*other).is_some_and(|it| *it.name() == name)
+            };
+            let is_replaced = status.members.keys().any(|it| is_present(*it) && has_name(it));
+            if !is_replaced && !self.is_lost(id, location) {
+                silent.push(name);
             }
         }
         if !silent.is_empty() {
             return Err(RescueError::Silent { places: silent.join(", ") });
         }
-        if left * 2 > voters {
+        let voters = status.members.iter().filter(|it| it.1.voter);
+        if voters.clone().filter(|it| is_present(*it.0)).count() * 2 > voters.count() {
             return Err(RescueError::Majority);
         }
-        longest.1.map_or(Ok(()), |place| Err(RescueError::Behind { place }))
+        // The id breaks ties, so that exactly one survivor may proceed.
+        let own = LogPosition { term: status.last_term, index: status.last_index };
+        let rank = |(id, it): &&(NodeId, &Introduction)| (it.log_end, Reverse(*id));
+        match heard.iter().max_by_key(rank).filter(|it| rank(it) > (own, Reverse(status.id))) {
+            Some((_, ahead)) => Err(RescueError::Behind { place: ahead.location.name().clone() }),
+            None => Ok(()),
+        }
     }
 
-    /// What members have said of themselves since it was asked.
-    fn heard(&self) -> impl Iterator<Item = (NodeId, &Place, &Introduction)> {
-        let fresh = self.search.heard.values().filter(|it| it.at >= self.since);
-        let said = fresh.filter_map(|it| it.said.as_ref().ok());
-        let belongs = said.filter(|it| it.stage == Stage::Belongs);
-        belongs.filter_map(|it| it.own.as_ref().map(|(id, place)| (*id, place, it)))
+    fn is_lost(&self, id: NodeId, location: Option<&Location>) -> bool {
+        let mut names = location.into_iter().flat_map(|it| it.addresses().chain(&it.founder));
+        self.lost.contains(&id.to_string()) || names.any(|it| self.lost.contains(it))
     }
 }
 
+impl Survivor<'_> {
+    /// Returns the members of this cluster that were heard from at or after `since`.
+    fn heard_since(&self, since: Duration) -> impl Iterator<Item = (NodeId, &Introduction)> {
+        self.peers.heard_since(since).filter_map(|it| {
+            let id = it.id?;
+            let is_listed = self.status.members.contains_key(&id);
+            let belongs = match it.stage {
+                // It may have joined after the end of this member's log.
+                Stage::Member => is_listed || it.lineage == Some(self.status.lineage),
+                Stage::Joining => is_listed,
+                Stage::Empty | Stage::Bootstrapping => false,
+            };
+            (belongs && it.may_share(Some(self.status.lineage))).then_some((id, it))
+        })
+    }
+}
+
+/// The time that members have to respond.
+const PROBING: Duration = Duration::from_secs(5);
+/// A survivor that has not responded for longer may have started a rescue of its own.
+const RESPONSE_AGE_MAX: Duration = Duration::from_secs(3);
+const REQUESTERS_MAX: usize = 64;
+
 #[cfg(test)]
 mod tests {
-    use super::{
-        super::{
-            search::Heard,
-            steward::{Setup, Steward},
-        },
-        *,
-    };
+    use super::*;
     use crate::{
         config::Config,
         id::{Boot, ClusterId, StoreId},
-        node::{MemberEntry, Node, Restored, Waiting},
-        tcp::Unanswered,
+        node::{MemberEntry, Node, Restored},
     };
 
-    const SINCE: Duration = Duration::from_secs(9);
+    const TTL: Duration = Duration::from_secs(30);
+    const OWN_LOG: LogPosition = LogPosition { term: 2, index: 9 };
 
     fn id(number: u64) -> NodeId {
         NodeId::new(number).expect("not 0")
     }
 
-    fn introduction(number: u64, place: Place, last: (u64, u64)) -> Introduction {
-        Introduction {
-            nonce: number,
-            stage: Stage::Belongs,
-            own: Some((id(number), place)),
-            founders: BTreeSet::new(),
-            seen: String::new(),
-            synced: BTreeSet::new(),
-            last,
-            succeeded: BTreeSet::new(),
-            places: Vec::new(),
-        }
-    }
-
-    /// Of member `own` of five, which hears no leader.
-    fn status(own: u64) -> Status {
-        let joining = Config::joining(ClusterId::named("a"), id(own)).build().expect("valid");
-        let (store, boot) = (StoreId::from_bytes([1; 16]), Boot { counter: 1, nonce: 0 });
-        let node = Node::open(joining, Restored::new(store, boot)).expect("it is empty");
-        let mut status = node.status();
-        (status.belongs, status.last_term, status.last_index) = (true, 2, 9);
+    /// Runs a rescue on member 2 of five voters, while the members in `alive` respond with the
+    /// given end of their logs. Returns the time at which the new cluster may start.
+    fn rescue(lost: &[&str], alive: &[(u64, LogPosition)]) -> Result<Duration, RescueError> {
+        let config = Config::joining(ClusterId::named("a"), id(2)).build().expect("valid");
+        let restored = Restored::new(StoreId::from_bytes([1; 16]), Boot { counter: 1, nonce: 0 });
+        let mut status = Node::open(config, restored).expect("it is empty").status();
+        status.last_term = OWN_LOG.term;
+        status.last_index = OWN_LOG.index;
         status.members = (1..=5).map(|it| (id(it), MemberEntry::new(true, None))).collect();
-        status
-    }
+        let location = |number: u64| Location::at(&format!("m{number}:1"));
+        let mut directory = Directory::default();
+        (1..=5).for_each(|it| directory.set(id(it), location(it)));
 
-    /// Who was called lost may live behind a cut, with a majority that goes on.
-    #[test]
-    fn nobody_leaves_a_cluster_that_only_elects_a_leader() {
-        let at = |seconds| Duration::from_secs(seconds);
-        let setup = Setup {
-            cluster: "a".to_owned(),
-            founders: BTreeSet::new(),
-            seeds: BTreeSet::new(),
-            found_at_once: false,
-            advertise: None,
-            port: 1,
-            nonce: 1,
-        };
-        let mut steward = Steward::new(setup, at(0));
-        steward.set_node(id(1), 1, true, at(0));
-        let (elects, mut alone) = (status(1), status(1));
-        alone.waiting = Some(Waiting::Voters([3, 4, 5].map(id).into()));
-        steward.turn(at(1), Some(elects.clone()));
-        let place = Place { address: "2:1".to_owned(), opening: 1, leaves: false };
-        let mut said = introduction(2, place, (3, 1));
-        said.succeeded.insert(elects.lineage.to_string());
-        steward.hear("2:1", Ok(said.encode()), at(2));
-        steward.turn(at(60), Some(elects.clone()));
-        assert_eq!(steward.is_succeeded(at(60)), None, "a majority is heard");
-        steward.turn(at(61), Some(alone.clone()));
-        assert_eq!(steward.is_succeeded(at(65)), None, "others may come back");
-        steward.turn(at(66), Some(elects));
-        steward.turn(at(67), Some(alone));
-        assert_eq!(steward.is_succeeded(at(75)), None, "they did");
-        assert_eq!(steward.is_succeeded(at(77)), Some(id(1)));
-    }
-
-    /// What member `own` of five says, whose log ends at entry 9 of term 2. The others have said
-    /// that theirs end there, if they have answered.
-    fn check(own: u64, lost: &[&str], others: [(u64, Option<(u64, u64)>); 4]) -> String {
-        let status = status(own);
-        let (mut directory, mut search) = (Directory::default(), Search::default());
-        for (number, last) in others {
-            let place = Place { address: format!("{number}:1"), opening: 1, leaves: false };
-            directory.note(id(number), place.clone());
-            let address = place.address.clone();
-            let said = last.map(|last| introduction(number, place, last));
-            let said = said.ok_or(Unanswered { why: "refused".into(), member: None });
-            search.heard.insert(address, Heard { at: SINCE, said });
+        let lost = lost.iter().map(|it| (*it).to_owned()).collect();
+        let mut rescue = Rescue::new(lost, crossbeam_channel::bounded(1).0, Duration::ZERO);
+        let mut peers = Peers::default();
+        for now in (0..60).map(Duration::from_secs) {
+            for &(nonce, log_end) in alive {
+                let introduction = Introduction {
+                    nonce,
+                    stage: Stage::Member,
+                    id: Some(id(nonce)),
+                    location: location(nonce),
+                    log_end,
+                    ..Introduction::default()
+                };
+                peers.record_contact(introduction, now);
+            }
+            let survivor =
+                Survivor { status: &status, directory: &directory, peers: &peers, successor: None };
+            if rescue.poll(&survivor, now)? {
+                return Ok(now);
+            }
+            rescue.set_longest_ttl(TTL);
         }
-        let lost = &lost.iter().map(|it| (*it).to_owned()).collect();
-        let (status, directory, search) = (&status, &directory, &search);
-        let checked = View { status, directory, search, lost, since: SINCE }.check();
-        checked.map_or_else(|why| format!("{why:?}"), |()| "it goes on".into())
+        panic!("the rescue is never decided");
     }
 
     #[test]
-    fn a_cluster_goes_on_with_the_longest_log_once_all_others_have_answered() {
-        let three = ["3:1", "4:1", "5:1"];
-        let with = |last| [(2, last), (3, None), (4, None), (5, None)];
-        assert_eq!(check(1, &three, with(Some((2, 8)))), "it goes on");
-        assert_eq!(check(1, &three, with(Some((1, 99)))), "it goes on");
-        let longer = r#"Behind { place: "2:1" }"#;
-        assert_eq!(check(1, &three, with(Some((2, 10)))), longer);
-        assert_eq!(check(1, &three, with(Some((3, 1)))), longer);
-        // One of two that are the same.
-        assert_eq!(check(1, &three, with(Some((2, 9)))), "it goes on");
-        let others = [(1, Some((2, 9))), (3, None), (4, None), (5, None)];
-        assert_eq!(check(2, &three, others), r#"Behind { place: "1:1" }"#);
-        assert_eq!(check(1, &three, with(None)), r#"Silent { places: "2:1" }"#);
-        let back = [(2, Some((2, 9))), (3, None), (4, Some((1, 1))), (5, None)];
-        assert_eq!(check(1, &three, back), r#"Answers { place: "4:1" }"#);
-        let back = [(2, Some((2, 9))), (3, Some((2, 9))), (4, None), (5, None)];
-        assert_eq!(check(1, &["4:1", "5"], back), "Majority");
+    fn only_the_survivor_with_the_most_recent_log_proceeds_after_the_leases() {
+        let lost = ["m1:1", "m4:1", "5"];
+        let with = |term, index| rescue(&lost, &[(3, LogPosition { term, index })]);
+        assert!(with(2, 8).is_ok_and(|at| at > TTL));
+        assert!(with(1, 99).is_ok());
+        assert!(with(2, 9).is_ok(), "the lower id wins a tie");
+        let behind = |place: &str| Err(RescueError::Behind { place: place.into() });
+        assert_eq!(with(2, 10), behind("m3:1"));
+        assert_eq!(with(3, 1), behind("m3:1"));
+        assert_eq!(rescue(&["m3:1", "m4:1", "m5:1"], &[(1, OWN_LOG)]), behind("m1:1"));
+    }
+
+    #[test]
+    fn every_member_must_be_accounted_for() {
+        let lost = ["m1:1", "m4:1", "m5:1"];
+        let silent = Err(RescueError::Silent { places: "m3:1".into() });
+        assert_eq!(rescue(&lost, &[]), silent);
+        assert_eq!(rescue(&lost, &[(3, LogPosition::default())]), silent, "it is still starting");
+        let answers = Err(RescueError::Answers { place: "m4:1".into() });
+        assert_eq!(rescue(&lost, &[(3, OWN_LOG), (4, OWN_LOG)]), answers);
+        let quorum = rescue(&["m1:1", "m5:1"], &[(3, OWN_LOG), (4, OWN_LOG)]);
+        assert_eq!(quorum, Err(RescueError::Majority));
     }
 }

@@ -1,4 +1,4 @@
-//! The thread of an instance, which does what its steward decides.
+//! The thread that runs an [`Instance`].
 
 use std::{
     sync::{
@@ -13,19 +13,18 @@ use slog::{error, warn};
 
 use super::{
     MemberError,
-    instance::{Instance, Todo},
-    steward::Errand,
+    controller::{Links, TransportAction},
+    instance::Instance,
 };
 use crate::{
     driver::{Hosts, SystemClock},
     tcp::{TcpHandle, TcpRefusal},
 };
 
-/// Why the thread looks at everything now.
 #[derive(Debug)]
-pub(super) enum News {
-    /// Somebody has asked or answered, or something has changed.
-    Heard,
+pub(super) enum Signal {
+    /// Take a turn now.
+    Wake,
     Stop,
 }
 
@@ -38,85 +37,80 @@ pub(super) struct Runtime {
 }
 
 impl Runtime {
-    /// Goes on until the instance is stopped. Returns why it has ended, if it has before.
-    pub(super) fn run(
-        mut self,
-        news: &Receiver<News>,
-        wake: Sender<News>,
-    ) -> Result<(), MemberError> {
-        let resting = self.post_lookout(wake);
+    /// Runs until the instance is stopped or fails.
+    pub(super) fn run(mut self, signals: &Receiver<Signal>, wake: Sender<Signal>) -> Result<(), MemberError> {
+        let sleeping = self.wake_on_change(wake);
         let mut awake_until = Duration::ZERO;
         loop {
-            let now = self.clock.now().mono;
-            let rests = now >= awake_until && self.instance.steward.lock().may_rest(now);
-            resting.store(rests, Ordering::Relaxed);
-            match news.recv_timeout(if rests { REST } else { TURN }) {
-                Ok(News::Heard) | Err(RecvTimeoutError::Timeout) => {}
-                Ok(News::Stop) | Err(RecvTimeoutError::Disconnected) => return Ok(()),
+            let is_idle = self.clock.now().mono >= awake_until && self.instance.controller.lock().is_idle(None);
+            sleeping.store(is_idle, Ordering::Relaxed);
+            match signals.recv_timeout(if is_idle { IDLE_INTERVAL } else { INTERVAL }) {
+                Ok(Signal::Wake) | Err(RecvTimeoutError::Timeout) => {}
+                Ok(Signal::Stop) | Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
-            if rests {
-                self.instance.forget_status();
-                // One turn asks for a status, and the next one has it.
-                awake_until = self.clock.now().mono + TURN;
+            if is_idle {
+                self.instance.discard_status();
+                // One turn requests a status, and the next one receives it.
+                awake_until = self.clock.now().mono + INTERVAL;
             }
-            if let Err(why) = self.turn() {
-                error!(self.instance.logger, "the instance ends"; "why" => %why);
-                self.instance.steward.lock().end(why.to_string());
-                self.hosts.close(why.to_string());
-                return Err(why);
+            if let Err(error) = self.turn() {
+                error!(self.instance.logger, "the instance has stopped"; "why" => %error);
+                self.instance.controller.lock().stopped(error.to_string(), false);
+                self.hosts.close(error.to_string());
+                return Err(error);
             }
         }
     }
 
-    /// While the flag is set, the member's loop looks whether the steward is needed: that thread
-    /// wakes for heartbeats anyway.
-    fn post_lookout(&self, wake: Sender<News>) -> Arc<AtomicBool> {
-        let resting = Arc::new(AtomicBool::new(false));
-        let (rests, steward) = (Arc::clone(&resting), Arc::clone(&self.instance.steward));
-        let (clock, mut look_at) = (self.clock.handle(), Duration::ZERO);
+    /// Lets the node's thread watch for changes while the returned flag is set. That thread wakes
+    /// for heartbeats anyway.
+    fn wake_on_change(&self, wake: Sender<Signal>) -> Arc<AtomicBool> {
+        let sleeping = Arc::new(AtomicBool::new(false));
+        let is_sleeping = Arc::clone(&sleeping);
+        let controller = Arc::clone(&self.instance.controller);
+        let clock = self.clock.handle();
+        let mut next_check = Duration::ZERO;
         self.hosts.show_to(move |node| {
             let now = clock.now();
-            if node.is_some() && (now < look_at || !rests.load(Ordering::Relaxed)) {
+            if node.is_some() && (now < next_check || !is_sleeping.load(Ordering::Relaxed)) {
                 return;
             }
-            look_at = now + TURN;
-            let both = node.zip(steward.try_lock());
-            if !both.is_some_and(|(node, it)| it.may_rest(now) && it.knows(&node.status())) {
-                // If there is no room, it is woken anyway.
-                let _ = wake.try_send(News::Heard);
+            next_check = now + INTERVAL;
+            let both = node.zip(controller.try_lock());
+            if !both.is_some_and(|(node, controller)| controller.is_idle(Some(&node.status()))) {
+                // A full channel already has a signal.
+                let _ = wake.try_send(Signal::Wake);
             }
         });
-        resting
+        sleeping
     }
 
     fn turn(&mut self) -> Result<(), MemberError> {
-        let refused = self.transport.status().inbound.refused;
-        if refused.contains_key(&TcpRefusal::OtherReceiver) {
-            self.instance.steward.lock().set_missed();
-        }
-        let now = self.clock.now().mono;
-        let Todo { errands, host } = self.instance.turn(now, self.hosts.take_ended())?;
-        if let Some(host) = host {
+        let status = self.transport.status();
+        let links = Links {
+            connected: status.peers.iter().filter(|it| it.connected).map(|it| it.peer).collect(),
+            was_mistaken_for_member: status.inbound.refused.contains_key(&TcpRefusal::OtherReceiver),
+        };
+        let output = self.instance.turn(self.hosts.take_ended(), links, self.clock.now().mono)?;
+        if let Some(host) = output.host {
             self.hosts.put(host).map_err(MemberError::Thread)?;
         }
-        for errand in errands {
-            match errand {
-                Errand::Ask(address, question) => self.transport.ask(address, question),
-                Errand::Dial(id, address) => {
-                    if let Err(why) = self.transport.connect(id, &address) {
-                        let logger = &self.instance.logger;
-                        warn!(logger, "a member is not dialed"; "peer" => %id, "why" => %why);
+        for action in output.transport {
+            match action {
+                TransportAction::Probe(address, request) => self.transport.ask(address, request),
+                TransportAction::Dial(id, address) => {
+                    if let Err(error) = self.transport.relocate(id, &address) {
+                        warn!(self.instance.logger, "cannot dial a member"; "peer" => %id, "why" => %error);
                     }
                 }
-                Errand::HangUp(id) => self.transport.disconnect(id),
-                Errand::Found(..) | Errand::Join(_) | Errand::Change(_) => {}
+                TransportAction::Disconnect(id) => self.transport.disconnect(id),
             }
         }
         Ok(())
     }
 }
 
-/// How often it is looked what is to be done, though there is no news.
-const TURN: Duration = Duration::from_millis(100);
-/// The same while all is well.
-const REST: Duration = Duration::from_secs(2);
+/// The longest time between two turns.
+const INTERVAL: Duration = Duration::from_millis(100);
+/// The same while the controller is idle.
+const IDLE_INTERVAL: Duration = Duration::from_secs(2);

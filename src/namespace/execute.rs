@@ -18,9 +18,10 @@ use crate::{
     },
     op::{
         Acl, Body, Check, CreateMode, Field, Guard, Identities, LimitName, Op, OpError, Outcome,
-        Rights, Stat, Step, Txn,
+        Rights, Stat, Step, Txn, reserved,
     },
     path::{Path, PathPrefix},
+    release::Release,
     time::as_micros,
 };
 
@@ -234,7 +235,12 @@ impl<'a> Run<'a> {
         let numbering = if self.zookeeper { Numbering::Signed } else { Numbering::Free };
         let numbering = Some(numbering).filter(|_| mode.is_sequential());
         let lifetime = mode.lifetime();
-        let new = New { prefix, numbering, data, owner, lifetime, acl };
+        // A quota on the root must not block the members' own writes.
+        let ignores_quotas = self.actor.who.is_super()
+            && self.state.release >= Release::V0_3
+            && !mode.is_sequential()
+            && (prefix.as_str() == reserved::ROOT || reserved::contains(prefix.as_str()));
+        let new = New { prefix, numbering, data, owner, lifetime, acl, ignores_quotas };
         let created = self.state.tree.create(&new, &self.actor.who, self.at)?;
         if let Some(owner) = owner {
             self.state.sessions.own(owner, created.1.path.shared());

@@ -349,6 +349,14 @@ impl Namespace {
         self.state.sessions.len()
     }
 
+    /// Returns the longest TTL of any session or lease.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn longest_ttl(&self) -> std::time::Duration {
+        let sessions = self.state.sessions.by_id.values().map(|it| it.ttl_us);
+        let leases = self.state.sessions.leases.values().map(|it| it.ttl_us);
+        std::time::Duration::from_micros(sessions.chain(leases).max().unwrap_or(0))
+    }
+
     /// How many znodes there are, the root included, and how many of them have an owner.
     pub(crate) fn znodes(&self) -> (usize, u64) {
         (self.state.tree.len(), self.state.tree.weight.owned)

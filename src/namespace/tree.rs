@@ -137,7 +137,9 @@ impl Tree {
         }
         let special = special_of(parent, new.acl, new.lifetime, (&path, who), at)?;
         let usage = quota::node(new.data.map_or(0, <[u8]>::len));
-        self.check_quotas(parent_path, usage, who)?;
+        if !new.ignores_quotas {
+            self.check_quotas(parent_path, usage, who)?;
+        }
         let attributes = Attributes {
             czxid: if Mutant::TokenReused.active() { parent.czxid } else { at.zxid },
             mzxid: at.zxid,
@@ -524,6 +526,8 @@ pub(super) struct New<'a> {
     pub(super) lifetime: Lifetime,
     /// Without it, the parent's.
     pub(super) acl: Option<&'a Acl>,
+    /// Whether it is created even above a hard quota. It still counts towards the usage.
+    pub(super) ignores_quotas: bool,
 }
 
 /// The text of the path above, or `None` for the root.

@@ -82,6 +82,11 @@ impl Stream {
         self.writable
     }
 
+    #[cfg(feature = "tcp")]
+    pub(crate) fn local_ip(&self) -> Option<std::net::IpAddr> {
+        self.socket.tcp.local_addr().ok().map(|it| it.ip())
+    }
+
     /// Shuts down the write side of the connection.
     pub(crate) fn finish(&mut self) {
         #[cfg(feature = "tls")]

@@ -3,9 +3,8 @@
 //! The leader alone proposes them: another member sends it what it is asked for, and is answered by
 //! its own apply, or by the leader's refusal. A change goes to a leader in one frame, which that
 //! takes once, and to another one only when it is certain that the first never proposes it, as a
-//! plain command (docs/design/requests.md, "Commands outside a session"). Even one that came twice
-//! would take effect once. An id is added once, a learner is promoted once and a member removed
-//! once, for ever, and each is refused where it has happened.
+//! plain command (docs/design/requests.md, "Commands outside a session"). A change that is already in
+//! effect is refused.
 
 use std::collections::BTreeSet;
 
@@ -223,6 +222,11 @@ impl Node {
                 self.send(id, Body::Refused { reason: Refusal::Removed, known, promise });
                 return refused(MembershipError::IdReused(id));
             }
+            // The requesting member has checked the rules, but this leader may not have applied
+            // the entry that raised them.
+            MembershipChange::Demote(_) if self.check_release(DEMOTION).is_err() => {
+                return Err(None);
+            }
             MembershipChange::Promote(id)
                 if self.membership.members.contains_key(&id)
                     && self.membership.store(id).is_none() =>
@@ -262,6 +266,7 @@ fn refusal(error: ChangeError) -> Option<RequestError> {
         ChangeError::Propose(_) => return None,
         ChangeError::AlreadyMember(id) => MembershipError::AlreadyMember(id),
         ChangeError::NotALearner(id) => MembershipError::NotALearner(id),
+        ChangeError::NotAVoter(id) => MembershipError::NotAVoter(id),
         ChangeError::NotAMember(id) => MembershipError::NotAMember(id),
         ChangeError::NotCaughtUp { node, behind } => MembershipError::NotCaughtUp { node, behind },
         ChangeError::RemovesLeader => MembershipError::RemovesLeader,
@@ -292,6 +297,8 @@ fn of_refusal(refusal: ChangeRefusal) -> Option<RequestError> {
     MembershipError::from_numbers((reason, node, number)).map(RequestError::Membership)
 }
 
+/// The first release that can demote a voter.
+pub(super) const DEMOTION: Release = Release::V0_3;
 const NO_MAJORITY_LEFT: u32 = 10;
 /// The first release that knows that reason.
 const NAMES_SILENT: Release = Release::V0_2;
@@ -308,6 +315,7 @@ mod tests {
             MembershipError::IdReused(id),
             MembershipError::AlreadyMember(id),
             MembershipError::NotALearner(id),
+            MembershipError::NotAVoter(id),
             MembershipError::NotAMember(id),
             MembershipError::NotCaughtUp { node: id, behind: 12 },
             MembershipError::RemovesLeader,
@@ -322,7 +330,7 @@ mod tests {
         let last = RequestError::Membership(MembershipError::LastVoter);
         assert_eq!(of_refusal(to_refusal(no_majority, false)), Some(last), "to release 0.1");
         let silent = BTreeSet::new();
-        let unknown = ChangeRefusal { reason: 11, node: 7, number: 0, silent: silent.clone() };
+        let unknown = ChangeRefusal { reason: 12, node: 7, number: 0, silent: silent.clone() };
         assert_eq!(of_refusal(unknown), None);
         assert_eq!(of_refusal(ChangeRefusal { reason: 2, node: 0, number: 0, silent }), None);
     }

@@ -82,6 +82,7 @@ fn reason(error: &SubmitError) -> Option<&'static str> {
         SubmitError::Compacted { .. }
         | SubmitError::NotHere { .. }
         | SubmitError::Refused { .. }
+        | SubmitError::Reserved { .. }
         | SubmitError::Unreachable { .. }
         | SubmitError::Ended(_)
         | SubmitError::Membership(_)

@@ -39,6 +39,9 @@ impl Membership {
             MembershipChange::Promote(id) => {
                 self.members.entry(id).and_modify(|member| member.voter = true);
             }
+            MembershipChange::Demote(id) => {
+                self.members.entry(id).and_modify(|member| member.voter = false);
+            }
             MembershipChange::Remove(id) => {
                 self.members.remove(&id);
                 self.removed.insert(id);
@@ -60,6 +63,10 @@ impl Membership {
                 MembershipError::AlreadyMember(id)
             }
             MembershipChange::Promote(id) => MembershipError::NotALearner(id),
+            MembershipChange::Demote(id) if self.voters().contains(&id) => {
+                MembershipError::LastVoter
+            }
+            MembershipChange::Demote(id) => MembershipError::NotAVoter(id),
             MembershipChange::Remove(id) if self.members.contains_key(&id) => {
                 MembershipError::LastVoter
             }

@@ -54,6 +54,8 @@ mod integrity;
 mod keep_alives;
 mod leader;
 mod log;
+#[cfg(feature = "tcp")]
+mod longest_ttl;
 mod membership;
 mod open;
 mod peers;

@@ -80,6 +80,10 @@ impl Node {
                 self.take_change(ticket, MembershipChange::AddLearner(id), false);
             }
             Request::Promote(id) => self.take_change(ticket, MembershipChange::Promote(id), false),
+            Request::Demote(id) => {
+                self.check_release(super::changes::DEMOTION)?;
+                self.take_change(ticket, MembershipChange::Demote(id), false);
+            }
             Request::Remove(id) => self.take_change(ticket, MembershipChange::Remove(id), false),
             Request::ForceRemove(id) => {
                 self.take_change(ticket, MembershipChange::Remove(id), true);
@@ -176,6 +180,9 @@ impl Node {
                     false => drop(Path::new(path.as_str())?),
                 }
             }
+        }
+        if let Some(path) = txn.reserved_path() {
+            return Err(SubmitError::Reserved { path: path.to_owned() });
         }
         if let Some((limit, value, max)) = txn.excess(self.namespace.parameters()) {
             return Err(SubmitError::Limit { limit, value, max });

@@ -7,6 +7,7 @@ mod access;
 mod error;
 mod event;
 mod list;
+pub(crate) mod reserved;
 mod txn;
 
 use std::time::Duration;

@@ -158,6 +158,9 @@ pub struct Txn {
     /// Whether a client of ZooKeeper asks: then counters are 32 bits wide. A version is compared
     /// by those bits, and a sequential name has the signed number that they are, taken or not.
     zookeeper: bool,
+    /// Whether a member submits it for itself, and so may change reserved znodes. It is never
+    /// encoded, so a remote client cannot set it.
+    internal: bool,
 }
 
 /// What a transaction does.
@@ -276,12 +279,23 @@ impl Txn {
 
     /// A transaction that does this, without guards.
     pub(crate) fn with_body(body: Body) -> Self {
-        Self { guards: Vec::new(), body, zookeeper: false }
+        Self { guards: Vec::new(), body, zookeeper: false, internal: false }
     }
 
     /// The same, as a client of ZooKeeper asks for it.
     pub(crate) fn for_zookeeper(self) -> Self {
         Self { zookeeper: true, ..self }
+    }
+
+    /// Marks the transaction as a member's own, which may change reserved znodes.
+    #[cfg(any(test, feature = "tcp"))]
+    pub(crate) fn internal(self) -> Self {
+        Self { internal: true, ..self }
+    }
+
+    /// Returns the first path for which this transaction must be refused as reserved.
+    pub(crate) fn reserved_path(&self) -> Option<&str> {
+        self.ops().filter(|_| !self.internal).find_map(super::reserved::touched_by)
     }
 
     pub(crate) fn is_for_zookeeper(&self) -> bool {

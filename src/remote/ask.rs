@@ -153,8 +153,9 @@ fn request_to_record(request: &Request) -> ask_record::Kind {
         Request::Promote(id) => member(*id, 2),
         Request::Remove(id) => member(*id, 3),
         Request::ForceRemove(id) => member(*id, 4),
-        // A client does not send the former: see `Link`.
-        Request::SetLimits(_) | Request::FinishUpgrade => Record::FinishUpgrade(true),
+        Request::FinishUpgrade => Record::FinishUpgrade(true),
+        // `Link` refuses these. Members reject change 0 as malformed.
+        Request::SetLimits(_) | Request::Demote(_) => Record::Member(Default::default()),
     }
 }
 

@@ -53,6 +53,12 @@ pub enum SubmitError {
     /// The path is invalid. A non-sequential znode needs a complete path, not a prefix.
     #[error(transparent)]
     Path(#[from] PathError),
+    /// The request would change a znode that the members maintain themselves.
+    #[error("cannot change {path}: it is reserved for the cluster's members; use another path")]
+    Reserved {
+        /// The path in the request.
+        path: String,
+    },
     /// The node is overloaded. Retry later.
     #[error("the node is overloaded: {what} is at its limit of {max}")]
     Overloaded {
@@ -244,15 +250,18 @@ pub enum MembershipError {
         /// The number of log entries by which it lags.
         behind: u64,
     },
-    /// The leader cannot be removed. Transfer leadership first.
+    /// The leader cannot be removed or demoted. Transfer leadership first.
     #[error("the leader does not remove itself: transfer the leadership first")]
     RemovesLeader,
-    /// The last voter cannot be removed.
+    /// The last voter cannot be removed or demoted.
     #[error("the last voter cannot be removed")]
     LastVoter,
     /// The cluster already has the maximum number of members.
     #[error("a cluster has at most {0} members")]
     TooMany(u64),
+    /// The node is not a voter: it is a learner, or not a member.
+    #[error("node {0} is not a voter")]
+    NotAVoter(NodeId),
 }
 
 impl MembershipError {
@@ -268,6 +277,8 @@ impl MembershipError {
             Self::RemovesLeader => (7, 0, 0),
             Self::LastVoter => (8, 0, 0),
             Self::TooMany(max) => (9, 0, max),
+            // 10 is the code of `RequestError::NoMajorityLeft`.
+            Self::NotAVoter(id) => (11, id.as_u64(), 0),
         }
     }
 
@@ -283,6 +294,7 @@ impl MembershipError {
             7 => Self::RemovesLeader,
             8 => Self::LastVoter,
             9 => Self::TooMany(number),
+            11 => Self::NotAVoter(node?),
             _ => return None,
         })
     }

@@ -123,6 +123,10 @@ pub enum Request {
     AddLearner(NodeId),
     /// Promotes a learner that has caught up to voter. The response is [`Output::Reply`].
     Promote(NodeId),
+    /// Demotes a voter other than the leader to learner. The response is [`Output::Reply`].
+    ///
+    /// Requires the rules of release 0.3; see [`SubmitError::NeedsRelease`].
+    Demote(NodeId),
     /// Permanently removes a member other than the leader. The response is [`Output::Reply`].
     ///
     /// A member that requests its own removal receives the response before it stops. Keep the

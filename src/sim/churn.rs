@@ -7,6 +7,7 @@ use crate::{
     client::{Client, Completion},
     id::NodeId,
     node::Status,
+    release::Release,
     sim::{Cluster, Rng},
 };
 
@@ -36,6 +37,7 @@ struct Job {
 enum Step {
     Add(NodeId),
     Promote(NodeId),
+    Demote(NodeId),
     Remove(NodeId),
 }
 
@@ -62,7 +64,9 @@ impl Cluster {
                     _ => Some(self.join()),
                 };
                 let joins = new.into_iter().flat_map(|id| [Step::Add(id), Step::Promote(id)]);
-                let leaves = leaver.filter(|_| (draw >> 10) & 3 != 0).map(Step::Remove);
+                let demotes = (draw >> 12) & 3 == 0 && status.release >= Release::V0_3;
+                let step = if demotes { Step::Demote } else { Step::Remove };
+                let leaves = leaver.filter(|_| (draw >> 10) & 3 != 0).map(step);
                 joins.chain(leaves).collect()
             }
         };
@@ -166,6 +170,7 @@ impl Step {
         match self {
             Self::Add(id) => status.members.contains_key(&id),
             Self::Promote(id) => status.members.get(&id).is_none_or(|member| member.voter),
+            Self::Demote(id) => status.members.get(&id).is_none_or(|member| !member.voter),
             Self::Remove(id) => !status.members.contains_key(&id),
         }
     }
@@ -174,13 +179,14 @@ impl Step {
         match self {
             Self::Add(id) => client.add_learner(id),
             Self::Promote(id) => client.promote(id),
-            Self::Remove(id) if id == status.id => {
+            Self::Remove(id) | Self::Demote(id) if id == status.id => {
                 let others = status.members.iter().filter(|(other, it)| **other != id && it.voter);
                 match others.map(|(other, _)| *other).next_back() {
                     Some(other) => client.transfer_leader(other),
                     None => client.remove(id),
                 }
             }
+            Self::Demote(id) => client.demote(id),
             Self::Remove(id) => client.remove(id),
         }
     }

@@ -45,7 +45,7 @@ use std::{
 use parking_lot::Mutex;
 
 use self::network::{Network, Served};
-pub(crate) use self::reception::{Reception, TALK_BYTES_MAX, Unanswered};
+pub(crate) use self::reception::{Answer, Reception, TALK_BYTES_MAX, Unanswered};
 #[cfg(all(any(test, fuzzing, feature = "sim"), feature = "tls"))]
 pub(crate) use self::secret::{greeting_seeds, read_greeting};
 pub use self::{

@@ -179,7 +179,7 @@ impl Network {
         for (address, answer) in ended {
             self.questions.remove(&address);
             if let Some(reception) = &self.home.reception {
-                (reception.hear)(&address, answer.map(Vec::from));
+                (reception.hear)(&address, answer);
             }
         }
         next

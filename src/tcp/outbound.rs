@@ -21,7 +21,7 @@ use super::{
     inbound::{ANSWER, ANSWER_BYTES_MAX},
     network::Home,
     options::TcpOptions,
-    reception::{ANYBODY, TALK_BYTES_MAX, Unanswered},
+    reception::{ANYBODY, Answer, TALK_BYTES_MAX, Unanswered},
     status::PeerStatus,
 };
 use crate::{id::NodeId, net::Stream};
@@ -101,9 +101,10 @@ impl Peer {
         &mut self,
         home: &Home,
         now: Duration,
-    ) -> Option<Result<Bytes, Unanswered>> {
-        if let Some(answer) = self.answer.take() {
-            return Some(Ok(answer));
+    ) -> Option<Result<Answer, Unanswered>> {
+        if let Some(bytes) = self.answer.take() {
+            let local_ip = self.state.stream().and_then(|it| it.local_ip());
+            return Some(Ok(Answer { bytes: bytes.into(), local_ip }));
         }
         // Whoever takes both may have to be asked in both ways.
         let tries = 1 + u64::from(home.options.accept_unproven);

@@ -19,7 +19,15 @@ pub(crate) struct Reception {
     /// Answers a question that came from this address.
     pub(crate) answer: Box<dyn Fn(IpAddr, &[u8]) -> Vec<u8> + Send + Sync>,
     /// Hears what became of a question to this address (`host:port`).
-    pub(crate) hear: Box<dyn Fn(&str, Result<Vec<u8>, Unanswered>) + Send + Sync>,
+    pub(crate) hear: Box<dyn Fn(&str, Result<Answer, Unanswered>) + Send + Sync>,
+}
+
+/// The response to a probe.
+#[derive(Debug)]
+pub(crate) struct Answer {
+    pub(crate) bytes: Vec<u8>,
+    /// The local address of the connection.
+    pub(crate) local_ip: Option<IpAddr>,
 }
 
 /// Why a question has no answer.

@@ -149,6 +149,7 @@ pub(super) fn code_of(error: &Error) -> Option<ErrorCode> {
     match error {
         Error::Request(RequestError::Op(error)) => code_of_op(error),
         Error::Submit(SubmitError::Limit { limit, .. }) => Some(code_of_limit(*limit)),
+        Error::Submit(SubmitError::Reserved { .. }) => Some(ErrorCode::NoAuth),
         Error::Submit(SubmitError::Path(_)) => Some(ErrorCode::BadArguments),
         Error::Submit(SubmitError::Overloaded { .. } | SubmitError::RateLimited { .. }) => {
             Some(ErrorCode::ThrottledOp)

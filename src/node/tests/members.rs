@@ -336,3 +336,34 @@ fn a_member_takes_what_others_send_whatever_its_own_limits_are() {
     assert_eq!(cluster.nodes[&at].status().refused_frames, 0);
     cluster.assert_agreement();
 }
+
+#[test]
+fn a_demoted_voter_keeps_replicating_and_can_be_promoted_again() {
+    let mut cluster = Cluster::elected(3);
+    cluster.run(3);
+    let (leader, voter) = (cluster.elect(), follower(&cluster));
+    let refusal = |why| Err(RequestError::Membership(why));
+    assert_eq!(
+        cluster.change(voter, Request::Demote(leader)),
+        refusal(MembershipError::RemovesLeader)
+    );
+    cluster.change(voter, Request::Demote(voter)).expect("two voters remain");
+    assert_eq!(
+        cluster.change(voter, Request::Demote(voter)),
+        refusal(MembershipError::NotAVoter(voter))
+    );
+    cluster.restart(voter);
+    cluster.run(12);
+    cluster.write(voter, create("/a")).expect("a learner forwards writes");
+    assert_eq!(cluster.node(voter).status().role, Role::Learner);
+
+    cluster.change(leader, Request::Promote(voter)).expect("it has caught up");
+    assert_eq!(
+        cluster.change(leader, Request::AddLearner(voter)),
+        refusal(MembershipError::AlreadyMember(voter)),
+        "a repeated request to add a learner does not demote it"
+    );
+    cluster.kill(leader);
+    let next = cluster.elect();
+    cluster.write(next, create("/b")).expect("the promoted member is part of the quorum");
+}

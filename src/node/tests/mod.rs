@@ -18,6 +18,7 @@ mod members;
 mod reads;
 mod reaping;
 mod releases;
+mod reserved;
 mod restores;
 mod rights;
 mod run_loop;

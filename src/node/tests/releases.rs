@@ -328,3 +328,11 @@ fn mixed_founders_start_with_the_rules_of_the_oldest_one() {
         assert_eq!(in_force(&cluster), [Release::V0_2; 3], "member {old} runs 0.2");
     }
 }
+
+#[test]
+fn a_voter_is_demoted_only_under_the_rules_of_0_3() {
+    let mut cluster = earlier(3);
+    let (leader, voter) = (cluster.elect(), follower(&cluster));
+    let refused = cluster.node(leader).submit(Request::Demote(voter));
+    assert!(matches!(refused, Err(SubmitError::NeedsRelease { needed: Release::V0_3, .. })));
+}

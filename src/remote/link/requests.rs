@@ -77,6 +77,10 @@ impl Link {
                 let (what, instead) = ("way to change the limits", "change them at a member");
                 return Err(SubmitError::NotHere { what, instead });
             }
+            Request::Demote(_) => {
+                let (what, instead) = ("way to demote a voter", "demote it through a member");
+                return Err(SubmitError::NotHere { what, instead });
+            }
             Request::OpenSession { identities, .. } | Request::Attach { identities, .. } => {
                 check_identities(identities)?;
             }

@@ -1,79 +1,90 @@
-//! One machine with an instance on it: its disk, its clock, and the process.
+//! A machine with one instance: its disk, its clock and its process.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     mem,
-    net::{IpAddr, Ipv4Addr},
-    path::PathBuf,
+    net::Ipv4Addr,
+    path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::{
-    config::Config,
-    driver::{Host, Inbox, Seat, Vacancy},
+    config::{Config, ConfigBuilder},
+    driver::{Host, HostError, Inbox, Log, MemoryNetwork, Seat, Vacancy},
     id::{ClusterId, NodeId},
-    member::{Errand, Instance, MemberError, Setup, Steward, Store, Todo},
-    node::{Ended, Message},
+    member::{Controller, DataDir, Instance, Links, MemberError, Settings, TransportAction},
+    node::{Ended, Message, Node},
     sim::{Rng, clock::LocalClock, disk::Disk, network::Line, rng::mix},
+    time::Now,
+    wal::{Wal, WalOptions},
 };
 
-/// A machine, which may be started again and again.
 pub(super) struct Machine {
     number: usize,
-    /// Where others reach it, as `host:port`.
-    pub(super) address: String,
+    /// Its DNS name and port.
+    pub(super) name: String,
+    pub(super) ip: Ipv4Addr,
     pub(super) founders: BTreeSet<String>,
-    pub(super) seeds: BTreeSet<String>,
+    /// Whether it is configured to advertise its IP address.
+    pub(super) advertises: bool,
     seed: u64,
-    lives: u64,
-    disk: Disk,
+    /// The number of times that the process has started.
+    pub(super) starts: u64,
+    pub(super) disk: Disk,
     clock: LocalClock,
     pub(super) process: Option<Process>,
-    /// When it starts again, while it is down.
+    /// While the process is down, the time at which it starts.
     pub(super) starts_at: Duration,
-    /// The process does nothing before.
     pub(super) paused_until: Duration,
 }
 
-/// The instance as it runs.
 pub(super) struct Process {
     pub(super) instance: Instance,
     pub(super) seat: Seat,
     inbox: Inbox,
     vacancy: Vacancy,
-    pub(super) host: Option<Host>,
+    host: Option<Host>,
     ended: Option<Ended>,
-    /// The present host's, with its id.
-    line: Arc<Mutex<Option<(NodeId, Line)>>>,
-    /// Where it sends frames for each member.
+    /// The member id of the transport, and the frames that the node has sent.
+    outbox: Arc<Mutex<Option<(NodeId, Line)>>>,
+    /// The address that the transport dials for each member.
     pub(super) dials: BTreeMap<NodeId, String>,
-    /// Up to which entry its log was compared with those of others.
-    pub(super) compared: u64,
-    turn_at: Duration,
-    look_at: Duration,
-    /// Why it has ended for good.
-    pub(super) over: Option<String>,
+    pub(super) connections: BTreeMap<NodeId, Connection>,
+    pub(super) links: Links,
+    /// The index up to which its log has been checked.
+    pub(super) checked: u64,
+    host_due: Duration,
+    pub(super) controller_due: Duration,
 }
 
-/// What leaves a machine.
+/// An established connection to one process.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Connection {
+    pub(super) machine: usize,
+    pub(super) start: u64,
+}
+
 #[derive(Debug)]
-pub(super) enum Sent {
+pub(super) enum Outgoing {
     Frame(NodeId, Message),
-    Question(String, Vec<u8>),
+    Probe(String, Vec<u8>),
 }
 
 impl Machine {
-    pub(super) fn new(number: usize, founders: &BTreeSet<String>, seed: u64) -> Self {
+    pub(super) fn new(number: usize, ip: Ipv4Addr, founders: usize, seed: u64) -> Self {
+        let name = |number| format!("machine-{number}:{PORT}");
         Self {
             number,
-            address: format!("machine-{number}:7001"),
-            founders: founders.clone(),
-            seeds: BTreeSet::new(),
+            name: name(number),
+            ip,
+            founders: (0..founders).map(name).collect(),
+            advertises: false,
             seed,
-            lives: 0,
+            starts: 0,
             disk: Disk::new(),
             clock: LocalClock::start(Duration::ZERO),
             process: None,
@@ -82,65 +93,62 @@ impl Machine {
         }
     }
 
-    pub(super) fn ip(&self) -> IpAddr {
-        IpAddr::V4(Ipv4Addr::new(10, 0, 0, self.number as u8 + 1))
+    pub(super) fn is_founder(&self) -> bool {
+        self.founders.contains(&self.name)
     }
 
-    /// Another disk is put in, with nothing on it unless it is given. The process is down.
-    pub(super) fn change_disk(&mut self, disk: Option<Disk>) -> Disk {
-        mem::replace(&mut self.disk, disk.unwrap_or_else(Disk::new))
+    /// Puts in an empty disk, and returns the old one. The process must be down.
+    pub(super) fn take_disk(&mut self) -> Disk {
+        mem::replace(&mut self.disk, Disk::new())
     }
 
-    /// The process dies, and starts again then.
-    pub(super) fn stop(&mut self, starts_at: Duration) {
+    /// Kills the process.
+    pub(super) fn kill(&mut self, starts_at: Duration) {
         self.process = None;
         self.disk.crash(None);
         self.starts_at = starts_at;
     }
 
     pub(super) fn start(&mut self, now: Duration) -> Result<(), MemberError> {
-        self.lives += 1;
-        self.clock.restart(now);
-        let mut rng = Rng::stream(self.seed, mix(self.number as u64 + 1) ^ self.lives);
+        let mut rng = self.boot(now);
         let inbox = Inbox::new();
         let seat = Seat::simulated(inbox.clone(), self.clock.handle());
-        let setup = Setup {
+        let settings = Settings {
             cluster: CLUSTER.to_owned(),
             founders: self.founders.clone(),
-            seeds: self.seeds.clone(),
+            seeds: BTreeSet::new(),
             found_at_once: false,
-            advertise: Some(self.address.clone()).filter(|it| !self.founders.contains(it)),
-            port: 7001,
+            advertise: self.advertises.then(|| format!("{}:{PORT}", self.ip)),
+            listen: (Ipv4Addr::UNSPECIFIED, PORT).into(),
+            session_ttl: Duration::from_secs(4),
             nonce: rng.next(),
         };
-        let (cluster, mut drawn) = (ClusterId::named(CLUSTER), Rng::new(rng.next()));
-        let store = Store {
+        let cluster = ClusterId::named(CLUSTER);
+        let mut random = Rng::new(rng.next());
+        let dir = DataDir {
             fs: Arc::new(self.disk.clone()),
-            dir: PathBuf::from("/data"),
+            path: PathBuf::from(DATA),
             cluster,
-            draw: Box::new(move || Ok(drawn.bytes())),
+            random: Box::new(move || Ok(random.bytes())),
         };
-        let line = Arc::new(Mutex::new(None));
-        let (disk, host_seat, wire) = (self.disk.clone(), seat.clone(), Arc::clone(&line));
+        let outbox = Arc::new(Mutex::new(None));
+        let (disk, host_seat, host_outbox) = (self.disk.clone(), seat.clone(), Arc::clone(&outbox));
         let mut secrets = Rng::new(rng.next());
-        let make_host = move |config: Config, log, restored| {
+        let make_host = Box::new(move |config: Config, log, restored| {
             let line = Line::new(disk.clone());
-            *wire.lock() = Some((config.id(), line.clone()));
+            *host_outbox.lock() = Some((config.id(), line.clone()));
             let mut own = Rng::new(secrets.next());
             let host = Host::on_seat(config, log, restored, line, &host_seat)?;
             Ok(host.drawing(move || own.bytes()))
-        };
+        });
         let node_seed = rng.next();
-        let configure = move |config: crate::ConfigBuilder| config.seed(node_seed);
+        let configure = Box::new(move |config: ConfigBuilder| config.seed(node_seed));
         let logger = slog::Logger::root(slog::Discard, slog::o!());
-        let steward = Steward::new(setup, Duration::ZERO);
-        let mut instance =
-            Instance::new(steward, seat.client(), store, configure, make_host, logger);
-        let host = instance.begin(Duration::ZERO)?;
-        let stranger = NodeId::new(1).expect("not 0");
-        let nobody = Config::joining(cluster, stranger).build()?;
-        let vacancy =
-            Vacancy::new(nobody, Arc::clone(&instance.waiting)).expect("it holds nothing");
+        let controller = Controller::new(settings);
+        let mut instance = Instance::new(controller, seat.client(), dir, configure, make_host, logger);
+        let host = instance.start(Duration::ZERO)?;
+        let vacant = Config::joining(cluster, NodeId::new(1).expect("not 0")).build()?;
+        let vacancy = Vacancy::new(vacant, Arc::clone(&instance.waiting)).map_err(HostError::from)?;
         self.process = Some(Process {
             instance,
             seat,
@@ -148,119 +156,150 @@ impl Machine {
             vacancy,
             host,
             ended: None,
-            line,
+            outbox,
             dials: BTreeMap::new(),
-            compared: 0,
-            turn_at: now,
-            look_at: now,
-            over: None,
+            connections: BTreeMap::new(),
+            links: Links::default(),
+            checked: 0,
+            host_due: now,
+            controller_due: now,
         });
         Ok(())
     }
 
-    /// When it next does something.
+    /// Restores a backup onto an empty disk, as `quorate restore` does. The process must be down.
+    pub(super) fn restore(&mut self, backup: &[Bytes], now: Duration) -> Result<(), MemberError> {
+        self.take_disk();
+        let mut rng = self.boot(now);
+        let cluster = ClusterId::named(CLUSTER);
+        let id = NodeId::new(rng.next() >> 2 | 1).expect("not 0");
+        let mut options = WalOptions::default();
+        options.entropy = [rng.bytes(), rng.bytes()].concat().first_chunk().copied();
+        let (wal, restored) = Wal::open_with(Arc::new(self.disk.clone()), Path::new(DATA), cluster, id, options)?;
+        let config = Config::restoring(cluster, id, [id], backup.to_vec()).found_at_once(true);
+        let inbox = Inbox::new();
+        let network = MemoryNetwork::new().connect(id, inbox.clone());
+        let log = Log::Wal(Box::new(wal));
+        let mut host = Host::new(config.seed(rng.next()).build()?, log, restored, network, inbox)?;
+        let wall_ms = self.clock.show(now).wall_ms;
+        for tick in 0..40 {
+            run_host(&mut host, Now { mono: Duration::from_millis(50) * tick, wall_ms });
+        }
+        Ok(())
+    }
+
+    /// Returns the time of its next activity.
     pub(super) fn next_at(&self) -> Duration {
         match &self.process {
             None => self.starts_at,
-            Some(process) => process.turn_at.min(process.look_at).max(self.paused_until),
+            Some(process) => process.host_due.min(process.controller_due).max(self.paused_until),
         }
     }
 
-    /// Does what is due.
-    pub(super) fn turn(&mut self, now: Duration) -> Vec<Sent> {
-        let shown = self.clock.show(now);
-        let Some(process) = self.process.as_mut().filter(|_| self.paused_until <= now) else {
-            return Vec::new();
-        };
-        let mut sent = Vec::new();
-        if process.turn_at <= now {
-            let next = process.turn_host(shown);
-            process.turn_at = next.map_or(now + HOP, |at| self.clock.when(at));
+    /// Does the work that is due, and returns the messages to send.
+    pub(super) fn turn(&mut self, now: Duration) -> Vec<Outgoing> {
+        let local = self.clock.show(now);
+        let Some(process) = &mut self.process else { return Vec::new() };
+        let mut outgoing = Vec::new();
+        if process.host_due <= now {
+            process.host_due = process.turn_host(local).map_or(now + WAKE_UP, |at| self.clock.when(at));
         }
-        if process.look_at <= now {
-            process.look_at = now + LOOK;
-            process.look(shown.mono, &mut sent);
+        if let Some((id, line)) = &*process.outbox.lock() {
+            outgoing.extend(line.take().into_iter().map(|(_, message)| Outgoing::Frame(*id, message)));
         }
-        let line = process.line.lock().clone();
-        if let Some((id, line)) = line {
-            sent.extend(line.take().into_iter().map(|(_, message)| Sent::Frame(id, message)));
+        if process.controller_due <= now {
+            process.controller_due = now + CONTROLLER_INTERVAL;
+            process.turn_controller(local.mono, &mut outgoing);
         }
-        sent
+        outgoing
     }
 
-    pub(super) fn steward(&self) -> Option<Arc<Mutex<Steward>>> {
-        self.process.as_ref().map(|it| Arc::clone(&it.instance.steward))
+    pub(super) fn controller(&self) -> Option<Arc<Mutex<Controller>>> {
+        self.process.as_ref().map(|it| Arc::clone(&it.instance.controller))
     }
 
-    /// Its own time, for what it hears.
+    pub(super) fn node(&self) -> Option<&Node> {
+        Some(self.process.as_ref()?.host.as_ref()?.node())
+    }
+
+    /// Returns the member id that its transport accepts connections for.
+    pub(super) fn id(&self) -> Option<NodeId> {
+        self.process.as_ref()?.outbox.lock().as_ref().map(|it| it.0)
+    }
+
+    /// Returns the time on its own monotonic clock.
     pub(super) fn mono(&self, now: Duration) -> Duration {
         self.clock.at(now)
+    }
+
+    fn boot(&mut self, now: Duration) -> Rng {
+        self.starts += 1;
+        self.clock.restart(now);
+        Rng::stream(self.seed, mix(self.number as u64 + 1) ^ self.starts)
     }
 }
 
 impl Process {
-    /// The id that its transport listens for.
-    pub(super) fn id(&self) -> Option<NodeId> {
-        self.line.lock().as_ref().map(|it| it.0)
-    }
-
     pub(super) fn deliver(&mut self, now: Duration, from: NodeId, message: Message) {
         self.inbox.deliver(from, message.bytes);
-        self.turn_at = self.turn_at.min(now);
+        self.host_due = self.host_due.min(now);
     }
 
-    pub(super) fn look_soon(&mut self, now: Duration) {
-        self.look_at = self.look_at.min(now);
-    }
-
-    /// Gives when the next turn is due, or `None` for at once.
-    fn turn_host(&mut self, now: crate::Now) -> Option<Duration> {
+    /// Returns the time of the next turn, or `None` if it is due at once.
+    fn turn_host(&mut self, now: Now) -> Option<Duration> {
         let Some(host) = &mut self.host else {
             return Some(self.vacancy.turn(&self.seat.shared, now));
         };
-        self.seat.client().mailbox().heed();
-        let turn = host.turn(now);
-        for task in turn.housework {
-            if let Some(done) = task.run() {
-                host.background_task_done(done);
-            }
-        }
+        let mailbox = &self.seat.shared.mailbox;
+        mailbox.heed();
+        let turn = run_host(host, now);
         if turn.ended.is_some() {
-            (self.ended, self.host) = (turn.ended, None);
+            self.ended = turn.ended;
+            self.host = None;
             return None;
         }
-        let has_mail = !host.node().is_blocked() && !self.seat.client().mailbox().is_quiet();
+        let has_mail = !host.node().is_blocked() && !mailbox.is_quiet();
         (!turn.more && !has_mail).then(|| host.sleep_until(turn.next_tick))
     }
 
-    fn look(&mut self, now: Duration, sent: &mut Vec<Sent>) {
-        if self.over.is_some() {
+    fn turn_controller(&mut self, now: Duration, outgoing: &mut Vec<Outgoing>) {
+        if self.instance.controller.lock().has_left().is_some() {
             return;
         }
-        let Todo { errands, host } = match self.instance.turn(now, self.ended.take()) {
-            Ok(todo) => todo,
-            Err(why) => {
-                self.over = Some(why.to_string());
-                return;
-            }
+        // After an error, the controller reports the reason.
+        let Ok(output) = self.instance.turn(self.ended.take(), self.links.clone(), now) else {
+            return;
         };
-        if host.is_some() {
-            (self.host, self.compared) = (host, 0);
+        if output.host.is_some() {
+            self.host = output.host;
+            self.checked = 0;
             self.dials.clear();
+            self.connections.clear();
         }
-        for errand in errands {
-            match errand {
-                Errand::Ask(address, question) => sent.push(Sent::Question(address, question)),
-                Errand::Dial(id, address) => drop(self.dials.insert(id, address)),
-                Errand::HangUp(id) => drop(self.dials.remove(&id)),
-                Errand::Found(..) | Errand::Join(_) | Errand::Change(_) => {}
+        for action in output.transport {
+            match action {
+                TransportAction::Probe(address, request) => outgoing.push(Outgoing::Probe(address, request)),
+                TransportAction::Dial(id, address) => drop(self.dials.insert(id, address)),
+                TransportAction::Disconnect(id) => {
+                    self.dials.remove(&id);
+                    self.connections.remove(&id);
+                }
             }
         }
     }
 }
 
+fn run_host(host: &mut Host, now: Now) -> crate::driver::Turn {
+    let mut turn = host.turn(now);
+    for task in turn.housework.drain(..) {
+        task.run().into_iter().for_each(|done| host.background_task_done(done));
+    }
+    turn
+}
+
+pub(super) const DATA: &str = "/data";
 const CLUSTER: &str = "instances";
-/// How often an instance looks what is to be done.
-const LOOK: Duration = Duration::from_millis(100);
-/// How long a thread needs to notice something.
-const HOP: Duration = Duration::from_micros(30);
+const PORT: u16 = 7001;
+const CONTROLLER_INTERVAL: Duration = Duration::from_millis(100);
+/// The time that a thread needs to wake up.
+const WAKE_UP: Duration = Duration::from_micros(30);

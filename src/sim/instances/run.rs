@@ -1,204 +1,237 @@
-//! One run: instances found their cluster while disks are lost and lines are cut, live through
-//! faults, and are whole again in the end.
+//! One run: a bootstrap under faults, a series of common faults, and one scenario.
 
-use std::time::Duration;
+use std::{path::Path as FilePath, time::Duration};
 
-use super::{THIN_BYTES, World};
+use super::{World, machine::DATA, network::SMALL_FRAME_BYTES};
 use crate::{
     op::{CreateMode, OpError},
-    request::Consistency,
+    path::Path,
     sim::Rng,
 };
 
-/// What a run has done.
+/// The statistics of one or more runs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct InstancesReport {
     /// Disks that were lost.
     pub wiped: u64,
-    /// Instances that came back at another address.
+    /// Disks that were corrupted or rolled back.
+    pub damaged: u64,
+    /// Instances that restarted at another IP address.
     pub moved: u64,
-    /// Voters that an operator has removed.
+    /// Voters that an operator removed.
     pub removed: u64,
-    /// Clusters that went on after a majority was lost for good.
+    /// Clusters that were rescued after the loss of their quorum.
     pub rescued: u64,
-    /// Other faults.
+    /// Backups that were restored.
+    pub restored: u64,
+    /// Common faults of any kind.
     pub faults: u64,
-    /// From the end of the faults until all was whole again.
+    /// The time from the end of the common faults until the cluster was healthy again.
     pub recovery: Duration,
 }
 
 impl InstancesReport {
-    /// Adds what another run has done; of the recoveries the longest counts.
+    /// Adds the statistics of another run, keeping the longer recovery.
     pub fn add(&mut self, other: &Self) {
         self.wiped += other.wiped;
+        self.damaged += other.damaged;
         self.moved += other.moved;
         self.removed += other.removed;
         self.rescued += other.rescued;
+        self.restored += other.restored;
         self.faults += other.faults;
         self.recovery = self.recovery.max(other.recovery);
     }
 }
 
-/// A cluster of instances that are all started with the same options.
+/// Simulates a cluster of [`Member`](crate::Member) instances under the faults that `seed` selects.
 ///
 /// # Errors
 ///
-/// The promise that was broken, and what each instance says of itself.
+/// Returns the invariant that was violated, and the state of each instance.
 pub fn run_instances(seed: u64) -> Result<InstancesReport, String> {
     let mut rng = Rng::stream(seed, 6 << 32);
     let founders = [3, 1, 3, 5][seed as usize % 4];
-    let machines = founders + rng.below(3) as usize;
-    let mut world = World::new(founders, machines, seed);
-    let mut run = Run { rng, report: InstancesReport::default() };
-    let done = run.all(&mut world);
-    done.map_err(|why| format!("{why} at {:?}\n{}", world.now, world.tell()))?;
-    Ok(run.report)
+    let machines = founders + rng.below(4) as usize;
+    Run::new(founders, machines, seed).execute(|run| {
+        run.bootstrap_under_faults()?;
+        for _ in 0..4 + run.rng.below(4) {
+            run.inject_common_fault()?;
+        }
+        run.report.recovery = run.heal("the cluster recovers from common faults")?;
+        run.any_scenario()
+    })
 }
 
 pub(super) struct Run {
+    pub(super) world: World,
     pub(super) rng: Rng,
     pub(super) report: InstancesReport,
 }
 
 impl Run {
-    fn all(&mut self, world: &mut World) -> Result<(), String> {
-        self.found(world)?;
-        self.mended(world, "the cluster is founded")?;
-        for _ in 0..4 + self.rng.below(4) {
-            self.befall(world)?;
-        }
-        self.report.recovery = self.mended(world, "all is whole after the faults")?;
-        self.befall_rarely(world)?;
-        self.mended(world, "all is whole in the end")?;
-        let mut machines = 0..world.machines.len();
-        machines.try_for_each(|at| self.write(world, at, &format!("/from-{at}")))
+    pub(super) fn new(founders: usize, machines: usize, seed: u64) -> Self {
+        let world = World::new(founders, machines, seed);
+        Self { world, rng: Rng::stream(seed, 7 << 32), report: InstancesReport::default() }
     }
 
-    /// Until somebody is a member nothing is lost with a disk, so any may be.
-    fn found(&mut self, world: &mut World) -> Result<(), String> {
-        let belongs = |world: &World| {
-            (0..world.machines.len()).any(|at| world.status(at).is_some_and(|it| it.belongs))
-        };
-        for at in 0..world.machines.len() {
-            world.machines[at].starts_at = self.rng.between(Duration::ZERO, Duration::from_secs(4));
+    /// Runs `faults`, and checks that the cluster then recovers with all of its data.
+    pub(super) fn execute(
+        mut self,
+        faults: impl FnOnce(&mut Self) -> Result<(), String>,
+    ) -> Result<InstancesReport, String> {
+        let result = faults(&mut self).and_then(|()| self.check_recovery());
+        result.map_err(|why| format!("{why}, at {:?}\n{}", self.world.now, self.world.describe()))?;
+        Ok(self.report)
+    }
+
+    fn check_recovery(&mut self) -> Result<(), String> {
+        self.heal("the cluster recovers in the end")?;
+        self.world.checks.is_quiet = true;
+        self.world.run_for(Duration::from_secs(1))?;
+        for at in 0..self.world.machines.len() {
+            self.write(at, &format!("/from-{at}"))?;
+            self.world.check_durability(at)?;
         }
+        Ok(())
+    }
+
+    /// Until the first instance is a member, any disk can be lost without consequence.
+    fn bootstrap_under_faults(&mut self) -> Result<(), String> {
+        for machine in &mut self.world.machines {
+            machine.starts_at = self.rng.between(Duration::ZERO, Duration::from_secs(4));
+        }
+        let has_member = |world: &mut World| {
+            world.machines.iter().any(|it| it.node().is_some_and(|it| it.belongs())).then_some(())
+        };
         for _ in 0..self.rng.below(12) {
             let time = self.rng.exponential(Duration::from_millis(700));
-            world.run_until(time, |world| belongs(world).then_some(()))?;
-            if belongs(world) {
+            if self.world.run_until(time, has_member)?.is_some() {
                 break;
             }
-            let (at, other) = (self.any(world), self.any(world));
+            let (at, other) = (self.any(), self.any());
             match self.rng.below(4) {
-                0 => self.wipe(world, at),
-                1 => self.crash(world, at),
-                2 => drop(world.cut.insert((at, other))),
-                _ => world.cut.clear(),
+                0 => self.wipe(at),
+                1 => self.crash(at),
+                2 => drop(self.world.network.partitions.insert((at, other))),
+                _ => self.world.network.heal(),
             }
         }
-        Ok(())
+        self.heal("the cluster is bootstrapped").map(drop)
     }
 
-    fn befall(&mut self, world: &mut World) -> Result<(), String> {
-        let (at, other) = (self.any(world), self.any(world));
+    fn inject_common_fault(&mut self) -> Result<(), String> {
+        let (at, other) = (self.any(), self.any());
         let time = self.rng.exponential(Duration::from_secs(4));
-        match self.rng.below(7) {
-            // A vote is lost with a disk. The next one only once that was made good.
-            0 | 1 if world.is_whole() && self.may_lose(world, at) => self.wipe(world, at),
-            2 => self.crash(world, at),
-            3 => {
-                self.crash(world, at);
-                self.move_to_new_address(world, at);
+        // A second disk is lost only after the first one has been replaced.
+        let may_lose_disk = self.world.is_healthy() && self.has_replica(at);
+        match self.rng.below(10) {
+            0 | 1 if may_lose_disk => self.wipe(at),
+            2 if may_lose_disk => {
+                self.crash(at);
+                self.world.machines[at].disk.rot(FilePath::new(DATA), &mut self.rng);
+                self.report.damaged += 1;
+                // The damage shows only when the process starts.
+                self.world.machines[at].starts_at = self.world.now;
+                self.world.run_for(Duration::from_secs(1))?;
             }
-            4 => drop(world.cut.insert((at, other))),
-            5 => (0..world.machines.len()).for_each(|it| {
-                world.cut.extend([(at, it), (it, at)]);
-            }),
-            _ => world.machines[at].paused_until = world.now + time,
+            3 => self.crash(at),
+            4 => self.move_to_new_ip(at),
+            5 => drop(self.world.network.partitions.insert((at, other))),
+            6 => self.world.network.isolate(at, self.world.machines.len()),
+            7 => self.world.network.cannot_dial = Some(at),
+            _ => self.world.machines[at].paused_until = self.world.now + time,
         }
         self.report.faults += 1;
-        world.run_for(time)?;
+        self.world.run_for(time)?;
         if self.rng.below(2) == 0 {
-            world.cut.clear();
+            self.world.network.heal();
         }
         Ok(())
     }
 
-    /// Every instance has this.
-    pub(super) fn read(&self, world: &mut World, path: &str) -> Result<(), String> {
-        for at in 0..world.machines.len() {
-            let client = world.client(at).ok_or("it is down")?;
-            let path = path.parse().map_err(|_| "a path")?;
-            let mut read = client.exists(&path, Consistency::Linearizable);
-            let found = world.run_until(PATIENCE, |_| read.try_take())?.ok_or("no answer")?;
-            if !found.is_ok_and(|it| it.is_some()) {
-                return Err(format!("machine {at} lacks {path}"));
-            }
-        }
-        Ok(())
+    /// Returns whether the cluster keeps its quorum without the disk of machine `at`.
+    pub(super) fn has_replica(&self, at: usize) -> bool {
+        self.world.founders() > 1 || !self.world.machines[at].is_founder()
     }
 
-    /// The only voter has what the others need.
-    pub(super) fn may_lose(&self, world: &World, at: usize) -> bool {
-        let votes =
-            world.status(at).is_some_and(|it| it.members.get(&it.id).is_some_and(|it| it.voter));
-        !votes || world.machines[at].founders.len() > 1
+    pub(super) fn any(&mut self) -> usize {
+        self.rng.below(self.world.machines.len() as u64) as usize
     }
 
-    pub(super) fn any(&mut self, world: &World) -> usize {
-        self.rng.below(world.machines.len() as u64) as usize
+    pub(super) fn any_founder(&mut self) -> usize {
+        self.rng.below(self.world.founders() as u64) as usize
     }
 
-    pub(super) fn crash(&mut self, world: &mut World, at: usize) {
+    pub(super) fn crash(&mut self, at: usize) {
         let down = self.rng.exponential(Duration::from_secs(2));
-        world.machines[at].stop(world.now + down);
+        self.world.machines[at].kill(self.world.now + down);
     }
 
-    pub(super) fn wipe(&mut self, world: &mut World, at: usize) {
-        self.crash(world, at);
-        world.machines[at].change_disk(None);
+    /// Kills the process until the next [`heal`](Self::heal).
+    pub(super) fn shut_down(&mut self, at: usize) {
+        self.world.machines[at].kill(Duration::MAX);
+    }
+
+    pub(super) fn wipe(&mut self, at: usize) {
+        self.crash(at);
+        self.world.machines[at].take_disk();
         self.report.wiped += 1;
     }
 
-    fn move_to_new_address(&mut self, world: &mut World, at: usize) {
-        let machine = &mut world.machines[at];
-        // A founder's place is its name, which goes with it.
-        if !machine.founders.contains(&machine.address) {
-            self.report.moved += 1;
-            machine.address = format!("moved-{at}-{}:7001", self.report.moved);
-        }
+    pub(super) fn move_to_new_ip(&mut self, at: usize) {
+        self.crash(at);
+        self.world.machines[at].ip = self.world.network.unused_ip();
+        self.report.moved += 1;
     }
 
-    pub(super) fn mended(&mut self, world: &mut World, what: &str) -> Result<Duration, String> {
-        world.cut.clear();
-        let (now, since) = (world.now, world.now);
+    /// Ends all faults, and waits until the cluster is healthy. Returns the time that this took.
+    pub(super) fn heal(&mut self, expectation: &str) -> Result<Duration, String> {
+        let world = &mut self.world;
+        let since = world.now;
+        world.network.heal();
         for machine in &mut world.machines {
-            machine.paused_until = now;
-            machine.starts_at = machine.starts_at.min(now + Duration::from_secs(1));
+            machine.paused_until = since;
+            machine.starts_at = machine.starts_at.min(since + Duration::from_secs(1));
         }
-        let whole = world.run_until(PATIENCE, |world| world.is_whole().then_some(()))?;
-        whole.map(|()| world.now - since).ok_or_else(|| format!("never: {what}"))
+        // A member that was removed while it was down looks healthy until it hears of that.
+        let mut unhealthy_at = since;
+        self.wait(expectation, |world| {
+            if !world.is_healthy() {
+                unhealthy_at = world.now;
+            }
+            (world.now >= unhealthy_at + Duration::from_secs(1)).then(|| unhealthy_at - since)
+        })
     }
 
-    pub(super) fn write(&self, world: &mut World, at: usize, path: &str) -> Result<(), String> {
-        let client = world.client(at).ok_or("it is down")?;
-        let path = path.parse().map_err(|_| "a path")?;
-        let mut unknown = 0;
+    /// Runs until `done` returns a value. Fails if that takes unreasonably long.
+    pub(super) fn wait<T>(
+        &mut self,
+        expectation: &str,
+        done: impl FnMut(&mut World) -> Option<T>,
+    ) -> Result<T, String> {
+        self.world.run_until(TIMEOUT, done)?.ok_or_else(|| format!("timed out waiting until {expectation}"))
+    }
+
+    /// Writes a znode that is too large for a lagging machine to receive.
+    pub(super) fn write(&mut self, at: usize, path: &str) -> Result<(), String> {
+        let client = self.world.client(at)?;
+        let path = Path::new(path).map_err(|error| error.to_string())?;
+        let mut retries = 0;
         loop {
-            let mut write = client.create(&path, vec![0; THIN_BYTES], CreateMode::Persistent);
-            let done = world.run_until(PATIENCE, |_| write.try_take())?;
-            match done.ok_or_else(|| format!("machine {at} does not answer a write"))? {
-                // One that has just joined may take over the tree meanwhile.
-                Err(why) if why.outcome_unknown() && unknown < 2 => unknown += 1,
-                Err(why) if matches!(why.op(), Some(OpError::NodeExists { .. })) => return Ok(()),
-                done => {
-                    return done.map(drop).map_err(|why| format!("machine {at} refuses: {why}"));
+            let mut write = client.create(&path, vec![0; SMALL_FRAME_BYTES], CreateMode::Persistent);
+            match self.wait("a write returns", |_| write.try_take())? {
+                // A member that has just joined may install a snapshot meanwhile.
+                Err(error) if error.outcome_unknown() && retries < 2 => retries += 1,
+                Err(error) if matches!(error.op(), Some(OpError::NodeExists { .. })) => return Ok(()),
+                result => {
+                    return result.map(drop).map_err(|error| format!("a write at machine {at} failed: {error}"));
                 }
             }
         }
     }
 }
 
-/// More than any recovery takes: a silent member is asked for, removed and replaced within seconds.
-pub(super) const PATIENCE: Duration = Duration::from_secs(90);
+/// Longer than a DNS cache and a remembered founder address together.
+const TIMEOUT: Duration = Duration::from_secs(150);

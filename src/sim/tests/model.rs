@@ -118,6 +118,6 @@ const OPTIONS: Options = Options {
 const SEEDS: u64 = if cfg!(debug_assertions) { 1 } else { 50 };
 const DURATION: Duration = Duration::from_secs(16);
 const CONTAINER_GRACE: Duration = Duration::from_millis(500);
-/// Well below the request timeout.
-const OUTAGE_MAX: Duration = Duration::from_secs(2);
+/// Well below the shortest session TTL, so that no lock is lost.
+const OUTAGE_MAX: Duration = Duration::from_millis(1_200);
 const SETTLE_MAX: Duration = Duration::from_secs(15);

@@ -5,6 +5,8 @@
     reason = "real instances need real sockets and time"
 )]
 
+mod recovery;
+
 use std::{
     net::TcpListener,
     sync::atomic::{AtomicU64, Ordering},
@@ -30,11 +32,14 @@ fn addresses<const N: usize>() -> [String; N] {
 struct World {
     data: TempDir,
     founders: Vec<String>,
+    /// Whether founders may skip listening for an existing cluster, which saves time.
+    is_new: bool,
 }
 
 impl World {
     fn new(founders: &[String]) -> Self {
-        Self { data: TempDir::new().expect("a directory"), founders: founders.to_vec() }
+        let data = TempDir::new().expect("a directory");
+        Self { data, founders: founders.to_vec(), is_new: true }
     }
 
     fn builder(&self, dir: &str, listen: &str) -> Builder {
@@ -42,6 +47,7 @@ impl World {
             .data(self.data.path().join(dir))
             .listen(listen)
             .founders(&self.founders)
+            .found_at_once(self.is_new)
     }
 
     fn start(&self, dir: &str, listen: &str) -> Member {
@@ -110,7 +116,9 @@ fn an_instance_joins_and_leaves_and_a_voter_stays_until_it_has_an_heir() {
     let left = first.leave(Duration::from_secs(30));
     assert!(left.is_ok(), "it has an heir: {:?}", second.client().status().wait());
     until("one votes", || (members(&second).0 == 1).then_some(()));
+    assert!(first.leave(Duration::ZERO).is_ok(), "a repeated call has the same result");
     assert!(matches!(second.leave(Duration::from_secs(1)), Err(MemberError::StillNeeded)));
+    assert!(matches!(second.leave(Duration::MAX), Err(MemberError::StillNeeded)), "it has stopped");
 }
 
 #[test]
@@ -137,7 +145,7 @@ fn each_mistake_is_told_with_its_remedy_and_harms_nobody() {
     };
     let first = world.start("1", &at[0]);
     waits_for(&first, &at[1]);
-    let other = World { founders: at[..3].to_vec(), data: TempDir::new().expect("a directory") };
+    let other = World::new(&at[..3]);
     let differs = other.start("2", &at[1]);
     waits_for(&first, "names other founders");
     waits_for(&differs, &at[2]);
@@ -183,11 +191,11 @@ fn one_of_three_that_ask_together_may_stop() {
 }
 
 #[test]
-fn a_steward_rests_while_all_is_well_and_is_woken_when_it_is_needed() {
+fn the_controller_sleeps_while_idle_and_wakes_when_it_is_needed() {
     let at: [String; 3] = addresses();
     let world = World::new(&at);
     let [first, second, third] = at.each_ref().map(|it| world.start(it, it));
-    let rests = || first.steward.lock().may_rest(first.clock.now().mono);
+    let rests = || first.controller.lock().is_idle(None);
     ready(&[&first, &second, &third]);
     for _ in 0..3 {
         until("it rests", || rests().then_some(()));
@@ -198,7 +206,7 @@ fn a_steward_rests_while_all_is_well_and_is_woken_when_it_is_needed() {
     let before = first.client().status().wait().expect("it runs");
     drop((second, third));
     until("it says that it is alone", || first.waiting());
-    assert!(!rests() && !first.steward.lock().knows(&before));
+    assert!(!rests() && !first.controller.lock().is_idle(Some(&before)));
 }
 
 #[test]
@@ -230,7 +238,7 @@ fn a_survivor_without_a_majority_gives_a_backup_from_which_instances_go_on() {
     let backup: Vec<_> = all[0].client().image().wait().expect("it is up").chunks().collect();
     drop(all);
 
-    let world = World { founders: at.to_vec(), data: TempDir::new().expect("a directory") };
+    let world = World::new(&at);
     let (cluster, id) = (ClusterId::named("restored"), NodeId::new(1).expect("not 0"));
     let inbox = Inbox::new();
     let network = TcpTransport::bind(id, cluster, "127.0.0.1:0", inbox.clone()).expect("a port");
@@ -251,47 +259,6 @@ fn a_survivor_without_a_majority_gives_a_backup_from_which_instances_go_on() {
     until("three vote", || (members(&all[0]) == (3, 3)).then_some(()));
     let read = all[2].client().get(&path, Consistency::Linearizable).wait().expect("it is there");
     assert_eq!(&read.0[..], b"1");
-}
-
-#[test]
-fn what_is_left_of_a_cluster_goes_on_when_an_operator_calls_the_others_lost() {
-    let at: [String; 4] = addresses();
-    let world = World::new(&at[..3]);
-    let mut all = Vec::from([0, 1, 2, 3].map(|it| world.start(&at[it], &at[it])));
-    ready(&all.iter().collect::<Vec<_>>());
-    let rescue = |member: &Member, lost: &[String]| member.rescue(lost).expect_err("it lives");
-    assert!(matches!(rescue(&all[0], &at[1..3]), RescueError::HasLeader { .. }));
-    all[0].put("/a", "1").wait().expect("all is well");
-    until("it is everywhere", || all[3].get("/a").wait().ok().flatten());
-    let lost: Vec<Member> = all.drain(1..3).collect();
-    lost.into_iter().for_each(|it| it.stop().expect("it runs"));
-    until("no leader", || all[0].client().status().wait().ok()?.leader.is_none().then_some(()));
-    assert!(matches!(rescue(&all[0], &at[1..2]), RescueError::Silent { .. }));
-    assert!(matches!(rescue(&all[0], &at[1..]), RescueError::Answers { .. }));
-    // One of them has the most, and a file does what the call does.
-    match all[0].rescue(&at[1..3]) {
-        Ok(()) => {}
-        Err(RescueError::Behind { place }) => {
-            assert_eq!(place, at[3]);
-            let file = world.data.path().join(&at[3]).join("RESCUE");
-            std::fs::write(file, format!("{}, {}\n", at[1], at[2].to_uppercase()))
-                .expect("written");
-        }
-        Err(why) => panic!("{why}"),
-    }
-    // The disks are new.
-    all.extend([1, 2].map(|it| world.start(&format!("new-{it}"), &at[it])));
-    ready(&all.iter().collect::<Vec<_>>());
-    until("three vote", || (members(&all[0]) == (3, 4)).then_some(()));
-    for member in &all {
-        assert_eq!(member.get("/a").wait(), Ok(Some("1".into())));
-    }
-    // Who comes back with an old disk joins the others.
-    all.remove(2).stop().expect("it runs");
-    all.push(world.start(&at[1], &at[1]));
-    ready(&all.iter().collect::<Vec<_>>());
-    until("three vote", || (members(&all[3]) == (3, 4)).then_some(()));
-    assert_eq!(all[3].get("/a").wait(), Ok(Some("1".into())));
 }
 
 /// One that was removed while it was cut off joins anew, and its process goes on.
@@ -358,4 +325,39 @@ fn options_of_the_transport_do_not_take_the_secret_away() {
         });
         assert_eq!(has_joined, accepts_unproven);
     }
+}
+
+#[test]
+fn port_zero_works_for_a_sole_founder_and_is_refused_for_several() {
+    let world = World::new(&["127.0.0.1:0".to_owned()]);
+    for count in ["1", "2"] {
+        let member = world.start("data", "127.0.0.1:0");
+        member.put("/starts", count).wait().expect("it is its own founder");
+    }
+    let several = world.builder("other", "127.0.0.1:0").founders(["127.0.0.1:0", "127.0.0.1:1"]);
+    assert!(matches!(several.start(), Err(MemberError::FounderPort { .. })));
+}
+
+#[test]
+fn a_founder_that_is_listed_under_two_names_is_reported_as_such() {
+    let [address] = addresses();
+    let world = World::new(&[address.clone(), address.replace("127.0.0.1", "localhost")]);
+    let member = world.start("data", &address);
+    until("it says so", || member.waiting().filter(|it| it.contains("the same instance")));
+}
+
+#[test]
+fn members_write_their_znodes_whatever_clients_do() {
+    let at: [String; 3] = addresses();
+    let world = World::new(&at);
+    let all = at.each_ref().map(|it| world.start(it, it));
+    ready(&all.each_ref());
+    let refused = all[1].put("/quorate/stopping", "x").wait().expect_err("it is reserved");
+    assert!(!refused.is_transient() && refused.to_string().contains("reserved"), "{refused}");
+    let grant = crate::Grant { principal: crate::Principal::World, rights: crate::Rights::ADMIN };
+    let acl = crate::Acl::new([grant]).expect("one grant");
+    let lock_out = crate::Op::SetAcl { path: crate::Path::root(), acl, version: None };
+    all[1].client().txn(lock_out.into()).wait().expect("the root has no ACL yet");
+    until("it may stop", || all[0].may_stop().ok());
+    assert!(all[1].may_stop().is_err_and(|it| it.contains("has permission")));
 }

@@ -1,0 +1,110 @@
+//! The `rescue` command, which talks to a running `Member` through files in its data directory.
+
+use std::{
+    collections::BTreeSet,
+    fs, io,
+    path::{Path, PathBuf},
+    thread,
+    time::{Duration, Instant},
+};
+
+use clap::Args;
+
+use crate::{cluster::directory, ended::Ended};
+
+#[derive(Args)]
+pub(crate) struct Rescue {
+    /// The data directory of the running survivor that has the most recent log
+    #[arg(long, value_name = "DIR")]
+    data: PathBuf,
+    /// The addresses of all members that can never return
+    #[arg(required = true, value_name = "HOST:PORT", value_delimiter = ',')]
+    lost: Vec<String>,
+}
+
+impl Rescue {
+    /// Submits the request, and waits for its outcome.
+    pub(crate) fn run(&self) -> Result<(), Ended> {
+        let dir = directory(&self.data)?;
+        let words = self.lost.iter().flat_map(|it| it.split_whitespace());
+        let lost: BTreeSet<String> = words.map(str::to_lowercase).collect();
+        let request = Vec::from_iter(lost).join(" ");
+        let result = dir.join("RESCUE.result");
+        remove(&result)?;
+        submit(&dir, &request)?;
+        follow(&result, &request)
+    }
+}
+
+/// Writes the request, and waits until the instance has taken it.
+fn submit(dir: &Path, request: &str) -> Result<(), Ended> {
+    let file = dir.join("RESCUE");
+    let staged = dir.join("RESCUE.new");
+    let written = fs::write(&staged, request).and_then(|()| fs::rename(&staged, &file));
+    written.map_err(|error| Ended::failed(format!("cannot write {}: {error}", file.display())))?;
+    let deadline = Instant::now() + TIMEOUT;
+    while file.exists() {
+        if Instant::now() >= deadline {
+            remove(&file)?;
+            return Err(Ended::failed(format!(
+                "no instance took the request within {TIMEOUT:?}: check that a `Member` is running \
+                 in {}",
+                dir.display()
+            )));
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+    Ok(())
+}
+
+/// Prints the progress that the instance reports, until it reports an outcome.
+fn follow(result: &Path, request: &str) -> Result<(), Ended> {
+    let mut last = String::new();
+    let mut shown = String::new();
+    let mut deadline = Instant::now() + TIMEOUT;
+    while Instant::now() < deadline {
+        let text = fs::read_to_string(result).unwrap_or_default();
+        match text.lines().collect::<Vec<_>>()[..] {
+            [_, lost, ..] if lost != request => {}
+            ["done", _, detail, ..] => {
+                eprintln!("{detail}");
+                return Ok(());
+            }
+            ["refused", _, detail, ..] => return Err(Ended::failed(format!("no rescue: {detail}"))),
+            [_, _, detail, ..] if detail != shown => {
+                eprintln!("{detail}");
+                detail.clone_into(&mut shown);
+            }
+            _ => {}
+        }
+        if text != last {
+            deadline = Instant::now() + if text.is_empty() { TIMEOUT } else { PROGRESS_TIMEOUT };
+            last = text;
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+    if last.is_empty() {
+        // Release 0.2 takes the request, but writes no result.
+        eprintln!("the instance took the request; see its log and its readiness for the outcome");
+        return Ok(());
+    }
+    Err(Ended::failed(format!(
+        "the instance has stopped reporting progress: see its log, and {} for the outcome",
+        result.display()
+    )))
+}
+
+fn remove(file: &Path) -> Result<(), Ended> {
+    match fs::remove_file(file) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(Ended::failed(format!("cannot remove {}: {error}", file.display())))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// An instance looks for a request at least every 2 s.
+const TIMEOUT: Duration = Duration::from_secs(15);
+/// An instance reports no progress while it rewrites its state, which can be large.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);

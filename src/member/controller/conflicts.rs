@@ -1,0 +1,114 @@
+//! Detection of other clusters with the same name, and of disagreements about the founders.
+
+use std::time::Duration;
+
+use super::{Controller, Report};
+use crate::{
+    member::{
+        discovery::list,
+        introduction::{Introduction, Stage},
+        peers::Peers,
+    },
+    node::{Conflict, Status},
+};
+
+/// Returns a member of a cluster that has replaced this one in a rescue.
+pub(super) fn successor<'a>(
+    peers: &'a Peers,
+    status: Option<&Status>,
+    now: Duration,
+) -> Option<&'a Introduction> {
+    let status = status?;
+    // Under 0.2, a client could enter a cluster as its own predecessor.
+    let is_outsider = |it: &Introduction| match it.lineage {
+        Some(lineage) => lineage != status.lineage,
+        None => it.id.is_some_and(|id| !status.members.contains_key(&id)),
+    };
+    peers.recent(Stage::Member, now).find(|it| it.succeeded.contains(&status.lineage) && is_outsider(it))
+}
+
+impl Controller {
+    /// Returns a report with the warnings and the conflict that follow from the latest probes.
+    pub(super) fn conflict_report(&self, now: Duration) -> Report {
+        let mut report = Report::default();
+        let Some(status) = self.status().filter(|_| self.lifecycle.is_member()) else {
+            return report;
+        };
+        for peer in self.peers.recent(Stage::Member, now).filter(|it| self.is_foreign(it, status)) {
+            let is_predecessor = self.is_predecessor(peer, status);
+            let configured = self.configured_address(peer);
+            let address = configured.unwrap_or(peer.location.name());
+            // The survivors of a predecessor are expected, unless they have a quorum.
+            if !is_predecessor || peer.has_leader {
+                report.warnings.push(format!(
+                    "possible split brain: the instance at {address} belongs to another cluster \
+                     with this name; stop one of the two clusters, and restart its instances with \
+                     empty directories"
+                ));
+            }
+            if !is_predecessor && configured.is_some() {
+                report.conflict = Some(Conflict { address: address.clone(), lineage: peer.lineage });
+            }
+        }
+        report.warnings.extend(self.founder_warnings(status));
+        report.warnings.sort();
+        report.warnings.dedup();
+        report
+    }
+
+    fn is_foreign(&self, peer: &Introduction, status: &Status) -> bool {
+        match peer.lineage {
+            Some(_) => !peer.may_share(self.lineage()),
+            // A 0.2 member sends no lineage. One that has just started knows no members yet.
+            None => {
+                let is_listed = peer.id.is_some_and(|id| status.members.contains_key(&id));
+                peer.log_end.index > 0 && !is_listed && !peer.lists(Some(status.id))
+            }
+        }
+    }
+
+    fn is_predecessor(&self, peer: &Introduction, status: &Status) -> bool {
+        let succeeded = self.node.iter().flat_map(|it| &it.succeeded);
+        let mut predecessors = status.predecessors.iter().chain(succeeded);
+        predecessors.any(|it| peer.may_share(Some(*it)))
+    }
+
+    /// Returns the founder address or seed that belongs to `peer`.
+    fn configured_address(&self, peer: &Introduction) -> Option<&String> {
+        self.settings.addresses().find(|address| {
+            *address == peer.location.name()
+                || self.peers.responder(address).is_some_and(|it| it.nonce == peer.nonce)
+        })
+    }
+
+    /// Describes the differences between the configured founders and the actual voters.
+    fn founder_warnings(&self, status: &Status) -> Vec<String> {
+        let founders = &self.settings.founders;
+        let mut warnings = Vec::new();
+        if founders.is_empty() {
+            return warnings;
+        }
+        let voters = status.members.iter().filter(|it| it.1.voter);
+        let name = |id| self.directory.get(id).map_or_else(|| format!("member {id}"), |it| it.name().clone());
+        let voters = voters.map(|(id, _)| name(*id)).collect();
+        if voters != *founders {
+            warnings.push(format!(
+                "the voters ({}) differ from the configured founders ({}): if this persists, start \
+                 an instance at each founder address, and list each instance once",
+                list(&voters),
+                list(founders)
+            ));
+        }
+        let contacts = self.peers.contacts().map(|it| &it.introduction);
+        let members = contacts.filter(|it| it.stage == Stage::Member && it.may_share(self.lineage()));
+        for peer in members.filter(|it| !it.founders.is_empty() && it.founders != *founders) {
+            warnings.push(format!(
+                "the member at {} names other founders ({}) than this instance: start all \
+                 instances with the same list",
+                peer.location.name(),
+                list(&peer.founders)
+            ));
+        }
+        warnings
+    }
+}

@@ -1,0 +1,179 @@
+//! Probes: building this instance's introduction, and learning from those of others.
+
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
+
+use super::Controller;
+use crate::{
+    id::NodeId,
+    member::{
+        directory::Location,
+        introduction::{Introduction, LogPosition, PeerEntry, Stage},
+        lifecycle::Lifecycle,
+        peers::Responder,
+    },
+    node::Role,
+    tcp::{Answer, Unanswered},
+};
+
+impl Controller {
+    /// Handles a probe that came from `source`, and returns the response.
+    pub(crate) fn respond(&mut self, source: IpAddr, request: &[u8], now: Duration) -> Vec<u8> {
+        // Until the directory has been read, the instance must not claim to be empty.
+        if matches!(self.lifecycle, Lifecycle::Starting) {
+            return Vec::new();
+        }
+        let mut response = Introduction { seen: source.to_string(), ..self.introduction() };
+        let request = Introduction::decode(request);
+        if let Some(mut request) = request.filter(|it| it.nonce != self.settings.nonce) {
+            let port = request.location.address.strip_prefix(':').and_then(|it| it.parse().ok());
+            if let Some(port) = port {
+                request.location.address = SocketAddr::new(source, port).to_string();
+            }
+            if let Some(node) = self.node.as_mut().filter(|_| self.lifecycle.is_member()) {
+                response.confirmed = request.challenge.filter(|it| node.challenges.receive(*it, now));
+            }
+            self.learn(request, now);
+        }
+        response.encode()
+    }
+
+    /// Handles the result of a probe of `address`.
+    pub(crate) fn probe_finished(
+        &mut self,
+        address: &str,
+        result: Result<Answer, Unanswered>,
+        now: Duration,
+    ) {
+        let responder = match result.and_then(decode) {
+            Ok((response, _)) if response.nonce == self.settings.nonce => Responder::Itself,
+            Ok((response, local)) => {
+                self.address.observe(address, response.seen.parse().ok(), local);
+                if let Lifecycle::Damaged(repair) = &mut self.lifecycle {
+                    repair.receive(&response, self.directory.lineage());
+                }
+                let nonce = response.nonce;
+                self.learn(response, now);
+                Responder::Peer(nonce)
+            }
+            Err(unanswered) => {
+                // A 0.1 member does not respond to probes, but names its id when it refuses them.
+                if let Some(id) = unanswered.member {
+                    self.directory.merge(id, Location::at(address));
+                }
+                Responder::None(unanswered)
+            }
+        };
+        self.peers.record_probe(address, responder, now);
+        self.report.is_idle = false;
+    }
+
+    /// Returns the members that have caught up, if the leader has reported them since `since`.
+    pub(in crate::member) fn synced(&self, since: Duration) -> Option<BTreeSet<NodeId>> {
+        let (status, at) = self.node.as_ref()?.status.as_ref()?;
+        if status.role == Role::Leader {
+            return (*at >= since).then(|| status.synced.iter().copied().chain([status.id]).collect());
+        }
+        let mut heard = self.peers.heard_since(since).filter(|it| it.may_share(self.lineage()));
+        let leader = heard.find(|it| it.id.is_some() && it.id == status.leader)?;
+        let synced = leader.peers.iter().filter(|it| it.is_synced).map(|it| it.id);
+        Some(synced.chain(leader.id).collect())
+    }
+
+    /// Re-evaluates this instance's own addresses, and enters them in the directory.
+    pub(super) fn update_own_location(&mut self, now: Duration) {
+        self.address.update(&self.settings, &self.peers, self.id(), now);
+        if let Some(id) = self.id() {
+            self.directory.set(id, self.location());
+        }
+    }
+
+    /// Returns the instances that ask this cluster to add them.
+    pub(super) fn applicants(&self, now: Duration) -> impl Iterator<Item = NodeId> {
+        let joining = self.peers.recent(Stage::Joining, now);
+        let joining = joining.filter(|it| it.may_share(self.lineage()) && !it.location.leaves);
+        joining.filter_map(|it| it.id)
+    }
+
+    pub(super) fn introduction(&self) -> Introduction {
+        let status = self.status();
+        let members = status.map(|it| &it.members).filter(|it| !it.is_empty());
+        let entry = |(id, location): (NodeId, &Location)| PeerEntry {
+            id,
+            location: location.clone(),
+            is_member: members.is_some_and(|it| it.contains_key(&id)),
+            is_synced: status.is_some_and(|it| it.synced.contains(&id)),
+        };
+        // Former members are left out, or peers would keep reminding each other of them.
+        let entries = self.directory.iter().filter(|it| members.is_none_or(|all| all.contains_key(&it.0)));
+        let node = self.node.as_ref().filter(|_| self.lifecycle.is_member());
+        let log_end = status.map(|it| LogPosition { term: it.last_term, index: it.last_index });
+        Introduction {
+            nonce: self.settings.nonce,
+            stage: self.stage(),
+            id: self.id().filter(|_| !matches!(self.lifecycle, Lifecycle::Retiring | Lifecycle::Stopped { .. })),
+            location: self.location(),
+            founders: self.settings.founders.clone(),
+            seen: String::new(),
+            lineage: self.lineage(),
+            predecessors: status.iter().flat_map(|it| &it.predecessors).copied().collect(),
+            succeeded: node.map(|it| it.succeeded.clone()).unwrap_or_default(),
+            has_leader: status.is_some_and(|it| it.leader.is_some()),
+            log_end: log_end.unwrap_or_default(),
+            peers: entries.map(entry).collect(),
+            challenge: match &self.lifecycle {
+                Lifecycle::Damaged(repair) => Some(repair.challenge()),
+                _ => None,
+            },
+            confirmed: None,
+        }
+    }
+
+    pub(super) fn location(&self) -> Location {
+        Location {
+            boot: self.node.as_ref().map_or(0, |it| it.boot),
+            leaves: self.is_leaving,
+            ..self.address.location(&self.settings, &self.peers)
+        }
+    }
+
+    fn stage(&self) -> Stage {
+        match self.lifecycle {
+            Lifecycle::Discovering(_) if self.may_bootstrap => Stage::Empty,
+            Lifecycle::Bootstrapping => Stage::Bootstrapping,
+            Lifecycle::Active | Lifecycle::Rescuing(_) | Lifecycle::Replacing(_) => Stage::Member,
+            _ => Stage::Joining,
+        }
+    }
+
+    fn learn(&mut self, introduction: Introduction, now: Duration) {
+        // Another cluster with the same founders has the same member ids, at other addresses.
+        if introduction.may_share(self.lineage()) {
+            let lineage = self.lineage();
+            let contacts = self.peers.contacts().map(|it| &it.introduction);
+            let in_contact = contacts.filter(|it| it.may_share(lineage) && !it.location.address.is_empty());
+            let first_hand: BTreeSet<_> = in_contact.filter_map(|it| it.id).chain(self.id()).collect();
+            for peer in introduction.peers.iter().filter(|it| !first_hand.contains(&it.id)) {
+                self.directory.merge(peer.id, peer.location.clone());
+            }
+            if let Some(id) = introduction.id.filter(|it| Some(*it) != self.id()) {
+                self.directory.set(id, introduction.location.clone());
+            }
+        }
+        self.peers.record_contact(introduction, now);
+        self.report.is_idle = false;
+    }
+}
+
+/// Returns the introduction in a response, and the local address of its connection.
+fn decode(answer: Answer) -> Result<(Introduction, Option<IpAddr>), Unanswered> {
+    let why = match Introduction::decode(&answer.bytes) {
+        Some(introduction) => return Ok((introduction, answer.local_ip)),
+        None if answer.bytes.is_empty() => "it is still starting",
+        None => "its response is malformed",
+    };
+    Err(Unanswered { why: why.into(), member: None })
+}

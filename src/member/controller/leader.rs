@@ -1,0 +1,143 @@
+//! The leader's side of the controller: observing the members, and pacing membership changes.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use super::Controller;
+use crate::{
+    id::NodeId,
+    member::{
+        introduction::Introduction,
+        reconcile::{Change, MemberState, Membership},
+    },
+    node::{Role, Status, Waiting},
+    release::Release,
+};
+
+#[derive(Debug, Default)]
+pub(super) struct LeaderState {
+    /// The term of the current leadership, or 0.
+    term: u64,
+    /// The index that must be applied before the membership is known: the log may still hold a
+    /// change of the previous leader.
+    barrier: Option<u64>,
+    /// For each member that is not synced, the last time at which it was synced or heard from.
+    last_seen: BTreeMap<NodeId, Duration>,
+    /// The change in flight, and the time at which it is given up.
+    pending: Option<(Change, Duration)>,
+    /// Changes that are skipped until the given time, so that they cannot block other changes.
+    delayed: BTreeMap<Change, Duration>,
+}
+
+impl LeaderState {
+    pub(super) fn is_idle(&self) -> bool {
+        self.barrier.is_none()
+            && self.pending.is_none()
+            && self.last_seen.is_empty()
+            && self.delayed.is_empty()
+    }
+}
+
+impl Controller {
+    pub(in crate::member) fn change_finished(&mut self, has_succeeded: bool, now: Duration) {
+        let Some(leader) = self.node.as_mut().map(|it| &mut it.leader) else { return };
+        let Some((change, _)) = leader.pending.take() else { return };
+        // A leadership transfer is reported as done when it has only begun.
+        if !has_succeeded || matches!(change, Change::HandOver(_)) {
+            leader.delayed.insert(change, now + RETRY_DELAY);
+        }
+    }
+
+    /// Returns the next membership change, if this member leads.
+    ///
+    /// The status must be newer than the last change: two decisions that are based on the same
+    /// membership could take away more votes than either intends.
+    pub(super) fn reconcile(&mut self, now: Duration) -> Option<Change> {
+        self.observe_members(now);
+        let leader = &self.node.as_ref()?.leader;
+        let status = self.status().filter(|it| it.role == Role::Leader)?;
+        if leader.barrier.is_some() || leader.pending.is_some() {
+            return None;
+        }
+        let changes = self.membership(status, leader, now).changes();
+        let change = changes.into_iter().find(|it| !leader.delayed.contains_key(it))?;
+        self.node.as_mut()?.leader.pending = Some((change, now + CHANGE_TIMEOUT));
+        Some(change)
+    }
+
+    fn observe_members(&mut self, now: Duration) {
+        let lineage = self.lineage();
+        let Some(node) = &mut self.node else { return };
+        let leader = &mut node.leader;
+        leader.pending.take_if(|(_, deadline)| now >= *deadline);
+        leader.delayed.retain(|_, until| now < *until);
+        let Some((status, _)) = node.status.as_ref().filter(|it| it.0.role == Role::Leader) else {
+            leader.barrier = None;
+            leader.last_seen.clear();
+            return;
+        };
+        if leader.term != status.term {
+            leader.term = status.term;
+            leader.barrier = Some(status.last_index);
+            leader.last_seen.clear();
+        }
+        leader.barrier.take_if(|index| status.applied >= *index);
+
+        let unsynced = status.members.keys().filter(|id| **id != status.id && !status.synced.contains(id));
+        let last_seen = unsynced.map(|id| (*id, leader.last_seen.get(id).copied().unwrap_or(now)));
+        leader.last_seen = last_seen.collect();
+        for contact in self.peers.contacts().filter(|it| it.introduction.may_share(lineage)) {
+            if let Some(seen) = contact.introduction.id.and_then(|id| leader.last_seen.get_mut(&id)) {
+                *seen = contact.at.max(*seen);
+            }
+        }
+    }
+
+    fn membership<'a>(&'a self, status: &Status, leader: &LeaderState, now: Duration) -> Membership<'a> {
+        let member = |(&id, is_voter): (&NodeId, bool)| {
+            let location = self.directory.get(id);
+            let claim = location.map(|it| it.name()).filter(|it| self.settings.founders.contains(*it));
+            MemberState {
+                id,
+                is_voter,
+                is_synced: id == status.id || status.synced.contains(&id),
+                silent_for: leader.last_seen.get(&id).map_or(Duration::ZERO, |at| now.saturating_sub(*at)),
+                leaves: location.is_some_and(|it| it.leaves),
+                address: location.map(|it| it.address.as_str()),
+                claim: claim.map(String::as_str),
+                verified_for: claim.map_or(Duration::ZERO, |it| self.verified_for(it, id)),
+            }
+        };
+        let members: Vec<_> = status.members.iter().map(|(id, it)| member((id, it.voter))).collect();
+        let mut reachable = members.iter().filter(|it| it.is_voter && it.is_synced && it.id != status.id);
+        let voters_agree = reachable.all(|voter| {
+            self.contact(voter.id).is_some_and(|it| it.founders == self.settings.founders)
+        });
+        Membership {
+            leader: status.id,
+            members,
+            applicants: self.applicants(now).filter(|it| !status.members.contains_key(it)).collect(),
+            founders: self.settings.founders.len(),
+            may_demote: voters_agree && status.release >= Release::V0_3,
+            needs_voters: matches!(status.waiting, Some(Waiting::RestoredVoters { .. })),
+        }
+    }
+
+    /// Returns the time for which consecutive probes of `address` have reached member `id`.
+    fn verified_for(&self, address: &str, id: NodeId) -> Duration {
+        let is_reached = match Some(id) == self.id() {
+            true => self.peers.is_itself(address),
+            false => self.peers.leads_to(address, id),
+        };
+        let result = self.peers.result(address).filter(|_| is_reached);
+        result.map_or(Duration::ZERO, |it| it.at.saturating_sub(it.since))
+    }
+
+    fn contact(&self, id: NodeId) -> Option<&Introduction> {
+        let mut contacts = self.peers.contacts().map(|it| &it.introduction);
+        contacts.find(|it| it.id == Some(id) && it.may_share(self.lineage()))
+    }
+}
+
+/// Longer than the request timeout, after which the node reports every change.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
+const RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -1,0 +1,136 @@
+//! The addresses that an instance probes and dials.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use super::{Action, Controller};
+use crate::{
+    id::NodeId,
+    member::{directory::Location, introduction::Stage, lifecycle::Lifecycle},
+    node::Role,
+};
+
+/// The state of the transport.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Links {
+    /// The members to which this instance has a working outgoing connection.
+    pub(crate) connected: BTreeSet<NodeId>,
+    /// Whether a connection has arrived that was meant for another member.
+    pub(crate) was_mistaken_for_member: bool,
+}
+
+/// A request to the transport.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum TransportAction {
+    /// Send this request to the address, and report the result with
+    /// [`Controller::probe_finished`].
+    Probe(String, Vec<u8>),
+    /// Use this address for new connections to the member.
+    Dial(NodeId, String),
+    Disconnect(NodeId),
+}
+
+impl Controller {
+    /// Returns the reason why this member cannot send requests to the leader that it hears from.
+    pub(super) fn unreachable_leader(&self) -> Option<String> {
+        let status = self.status()?;
+        let is_unreachable = |id: &NodeId| *id != status.id && !self.links.connected.contains(id);
+        let leader = status.leader.filter(is_unreachable)?;
+        let address = self.dialed.get(&leader).map_or("an unknown address", String::as_str);
+        Some(format!(
+            "cannot connect to the leader, member {leader}, at {address}: check that this instance \
+             can resolve that address and open connections to it"
+        ))
+    }
+
+    /// Adds the probes and dials that are due. Returns whether any address is probed frequently.
+    pub(super) fn update_links(&mut self, actions: &mut Vec<Action>, now: Duration) -> bool {
+        if matches!(self.lifecycle, Lifecycle::Starting | Lifecycle::Stopped { .. }) {
+            return false;
+        }
+        self.update_dials(actions, now);
+        if self.announced != self.directory.version() {
+            self.announced = self.directory.version();
+            self.peers.refresh();
+        }
+        let intervals = self.probe_intervals();
+        let due = self.peers.start_probes(&intervals, now);
+        if !due.is_empty() {
+            let request = self.introduction().encode();
+            let probes = due.into_iter().map(|it| TransportAction::Probe(it, request.clone()));
+            actions.extend(probes.map(Action::Transport));
+        }
+        intervals.values().any(|it| *it < RETRY)
+    }
+
+    fn update_dials(&mut self, actions: &mut Vec<Action>, now: Duration) {
+        let Some(status) = self.status() else { return };
+        let own = status.id;
+        // A joining node does not know the members yet, and accepts any of them.
+        let members = status.members.keys().copied().chain(self.applicants(now)).chain([own]);
+        let members: Option<BTreeSet<_>> = (!status.members.is_empty()).then(|| members.collect());
+        let is_wanted = |id: NodeId| members.as_ref().is_none_or(|it| it.contains(&id));
+        self.directory.expire(is_wanted, now);
+
+        for (id, location) in self.directory.iter().filter(|it| it.0 != own && is_wanted(it.0)) {
+            let verified = location.addresses().find(|it| self.peers.leads_to(it, id));
+            let address = verified.unwrap_or(&location.address);
+            if !self.peers.is_itself(address) && self.dialed.get(&id) != Some(address) {
+                self.dialed.insert(id, address.clone());
+                actions.push(Action::Transport(TransportAction::Dial(id, address.clone())));
+            }
+        }
+        self.dialed.retain(|id, _| {
+            let is_known = self.directory.get(*id).is_some();
+            actions.extend((!is_known).then_some(Action::Transport(TransportAction::Disconnect(*id))));
+            is_known
+        });
+    }
+
+    fn probe_intervals(&self) -> BTreeMap<String, Duration> {
+        let others = self.directory.iter().filter(|it| Some(it.0) != self.id());
+        let addresses = others.flat_map(|(id, location)| self.addresses_to_try(id, location));
+        let addresses: BTreeSet<&String> = self.settings.addresses().chain(addresses).collect();
+        addresses.into_iter().map(|it| (it.clone(), self.probe_interval(it))).collect()
+    }
+
+    /// Returns the preferred address of a member, and its alternates if that does not lead to it.
+    fn addresses_to_try<'a>(&self, id: NodeId, location: &'a Location) -> impl Iterator<Item = &'a String> + use<'a> {
+        let preferred = &location.address;
+        let has_failed = self.peers.result(preferred).is_some() && !self.peers.leads_to(preferred, id);
+        location.addresses().take(if has_failed { usize::MAX } else { 1 })
+    }
+
+    fn probe_interval(&self, address: &String) -> Duration {
+        let is_founder = self.settings.founders.contains(address);
+        let status = self.status().filter(|_| matches!(self.lifecycle, Lifecycle::Active));
+        let Some(status) = status else {
+            return if is_founder { FOUNDER_SEARCH } else { SEARCH };
+        };
+        if self.peers.is_itself(address) || self.settings.advertise.as_ref() == Some(address) {
+            return SETTLED;
+        }
+        let responder = self.peers.responder(address);
+        let member = responder.filter(|it| it.stage == Stage::Member && it.may_share(self.lineage()));
+        let member = member.and_then(|it| it.id).filter(|id| self.links.connected.contains(id));
+        let Some(member) = member.filter(|_| status.leader.is_some()) else {
+            // An empty founder may start there at any time, and must hear from this member before
+            // it bootstraps a second cluster.
+            return if is_founder { FOUNDER_SEARCH } else { RETRY };
+        };
+        let is_voter = status.members.get(&member).is_some_and(|it| it.voter);
+        let may_change = !status.synced.contains(&member) || (is_founder && !is_voter);
+        if status.role == Role::Leader && may_change { RETRY } else { SETTLED }
+    }
+}
+
+/// The probe interval for a founder address that may have no live member.
+const FOUNDER_SEARCH: Duration = Duration::from_millis(300);
+/// The probe interval for other addresses while this instance joins, rescues or repairs.
+const SEARCH: Duration = Duration::from_millis(500);
+/// The probe interval for other addresses without a healthy member.
+const RETRY: Duration = Duration::from_millis(1_500);
+/// The probe interval for the address of a healthy member.
+const SETTLED: Duration = Duration::from_secs(10);

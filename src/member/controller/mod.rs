@@ -1,0 +1,459 @@
+//! The membership controller: all decisions of an instance, without I/O, so that the simulator runs
+//! them unchanged. See docs/design/instances.md.
+
+mod conflicts;
+mod exchange;
+mod leader;
+mod links;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+pub(crate) use self::links::{Links, TransportAction};
+use self::leader::LeaderState;
+use super::{
+    directory::{Directory, Location},
+    discovery::{Decision, Discovery, find_cluster},
+    introduction::Stage,
+    lifecycle::{Event, Lifecycle},
+    own_address::OwnAddress,
+    peers::Peers,
+    reconcile::Change,
+    repair::{Challenges, Repair},
+    rescue::{Requester, Rescue, RescueError, Survivor},
+    settings::Settings,
+};
+use crate::{
+    id::{Lineage, NodeId},
+    mutant::Mutant,
+    node::{Conflict, Status, Waiting},
+};
+
+/// A step that the owner of the controller must carry out.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Action {
+    Transport(TransportAction),
+    /// Start a node that bootstraps the cluster under this id.
+    Bootstrap(NodeId),
+    /// Start a node that joins the cluster with these members.
+    Join(BTreeSet<NodeId>),
+    /// Stop the node with this id. Repeated until it has stopped.
+    StopNode(NodeId),
+    /// Set the damaged store aside.
+    ReplaceStore,
+    /// Request a change, and report the result with [`Controller::change_finished`].
+    Change(Change),
+    /// Perform a linearizable read, and report the result with [`Controller::read_finished`].
+    ConfirmQuorum,
+    /// Call [`Controller::set_longest_ttl`]. Repeated until that is done.
+    MeasureLeases,
+}
+
+/// The purpose for which a node was started.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum NodeStart {
+    Bootstrap,
+    Join,
+    /// Its store has the data of a member.
+    Resume,
+    /// It is the first member of a rescued cluster.
+    Rescue,
+}
+
+#[derive(Debug)]
+pub(crate) struct Controller {
+    settings: Settings,
+    lifecycle: Lifecycle,
+    node: Option<LocalNode>,
+    peers: Peers,
+    directory: Directory,
+    /// The version of the directory that all peers have been told of.
+    announced: u64,
+    address: OwnAddress,
+    links: Links,
+    /// The address that the transport dials for each member.
+    dialed: BTreeMap<NodeId, String>,
+    /// `false` once the instance has been a member.
+    may_bootstrap: bool,
+    is_leaving: bool,
+    /// The conclusions of the latest turn.
+    report: Report,
+}
+
+/// The running node.
+#[derive(Debug)]
+struct LocalNode {
+    id: NodeId,
+    boot: u64,
+    /// The latest status, and the time at which it arrived.
+    status: Option<(Status, Duration)>,
+    /// The clusters that this one has replaced in a rescue.
+    succeeded: BTreeSet<Lineage>,
+    /// The time since which the responsive voters have not been a quorum.
+    isolated_since: Option<Duration>,
+    leader: LeaderState,
+    challenges: Challenges,
+    refused_rescue: Option<RescueError>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Report {
+    /// The reason why the instance cannot serve, with the remedy.
+    pub(super) waiting: Option<String>,
+    /// Problems that need an operator, but do not stop this instance.
+    pub(super) warnings: Vec<String>,
+    /// A configured peer whose history is unrelated to this cluster's.
+    pub(super) conflict: Option<Conflict>,
+    /// Whether nothing is due, so that turns can be skipped until something changes.
+    is_idle: bool,
+}
+
+impl Controller {
+    pub(crate) fn new(settings: Settings) -> Self {
+        let mut directory = Directory::default();
+        for address in &settings.founders {
+            directory.set(settings.founder_id(address), Location::at(address));
+        }
+        Self {
+            settings,
+            lifecycle: Lifecycle::Starting,
+            node: None,
+            peers: Peers::default(),
+            directory,
+            announced: 0,
+            address: OwnAddress::default(),
+            links: Links::default(),
+            dialed: BTreeMap::new(),
+            may_bootstrap: true,
+            is_leaving: false,
+            report: Report { waiting: Some(STARTING.to_owned()), ..Report::default() },
+        }
+    }
+
+    pub(super) fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    pub(super) fn directory(&mut self) -> &mut Directory {
+        &mut self.directory
+    }
+
+    pub(super) fn report(&self) -> &Report {
+        &self.report
+    }
+
+    /// Returns the reason why the instance cannot serve, with the remedy.
+    pub(crate) fn waiting(&self) -> Option<&str> {
+        match &self.lifecycle {
+            Lifecycle::Stopped { reason, .. } => Some(reason),
+            _ => self.report.waiting.as_deref(),
+        }
+    }
+
+    /// Returns whether turns can be skipped, as long as the node has this status.
+    pub(super) fn is_idle(&self, current: Option<&Status>) -> bool {
+        let is_unchanged = |current: &Status| {
+            self.status().is_some_and(|known| {
+                (known.term, known.leader, known.release)
+                    == (current.term, current.leader, current.release)
+                    && (&known.waiting, &known.peers) == (&current.waiting, &current.peers)
+                    && (&known.members, &known.synced) == (&current.members, &current.synced)
+            })
+        };
+        self.report.is_idle && current.is_none_or(is_unchanged)
+    }
+
+    /// Records that the instance has no store. It looks for its cluster from `since` on.
+    pub(super) fn store_absent(&mut self, may_bootstrap: bool, since: Duration) {
+        self.may_bootstrap = may_bootstrap || Mutant::FoundsAgain.active();
+        self.node = None;
+        self.address.remember(None, since);
+        self.transition(Event::StoreAbsent(since));
+    }
+
+    pub(super) fn store_damaged(&mut self, cause: String, now: Duration) {
+        self.node = None;
+        self.transition(Event::DamageFound(Repair::new(cause, self.settings.nonce, now)));
+    }
+
+    /// Returns `false` if no other member can exist that could replace the store of member `id`.
+    pub(super) fn may_have_peers(&self, id: Option<NodeId>) -> bool {
+        if let Some(status) = self.status().filter(|it| it.belongs) {
+            return status.members.iter().any(|(id, it)| it.voter && *id != status.id);
+        }
+        let is_other = |address: &String| {
+            !self.peers.is_itself(address) && Some(self.settings.founder_id(address)) != id
+        };
+        let mut others = self.directory.iter().filter(|it| Some(it.0) != id);
+        self.settings.addresses().any(is_other) || others.any(|it| is_other(&it.1.address))
+    }
+
+    pub(super) fn node_started(&mut self, id: NodeId, boot: u64, start: NodeStart, now: Duration) {
+        if start == NodeStart::Resume {
+            let name = self.directory.get(id).map(Location::name);
+            let founder = name.filter(|it| self.settings.founders.contains(*it));
+            self.address.remember(founder.cloned(), now);
+        }
+        self.node = Some(LocalNode {
+            id,
+            boot,
+            status: None,
+            succeeded: BTreeSet::new(),
+            isolated_since: None,
+            leader: LeaderState::default(),
+            challenges: Challenges::default(),
+            refused_rescue: None,
+        });
+        // The transport drops its connections when the member id changes.
+        self.dialed.clear();
+        self.transition(match start {
+            NodeStart::Bootstrap => Event::BootstrapStarted,
+            NodeStart::Join => Event::JoinStarted,
+            NodeStart::Resume => Event::Admitted,
+            NodeStart::Rescue => Event::RescueCompleted,
+        });
+    }
+
+    /// Records that the instance has stopped. The first reason is kept.
+    pub(super) fn stopped(&mut self, reason: String, has_left: bool) {
+        self.transition(Event::Stopped { reason, has_left });
+    }
+
+    /// Asks the leader to remove this instance.
+    pub(crate) fn leave(&mut self) {
+        self.is_leaving = true;
+        if matches!(self.lifecycle, Lifecycle::Discovering(_)) {
+            self.stopped("the instance has left".to_owned(), true);
+        }
+        self.refresh();
+    }
+
+    pub(super) fn is_leaving(&self) -> bool {
+        self.is_leaving
+    }
+
+    /// Returns `None` while the instance runs, and then whether it has left its cluster.
+    pub(crate) fn has_left(&self) -> Option<bool> {
+        match self.lifecycle {
+            Lifecycle::Stopped { has_left, .. } => Some(has_left),
+            _ => None,
+        }
+    }
+
+    /// Starts a rescue. The requester receives exactly one outcome.
+    pub(crate) fn request_rescue(&mut self, lost: BTreeSet<String>, requester: Requester, now: Duration) {
+        self.transition(Event::RescueRequested(Rescue::new(lost, requester, now)));
+    }
+
+    /// Returns whether the node is being stopped so that a new cluster can start from its data.
+    pub(super) fn is_replacing(&self) -> bool {
+        matches!(self.lifecycle, Lifecycle::Replacing(_))
+    }
+
+    pub(super) fn set_longest_ttl(&mut self, ttl: Duration) {
+        if let Lifecycle::Rescuing(rescue) = &mut self.lifecycle {
+            // A lost member may have opened a session that no survivor knows of.
+            rescue.set_longest_ttl(ttl.max(self.settings.session_ttl));
+        }
+    }
+
+    pub(super) fn set_succeeded(&mut self, lineages: BTreeSet<Lineage>) {
+        if let Some(node) = self.node.as_mut().filter(|it| it.succeeded != lineages) {
+            node.succeeded = lineages;
+            self.refresh();
+        }
+    }
+
+    pub(super) fn read_finished(&mut self, has_succeeded: bool, now: Duration) {
+        if let Some(node) = &mut self.node {
+            node.challenges.finish_read(has_succeeded, now);
+        }
+    }
+
+    /// Probes all peers again in the next turn.
+    pub(super) fn refresh(&mut self) {
+        self.peers.refresh();
+        self.report.is_idle = false;
+    }
+
+    /// Returns the steps that are due. `status` is a new status of the node, if one has arrived.
+    pub(super) fn turn(&mut self, status: Option<Status>, links: Links, now: Duration) -> Vec<Action> {
+        self.links = links;
+        let has_new_status = status.is_some_and(|it| self.update_status(it, now));
+        self.update_own_location(now);
+        self.advance(now);
+
+        let mut actions = Vec::new();
+        self.report = self.conflict_report(now);
+        self.report.waiting = self.act(&mut actions, now);
+        if let Some(node) = &mut self.node {
+            actions.extend(node.challenges.start_read(now).then_some(Action::ConfirmQuorum));
+        }
+        if has_new_status && matches!(self.lifecycle, Lifecycle::Active) {
+            actions.extend(self.reconcile(now).map(Action::Change));
+        }
+        let is_probing_often = self.update_links(&mut actions, now);
+        self.report.is_idle = matches!(self.lifecycle, Lifecycle::Active)
+            && self.report.waiting.is_none()
+            && !(self.is_leaving || is_probing_often)
+            && self.applicants(now).next().is_none()
+            && self.node.as_ref().is_some_and(|it| it.challenges.is_empty() && it.leader.is_idle());
+        actions
+    }
+
+    fn transition(&mut self, event: Event) {
+        self.lifecycle.apply(event);
+        self.refresh();
+    }
+
+    fn id(&self) -> Option<NodeId> {
+        self.node.as_ref().map(|it| it.id)
+    }
+
+    fn status(&self) -> Option<&Status> {
+        Some(&self.node.as_ref()?.status.as_ref()?.0)
+    }
+
+    /// Returns the lineage of this instance's cluster, or of the one that it is joining.
+    fn lineage(&self) -> Option<Lineage> {
+        match self.lifecycle {
+            Lifecycle::Joining(lineage) => lineage,
+            _ => self.status().map(|it| it.lineage).filter(|it| *it != Lineage::NONE),
+        }
+    }
+
+    /// Returns `false` if the status is that of an earlier node.
+    fn update_status(&mut self, status: Status, now: Duration) -> bool {
+        let Some(node) = self.node.as_mut().filter(|it| it.id == status.id) else {
+            return false;
+        };
+        let is_isolated = matches!(status.waiting, Some(Waiting::Voters(_)));
+        node.isolated_since = node.isolated_since.or(Some(now)).filter(|_| is_isolated);
+        node.refused_rescue.take_if(|_| status.leader.is_some());
+        if status.belongs && status.lineage != Lineage::NONE {
+            self.directory.set_lineage(status.lineage);
+        }
+        node.status = Some((status, now));
+        true
+    }
+
+    /// Applies the transitions that follow from the node's status and the latest probes.
+    fn advance(&mut self, now: Duration) {
+        let belongs = self.status().is_some_and(|it| it.belongs);
+        match &self.lifecycle {
+            Lifecycle::Bootstrapping | Lifecycle::Joining(_) if belongs => {
+                self.transition(Event::Admitted);
+            }
+            Lifecycle::Bootstrapping => {
+                let mut members = self.peers.recent(Stage::Member, now);
+                if members.any(|it| it.lineage.is_some() && !it.lists(self.id())) {
+                    drop(members);
+                    self.transition(Event::Superseded);
+                }
+            }
+            Lifecycle::Joining(target) => {
+                let found = find_cluster(&self.peers, now).ok().flatten().and_then(|it| it.lineage);
+                if found.is_some() && found != *target {
+                    self.transition(Event::ClusterFound(found));
+                }
+            }
+            Lifecycle::Active => {
+                // A cluster that still has a quorum is never given up, whatever others claim.
+                let isolated_since = self.node.as_ref().and_then(|it| it.isolated_since);
+                let is_isolated = isolated_since.is_some_and(|at| now >= at + ISOLATION_MAX);
+                if is_isolated && conflicts::successor(&self.peers, self.status(), now).is_some() {
+                    self.transition(Event::Superseded);
+                }
+            }
+            Lifecycle::Rescuing(_) => self.advance_rescue(now),
+            _ => {}
+        }
+    }
+
+    fn advance_rescue(&mut self, now: Duration) {
+        let (Lifecycle::Rescuing(rescue), Some(node)) = (&mut self.lifecycle, &mut self.node) else {
+            return;
+        };
+        let Some((status, _)) = &node.status else { return };
+        let successor = conflicts::successor(&self.peers, Some(status), now);
+        let survivor = Survivor { status, directory: &self.directory, peers: &self.peers, successor };
+        match rescue.poll(&survivor, now) {
+            Ok(false) => {}
+            Ok(true) => self.transition(Event::RescueApproved),
+            Err(error) => {
+                node.refused_rescue = Some(error.clone());
+                self.transition(Event::RescueRefused(error));
+            }
+        }
+    }
+
+    /// Adds the actions of the current state. Returns the reason why the instance cannot serve.
+    fn act(&self, actions: &mut Vec<Action>, now: Duration) -> Option<String> {
+        match &self.lifecycle {
+            Lifecycle::Starting => Some(STARTING.to_owned()),
+            Lifecycle::Discovering(since) if now < *since => {
+                Some("waiting before rejoining the cluster with an empty store".to_owned())
+            }
+            Lifecycle::Discovering(since) => {
+                actions.push(match self.discover(now - *since, now) {
+                    Decision::Wait(reason) => return Some(reason),
+                    Decision::Bootstrap(id) => Action::Bootstrap(id),
+                    Decision::Join(cluster) => Action::Join(cluster.members),
+                });
+                Some(STARTING.to_owned())
+            }
+            Lifecycle::Bootstrapping | Lifecycle::Joining(_) | Lifecycle::Active => {
+                self.node_waiting()
+            }
+            Lifecycle::Rescuing(rescue) => {
+                actions.extend(rescue.needs_longest_ttl().then_some(Action::MeasureLeases));
+                // A request that is going to be refused must not make a healthy member unready.
+                self.node_waiting().map(|_| rescue.describe())
+            }
+            Lifecycle::Replacing(_) | Lifecycle::Retiring => {
+                actions.extend(self.id().map(Action::StopNode));
+                Some("stopping the node to move to a new cluster".to_owned())
+            }
+            Lifecycle::Damaged(repair) => {
+                let is_confirmed = repair.is_confirmed() || Mutant::RepairsUnasked.active();
+                actions.extend(is_confirmed.then_some(Action::ReplaceStore));
+                Some(repair.describe())
+            }
+            Lifecycle::Stopped { reason, .. } => Some(reason.clone()),
+        }
+    }
+
+    fn discover(&self, listened: Duration, now: Duration) -> Decision {
+        let discovery = Discovery {
+            settings: &self.settings,
+            peers: &self.peers,
+            own: self.address.founder(),
+            may_bootstrap: self.may_bootstrap,
+            was_mistaken_for_member: self.links.was_mistaken_for_member,
+            listened,
+            now,
+        };
+        discovery.decide()
+    }
+
+    fn node_waiting(&self) -> Option<String> {
+        let Some(status) = self.status() else { return Some(STARTING.to_owned()) };
+        let reason = match &status.waiting {
+            Some(Waiting::Admission) => "waiting for the leader to add this instance".to_owned(),
+            Some(waiting) => waiting.to_string(),
+            None => self.unreachable_leader()?,
+        };
+        match self.node.as_ref().and_then(|it| it.refused_rescue.as_ref()) {
+            Some(error) => Some(format!("{reason}. No rescue: {error}")),
+            None => Some(reason),
+        }
+    }
+}
+
+const STARTING: &str = "the instance is starting";
+/// The time without a quorum after which a member joins the cluster that has replaced its own.
+const ISOLATION_MAX: Duration = Duration::from_secs(10);

@@ -1,0 +1,125 @@
+//! Decisions of the controller that depend on exact sequences of statuses and probes.
+
+use std::net::IpAddr;
+
+use super::*;
+use crate::{
+    config::Config,
+    id::{Boot, ClusterId, StoreId},
+    member::introduction::{Introduction, LogPosition},
+    node::{MemberEntry, Node, Restored},
+    tcp::Answer,
+};
+
+const OWN: Lineage = Lineage::from_bytes([1; 16]);
+const OTHER: Lineage = Lineage::from_bytes([2; 16]);
+
+fn id(number: u64) -> NodeId {
+    NodeId::new(number).expect("not 0")
+}
+
+fn at(seconds: u64) -> Duration {
+    Duration::from_secs(seconds)
+}
+
+/// Member 1, listening on all interfaces, with the founders `a:1` and `b:1`.
+fn controller() -> Controller {
+    let mut controller = Controller::new(Settings {
+        cluster: "a".to_owned(),
+        founders: ["a:1", "b:1"].map(str::to_owned).into(),
+        seeds: BTreeSet::new(),
+        found_at_once: false,
+        advertise: None,
+        listen: ([0, 0, 0, 0], 1).into(),
+        session_ttl: at(10),
+        nonce: 1,
+    });
+    controller.node_started(id(1), 1, NodeStart::Resume, at(0));
+    controller
+}
+
+/// The status of member 1 of five voters, without a leader.
+fn status() -> Status {
+    let config = Config::joining(ClusterId::named("a"), id(1)).build().expect("valid");
+    let restored = Restored::new(StoreId::from_bytes([1; 16]), Boot { counter: 1, nonce: 0 });
+    let mut status = Node::open(config, restored).expect("it is empty").status();
+    status.belongs = true;
+    status.waiting = None;
+    status.lineage = OWN;
+    status.members = (1..=5).map(|it| (id(it), MemberEntry::new(true, None))).collect();
+    status
+}
+
+fn member(number: u64, lineage: Lineage) -> Introduction {
+    Introduction {
+        nonce: number,
+        stage: Stage::Member,
+        id: Some(id(number)),
+        location: Location::at("b:1"),
+        lineage: Some(lineage),
+        log_end: LogPosition { term: 1, index: 1 },
+        ..Introduction::default()
+    }
+}
+
+fn hear(controller: &mut Controller, address: &str, response: &Introduction, now: Duration) {
+    let answer = Answer { bytes: response.encode(), local_ip: Some(IpAddr::from([10, 0, 0, 9])) };
+    controller.probe_finished(address, Ok(answer), now);
+}
+
+/// Returns whether the controller stops its node, given this status and response from `b:1`.
+fn stops(controller: &mut Controller, status: &Status, peer: &Introduction, now: Duration) -> bool {
+    hear(controller, "b:1", peer, now);
+    controller.turn(Some(status.clone()), Links::default(), now).contains(&Action::StopNode(id(1)))
+}
+
+#[test]
+fn a_member_moves_to_a_successor_only_after_it_has_been_without_a_quorum() {
+    let mut controller = controller();
+    let electing = status();
+    let mut isolated = status();
+    isolated.waiting = Some(Waiting::Voters([3, 4, 5].map(id).into()));
+    let successor = Introduction { succeeded: [OWN].into(), ..member(9, OTHER) };
+    assert!(!stops(&mut controller, &electing, &successor, at(1)));
+    assert!(!stops(&mut controller, &electing, &successor, at(60)), "a quorum responds");
+    assert!(!stops(&mut controller, &isolated, &successor, at(61)));
+    assert!(!stops(&mut controller, &electing, &successor, at(66)));
+    assert!(!stops(&mut controller, &isolated, &successor, at(67)));
+    assert!(!stops(&mut controller, &isolated, &successor, at(75)), "the others were back");
+    assert!(stops(&mut controller, &isolated, &successor, at(77)));
+}
+
+#[test]
+fn a_cluster_is_not_its_own_successor() {
+    let mut controller = controller();
+    let mut isolated = status();
+    isolated.waiting = Some(Waiting::Voters([3, 4, 5].map(id).into()));
+    for (lineage, now) in [(Some(OWN), 0), (Some(OWN), 20), (None, 40)] {
+        let peer = Introduction { succeeded: [OWN].into(), lineage, ..member(2, OWN) };
+        assert!(!stops(&mut controller, &isolated, &peer, at(now)));
+    }
+}
+
+#[test]
+fn another_cluster_is_reported_and_its_addresses_are_ignored() {
+    let mut controller = controller();
+    controller.turn(Some(status()), Links::default(), at(0));
+    hear(&mut controller, "b:1", &member(2, OTHER), at(1));
+    controller.turn(None, Links::default(), at(1));
+    assert_eq!(controller.report.conflict, Some(Conflict { address: "b:1".into(), lineage: Some(OTHER) }));
+    assert!(controller.report.warnings.iter().any(|it| it.contains("split brain")));
+    assert_eq!(controller.directory.get(id(2)), None);
+
+    controller.set_succeeded([OTHER].into());
+    controller.turn(None, Links::default(), at(2));
+    assert_eq!(controller.report.conflict, None, "it is a predecessor");
+}
+
+#[test]
+fn the_address_of_a_sidecar_is_not_announced_first() {
+    let mut controller = controller();
+    let response = Introduction { seen: "127.0.0.6".into(), ..member(2, OWN) };
+    hear(&mut controller, "a:1", &response, at(0));
+    hear(&mut controller, "b:1", &response, at(0));
+    assert_eq!(controller.location().address, "10.0.0.9:1");
+}

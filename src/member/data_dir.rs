@@ -1,0 +1,259 @@
+//! The data directory of an instance: its store, and the small files beside it.
+//!
+//! The directory may be shared with other programs, so only files with known names are touched.
+
+use std::{
+    fmt, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use super::settings::node_id;
+use crate::{
+    driver::Log,
+    id::{ClusterId, NodeId},
+    node::Restored,
+    wal::{self, Fs, FsFile, Wal, WalError, WalOptions},
+};
+
+pub(crate) struct DataDir {
+    pub(crate) fs: Arc<dyn Fs>,
+    pub(crate) path: PathBuf,
+    pub(crate) cluster: ClusterId,
+    pub(crate) random: Box<dyn FnMut() -> Result<[u8; 16], String> + Send>,
+}
+
+/// An open store.
+#[derive(Debug)]
+pub(super) struct Store {
+    pub(super) id: NodeId,
+    pub(super) log: Log,
+    pub(super) restored: Restored,
+}
+
+impl Store {
+    /// Returns whether it has begun as a founder's store, or `None` if no node has used it.
+    pub(super) fn is_founders(&self) -> Option<bool> {
+        self.restored.is_founders()
+    }
+}
+
+impl DataDir {
+    /// Creates the directory, and completes an interrupted [`set_aside`](Self::set_aside).
+    pub(super) fn prepare(&self) -> Result<(), WalError> {
+        self.fs.create_dir(&self.path).map_err(|error| WalError::io("create", &self.path, error))?;
+        if self.read(MOVING, 0)?.is_some() {
+            self.set_aside()?;
+        }
+        Ok(())
+    }
+
+    /// Returns the id of the member that owns the store, if its manifest is readable.
+    pub(super) fn owner(&self) -> Result<Option<NodeId>, WalError> {
+        Ok(wal::owner(&*self.fs, &self.path)?.map(|(_, id)| id))
+    }
+
+    /// Opens the store, or returns `None` if there is none.
+    pub(super) fn open_store(&mut self) -> Result<Option<Store>, WalError> {
+        if let Some(id) = self.owner()? {
+            return self.open_or_create(id).map(Some);
+        }
+        // A temporary file is left by a crash during the creation of a store.
+        match self.store_files()?.into_iter().find(|it| !it.ends_with(".tmp")) {
+            Some(file) => Err(WalError::ManifestMissing { dir: self.path.clone(), file }),
+            None => Ok(None),
+        }
+    }
+
+    /// Creates an empty store. An existing one, which must be closed, is set aside first.
+    pub(super) fn create_store(&mut self, id: NodeId) -> Result<Store, WalError> {
+        if !self.store_files()?.is_empty() {
+            self.set_aside()?;
+        }
+        self.open_or_create(id)
+    }
+
+    pub(super) fn random_id(&mut self) -> Result<NodeId, WalError> {
+        self.random_bytes().map(|bytes| node_id(&bytes))
+    }
+
+    /// Moves the store, which must be closed, into a new subdirectory, and returns its path.
+    pub(super) fn set_aside(&self) -> Result<PathBuf, WalError> {
+        let _lock = self.lock()?;
+        // The marker makes the next start complete the move, into the same subdirectory.
+        let marker = self.read(MOVING, 32)?;
+        let number = match marker.and_then(|it| String::from_utf8(it).ok()?.parse().ok()) {
+            Some(number) => number,
+            None => self.free_number()?,
+        };
+        self.write(MOVING, number.to_string().as_bytes())?;
+        let target = self.aside(number);
+        self.fs.create_dir(&target).map_err(|error| WalError::io("create", &target, error))?;
+        for name in self.store_files()? {
+            let file = self.path.join(&name);
+            self.fs.rename(&file, &target.join(&name)).map_err(|error| WalError::io("move", &file, error))?;
+        }
+        self.sync(&target)?;
+        self.sync(&self.path)?;
+        self.remove(MOVING)?;
+        Ok(target)
+    }
+
+    /// Returns the first `bytes_max` bytes of a file, or `None` if it does not exist.
+    pub(super) fn read(&self, name: &str, bytes_max: usize) -> Result<Option<Vec<u8>>, WalError> {
+        let path = self.path.join(name);
+        let read = || {
+            let file = self.fs.open_read(&path)?;
+            let length = usize::try_from(file.len()?).unwrap_or(usize::MAX);
+            let mut bytes = vec![0; length.min(bytes_max)];
+            let count = file.read_at(&mut bytes, 0)?;
+            bytes.truncate(count);
+            io::Result::Ok(bytes)
+        };
+        match read() {
+            Ok(bytes) => Ok(Some(bytes)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(WalError::io("read", &path, error)),
+        }
+    }
+
+    /// Like [`read`](Self::read), for a small text file that may be damaged.
+    pub(super) fn read_text(&self, name: &str) -> Result<Option<String>, WalError> {
+        Ok(self.read(name, TEXT_BYTES_MAX)?.map(|it| String::from_utf8_lossy(&it).into_owned()))
+    }
+
+    /// Replaces a file atomically and durably.
+    pub(super) fn write(&self, name: &str, bytes: &[u8]) -> Result<(), WalError> {
+        let staged = format!("{name}.new");
+        self.remove(&staged)?;
+        let (staged, path) = (self.path.join(staged), self.path.join(name));
+        let write = || {
+            let file = self.fs.create(&staged)?;
+            file.write_at(bytes, 0)?;
+            file.sync_data()?;
+            self.fs.rename(&staged, &path)
+        };
+        write().map_err(|error| WalError::io("write", &path, error))?;
+        self.sync(&self.path)
+    }
+
+    /// Removes a file durably, if it exists.
+    pub(super) fn remove(&self, name: &str) -> Result<(), WalError> {
+        let path = self.path.join(name);
+        match self.fs.remove(&path) {
+            Ok(()) => self.sync(&self.path),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            Err(error) => Err(WalError::io("remove", &path, error)),
+        }
+    }
+
+    fn open_or_create(&mut self, id: NodeId) -> Result<Store, WalError> {
+        let mut options = WalOptions::default();
+        options.entropy = [self.random_bytes()?, self.random_bytes()?].concat().first_chunk().copied();
+        let fs = Arc::clone(&self.fs);
+        let (wal, restored) = Wal::open_with(fs, &self.path, self.cluster, id, options)?;
+        Ok(Store { id, log: Log::Wal(Box::new(wal)), restored })
+    }
+
+    fn random_bytes(&mut self) -> Result<[u8; 16], WalError> {
+        (self.random)().map_err(|reason| WalError::Entropy { reason })
+    }
+
+    fn store_files(&self) -> Result<Vec<String>, WalError> {
+        let mut names = self.fs.list(&self.path).map_err(|error| WalError::io("list", &self.path, error))?;
+        names.retain(|it| wal::is_store_file(it));
+        Ok(names)
+    }
+
+    fn lock(&self) -> Result<Box<dyn FsFile>, WalError> {
+        let path = self.path.join(wal::LOCK);
+        self.fs.lock(&path).map_err(|error| match error.kind() {
+            io::ErrorKind::WouldBlock => WalError::Locked { dir: self.path.clone() },
+            _ => WalError::io("lock", &path, error),
+        })
+    }
+
+    fn sync(&self, dir: &Path) -> Result<(), WalError> {
+        self.fs.sync_dir(dir).map_err(|error| WalError::io("sync", dir, error))
+    }
+
+    fn aside(&self, number: u64) -> PathBuf {
+        self.path.join(format!("set-aside-{number}"))
+    }
+
+    fn free_number(&self) -> Result<u64, WalError> {
+        let mut number = 1;
+        loop {
+            let path = self.aside(number);
+            match self.fs.list(&path).map_err(|error| (error.kind(), error)) {
+                Ok(names) if names.is_empty() => return Ok(number),
+                Err((io::ErrorKind::NotFound, _)) => return Ok(number),
+                // The name is taken, possibly by another user.
+                Ok(_) | Err((io::ErrorKind::PermissionDenied | io::ErrorKind::NotADirectory, _))
+                    if number < ASIDE_MAX =>
+                {
+                    number += 1;
+                }
+                Ok(_) => return Err(WalError::io("create", &path, io::ErrorKind::AlreadyExists.into())),
+                Err((_, error)) => return Err(WalError::io("list", &path, error)),
+            }
+        }
+    }
+}
+
+impl fmt::Debug for DataDir {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("DataDir").field("path", &self.path).finish_non_exhaustive()
+    }
+}
+
+/// The last known addresses of the members. It is only a hint.
+pub(super) const MEMBERS: &str = "MEMBERS";
+/// Exists once a store has been set aside. The instance then never bootstraps a cluster.
+pub(super) const JOINS: &str = "JOINS";
+/// Has one line for each recent replacement of a damaged store.
+pub(super) const REPAIRS: &str = "REPAIRS";
+/// The state from which a rescued cluster starts.
+pub(super) const RESCUED: &str = "RESCUED";
+/// Holds the number of the subdirectory while a store is being moved there.
+const MOVING: &str = "MOVING";
+const TEXT_BYTES_MAX: usize = 128 << 10;
+const ASIDE_MAX: u64 = 10_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wal::{Fault, Keep, MemoryFs};
+
+    #[test]
+    fn setting_aside_survives_a_power_cut_and_leaves_other_files_alone() {
+        let id = NodeId::new(1).expect("not 0");
+        for operations in 1.. {
+            let fs = MemoryFs::new();
+            let mut dir = DataDir {
+                fs: Arc::new(fs.clone()),
+                path: "/data".into(),
+                cluster: ClusterId::named("a"),
+                random: Box::new(|| Ok([7; 16])),
+            };
+            drop(dir.create_store(id).expect("the disk works"));
+            dir.write("notes.txt", b"foreign").expect("the disk works");
+            let files = dir.store_files().expect("the disk works");
+
+            fs.arm(&[Fault::PowerCut(operations)]);
+            let is_complete = dir.set_aside().is_ok();
+            fs.crash(Keep::Nothing);
+            fs.arm(&[]);
+            dir.prepare().expect("the move is completed");
+            let moved = fs.list(&dir.aside(1)).expect("the disk works");
+            match dir.open_store().expect("no store is left in pieces") {
+                Some(_) => assert!(moved.is_empty() && !is_complete),
+                None => assert_eq!(moved, files),
+            }
+            assert_eq!(dir.read_text("notes.txt").expect("readable").as_deref(), Some("foreign"));
+            if is_complete {
+                break;
+            }
+        }
+    }
+}

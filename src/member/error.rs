@@ -1,0 +1,86 @@
+//! The errors of starting and running a [`Member`](super::Member).
+
+use std::{io, path::PathBuf};
+
+use thiserror::Error;
+
+use crate::{config::ConfigError, driver::HostError, node::Ended, tcp::TcpError, wal::WalError};
+
+/// The reason why an instance failed to start, or has stopped.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum MemberError {
+    /// An address is malformed.
+    #[error("invalid address `{text}`: must be `host:port`, with a port from 0 to 65535")]
+    Place {
+        /// The rejected text.
+        text: String,
+    },
+    /// One of several founders has port 0, so the others could never connect to it.
+    #[error("invalid founder `{address}`: port 0 is allowed only for a sole founder")]
+    FounderPort {
+        /// The rejected address.
+        address: String,
+    },
+    /// No data directory was given.
+    #[error("no data directory was given: set one with `data`")]
+    NoDirectory,
+    /// Neither founders nor seeds were given.
+    #[error("no founders were given: list the voters with `founders`, the same on every instance")]
+    NobodyNamed,
+    /// Too many founders were given.
+    #[error(
+        "{actual} founders were given, but at most {max} may vote: list three or five, and let \
+         the other instances join as learners"
+    )]
+    TooManyFounders {
+        /// The number of founders that were given.
+        actual: usize,
+        /// The maximum.
+        max: usize,
+    },
+    /// The listening address or a transport option cannot be used.
+    #[error(transparent)]
+    Transport(#[from] TcpError),
+    /// The data directory cannot be used.
+    #[error(transparent)]
+    Store(#[from] WalError),
+    /// The contents of the store do not match the configuration.
+    #[error(transparent)]
+    Host(#[from] HostError),
+    /// The configuration is invalid.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The system has run out of threads or file descriptors.
+    #[error("cannot create a thread or a file descriptor: {0}")]
+    Thread(#[source] io::Error),
+    /// The system failed to provide random bytes.
+    #[error("cannot get random bytes from the operating system: {why}")]
+    NoRandomness {
+        /// The underlying error message.
+        why: String,
+    },
+    /// The node has stopped, and cannot recover by itself.
+    #[error(transparent)]
+    Ended(#[from] Ended),
+    /// The store is damaged again, after it has been replaced repeatedly.
+    #[error(
+        "the store is damaged again after {attempts} replacements: check the disk, then delete {} \
+         to allow further ones. The damage: {cause}",
+        file.display()
+    )]
+    TooManyRepairs {
+        /// The number of consecutive replacements.
+        attempts: usize,
+        /// The file that lists them.
+        file: PathBuf,
+        /// The present damage.
+        cause: Box<MemberError>,
+    },
+    /// The instance has stopped, but could not leave the cluster.
+    #[error(
+        "no other instance has taken over this one's vote, so it remains a member that is down: \
+         start it again, or start another instance at its address"
+    )]
+    StillNeeded,
+}

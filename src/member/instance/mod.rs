@@ -1,0 +1,255 @@
+//! Carries out the controller's decisions on the data directory and the node. The caller provides
+//! the threads and the sockets.
+
+mod stores;
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use slog::{Logger, info, warn};
+
+use self::stores::Stores;
+use super::{
+    MemberError,
+    controller::{Action, Controller, Links, Report, TransportAction},
+    data_dir::{DataDir, MEMBERS},
+    reconcile::Change,
+    rescue_file::RescueFile,
+    succession::Succession,
+};
+use crate::{
+    client::{Client, Completion},
+    config::{Config, ConfigBuilder},
+    driver::{Host, HostError, Log},
+    node::{Consistency, Ended, Restored, Status},
+    op::{Identities, Stat},
+    path::Path,
+    wal::WalError,
+};
+
+/// Customizes the configuration of each node.
+pub(crate) type Configure = Box<dyn Fn(ConfigBuilder) -> ConfigBuilder + Send>;
+/// Creates the host for a node.
+pub(crate) type MakeHost = Box<dyn FnMut(Config, Log, Restored) -> Result<Host, HostError> + Send>;
+
+pub(crate) struct Instance {
+    pub(crate) controller: Arc<Mutex<Controller>>,
+    /// The reason that handles report while there is no node.
+    pub(crate) waiting: Arc<Mutex<String>>,
+    pub(super) logger: Logger,
+    client: Client,
+    dir: DataDir,
+    configure: Configure,
+    make_host: MakeHost,
+    stores: Stores,
+    calls: Calls,
+    succession: Succession,
+    rescue_file: RescueFile,
+    /// The last report that was logged and passed to the node.
+    published: Report,
+    /// The version of the directory that is in the `MEMBERS` file.
+    saved_version: u64,
+    /// After an error on an auxiliary file, the time of the next attempt.
+    retry_files_at: Duration,
+}
+
+/// The calls to the node that are in flight.
+#[derive(Debug, Default)]
+struct Calls {
+    status: Option<Completion<Status>>,
+    change: Option<Completion<()>>,
+    read: Option<Completion<Option<Stat>>>,
+    longest_ttl: Option<Completion<Duration>>,
+    stop: Option<Completion<()>>,
+}
+
+/// The work that a turn leaves to the caller.
+#[derive(Debug, Default)]
+pub(crate) struct Output {
+    pub(crate) transport: Vec<TransportAction>,
+    /// A node to run from now on.
+    pub(crate) host: Option<Host>,
+}
+
+impl Instance {
+    pub(crate) fn new(
+        controller: Controller,
+        client: Client,
+        dir: DataDir,
+        configure: Configure,
+        make_host: MakeHost,
+        logger: Logger,
+    ) -> Self {
+        Self {
+            controller: Arc::new(Mutex::new(controller)),
+            waiting: Arc::default(),
+            logger,
+            succession: Succession::new(&client),
+            client: client.with_identities(Identities::superuser()),
+            dir,
+            configure,
+            make_host,
+            stores: Stores::default(),
+            calls: Calls::default(),
+            rescue_file: RescueFile::default(),
+            published: Report::default(),
+            saved_version: 0,
+            retry_files_at: Duration::ZERO,
+        }
+    }
+
+    /// Reads the data directory. Returns the node to run, if the directory has a member's data.
+    pub(crate) fn start(&mut self, now: Duration) -> Result<Option<Host>, MemberError> {
+        self.dir.prepare()?;
+        match self.dir.read_text(MEMBERS) {
+            Ok(text) => self.controller.lock().directory().load(&text.unwrap_or_default()),
+            Err(error) => warn!(self.logger, "ignored the saved addresses"; "why" => %error),
+        }
+        let host = self.resume(now)?;
+        RescueFile::discard_stale(&self.dir, &self.logger)?;
+        Ok(host)
+    }
+
+    /// Does the work that is due. `ended` is the reason why the node has stopped since the last
+    /// call, if it has. After an error, the instance has stopped.
+    pub(crate) fn turn(
+        &mut self,
+        ended: Option<Ended>,
+        links: Links,
+        now: Duration,
+    ) -> Result<Output, MemberError> {
+        let output = self.try_turn(ended, links, now);
+        if let Err(error) = &output {
+            let is_removed = matches!(error, MemberError::Ended(Ended::Removed { .. } | Ended::Succeeded));
+            self.controller.lock().stopped(error.to_string(), is_removed);
+        }
+        if now >= self.retry_files_at {
+            if let Err(error) = self.update_files(now) {
+                warn!(self.logger, "cannot update a file in the data directory"; "why" => %error);
+                self.retry_files_at = now + FILE_RETRY_DELAY;
+            }
+        }
+        output
+    }
+
+    /// Discards a status that was requested before turns were skipped.
+    pub(super) fn discard_status(&mut self) {
+        self.calls.status = None;
+    }
+
+    fn try_turn(&mut self, ended: Option<Ended>, links: Links, now: Duration) -> Result<Output, MemberError> {
+        let mut output = Output::default();
+        if let Some(ended) = ended {
+            self.calls = Calls::default();
+            output.host = self.node_ended(ended, now)?;
+        }
+        self.check_stores(now)?;
+        let status = self.poll_calls(now);
+        let mut controller = self.controller.lock();
+        controller.set_succeeded(self.succession.lineages());
+        let actions = controller.turn(status, links, now);
+        let report = controller.report().clone();
+        drop(controller);
+        self.publish(report);
+
+        for action in actions {
+            match action {
+                Action::Transport(action) => output.transport.push(action),
+                Action::Bootstrap(id) => output.host = Some(self.bootstrap(id, now)?),
+                Action::Join(members) => output.host = Some(self.join(&members, now)?),
+                Action::ReplaceStore => self.replace_damaged_store(now)?,
+                Action::Change(change) => self.request_change(change),
+                Action::StopNode(id) => {
+                    self.calls.stop.get_or_insert_with(|| self.client.succeed(id));
+                }
+                Action::ConfirmQuorum => {
+                    self.calls.read = Some(self.client.exists(&Path::root(), Consistency::Linearizable));
+                }
+                Action::MeasureLeases => {
+                    self.calls.longest_ttl.get_or_insert_with(|| self.client.longest_ttl());
+                }
+            }
+        }
+        Ok(output)
+    }
+
+    /// Passes finished calls to the controller. Returns a new status, if one has arrived.
+    fn poll_calls(&mut self, now: Duration) -> Option<Status> {
+        let mut controller = self.controller.lock();
+        let mut status = finished(&mut self.calls.status).and_then(Result::ok);
+        if let Some(result) = finished(&mut self.calls.change) {
+            if let Err(error) = &result {
+                info!(self.logger, "a membership change was postponed"; "why" => %error);
+            }
+            controller.change_finished(result.is_ok(), now);
+            // A status that was requested earlier may not include the change.
+            self.calls.status = None;
+            status = None;
+        }
+        if let Some(result) = finished(&mut self.calls.read) {
+            controller.read_finished(result.is_ok(), now);
+        }
+        if let Some(Ok(ttl)) = finished(&mut self.calls.longest_ttl) {
+            controller.set_longest_ttl(ttl);
+        }
+        finished(&mut self.calls.stop);
+        drop(controller);
+        self.calls.status.get_or_insert_with(|| self.client.status());
+        status
+    }
+
+    fn request_change(&mut self, change: Change) {
+        info!(self.logger, "changing the membership"; "change" => ?change);
+        self.calls.change = Some(match change {
+            Change::Add(id) => self.client.add_learner(id),
+            Change::Promote(id) => self.client.promote(id),
+            Change::Demote(id) => self.client.demote(id),
+            Change::Remove(id) => self.client.remove(id),
+            Change::HandOver(id) => self.client.transfer_leader(id),
+        });
+    }
+
+    /// Logs the changes in the report, and passes it on to the handles and the node.
+    fn publish(&mut self, report: Report) {
+        if report.waiting != self.published.waiting {
+            report.waiting.iter().for_each(|reason| info!(self.logger, "{}", reason));
+            *self.waiting.lock() = report.waiting.clone().unwrap_or_default();
+        }
+        for warning in report.warnings.iter().filter(|it| !self.published.warnings.contains(it)) {
+            warn!(self.logger, "{}", warning);
+        }
+        if report.conflict != self.published.conflict {
+            self.client.set_conflict(report.conflict.clone());
+        }
+        self.published = report;
+    }
+
+    /// Maintains the files that the node does not depend on.
+    fn update_files(&mut self, now: Duration) -> Result<(), WalError> {
+        let rescue = self.rescue_file.poll(&self.dir, &self.controller, &self.logger, now);
+        let mut controller = self.controller.lock();
+        let version = controller.directory().version();
+        if version != self.saved_version {
+            let text = controller.directory().to_text();
+            drop(controller);
+            self.dir.write(MEMBERS, text.as_bytes())?;
+            self.saved_version = version;
+        }
+        rescue
+    }
+}
+
+/// Takes the result of a call that has finished.
+fn finished<T>(call: &mut Option<Completion<T>>) -> Option<Result<T, crate::client::Error>> {
+    let result = call.as_mut()?.try_take()?;
+    *call = None;
+    Some(result)
+}
+
+impl fmt::Debug for Instance {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Instance").field("dir", &self.dir).finish_non_exhaustive()
+    }
+}
+
+const FILE_RETRY_DELAY: Duration = Duration::from_secs(5);

@@ -1,0 +1,236 @@
+//! Opening, creating and replacing the store of an instance, and starting a node on it.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use slog::{error, warn};
+
+use super::Instance;
+use crate::{
+    config::{Config, ConfigBuilder},
+    driver::{Host, HostError},
+    id::NodeId,
+    member::{
+        MemberError,
+        controller::NodeStart,
+        data_dir::{JOINS, REPAIRS, RESCUED, Store},
+        succession::RescuedState,
+    },
+    node::{DiskFault, Ended, LocalRecordError, OpenError},
+    wal::WalError,
+};
+
+#[derive(Debug, Default)]
+pub(super) struct Stores {
+    /// An open store without data, which no node uses yet.
+    blank: Option<Store>,
+    /// Whether the running node started without data.
+    started_empty: bool,
+    /// The error that made the store unusable, until the store is replaced.
+    damage: Option<MemberError>,
+    /// The time at which the record of recent repairs is cleared.
+    forgive_at: Option<Duration>,
+    /// The number of stores that this process has set aside.
+    replaced: u32,
+}
+
+impl Instance {
+    /// Starts a node on the existing store, if that has the data of a member.
+    pub(super) fn resume(&mut self, now: Duration) -> Result<Option<Host>, MemberError> {
+        if let Some(state) = RescuedState::load(&self.dir)? {
+            return self.start_rescued_cluster(state, now).map(Some);
+        }
+        let result = match self.dir.open_store() {
+            Ok(Some(store)) if store.restored.has_state() => {
+                let config = self.config_for(&store);
+                self.start_node(store, config, NodeStart::Resume, now).map(Some)
+            }
+            Ok(blank) => {
+                self.stores.blank = blank;
+                let may_bootstrap = self.dir.read(JOINS, 0)?.is_none();
+                self.controller.lock().store_absent(may_bootstrap, now);
+                Ok(None)
+            }
+            Err(error) => Err(error.into()),
+        };
+        result.or_else(|error| self.await_repair(error, now).map(|()| None))
+    }
+
+    pub(super) fn bootstrap(&mut self, id: NodeId, now: Duration) -> Result<Host, MemberError> {
+        let blank = self.stores.blank.take().filter(|it| it.id == id && it.is_founders() != Some(false));
+        let store = blank.map_or_else(|| self.dir.create_store(id), Ok)?;
+        let founders = self.controller.lock().settings().founder_ids();
+        // The controller has already listened for an existing cluster.
+        let config = Config::founding(self.dir.cluster, id, founders).found_at_once(true);
+        self.start_node(store, config, NodeStart::Bootstrap, now)
+    }
+
+    pub(super) fn join(&mut self, members: &BTreeSet<NodeId>, now: Duration) -> Result<Host, MemberError> {
+        // The other founders may have completed a bootstrap with this store without its knowledge.
+        let is_usable = |it: &Store| members.contains(&it.id) || it.is_founders() != Some(true);
+        let store = match self.stores.blank.take().filter(is_usable) {
+            Some(blank) => blank,
+            None => self.dir.random_id().and_then(|id| self.dir.create_store(id))?,
+        };
+        let start = match store.is_founders() {
+            Some(true) => NodeStart::Bootstrap,
+            _ => NodeStart::Join,
+        };
+        let config = self.config_for(&store);
+        self.start_node(store, config, start, now)
+    }
+
+    /// Handles the end of the node. Returns the next one, if it starts at once.
+    pub(super) fn node_ended(&mut self, ended: Ended, now: Duration) -> Result<Option<Host>, MemberError> {
+        let controller = self.controller.lock();
+        let (is_replacing, is_leaving) = (controller.is_replacing(), controller.is_leaving());
+        drop(controller);
+        match ended {
+            Ended::Succeeded if is_replacing => return self.rescue(now).map(Some),
+            _ if is_leaving => return Err(ended.into()),
+            Ended::Removed { .. } | Ended::Succeeded => self.rejoin(&ended.to_string(), now)?,
+            // A store with data that the peers do not know is left to an operator: it may belong to
+            // a second cluster, and have writes that exist nowhere else.
+            Ended::Wiped { .. } if self.stores.started_empty => self.rejoin(&ended.to_string(), now)?,
+            _ => self.await_repair(ended.into(), now)?,
+        }
+        Ok(None)
+    }
+
+    pub(super) fn replace_damaged_store(&mut self, now: Duration) -> Result<(), MemberError> {
+        let cause = self.stores.damage.take().map(|it| it.to_string()).unwrap_or_default();
+        let repairs = self.dir.read_text(REPAIRS)?.unwrap_or_default();
+        self.dir.write(REPAIRS, format!("{repairs}{}\n", cause.replace('\n', " ")).as_bytes())?;
+        self.rejoin(&cause, now)
+    }
+
+    /// Does the work on the store that is due without any event.
+    pub(super) fn check_stores(&mut self, now: Duration) -> Result<(), MemberError> {
+        if self.succession.poll() {
+            self.dir.remove(RESCUED)?;
+        }
+        if self.stores.forgive_at.take_if(|at| now >= *at).is_some() {
+            self.dir.remove(REPAIRS)?;
+        }
+        // Probes may have shown that every known address is this instance's own.
+        let is_hopeless = self.stores.damage.is_some() && !self.controller.lock().may_have_peers(None);
+        self.stores.damage.take_if(|_| is_hopeless).map_or(Ok(()), Err)
+    }
+
+    /// Waits for permission to replace the store, if `error` is damage that peers can repair.
+    fn await_repair(&mut self, error: MemberError, now: Duration) -> Result<(), MemberError> {
+        if !is_damage(&error) {
+            return Err(error);
+        }
+        // The damage may be in the manifest.
+        let id = self.dir.owner().unwrap_or(None);
+        if !self.controller.lock().may_have_peers(id) {
+            return Err(error);
+        }
+        let attempts = self.dir.read_text(REPAIRS)?.map_or(0, |it| it.lines().count());
+        if attempts >= REPAIRS_MAX {
+            let file = self.dir.path.join(REPAIRS);
+            return Err(MemberError::TooManyRepairs { attempts, file, cause: Box::new(error) });
+        }
+        error!(self.logger, "the store is damaged"; "why" => %error);
+        self.controller.lock().store_damaged(error.to_string(), now);
+        self.stores.damage = Some(error);
+        self.stores.forgive_at = None;
+        Ok(())
+    }
+
+    /// Sets the store aside, and looks for the cluster again.
+    fn rejoin(&mut self, cause: &str, now: Duration) -> Result<(), MemberError> {
+        // Otherwise the next start would repeat a rescue, or could bootstrap a second cluster.
+        self.succession.record(None);
+        self.dir.remove(RESCUED)?;
+        self.dir.write(JOINS, b"")?;
+        let aside = self.dir.set_aside()?;
+        warn!(self.logger, "rejoining the cluster with an empty store";
+            "why" => cause, "old store" => %aside.display());
+        // The delay keeps an instance that is rejected again and again from filling its disk.
+        let delay = REJOIN_DELAY * (1 << self.stores.replaced.min(REJOIN_DOUBLINGS_MAX));
+        self.stores.replaced += 1;
+        self.controller.lock().store_absent(false, now + delay);
+        Ok(())
+    }
+
+    fn rescue(&mut self, now: Duration) -> Result<Host, MemberError> {
+        let missing = WalError::Missing { file: self.dir.path.join(crate::wal::MANIFEST) };
+        let store = self.dir.open_store()?.ok_or(missing)?;
+        let config = (self.configure)(self.config_for(&store)).build()?;
+        let state = RescuedState::extract(config, store)?;
+        state.save(&self.dir)?;
+        self.start_rescued_cluster(state, now)
+    }
+
+    /// Bootstraps the cluster of a rescue, or continues where that was interrupted.
+    fn start_rescued_cluster(&mut self, state: RescuedState, now: Duration) -> Result<Host, MemberError> {
+        let id = self.dir.owner()?.filter(|id| *id != state.old_id);
+        let store = match id.map(|_| self.dir.open_store()).transpose()?.flatten() {
+            Some(store) => store,
+            None => self.dir.random_id().and_then(|id| self.dir.create_store(id))?,
+        };
+        let config = match store.restored.has_state() {
+            true => self.config_for(&store),
+            false => Config::restoring(self.dir.cluster, store.id, [store.id], [state.image]).found_at_once(true),
+        };
+        self.succession.record(Some(state.lineage));
+        self.start_node(store, config.rescued(), NodeStart::Rescue, now)
+    }
+
+    /// Returns the kind of configuration that the store was created with.
+    fn config_for(&self, store: &Store) -> ConfigBuilder {
+        if store.is_founders() != Some(true) {
+            return Config::joining(self.dir.cluster, store.id);
+        }
+        let mut founders = self.controller.lock().settings().founder_ids();
+        founders.insert(store.id);
+        Config::founding(self.dir.cluster, store.id, founders)
+    }
+
+    fn start_node(
+        &mut self,
+        store: Store,
+        config: ConfigBuilder,
+        start: NodeStart,
+        now: Duration,
+    ) -> Result<Host, MemberError> {
+        let Store { id, log, restored } = store;
+        let boot = restored.boot.counter;
+        self.stores.started_empty = !restored.has_state();
+        self.stores.forgive_at = Some(now + FORGIVE_AFTER);
+        let founders = self.controller.lock().settings().founders.len();
+        // Founders are configured by address, so the controller compares them with the voters.
+        let config = config.configured_voters(founders).configured_members([]);
+        let host = (self.make_host)((self.configure)(config).build()?, log, restored)?;
+        self.published.conflict = None;
+        self.controller.lock().node_started(id, boot, start, now);
+        Ok(host)
+    }
+}
+
+/// Returns whether the contents of the store are corrupt or were rolled back.
+///
+/// A snapshot that has a valid checksum but cannot be decoded may be from a later release, and so
+/// does not count.
+fn is_damage(error: &MemberError) -> bool {
+    match error {
+        MemberError::Store(error) => error.is_damage(),
+        MemberError::Host(HostError::Node(error)) => matches!(
+            error,
+            OpenError::Local(LocalRecordError::RolledBack) | OpenError::NoSnapshot | OpenError::Log { .. }
+        ),
+        MemberError::Ended(ended) => matches!(
+            ended,
+            Ended::RolledBack { .. } | Ended::Forgot { .. } | Ended::DiskFailed { fault: DiskFault::Damaged, .. }
+        ),
+        _ => false,
+    }
+}
+
+/// The number of consecutive repairs after which the disk is considered broken.
+const REPAIRS_MAX: usize = 5;
+/// The time for which a node must run before earlier repairs no longer count.
+const FORGIVE_AFTER: Duration = Duration::from_secs(3_600);
+const REJOIN_DELAY: Duration = Duration::from_millis(100);
+const REJOIN_DOUBLINGS_MAX: u32 = 10;

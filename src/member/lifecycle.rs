@@ -1,0 +1,119 @@
+//! The states of an instance, and all transitions between them.
+//!
+//! docs/design/instances.md has the same transitions as a table.
+
+use std::{mem, time::Duration};
+
+use super::{
+    repair::Repair,
+    rescue::{Rescue, RescueError},
+};
+use crate::id::Lineage;
+
+#[derive(Debug)]
+pub(super) enum Lifecycle {
+    /// The data directory has not been read yet.
+    Starting,
+    /// The instance has no data, and looks for its cluster from this time on.
+    Discovering(Duration),
+    /// The node is bootstrapping a cluster with the other founders.
+    Bootstrapping,
+    /// The node waits to be added to the cluster with this lineage.
+    Joining(Option<Lineage>),
+    /// The node is a member.
+    Active,
+    /// The node is a member, and a rescue is being checked.
+    Rescuing(Rescue),
+    /// The node is stopping, so that a new cluster can start from its data.
+    Replacing(Rescue),
+    /// The node is stopping, so that its store can be set aside.
+    Retiring,
+    /// The store is unusable, and the instance waits for permission to replace it.
+    Damaged(Repair),
+    Stopped {
+        reason: String,
+        /// Whether the cluster no longer counts the instance as a member.
+        has_left: bool,
+    },
+}
+
+#[derive(Debug)]
+pub(super) enum Event {
+    /// The directory has no store, or its store was set aside. Discovery begins at this time.
+    StoreAbsent(Duration),
+    BootstrapStarted,
+    JoinStarted,
+    /// A cluster to join was found.
+    ClusterFound(Option<Lineage>),
+    /// The node has the data of a member.
+    Admitted,
+    /// The node's cluster has been replaced, or another cluster exists beside its bootstrap.
+    Superseded,
+    RescueRequested(Rescue),
+    RescueRefused(RescueError),
+    RescueApproved,
+    /// The first node of the rescued cluster is running.
+    RescueCompleted,
+    DamageFound(Repair),
+    Stopped { reason: String, has_left: bool },
+}
+
+impl Lifecycle {
+    pub(super) fn apply(&mut self, event: Event) {
+        *self = match (mem::replace(self, Self::Starting), event) {
+            (Self::Starting | Self::Discovering(_), Event::BootstrapStarted) => Self::Bootstrapping,
+            (Self::Discovering(_), Event::JoinStarted) => Self::Joining(None),
+            (Self::Joining(_), Event::ClusterFound(lineage)) => Self::Joining(lineage),
+            (Self::Starting | Self::Bootstrapping | Self::Joining(_), Event::Admitted)
+            | (Self::Starting, Event::RescueCompleted) => Self::Active,
+            (Self::Bootstrapping | Self::Active, Event::Superseded) => Self::Retiring,
+
+            (Self::Active, Event::RescueRequested(rescue)) => Self::Rescuing(rescue),
+            (mut state, Event::RescueRequested(request)) => {
+                match &mut state {
+                    Self::Rescuing(rescue) | Self::Replacing(rescue) => rescue.merge(request),
+                    Self::Stopped { reason, .. } => {
+                        request.finish(&Err(RescueError::Ended { why: reason.clone() }));
+                    }
+                    _ => request.finish(&Err(RescueError::NoState)),
+                }
+                state
+            }
+            (Self::Rescuing(rescue), Event::RescueRefused(error)) => {
+                rescue.finish(&Err(error));
+                Self::Active
+            }
+            (Self::Rescuing(rescue), Event::RescueApproved) => Self::Replacing(rescue),
+            (Self::Replacing(rescue), Event::RescueCompleted) => {
+                rescue.finish(&Ok(()));
+                Self::Active
+            }
+
+            (stopped @ Self::Stopped { .. }, _) => stopped,
+            (state, Event::StoreAbsent(since)) => {
+                state.abort_rescue(RescueError::NoState);
+                Self::Discovering(since)
+            }
+            (state, Event::DamageFound(repair)) => {
+                state.abort_rescue(RescueError::NoState);
+                Self::Damaged(repair)
+            }
+            (state, Event::Stopped { reason, has_left }) => {
+                state.abort_rescue(RescueError::Ended { why: reason.clone() });
+                Self::Stopped { reason, has_left }
+            }
+            (state, _) => state,
+        };
+    }
+
+    /// Returns whether the instance has the data of a member.
+    pub(super) fn is_member(&self) -> bool {
+        matches!(self, Self::Active | Self::Rescuing(_) | Self::Replacing(_))
+    }
+
+    fn abort_rescue(self, error: RescueError) {
+        if let Self::Rescuing(rescue) | Self::Replacing(rescue) = self {
+            rescue.finish(&Err(error));
+        }
+    }
+}

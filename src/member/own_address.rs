@@ -1,0 +1,109 @@
+//! The addresses that an instance announces for itself.
+
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
+
+use super::{
+    directory::{ALTERNATES_MAX, Location},
+    peers::{Peers, Responder},
+    settings::Settings,
+};
+use crate::{id::NodeId, mutant::Mutant};
+
+#[derive(Debug, Default)]
+pub(super) struct OwnAddress {
+    /// The founder address at which this instance's probes reach itself.
+    verified: Option<String>,
+    /// The founder address that it had before its restart, and the time at which that claim ends.
+    ///
+    /// A founder that restarts at a new IP address cannot verify its name until DNS caches expire.
+    /// It must not lose its vote to the instance that has its old IP address in the meantime.
+    remembered: Option<(String, Duration)>,
+    /// This instance's IP addresses on the path to each probed address.
+    paths: BTreeMap<String, Vec<IpAddr>>,
+}
+
+impl OwnAddress {
+    pub(super) fn founder(&self) -> Option<&String> {
+        self.verified.as_ref()
+    }
+
+    pub(super) fn remember(&mut self, founder: Option<String>, now: Duration) {
+        self.remembered = founder.map(|it| (it, now + DNS_CACHE_MAX));
+    }
+
+    /// Records the source address that the peer at `address` saw, and that of the local socket.
+    /// They differ behind NAT or a proxy.
+    pub(super) fn observe(&mut self, address: &str, seen: Option<IpAddr>, local: Option<IpAddr>) {
+        let ips = seen.into_iter().chain(local).map(|ip| ip.to_canonical());
+        self.paths.insert(address.to_owned(), ips.collect());
+    }
+
+    /// Re-evaluates the claim to a founder address from the latest probes.
+    pub(super) fn update(
+        &mut self,
+        settings: &Settings,
+        peers: &Peers,
+        id: Option<NodeId>,
+        now: Duration,
+    ) {
+        let still_holds = |address: &String| {
+            let has_failed_briefly = peers.result(address).is_some_and(|it| {
+                matches!(it.responder, Responder::None(_)) && now < it.since + OUTAGE_MAX
+            });
+            peers.is_itself(address) || has_failed_briefly || Mutant::KeepsVote.active()
+        };
+        let mut reached = settings.founders.iter().filter(|it| peers.is_itself(it));
+        let original = reached.clone().find(|it| Some(settings.founder_id(it)) == id).cloned();
+        let current = self.verified.take().filter(still_holds);
+        self.verified = original.or(current).or_else(|| reached.next().cloned());
+        let verified = &self.verified;
+        self.remembered.take_if(|(address, end)| now >= *end || verified.as_ref() == Some(address));
+        if self.paths.keys().any(|it| peers.responder(it).is_some()) {
+            self.paths.retain(|address, _| peers.responder(address).is_some());
+        }
+    }
+
+    /// Returns the location to announce, without the fields that describe the node.
+    pub(super) fn location(&self, settings: &Settings, peers: &Peers) -> Location {
+        let remembered = self.remembered.as_ref().map(|it| &it.0);
+        let founder = remembered.or(self.verified.as_ref()).cloned();
+        if let Some(address) = &settings.advertise {
+            return Location { founder, ..Location::at(address) };
+        }
+        // A 0.2 leader takes the address as the claim, so none is announced before that is known.
+        let is_undecided = settings.founders.iter().any(|it| peers.result(it).is_none());
+        if self.verified.is_none() && is_undecided {
+            return Location { founder, ..Location::default() };
+        }
+        let name = self.verified.clone().filter(|_| self.remembered.is_none());
+        let mut addresses: Vec<String> = name.into_iter().collect();
+        for ip in self.ips(settings) {
+            let address = SocketAddr::new(ip, settings.listen.port()).to_string();
+            if !addresses.contains(&address) && addresses.len() <= ALTERNATES_MAX {
+                addresses.push(address);
+            }
+        }
+        let mut addresses = addresses.into_iter();
+        // The receiver completes a bare port with the source address of the connection.
+        let address = addresses.next().unwrap_or_else(|| format!(":{}", settings.listen.port()));
+        Location { address, alternates: addresses.collect(), founder, ..Location::default() }
+    }
+
+    /// Returns the IP addresses at which this instance may be reachable, the most likely first.
+    fn ips(&self, settings: &Settings) -> Vec<IpAddr> {
+        let mut ips: Vec<IpAddr> = self.paths.values().flatten().copied().collect();
+        // A sidecar proxy connects to its application from a loopback address.
+        ips.sort_by_key(IpAddr::is_loopback);
+        let bound = Some(settings.listen.ip()).filter(|it| !it.is_unspecified());
+        bound.into_iter().chain(ips).collect()
+    }
+}
+
+/// The time for which a founder address is still claimed while probes of it fail.
+const OUTAGE_MAX: Duration = Duration::from_secs(10);
+/// Twice the default cache time of CoreDNS.
+const DNS_CACHE_MAX: Duration = Duration::from_secs(60);

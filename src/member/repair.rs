@@ -1,0 +1,136 @@
+//! The handshake that permits an instance to replace its damaged store.
+//!
+//! The damaged instance stops its node, and sends a challenge in its probes. A member that receives
+//! it performs a linearizable read, and then returns the challenge. That read proves that a leader
+//! has a quorum without the damaged store, so the store holds nothing that the cluster needs.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use super::introduction::Introduction;
+use crate::id::Lineage;
+
+/// The state of an instance whose store is damaged.
+#[derive(Debug)]
+pub(super) struct Repair {
+    cause: String,
+    challenge: u64,
+    is_confirmed: bool,
+}
+
+impl Repair {
+    pub(super) fn new(cause: String, nonce: u64, now: Duration) -> Self {
+        // One process can be damaged more than once, so the nonce alone is not unique.
+        let challenge = (nonce ^ ((now.as_micros() as u64) << 1)) | 1;
+        Self { cause, challenge, is_confirmed: false }
+    }
+
+    pub(super) fn challenge(&self) -> u64 {
+        self.challenge
+    }
+
+    /// Handles a probe response. `lineage` is that of the damaged store, if it is still known.
+    pub(super) fn receive(&mut self, response: &Introduction, lineage: Option<Lineage>) {
+        let is_own_cluster =
+            lineage.is_none_or(|it| response.lineage == Some(it) || response.descends_from(it));
+        self.is_confirmed |= is_own_cluster && response.confirmed == Some(self.challenge);
+    }
+
+    pub(super) fn is_confirmed(&self) -> bool {
+        self.is_confirmed
+    }
+
+    pub(super) fn describe(&self) -> String {
+        format!(
+            "the store is damaged, and will be replaced once the cluster confirms a quorum without \
+             it: start the other members if they are down. The damage: {}",
+            self.cause
+        )
+    }
+}
+
+/// The challenges that a member has received from damaged instances.
+#[derive(Debug, Default)]
+pub(super) struct Challenges(BTreeMap<u64, Progress>);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Progress {
+    Received,
+    Reading,
+    /// The read has succeeded. The proof expires at this time.
+    Confirmed(Duration),
+}
+
+impl Challenges {
+    /// Records a challenge. Returns whether a quorum has recently been confirmed for it.
+    pub(super) fn receive(&mut self, challenge: u64, now: Duration) -> bool {
+        self.expire(now);
+        if self.0.len() < CHALLENGES_MAX {
+            self.0.entry(challenge).or_insert(Progress::Received);
+        }
+        matches!(self.0.get(&challenge), Some(Progress::Confirmed(_)))
+    }
+
+    /// Returns whether the caller must start a read, and report it with [`Self::finish_read`].
+    pub(super) fn start_read(&mut self, now: Duration) -> bool {
+        self.expire(now);
+        if self.0.values().any(|it| *it == Progress::Reading) {
+            return false;
+        }
+        let received = self.0.values_mut().filter(|it| **it == Progress::Received);
+        received.map(|it| *it = Progress::Reading).count() > 0
+    }
+
+    pub(super) fn finish_read(&mut self, has_succeeded: bool, now: Duration) {
+        self.0.retain(|_, it| has_succeeded || *it != Progress::Reading);
+        for progress in self.0.values_mut().filter(|it| **it == Progress::Reading) {
+            *progress = Progress::Confirmed(now + VALIDITY);
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn expire(&mut self, now: Duration) {
+        self.0.retain(|_, it| !matches!(it, Progress::Confirmed(end) if *end <= now));
+    }
+}
+
+/// Covers several probes of the damaged instance.
+const VALIDITY: Duration = Duration::from_secs(2);
+const CHALLENGES_MAX: usize = 64;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_read_that_starts_after_the_challenge_confirms_it() {
+        let now = Duration::ZERO;
+        let mut challenges = Challenges::default();
+        assert!(!challenges.receive(1, now) && challenges.start_read(now));
+        assert!(!challenges.receive(3, now) && !challenges.start_read(now));
+        challenges.finish_read(true, now);
+        assert!(challenges.receive(1, now) && !challenges.receive(3, now));
+        assert!(challenges.start_read(now));
+        challenges.finish_read(false, now);
+        assert!(!challenges.receive(3, now));
+        assert!(!challenges.receive(1, VALIDITY), "the proof has expired");
+    }
+
+    #[test]
+    fn another_cluster_cannot_confirm_a_repair() {
+        let [own, other] = [1, 2].map(|it| Lineage::from_bytes([it; 16]));
+        let mut repair = Repair::new(String::new(), 7, Duration::ZERO);
+        let mut response = Introduction {
+            lineage: Some(other),
+            confirmed: Some(repair.challenge()),
+            ..Introduction::default()
+        };
+        repair.receive(&response, Some(own));
+        assert!(!repair.is_confirmed());
+        response.succeeded.insert(own);
+        repair.receive(&response, Some(own));
+        assert!(repair.is_confirmed(), "it has replaced the cluster in a rescue");
+    }
+}

@@ -1,0 +1,45 @@
+//! The configuration of an instance, as the controller needs it.
+
+use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
+
+use crate::id::{ClusterId, NodeId};
+
+#[derive(Clone, Debug)]
+pub(crate) struct Settings {
+    /// The name of the cluster.
+    pub(crate) cluster: String,
+    pub(crate) founders: BTreeSet<String>,
+    pub(crate) seeds: BTreeSet<String>,
+    /// Whether empty founders bootstrap without first listening for an existing cluster.
+    pub(crate) found_at_once: bool,
+    pub(crate) advertise: Option<String>,
+    /// The address that the listener is bound to.
+    pub(crate) listen: SocketAddr,
+    pub(crate) session_ttl: Duration,
+    /// A random number that identifies this process.
+    pub(crate) nonce: u64,
+}
+
+impl Settings {
+    /// Returns the id under which the instance at `address` bootstraps the cluster.
+    ///
+    /// It is derived from the configuration, so the founders need not agree on ids first.
+    pub(super) fn founder_id(&self, address: &str) -> NodeId {
+        node_id(ClusterId::named(&format!("{} founded at {address}", self.cluster)).as_bytes())
+    }
+
+    pub(super) fn founder_ids(&self) -> BTreeSet<NodeId> {
+        self.founders.iter().map(|it| self.founder_id(it)).collect()
+    }
+
+    /// Returns the founder addresses, followed by the seeds.
+    pub(super) fn addresses(&self) -> impl Iterator<Item = &String> {
+        self.founders.iter().chain(&self.seeds)
+    }
+}
+
+/// Derives a member id from random or hashed bytes.
+pub(super) fn node_id(bytes: &[u8; 16]) -> NodeId {
+    let number = bytes.iter().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte));
+    NodeId::new(number >> 2 | 1).expect("the number has 62 bits and is not 0")
+}

@@ -1,0 +1,141 @@
+//! The start of a new cluster from the data of a survivor.
+//!
+//! The survivor's state is first written to the file `RESCUED`. Every later step can be repeated
+//! after a crash: the old store is set aside, a new one is bootstrapped from the file, and the new
+//! cluster records the lineage that it replaces, which makes the other survivors join it. Then the
+//! file is removed.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::{Bytes, BytesMut};
+
+use super::{
+    MemberError,
+    data_dir::{DataDir, RESCUED, Store},
+    reserved::ReservedZnodes,
+};
+use crate::{
+    client::{Client, Completion, Written},
+    config::Config,
+    driver::{Host, Inbox, Log, MemoryNetwork},
+    id::{Lineage, NodeId},
+    op::{CreateMode, reserved},
+    path::Path,
+    service::Followed,
+    time::Now,
+    wal::WalError,
+    wire::HardState,
+};
+
+/// The contents of the file `RESCUED`.
+#[derive(Debug)]
+pub(super) struct RescuedState {
+    /// The survivor's id in the old cluster.
+    pub(super) old_id: NodeId,
+    pub(super) lineage: Lineage,
+    pub(super) image: Bytes,
+}
+
+impl RescuedState {
+    /// Applies the whole log of a store. Entries that are not known to be committed count as well,
+    /// because a lost member may have acknowledged them.
+    pub(super) fn extract(config: Config, store: Store) -> Result<Self, MemberError> {
+        let Store { id, log: _locked, mut restored } = store;
+        let last = restored.entries.last().map_or(0, |it| it.index);
+        let last = last.max(restored.snapshot.as_ref().map_or(0, |it| it.index));
+        restored.hard_state = restored.hard_state.map(|it| HardState::new(it.term, it.vote, last));
+        let inbox = Inbox::new();
+        let network = MemoryNetwork::new().connect(id, inbox.clone());
+        let mut host = Host::new(config, Log::Memory, restored, network, inbox)?;
+        while host.node().status().applied < last {
+            if let Some(ended) = host.turn(Now { mono: Duration::ZERO, wall_ms: 0 }).ended {
+                return Err(ended.into());
+            }
+        }
+        let mut image = BytesMut::new();
+        host.node().image().chunks().for_each(|it| image.extend_from_slice(&it));
+        Ok(Self { old_id: id, lineage: host.node().status().lineage, image: image.freeze() })
+    }
+
+    pub(super) fn save(&self, dir: &DataDir) -> Result<(), WalError> {
+        let id = self.old_id.as_u64().to_le_bytes();
+        dir.write(RESCUED, &[&id[..], self.lineage.as_bytes(), &self.image].concat())
+    }
+
+    pub(super) fn load(dir: &DataDir) -> Result<Option<Self>, WalError> {
+        let Some(bytes) = dir.read(RESCUED, usize::MAX)?.map(Bytes::from) else { return Ok(None) };
+        let parse = || {
+            let (id, rest) = bytes.split_first_chunk()?;
+            let (lineage, image) = rest.split_first_chunk()?;
+            let old_id = NodeId::new(u64::from_le_bytes(*id))?;
+            Some(Self { old_id, lineage: Lineage::from_bytes(*lineage), image: bytes.slice_ref(image) })
+        };
+        let reason = "its header is incomplete".to_owned();
+        parse().map(Some).ok_or_else(|| WalError::Corrupt { file: dir.path.join(RESCUED), offset: 0, reason })
+    }
+}
+
+/// The record of the clusters that this one has replaced, in `/quorate/succeeded`.
+#[derive(Debug)]
+pub(super) struct Succession {
+    znodes: ReservedZnodes,
+    followed: Followed<Arc<BTreeMap<Path, Bytes>>>,
+    pending: Option<Pending>,
+}
+
+/// A lineage that is being recorded.
+#[derive(Debug)]
+struct Pending {
+    lineage: Lineage,
+    /// The znodes that are still to be created, the next one last.
+    paths: Vec<String>,
+    write: Option<Completion<Written>>,
+}
+
+impl Succession {
+    pub(super) fn new(client: &Client) -> Self {
+        let znodes = ReservedZnodes::new(client);
+        let path = Path::new(reserved::SUCCEEDED).expect("the constant is a valid path");
+        // Peers need the list while there is no quorum, too.
+        let followed = Followed::local_tree(znodes.client(), path);
+        Self { znodes, followed, pending: None }
+    }
+
+    pub(super) fn lineages(&self) -> BTreeSet<Lineage> {
+        let recorded = self.followed.latest();
+        let recorded = recorded.keys().filter_map(|it| Lineage::from_hex(it.name()));
+        recorded.chain(self.pending.as_ref().map(|it| it.lineage)).collect()
+    }
+
+    /// Starts to record `lineage`, or stops recording if it is `None`.
+    pub(super) fn record(&mut self, lineage: Option<Lineage>) {
+        self.pending = lineage.map(|lineage| {
+            let znode = format!("{}/{lineage}", reserved::SUCCEEDED);
+            let paths = vec![znode, reserved::SUCCEEDED.to_owned(), reserved::ROOT.to_owned()];
+            Pending { lineage, paths, write: None }
+        });
+    }
+
+    /// Continues recording. Returns `true` once, when the lineage is in the tree.
+    pub(super) fn poll(&mut self) -> bool {
+        let Some(pending) = &mut self.pending else { return false };
+        if let Some(result) = pending.write.as_mut().and_then(Completion::try_take) {
+            pending.write = None;
+            if result.is_ok() || result.is_err_and(|it| ReservedZnodes::already_exists(&it)) {
+                pending.paths.pop();
+            }
+        }
+        let Some(path) = pending.paths.last() else {
+            // The follower may lag behind the write, and the list must not shrink meanwhile.
+            let name = pending.lineage.to_string();
+            let is_visible = self.followed.latest().keys().any(|it| it.name() == name);
+            return self.pending.take_if(|_| is_visible).is_some();
+        };
+        pending.write.get_or_insert_with(|| self.znodes.create(path, "", CreateMode::Persistent));
+        false
+    }
+}

@@ -1,0 +1,53 @@
+//! The znodes that only members may change.
+
+use super::*;
+use crate::{Identities, Path, Quota};
+
+fn path(text: &str) -> Path {
+    Path::new(text).expect("a valid path")
+}
+
+fn quota(on: &str) -> Txn {
+    let quota = Quota { nodes_hard: Some(1), ..Quota::default() };
+    Txn::new(Op::SetQuota { path: path(on), quota: Some(quota) })
+}
+
+#[test]
+fn clients_cannot_change_reserved_znodes_directly_or_through_an_ancestor() {
+    let mut cluster = Cluster::elected(1);
+    cluster.run(3);
+    let put = |at| Op::Put { path: path(at), data: Bytes::new() };
+    let refused = [
+        create("/quorate/stopping"),
+        create("/quorate/succeeded/00"),
+        create_as("/quorate/succeeded/", CreateMode::PersistentSequential),
+        create_as("/quorate", CreateMode::Ephemeral),
+        Txn::new(put("/quorate/stopping/below")),
+        Txn::all([put("/a")]).or_else([put("/quorate/stopping")]),
+        Txn::new(Op::Delete { path: path("/quorate/stopping"), version: None }),
+        Txn::new(Op::DeleteTree { path: path("/quorate") }),
+        quota("/quorate"),
+    ];
+    for txn in refused {
+        let request = Request::Txn { identities: Identities::superuser(), txn: txn.clone() };
+        let result = cluster.node(id(1)).submit(request);
+        assert!(matches!(result, Err(SubmitError::Reserved { .. })), "{txn:?}: {result:?}");
+    }
+    for allowed in ["/quorate", "/quorate/stopping-soon", "/quorate-app"] {
+        cluster.write(id(1), create(allowed)).expect("it is not reserved");
+    }
+}
+
+#[test]
+fn a_quota_on_the_root_does_not_block_members() {
+    let mut cluster = Cluster::elected(1);
+    cluster.run(3);
+    cluster.write(id(1), quota("/")).expect("the root has no ACL");
+    assert!(cluster.write(id(1), create("/quorate")).is_err());
+    for reserved in ["/quorate", "/quorate/stopping"] {
+        let txn = create(reserved).internal();
+        let ticket = cluster.submit(id(1), Request::Txn { identities: Identities::superuser(), txn });
+        cluster.run(3);
+        cluster.reply(id(1), ticket).expect("members are exempt");
+    }
+}

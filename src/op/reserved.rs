@@ -1,0 +1,45 @@
+//! The znodes that members maintain themselves, and the operations that would interfere with them.
+
+use super::{CreateMode, Op};
+
+/// The parent of all reserved znodes.
+pub(crate) const ROOT: &str = "/quorate";
+/// Holds the id of the voter that has permission to stop.
+pub(crate) const STOPPING: &str = "/quorate/stopping";
+/// Has one child for each cluster that this one replaced in a rescue, named by its lineage.
+pub(crate) const SUCCEEDED: &str = "/quorate/succeeded";
+
+/// Returns whether `path` is at or below a reserved znode.
+pub(crate) fn contains(path: &str) -> bool {
+    let is_below = |top| path.strip_prefix(top).is_some_and(|it: &str| it.starts_with('/'));
+    [STOPPING, SUCCEEDED].into_iter().any(|top| path == top || is_below(top))
+}
+
+/// Returns the path of `op` if it changes a reserved znode or could keep members from doing so.
+///
+/// Clients may create [`ROOT`] as a persistent znode, and change its data and ACL. Members write as
+/// superusers, so ACLs do not affect them.
+pub(super) fn touched_by(op: &Op) -> Option<&str> {
+    let (path, affects_children) = match op {
+        // A sequential znode gets a numeric suffix, so only its parent matters.
+        Op::Create { path, mode, .. } if mode.is_sequential() => {
+            return contains(path.parent_str()).then(|| path.as_str());
+        }
+        Op::Create { path, mode, .. } => (path.as_str(), *mode != CreateMode::Persistent),
+        Op::DeleteTree { path } => (path.as_str(), true),
+        Op::SetQuota { path, quota } => (path.as_str(), quota.is_some()),
+        Op::Set { path, .. }
+        | Op::Put { path, .. }
+        | Op::Delete { path, .. }
+        | Op::DeleteIfPresent { path }
+        | Op::SetAcl { path, .. } => (path.as_str(), false),
+        Op::Check(_)
+        | Op::Get { .. }
+        | Op::Exists { .. }
+        | Op::List(_)
+        | Op::GetAcl { .. }
+        | Op::Grant { .. }
+        | Op::Revoke { .. } => return None,
+    };
+    (contains(path) || (path == ROOT && affects_children)).then_some(path)
+}

@@ -1,0 +1,253 @@
+//! The network between the machines: DNS with caches and delays, connections, and partitions.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    time::Duration,
+};
+
+use super::{
+    World,
+    machine::{Connection, Outgoing},
+};
+use crate::{
+    id::NodeId,
+    node::Message,
+    sim::Rng,
+    tcp::{Answer, Unanswered},
+};
+
+pub(super) struct Network {
+    rng: Rng,
+    /// The packets in flight, by arrival time and serial number.
+    packets: BTreeMap<(Duration, u64), Packet>,
+    serial: u64,
+    /// The arrival time of the last packet from one machine to another, which keeps them in order.
+    last_arrival: BTreeMap<(usize, usize), Duration>,
+    /// The directions in which all packets are dropped.
+    pub(super) partitions: BTreeSet<(usize, usize)>,
+    /// A machine that can accept connections, but not open any.
+    pub(super) cannot_dial: Option<usize>,
+    /// A machine that receives heartbeats, but no large frames.
+    pub(super) lagging: Option<usize>,
+    /// The time for which each machine caches a DNS answer.
+    pub(super) dns_ttl: Duration,
+    dns_delay: Duration,
+    /// A machine whose name resolves to this address instead of its own.
+    pub(super) stale_name: Option<(usize, Ipv4Addr)>,
+    /// The address and the expiry, by the machine that asks and the machine that is named.
+    dns_cache: BTreeMap<(usize, usize), (Ipv4Addr, Duration)>,
+    /// Whether incoming connections appear to come from a sidecar proxy.
+    has_sidecars: bool,
+    next_ip: u32,
+}
+
+struct Packet {
+    from: usize,
+    to: usize,
+    payload: Payload,
+}
+
+enum Payload {
+    Frame(NodeId, Message),
+    /// A probe of this address, by the process with this start number.
+    Request(String, u64, Vec<u8>),
+    Response(String, u64, Result<Vec<u8>, &'static str>),
+}
+
+impl Network {
+    pub(super) fn new(mut rng: Rng) -> Self {
+        Self {
+            packets: BTreeMap::new(),
+            serial: 0,
+            last_arrival: BTreeMap::new(),
+            partitions: BTreeSet::new(),
+            cannot_dial: None,
+            lagging: None,
+            dns_ttl: Duration::from_secs([0, 5, 30][rng.below(3) as usize]),
+            dns_delay: Duration::from_millis([0, 0, 100][rng.below(3) as usize]),
+            stale_name: None,
+            dns_cache: BTreeMap::new(),
+            has_sidecars: rng.below(4) == 0,
+            next_ip: Ipv4Addr::new(10, 0, 0, 0).to_bits(),
+            rng,
+        }
+    }
+
+    pub(super) fn unused_ip(&mut self) -> Ipv4Addr {
+        self.next_ip += 1;
+        Ipv4Addr::from_bits(self.next_ip)
+    }
+
+    pub(super) fn next_arrival(&self) -> Option<Duration> {
+        self.packets.first_key_value().map(|it| it.0.0)
+    }
+
+    pub(super) fn isolate(&mut self, machine: usize, machines: usize) {
+        let others = (0..machines).filter(|it| *it != machine);
+        self.partitions.extend(others.flat_map(|other| [(machine, other), (other, machine)]));
+    }
+
+    pub(super) fn heal(&mut self) {
+        self.partitions.clear();
+        self.cannot_dial = None;
+        self.lagging = None;
+        self.stale_name = None;
+    }
+
+    fn can_connect(&self, from: usize, to: usize) -> bool {
+        let is_partitioned = self.partitions.contains(&(from, to)) || self.partitions.contains(&(to, from));
+        from == to || !(is_partitioned || self.cannot_dial == Some(from))
+    }
+
+    fn post(&mut self, packet: Packet, at: Duration) {
+        self.serial += 1;
+        self.packets.insert((at, self.serial), packet);
+    }
+
+    fn latency(&mut self) -> Duration {
+        self.rng.between(Duration::from_micros(100), Duration::from_millis(2))
+    }
+}
+
+impl World {
+    pub(super) fn send(&mut self, from: usize, outgoing: Outgoing) {
+        match outgoing {
+            Outgoing::Probe(address, request) => self.send_probe(from, address, request),
+            Outgoing::Frame(own, message) => {
+                let Some(to) = self.route(from, own, &message) else { return };
+                let arrival = self.now + self.network.latency();
+                let last = self.network.last_arrival.entry((from, to)).or_default();
+                *last = arrival.max(*last);
+                let at = *last;
+                self.network.post(Packet { from, to, payload: Payload::Frame(own, message) }, at);
+            }
+        }
+    }
+
+    pub(super) fn deliver_due_packets(&mut self) {
+        while let Some(entry) = self.network.packets.first_entry().filter(|it| it.key().0 <= self.now) {
+            let ((_, serial), packet) = entry.remove_entry();
+            let machine = &self.machines[packet.to];
+            if machine.process.is_some() && machine.paused_until > self.now {
+                // The socket buffers it.
+                self.network.packets.insert((machine.paused_until, serial), packet);
+            } else {
+                self.deliver(packet);
+            }
+        }
+    }
+
+    /// Redials broken connections, and tells the instance which ones work.
+    pub(super) fn update_links(&mut self, from: usize) {
+        let Some(process) = &self.machines[from].process else { return };
+        let mut peers: BTreeSet<NodeId> = process.dials.keys().copied().collect();
+        peers.retain(|id| self.connect(from, *id).is_some_and(|to| self.network.can_connect(from, to)));
+        if let Some(process) = &mut self.machines[from].process {
+            process.links.connected = peers;
+        }
+    }
+
+    /// Returns the machine that `address` leads to for `from`.
+    fn resolve(&mut self, from: usize, address: &str) -> Option<usize> {
+        let ip = match self.machines.iter().position(|it| it.name == address) {
+            Some(named) => {
+                let stale = self.network.stale_name.filter(|it| it.0 == named);
+                let ip = stale.map_or(self.machines[named].ip, |it| it.1);
+                let fresh = (ip, self.now + self.network.dns_ttl);
+                let cached = self.network.dns_cache.entry((from, named)).or_insert(fresh);
+                if cached.1 <= self.now {
+                    *cached = fresh;
+                }
+                IpAddr::V4(cached.0)
+            }
+            None => address.parse::<SocketAddr>().ok()?.ip(),
+        };
+        if ip.is_loopback() { Some(from) } else { self.machines.iter().position(|it| it.ip == ip) }
+    }
+
+    /// Returns the machine at the other end of the connection to member `id`, dialing if necessary.
+    fn connect(&mut self, from: usize, id: NodeId) -> Option<usize> {
+        let process = self.machines[from].process.as_ref()?;
+        let is_alive = |it: &&Connection| {
+            let machine = &self.machines[it.machine];
+            machine.starts == it.start && machine.id() == Some(id)
+        };
+        if let Some(connection) = process.connections.get(&id).filter(is_alive) {
+            return Some(connection.machine).filter(|_| self.network.cannot_dial != Some(from));
+        }
+        let address = process.dials.get(&id)?.clone();
+        let to = self.resolve(from, &address).filter(|to| self.network.can_connect(from, *to))?;
+        if self.machines[to].id() != Some(id) {
+            self.machines[to].process.as_mut()?.links.was_mistaken_for_member = true;
+            return None;
+        }
+        let connection = Connection { machine: to, start: self.machines[to].starts };
+        self.machines[from].process.as_mut()?.connections.insert(id, connection);
+        Some(to)
+    }
+
+    fn route(&mut self, from: usize, own: NodeId, message: &Message) -> Option<usize> {
+        if self.machines[from].process.as_ref()?.dials.contains_key(&message.to) {
+            return self.connect(from, message.to);
+        }
+        // A member that is not dialed gets small frames back on its own connection.
+        let to = self.machines.iter().position(|it| it.id() == Some(message.to))?;
+        (message.bytes.len() <= 4 << 10 && self.connect(to, own) == Some(from)).then_some(to)
+    }
+
+    fn send_probe(&mut self, from: usize, address: String, request: Vec<u8>) {
+        let start = self.machines[from].starts;
+        let is_name = address.parse::<SocketAddr>().is_err();
+        let sent = self.now + if is_name { self.network.dns_delay } else { Duration::ZERO };
+        match self.resolve(from, &address).filter(|to| self.network.can_connect(from, *to)) {
+            Some(to) => {
+                let at = sent + self.network.latency();
+                self.network.post(Packet { from, to, payload: Payload::Request(address, start, request) }, at);
+            }
+            None => {
+                let payload = Payload::Response(address, start, Err("connection timed out"));
+                self.network.post(Packet { from, to: from, payload }, sent + CONNECT_TIMEOUT);
+            }
+        }
+    }
+
+    fn deliver(&mut self, Packet { from, to, payload }: Packet) {
+        let now = self.now;
+        let source = if self.network.has_sidecars { SIDECAR } else { self.machines[from].ip };
+        let machine = &mut self.machines[to];
+        let mono = machine.mono(now);
+        match payload {
+            Payload::Frame(own, message) => {
+                let is_dropped = self.network.partitions.contains(&(from, to))
+                    || (self.network.lagging == Some(to) && message.bytes.len() > SMALL_FRAME_BYTES)
+                    || machine.id() != Some(message.to);
+                if let Some(process) = machine.process.as_mut().filter(|_| !is_dropped) {
+                    process.deliver(now, own, message);
+                }
+            }
+            Payload::Request(address, start, request) => {
+                let response = machine.controller().ok_or("connection refused");
+                let response = response.map(|it| it.lock().respond(source.into(), &request, mono));
+                let at = now + self.network.latency();
+                let payload = Payload::Response(address, start, response);
+                self.network.post(Packet { from: to, to: from, payload }, at);
+            }
+            Payload::Response(address, start, response) => {
+                let local_ip = Some(machine.ip.into());
+                let is_current = machine.starts == start;
+                let Some(process) = machine.process.as_mut().filter(|_| is_current) else { return };
+                let result = response.map(|bytes| Answer { bytes, local_ip });
+                let result = result.map_err(|why| Unanswered { why: why.into(), member: None });
+                process.instance.controller.lock().probe_finished(&address, result, mono);
+                // A real thread handles several results in one turn as well.
+                process.controller_due = process.controller_due.min(now + Duration::from_millis(10));
+            }
+        }
+    }
+}
+
+/// The largest frame that reaches a lagging machine.
+pub(super) const SMALL_FRAME_BYTES: usize = 512;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const SIDECAR: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 6);

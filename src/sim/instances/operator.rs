@@ -1,0 +1,194 @@
+//! Scenarios in which an operator runs commands, often repeatedly or at the wrong time.
+
+use std::{collections::BTreeSet, path::Path as FilePath, time::Duration};
+
+use bytes::Bytes;
+use crossbeam_channel::Receiver;
+
+use super::{machine::DATA, run::Run};
+use crate::{client::LockGuard, member::RescueError, path::Path, recipes::State, wal::Fs as _};
+
+type RescueOutcome = Receiver<Result<(), RescueError>>;
+
+impl Run {
+    /// Removes a healthy voter while another one is down or lags. If the cluster accepts that, it
+    /// must stay available.
+    pub(super) fn remove_a_healthy_voter(&mut self) -> Result<(), String> {
+        let voters = self.world.founders();
+        let leader = self.wait("there is a leader", |world| world.leader())?;
+        let (faulty, healthy) = ((leader + 1) % voters, (leader + 2) % voters);
+        if self.rng.below(2) == 0 {
+            self.shut_down(faulty);
+        } else {
+            self.world.network.lagging = Some(faulty);
+        }
+        self.write(leader, "/before")?;
+        self.world.run_for(Duration::from_secs(3))?;
+        let healthy = self.world.machines[healthy].id().ok_or("the healthy voter is down")?;
+        let mut removal = self.world.client(leader)?.remove(healthy);
+        if self.wait("the removal returns", |_| removal.try_take())?.is_ok() {
+            self.report.removed += 1;
+            self.write(leader, "/after")?;
+        }
+        Ok(())
+    }
+
+    /// Most voters lose their disks while a survivor holds a lock. The operator then runs the
+    /// rescue on every survivor, twice, at random times.
+    pub(super) fn rescue_repeatedly(&mut self) -> Result<(), String> {
+        let founders = self.world.founders();
+        let first = self.any_founder();
+        let lost: Vec<usize> = (0..=founders / 2).map(|it| (first + it) % founders).collect();
+        let survivors: Vec<usize> = (0..self.world.machines.len()).filter(|it| !lost.contains(it)).collect();
+        let holder = self.rng.pick(&survivors).ok_or("there is no survivor")?;
+        let old_lock = self.lock(holder)?;
+        self.world.run_for(Duration::from_secs(1))?;
+
+        // A write that only the lost disks have may disappear.
+        let safe_until = self.world.now - Duration::from_millis(500);
+        lost.iter().for_each(|at| self.wipe(*at));
+        self.world.checks.voters = 0;
+        self.world.checks.histories_allowed += 1;
+        let mut names: BTreeSet<_> = lost.iter().map(|at| self.world.machines[*at].name.clone()).collect();
+        // The cluster may still list learners whose disks were lost earlier.
+        let members = self.world.status(holder).ok_or("the holder is down")?.members;
+        let is_running = |id| survivors.iter().any(|at| self.world.machines[*at].id() == Some(id));
+        names.extend(members.keys().filter(|id| !is_running(**id)).map(ToString::to_string));
+
+        let mut outcomes = Vec::new();
+        for at in survivors.iter().chain(&survivors) {
+            self.world.run_for(self.rng.exponential(Duration::from_secs(1)))?;
+            self.world.checks.forget_writes_after(safe_until);
+            outcomes.push((*at, self.request_rescue(*at, &names)?));
+        }
+        let has_succeeded = |it: &&(usize, RescueOutcome)| it.1.try_recv() == Ok(Ok(()));
+        let rescuer = self.wait("a rescue succeeds", |_| outcomes.iter().find(has_succeeded).map(|it| it.0))?;
+        self.report.rescued += 1;
+        if matches!(old_lock.state(), State::Held { .. }) {
+            return Err("the rescued cluster has started while an old lock is held".into());
+        }
+
+        // An operator who has missed the result declares the rescuer's old store lost, too.
+        let names = members.keys().map(ToString::to_string).collect::<BTreeSet<_>>();
+        for at in survivors.iter().filter(|at| **at != rescuer) {
+            let own = self.world.machines[*at].id().map(|it| it.to_string());
+            let others = names.iter().filter(|it| Some(*it) != own.as_ref()).cloned().collect();
+            outcomes.push((*at, self.request_rescue(*at, &others)?));
+        }
+        if survivors.len() > 1 {
+            // Survivors that have set their stores aside must wait for the new cluster.
+            self.wait("a survivor sets its store aside", |world| {
+                survivors.iter().find(|at| world.machines[**at].node().is_none())
+            })?;
+            self.world.network.isolate(rescuer, self.world.machines.len());
+            self.world.run_for(Duration::from_secs(8))?;
+        }
+        Ok(())
+    }
+
+    /// Declares members lost that are only slow, and leaves a request behind in the directory.
+    pub(super) fn rescue_a_working_cluster(&mut self) -> Result<(), String> {
+        let machines = self.world.machines.len();
+        let names: BTreeSet<_> = (1..machines).filter_map(|at| self.world.machines[at].id()).map(|it| it.to_string()).collect();
+        for machine in &mut self.world.machines[1..] {
+            machine.paused_until = self.world.now + Duration::from_secs(3);
+        }
+        self.world.run_for(Duration::from_secs(1))?;
+        let outcome = self.request_rescue(0, &names)?;
+        if self.wait("the rescue returns", |_| outcome.try_recv().ok())?.is_ok() {
+            return Err("a working cluster was rescued".into());
+        }
+
+        let request = Vec::from_iter(names).join(" ");
+        let file = self.world.machines[0].disk.create(&FilePath::new(DATA).join("RESCUE"));
+        file.and_then(|it| it.write_at(request.as_bytes(), 0)).map_err(|error| error.to_string())?;
+        self.shut_down(0);
+        self.world.run_for(Duration::from_secs(3))?;
+        (0..machines).for_each(|at| self.shut_down(at));
+        self.world.machines[0].starts_at = self.world.now;
+        self.world.run_for(Duration::from_secs(15))
+    }
+
+    /// Restores a backup on every founder, as one would with etcd, and then corrects that.
+    pub(super) fn restore_on_every_founder(&mut self) -> Result<(), String> {
+        let (backup, taken_at) = self.take_backup()?;
+        self.lose_everything(taken_at);
+        for at in 0..self.world.founders() {
+            self.restore(at, &backup)?;
+        }
+        self.world.machines.iter_mut().for_each(|it| it.starts_at = self.world.now);
+        self.world.run_for(Duration::from_secs(10))?;
+        for at in 1..self.world.machines.len() {
+            self.shut_down(at);
+            self.world.machines[at].take_disk();
+        }
+        self.world.checks.histories_allowed += 1;
+        Ok(())
+    }
+
+    /// Restores a backup on one broken member, while the others keep running.
+    pub(super) fn restore_beside_a_working_cluster(&mut self) -> Result<(), String> {
+        let (backup, _) = self.take_backup()?;
+        let at = self.any_founder();
+        self.world.checks.voters = 0;
+        self.crash(at);
+        self.restore(at, &backup)?;
+        self.world.run_for(Duration::from_secs(15))?;
+        self.wipe(at);
+        Ok(())
+    }
+
+    pub(super) fn restore_one_backup_twice(&mut self) -> Result<(), String> {
+        let (backup, taken_at) = self.take_backup()?;
+        for _ in 0..2 {
+            self.lose_everything(taken_at);
+            self.world.checks.histories_allowed += 1;
+            let at = self.any_founder();
+            self.restore(at, &backup)?;
+            self.heal("the restored cluster is complete")?;
+            self.world.run_for(Duration::from_secs(3))?;
+        }
+        Ok(())
+    }
+
+    /// Returns a backup, and a time before which it has every acknowledged write.
+    fn take_backup(&mut self) -> Result<(Vec<Bytes>, Duration), String> {
+        let taken_at = self.world.now;
+        self.write(0, "/before-the-backup")?;
+        let node = self.world.machines[0].node().ok_or("the member is down")?;
+        let backup = node.image().chunks().collect();
+        self.world.run_for(Duration::from_secs(3))?;
+        Ok((backup, taken_at))
+    }
+
+    fn lose_everything(&mut self, backup_at: Duration) {
+        for at in 0..self.world.machines.len() {
+            self.shut_down(at);
+            self.world.machines[at].take_disk();
+        }
+        self.world.checks.forget_writes_after(backup_at);
+        self.world.checks.voters = 0;
+    }
+
+    fn restore(&mut self, at: usize, backup: &[Bytes]) -> Result<(), String> {
+        self.report.restored += 1;
+        self.world.machines[at].restore(backup, self.world.now).map_err(|error| error.to_string())
+    }
+
+    /// Takes a lock whose lease is longer than the configured session TTL.
+    fn lock(&mut self, at: usize) -> Result<LockGuard, String> {
+        let mut session = self.world.client(at)?.open_session(Duration::from_secs(20));
+        let session = self.wait("a session opens", |_| session.try_take())?;
+        let path = Path::new("/lock").expect("a valid path");
+        let mut lock = session.map_err(|error| error.to_string())?.lock(&path);
+        self.wait("a lock is granted", |_| lock.try_take())?.map_err(|error| error.to_string())
+    }
+
+    fn request_rescue(&self, at: usize, lost: &BTreeSet<String>) -> Result<RescueOutcome, String> {
+        let machine = &self.world.machines[at];
+        let controller = machine.controller().ok_or("the survivor is down")?;
+        let (requester, outcome) = crossbeam_channel::bounded(1);
+        controller.lock().request_rescue(lost.clone(), requester, machine.mono(self.world.now));
+        Ok(outcome)
+    }
+}

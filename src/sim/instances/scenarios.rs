@@ -1,0 +1,243 @@
+//! Sequences of machine and network faults. Each begins with a healthy cluster.
+
+use std::{collections::BTreeSet, mem, path::Path, time::Duration};
+
+use super::{machine::DATA, run::Run};
+use crate::wal::{Fs as _, MANIFEST};
+
+pub(super) struct Scenario {
+    name: &'static str,
+    /// The minimum number of founders, and of other machines.
+    founders: usize,
+    learners: usize,
+    run: fn(&mut Run) -> Result<(), String>,
+}
+
+macro_rules! scenarios {
+    ($($name:ident: $founders:literal, $learners:literal;)*) => {
+        const SCENARIOS: &[Scenario] = &[$(Scenario {
+            name: stringify!($name),
+            founders: $founders,
+            learners: $learners,
+            run: Run::$name,
+        }),*];
+
+        #[cfg(test)]
+        mod tests {
+            $(#[test]
+            fn $name() {
+                super::check(stringify!($name), $founders, $learners, super::Run::$name);
+            })*
+        }
+    };
+}
+
+scenarios! {
+    remove_a_healthy_voter: 3, 0;
+    rescue_repeatedly: 3, 1;
+    rescue_a_working_cluster: 1, 0;
+    restore_on_every_founder: 3, 0;
+    restore_beside_a_working_cluster: 3, 0;
+    restore_one_backup_twice: 1, 0;
+    grow_to_three_founders: 1, 2;
+    replace_all_founders: 1, 1;
+    lose_a_replacement: 3, 0;
+    reuse_the_address_of_a_founder: 3, 1;
+    swap_addresses: 1, 1;
+    damage_a_store_without_a_quorum: 3, 0;
+    roll_back_a_store: 3, 0;
+    block_outgoing_connections: 3, 0;
+    return_with_a_replaced_disk: 3, 0;
+    stop_all: 1, 0;
+    crash_repeatedly: 1, 0;
+}
+
+/// Runs one scenario on the smallest cluster that it applies to.
+#[cfg(test)]
+fn check(name: &str, founders: usize, learners: usize, scenario: fn(&mut Run) -> Result<(), String>) {
+    for seed in 0..if cfg!(debug_assertions) { 1 } else { 8 } {
+        let result = Run::new(founders, founders + learners, seed).execute(|run| {
+            run.heal("the cluster is bootstrapped")?;
+            scenario(run)
+        });
+        result.unwrap_or_else(|why| panic!("{name}, seed {seed}: {why}"));
+    }
+}
+
+impl Run {
+    pub(super) fn any_scenario(&mut self) -> Result<(), String> {
+        let founders = self.world.founders();
+        let learners = self.world.machines.len() - founders;
+        let applies = |it: &&Scenario| founders >= it.founders && learners >= it.learners;
+        let applicable: Vec<&Scenario> = SCENARIOS.iter().filter(applies).collect();
+        let scenario = self.rng.pick(&applicable).ok_or("no scenario applies")?;
+        // Scenarios decide for themselves which DNS answers are stale.
+        self.world.run_for(self.world.network.dns_ttl * u32::from(self.report.moved > 0))?;
+        self.heal("DNS caches have expired")?;
+        let result = (scenario.run)(self).and_then(|()| self.heal("the cluster recovers").map(drop));
+        result.map_err(|why| format!("{}: {why}", scenario.name))
+    }
+
+    /// The founders leave, so that their votes move to learners, and return with empty disks.
+    fn replace_all_founders(&mut self) -> Result<(), String> {
+        let founders = self.world.founders();
+        let leaving = founders.min(self.world.machines.len() - founders);
+        for at in 0..leaving {
+            let controller = self.world.machines[at].controller().ok_or("a founder is down")?;
+            controller.lock().leave();
+            self.wait("a founder has left", |_| controller.lock().has_left())?;
+            self.shut_down(at);
+            self.world.machines[at].take_disk();
+        }
+        self.world.run_for(self.rng.exponential(Duration::from_secs(5)))
+    }
+
+    /// A founder loses its disk, and its replacement or the leader fails during the handover.
+    fn lose_a_replacement(&mut self) -> Result<(), String> {
+        let at = self.any_founder();
+        let old = self.world.machines[at].id();
+        self.wipe(at);
+        let waits_for_vote = self.rng.below(2) == 0;
+        let leader = self.wait("the dead voter is replaced", |world| {
+            let leader = world.leader()?;
+            let members = world.status(leader)?.members;
+            let votes = world.machines[at].id().and_then(|id| members.get(&id)).is_some_and(|it| it.voter);
+            (!members.contains_key(&old?) && (votes || !waits_for_vote)).then_some(leader)
+        })?;
+        if leader == at || self.rng.below(2) == 0 {
+            self.crash(leader);
+            return Ok(());
+        }
+        self.shut_down(at);
+        self.world.machines[at].take_disk();
+        self.write(leader, "/without-the-replacement")
+    }
+
+    /// A learner gets the IP address of a founder, while DNS caches still have the old one.
+    fn reuse_the_address_of_a_founder(&mut self) -> Result<(), String> {
+        let (founder, learner) = (self.any_founder(), self.world.founders());
+        let id = self.world.machines[founder].id();
+        self.shut_down(founder);
+        self.wipe(learner);
+        self.world.machines[learner].ip = self.world.machines[founder].ip;
+        // The founder's name still resolves to the old address while it is down.
+        self.world.network.stale_name = Some((founder, self.world.machines[founder].ip));
+        self.world.machines[founder].ip = self.world.network.unused_ip();
+        self.report.moved += 1;
+        let is_brief = self.rng.below(3) == 0;
+        if is_brief {
+            self.world.machines[founder].starts_at = self.world.now;
+        }
+        self.world.run_for(Duration::from_secs(20))?;
+        let leader = self.wait("there is a leader", |world| world.status(world.leader()?))?;
+        if is_brief && !id.and_then(|id| leader.members.get(&id)).is_some_and(|it| it.voter) {
+            return Err("a healthy voter lost its vote because of a stale DNS answer".into());
+        }
+        Ok(())
+    }
+
+    /// Two instances restart, each at the other's IP address.
+    fn swap_addresses(&mut self) -> Result<(), String> {
+        let one = self.any();
+        let other = (one + 1) % self.world.machines.len();
+        let mut ip = self.world.machines[one].ip;
+        mem::swap(&mut ip, &mut self.world.machines[other].ip);
+        self.world.machines[one].ip = ip;
+        self.crash(one);
+        self.crash(other);
+        self.report.moved += 2;
+        self.world.run_for(self.world.network.dns_ttl)
+    }
+
+    /// A damaged store must stay in place while the other voters are down.
+    fn damage_a_store_without_a_quorum(&mut self) -> Result<(), String> {
+        let at = self.any_founder();
+        (0..self.world.founders()).for_each(|it| self.shut_down(it));
+        let manifest = Path::new(DATA).join(MANIFEST);
+        let disk = self.world.machines[at].disk.clone();
+        let damaged = disk.open(&manifest).and_then(|file| file.write_at(b"damage", 20));
+        damaged.map_err(|error| error.to_string())?;
+        self.report.damaged += 1;
+        self.world.machines[at].starts_at = self.world.now;
+        self.world.run_for(Duration::from_secs(8))?;
+        match self.world.waiting(at).is_some_and(|it| it.contains("damaged")) {
+            true => Ok(()),
+            false => Err("a damaged store was replaced without a quorum".into()),
+        }
+    }
+
+    fn roll_back_a_store(&mut self) -> Result<(), String> {
+        let at = self.any();
+        let copy = self.world.machines[at].disk.image();
+        self.crash(at);
+        self.heal("the member has restarted")?;
+        self.write(at, "/after-the-copy")?;
+        self.crash(at);
+        self.world.machines[at].disk.replace(copy);
+        self.report.damaged += 1;
+        Ok(())
+    }
+
+    /// A member that hears the leader, but cannot send to it, must not be ready.
+    fn block_outgoing_connections(&mut self) -> Result<(), String> {
+        let at = self.any();
+        self.world.network.cannot_dial = Some(at);
+        self.world.run_for(Duration::from_secs(12))?;
+        self.world.waiting(at).map(drop).ok_or("a member that cannot dial is ready".into())
+    }
+
+    /// A disk is replaced, and comes back after all members have forgotten its address.
+    fn return_with_a_replaced_disk(&mut self) -> Result<(), String> {
+        let at = self.any();
+        self.crash(at);
+        let old = self.world.machines[at].take_disk();
+        self.heal("the new disk has joined")?;
+        self.world.run_for(Duration::from_secs(if self.rng.below(2) == 0 { 1 } else { 75 }))?;
+        self.heal("the new disk is a member")?;
+        self.crash(at);
+        self.world.machines[at].disk = old;
+        Ok(())
+    }
+
+    /// All instances are stopped at once, possibly with `leave`, and restart.
+    fn stop_all(&mut self) -> Result<(), String> {
+        if self.rng.below(2) == 0 {
+            self.world.machines.iter().filter_map(|it| it.controller()).for_each(|it| it.lock().leave());
+        }
+        self.world.run_for(Duration::from_secs(5))?;
+        (0..self.world.machines.len()).for_each(|at| self.crash(at));
+        Ok(())
+    }
+
+    fn crash_repeatedly(&mut self) -> Result<(), String> {
+        let at = self.any();
+        if self.has_replica(at) {
+            self.wipe(at);
+        }
+        for _ in 0..8 {
+            self.world.run_for(self.rng.exponential(Duration::from_secs(1)))?;
+            self.crash(at);
+        }
+        Ok(())
+    }
+
+    /// The list of founders grows from one to three, and the first one then loses its disk.
+    fn grow_to_three_founders(&mut self) -> Result<(), String> {
+        if self.world.founders() > 1 {
+            return self.replace_all_founders();
+        }
+        let names: BTreeSet<_> = self.world.machines[..3].iter().map(|it| it.name.clone()).collect();
+        for at in 0..self.world.machines.len() {
+            self.world.machines[at].founders.clone_from(&names);
+            self.crash(at);
+            self.world.run_for(Duration::from_secs(2))?;
+        }
+        self.heal("three members vote")?;
+        self.world.checks.voters = 3;
+        if self.rng.below(2) == 0 {
+            self.world.network.isolate(0, 3);
+        }
+        self.wipe(0);
+        self.world.run_for(Duration::from_secs(10))
+    }
+}
