@@ -121,8 +121,11 @@ pub(crate) fn time(text: &str) -> Result<std::time::Duration, String> {
 
 /// A directory that is there.
 pub(crate) fn directory(path: &Path) -> Result<&Path, Ended> {
-    if path.is_dir() {
-        return Ok(path);
+    match path.metadata() {
+        Ok(metadata) if metadata.is_dir() => Ok(path),
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(Ended::failed(format!("{}: {error}", path.display())))
+        }
+        _ => Err(Ended::failed(format!("{}: there is no such directory", path.display()))),
     }
-    Err(Ended::failed(format!("{}: there is no such directory", path.display())))
 }

@@ -1,6 +1,8 @@
 //! What a stopped member has on its disk.
 
 use std::{
+    fs::File,
+    io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -9,7 +11,11 @@ use clap::Args;
 use quorate::{
     ClusterId, NodeId,
     node::Restored,
-    wal::{Fs as _, MemoryFs, OsFs, Wal, WalError, WalStatus},
+    wal::{Fs as _, MemoryFs, Wal, WalError, WalStatus, is_store_file},
+};
+use rustix::{
+    fs::{FlockOperation, flock},
+    io::Errno,
 };
 use serde_json::json;
 
@@ -31,14 +37,8 @@ pub(crate) struct Inspect {
 impl Inspect {
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Ended> {
         let dir = directory(&self.dir)?;
-        let lock = dir.join(LOCK);
         // Of a member that runs, files change while they are read.
-        let _held = match lock.exists() {
-            true => Some(OsFs.lock(&lock).map_err(|error| {
-                Ended::failed(format!("{}: {error}: is its member running?", dir.display()))
-            })?),
-            false => None,
-        };
+        let _held = lock(dir)?;
         let (mut log, restored, owner) = open(dir)?;
         verify(&mut log).map_err(Ended::failed)?;
         let facts = facts(owner, &restored, &log.status());
@@ -64,6 +64,27 @@ impl Inspect {
     }
 }
 
+/// Locks the store against its member, without requiring write access. Returns `None` if there is
+/// no lock file.
+fn lock(dir: &Path) -> Result<Option<File>, Ended> {
+    let path = dir.join(LOCK);
+    let file = match File::open(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        opened => opened.map_err(|error| named(&path, error))?,
+    };
+    match flock(&file, FlockOperation::NonBlockingLockShared) {
+        Ok(()) => Ok(Some(file)),
+        Err(Errno::WOULDBLOCK) => {
+            Err(Ended::failed(format!("{} is locked: is its member running?", dir.display())))
+        }
+        Err(error) => Err(named(&path, error.into())),
+    }
+}
+
+fn named(path: &Path, error: io::Error) -> Ended {
+    Ended::failed(format!("{}: {error}", path.display()))
+}
+
 /// Opens a copy in memory: an opening writes.
 fn open(dir: &Path) -> Result<(Wal, Restored, (ClusterId, NodeId)), Ended> {
     let (mut cluster, mut node) = (ClusterId::named(""), NodeId::new(1).expect("not 0"));
@@ -85,11 +106,12 @@ fn open(dir: &Path) -> Result<(Wal, Restored, (ClusterId, NodeId)), Ended> {
 }
 
 fn read(dir: &Path) -> Result<Vec<(String, Vec<u8>)>, Ended> {
-    let named = |path: &Path, error| Ended::failed(format!("{}: {error}", path.display()));
+    // The lock file contains the watermark, which is needed to detect a destroyed tail.
+    let is_needed = |name: &&str| is_store_file(name) || *name == LOCK;
     let (mut files, mut is_store) = (Vec::new(), false);
     for entry in std::fs::read_dir(dir).map_err(|error| named(dir, error))? {
         let path = entry.map_err(|error| named(dir, error))?.path();
-        if let Some(name) = path.file_name().and_then(|it| it.to_str()).filter(|_| path.is_file()) {
+        if let Some(name) = path.file_name().and_then(|it| it.to_str()).filter(is_needed) {
             is_store |= name == MANIFEST;
             let bytes = std::fs::read(&path).map_err(|error| named(&path, error))?;
             files.push((name.to_owned(), bytes));

@@ -80,7 +80,8 @@ pub(crate) struct Restore {
 impl Restore {
     pub(crate) fn run(&self) -> Result<(), Ended> {
         let id = NodeId::new(self.id).ok_or_else(|| Ended::usage("--id is 1 or more"))?;
-        if std::fs::read_dir(&self.data).is_ok_and(|mut it| it.next().is_some()) {
+        let unreadable = |error| Ended::failed(format!("{}: {error}", self.data.display()));
+        if !is_empty(&self.data).map_err(unreadable)? {
             let dir = self.data.display();
             return Err(Ended::failed(format!(
                 "{dir} is not empty: a backup needs a new directory"
@@ -102,6 +103,20 @@ impl Restore {
         eprintln!("{} is the first member of the new cluster `{}`", self.data.display(), self.name);
         Ok(())
     }
+}
+
+/// Returns `true` if `dir` does not exist, or contains at most the `lost+found` of a new volume.
+fn is_empty(dir: &std::path::Path) -> io::Result<bool> {
+    let entries = match std::fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(true),
+        entries => entries?,
+    };
+    for entry in entries {
+        if entry?.file_name() != "lost+found" {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 #[derive(Args)]

@@ -254,6 +254,7 @@ fn a_backup_begins_a_new_cluster_and_a_store_is_read_without_a_change() {
     assert_eq!(files(&data), before);
 
     let new = server.path("new");
+    fs::create_dir_all(Path::new(&new).join("lost+found")).expect("the root of a volume");
     server.say(&["restore", &backup, "--data", &new]);
     assert_eq!(
         server.run(&["restore", &backup, "--name", "b", "--data", &new]).status.code(),
@@ -280,6 +281,40 @@ fn a_backup_begins_a_new_cluster_and_a_store_is_read_without_a_change() {
         fs::write(Path::new(&damaged).join(name), content).expect("written");
     }
     assert_eq!(server.run(&["inspect", &damaged]).status.code(), Some(1), "it is damaged");
+}
+
+#[test]
+fn inspect_reads_only_the_store_and_needs_no_write_access() {
+    use std::os::unix::{fs::PermissionsExt as _, process::CommandExt as _};
+
+    let mut server = Server::start();
+    server.say(&["set", "/a", "1"]);
+    server.process.kill().expect("it runs");
+    server.process.wait().expect("it has ended");
+    let set_mode = |path: &Path, mode| {
+        fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("the mode is set");
+    };
+    let data = server.folder.path().join("quorate");
+    for entry in fs::read_dir(&data).expect("a directory") {
+        set_mode(&entry.expect("a file").path(), 0o444);
+    }
+    fs::write(data.join("private"), "").expect("written");
+    set_mode(&data.join("private"), 0);
+    set_mode(&data, 0o755);
+    set_mode(server.folder.path(), 0o755);
+    let mut command = quorate();
+    if rustix::process::geteuid().is_root() {
+        // Root ignores file modes. Another user may not be able to reach the build directory.
+        let program = Path::new(env!("CARGO_BIN_EXE_quorate"));
+        let copy = server.folder.path().join("program");
+        fs::hard_link(program, &copy)
+            .or_else(|_| fs::copy(program, &copy).map(drop))
+            .expect("a copy");
+        command = Command::new(copy);
+        command.uid(65_534).gid(65_534);
+    }
+    let output = command.arg("inspect").arg(&data).output().expect("it runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 #[test]

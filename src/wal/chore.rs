@@ -12,7 +12,7 @@ use crate::{
         WalError,
         fs::Fs,
         log::KEPT_FREE_BYTES,
-        manifest::SnapshotFile,
+        manifest::{SnapshotFile, open_listed},
         sector::SECTOR,
         segment::{BatchHeader, SegmentHeader, checksum},
         snapshot,
@@ -150,7 +150,7 @@ pub(super) fn remove_all(fs: &dyn Fs, dir: &Path, names: &[String]) -> Result<()
 /// Verifies batches until about `SCRUB_BYTES` have been read, and advances `place`.
 fn scrub_segment(fs: &dyn Fs, dir: &Path, place: &mut SegmentScrub) -> Result<(), WalError> {
     let path = dir.join(super::recover::segment_name(place.sequence));
-    let file = fs.open(&path).map_err(|error| WalError::io("open", &path, error))?;
+    let file = open_listed(fs, &path)?;
     file.drop_cached().map_err(|error| WalError::io("read", &path, error))?;
     let length = file.len().map_err(|error| WalError::io("measure", &path, error))?;
     let read = |offset: u64, count: u64| {

@@ -168,7 +168,7 @@ impl From<WalError> for DiskError {
         use WalError as E;
         let fault = match &error {
             E::NoSpace { .. } => DiskFault::Full,
-            E::Corrupt { .. } | E::Missing { .. } | E::ManifestMissing { .. } => DiskFault::Damaged,
+            error if error.is_damage() => DiskFault::Damaged,
             _ => DiskFault::Failed,
         };
         let why = match &error {
@@ -219,6 +219,14 @@ impl WalError {
             }
             _ => false,
         }
+    }
+
+    /// Returns `true` if the contents of the store are corrupt or incomplete.
+    ///
+    /// All other errors can occur with an intact store: for example, a newer format, a permission
+    /// or I/O error, a locked directory, or a store of another cluster or member.
+    pub(crate) fn is_damage(&self) -> bool {
+        matches!(self, Self::Corrupt { .. } | Self::Missing { .. } | Self::ManifestMissing { .. })
     }
 
     /// Returns `true` if this is a lack of space, descriptors or memory that occurred on `file`.

@@ -42,12 +42,23 @@ pub trait Fs: Send + Sync + fmt::Debug {
     /// Returns any underlying I/O error.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
 
-    /// Opens an existing file.
+    /// Opens an existing file for reading and writing.
     ///
     /// # Errors
     ///
     /// Returns `NotFound` if the file does not exist, or any other underlying I/O error.
     fn open(&self, path: &Path) -> io::Result<Box<dyn FsFile>>;
+
+    /// Opens an existing file for reading, without requiring write access to it.
+    ///
+    /// The default implementation calls [`open`](Self::open).
+    ///
+    /// # Errors
+    ///
+    /// Returns `NotFound` if the file does not exist, or any other underlying I/O error.
+    fn open_read(&self, path: &Path) -> io::Result<Box<dyn FsFile>> {
+        self.open(path)
+    }
 
     /// Creates a new, empty file.
     ///
@@ -112,6 +123,19 @@ pub trait FsFile: Send + Sync + fmt::Debug {
     /// Returns any underlying I/O error. The number of bytes written is then unknown.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
+    /// Overwrites the start of the file with data that is never synced, and so may be lost.
+    ///
+    /// The log uses this to detect the destruction of its last batches. The default implementation
+    /// discards the data, which disables that check.
+    ///
+    /// # Errors
+    ///
+    /// Returns any underlying I/O error.
+    fn write_hint(&self, bytes: &[u8]) -> io::Result<()> {
+        let _ = bytes;
+        Ok(())
+    }
+
     /// Makes the file's contents and length durable.
     ///
     /// # Errors
@@ -175,6 +199,11 @@ impl Fs for OsFs {
     fn open(&self, path: &Path) -> io::Result<Box<dyn FsFile>> {
         let file = OpenOptions::new().read(true).write(true).open(path)?;
         Ok(Box::new(OsFile::new(file)))
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "this is the seam")]
+    fn open_read(&self, path: &Path) -> io::Result<Box<dyn FsFile>> {
+        Ok(Box::new(OsFile::new(File::open(path)?)))
     }
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn FsFile>> {
@@ -255,6 +284,10 @@ impl FsFile for OsFile {
         self.cached()?.write_all_at(bytes, offset)
     }
 
+    fn write_hint(&self, bytes: &[u8]) -> io::Result<()> {
+        self.write_at(bytes, 0)
+    }
+
     fn bypass_cache(&mut self) {
         self.direct = Mutex::new(Direct::begin(&self.file));
     }
@@ -299,7 +332,9 @@ fn sync_entries(dir: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::Resul
     for parent in dir.canonicalize()?.ancestors().skip(1) {
         match sync(parent) {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
-            // An ancestor may be on another file system that cannot sync directories.
+            // An ancestor may be on another file system that is read-only, or that cannot sync
+            // directories.
+            Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => {}
             Err(error) if error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) => {}
             synced => synced?,
         }
@@ -326,6 +361,7 @@ mod tests {
         };
         sync_entries(&dir, sync).expect("what may not be read is left out");
         assert_eq!(synced.borrow()[..2], [root.join("a"), root]);
+        sync_entries(&dir, |_| Err(Errno::ROFS.into())).expect("a read-only ancestor is skipped");
         sync_entries(&dir, |_| Err(io::ErrorKind::Other.into())).expect_err("not durable");
     }
 

@@ -17,7 +17,7 @@ use crate::{
         WalError, WalOptions, WalStatus,
         chore::{self, Chore, ChoreDone, Scrub, SegmentScrub, SnapshotScrub, Work},
         fs::{Fs, FsFile},
-        manifest::{Manifest, SnapshotFile},
+        manifest::{Manifest, Reservation, SnapshotFile},
         open,
         recover::{Recovered, Segment, follows, segment_name},
         sector::{SECTOR, Sectors, Stamps, sectors_for},
@@ -25,6 +25,7 @@ use crate::{
             self, BODY_BYTES_MAX, BatchHeader, Carried, HEADER, SegmentHeader, encode_batch,
         },
         snapshot::Staging,
+        watermark,
     },
 };
 
@@ -51,9 +52,11 @@ pub struct Wal {
     fs: Arc<dyn Fs>,
     dir: PathBuf,
     options: WalOptions,
-    /// The directory lock, held while the log is open.
-    _lock: Box<dyn FsFile>,
+    /// The directory lock, held while the log is open. The file contains the watermark.
+    lock: Box<dyn FsFile>,
     manifest: Manifest,
+    /// The space for the next manifest.
+    reservation: Option<Reservation>,
     stamps: Stamps,
     /// The live segments, oldest first. The last one is active.
     segments: VecDeque<Segment>,
@@ -112,7 +115,8 @@ pub(super) struct Spare {
 }
 
 impl Wal {
-    /// Opens the store in `dir`, or creates one if the directory is empty or does not exist.
+    /// Opens the store in `dir`, or creates one if there is none. Other files in the directory are
+    /// ignored.
     ///
     /// Before returning, this reads, verifies and syncs the store, and durably increments its boot
     /// counter. Use [`open_with`](Self::open_with) to set options.
@@ -162,7 +166,8 @@ impl Wal {
             fs,
             dir,
             options,
-            _lock: lock,
+            lock,
+            reservation: None,
             stamps,
             segments: recovered.segments.into(),
             active,
@@ -196,14 +201,15 @@ impl Wal {
             // Preallocate a segment for a new store, so that the first write does not wait for it.
             log.make_spare(log.next_length())?;
         }
+        log.reserve_manifest()?;
         Ok(log)
     }
 
     /// Makes a write durable, processing its parts in field order.
     ///
     /// The local record, entries and hard state form one batch, which is atomic across a crash.
-    /// Empty parts cost nothing. A batch costs one write and one `fdatasync`, and occasionally
-    /// starts a new segment.
+    /// Empty parts cost nothing. A batch costs one write and one `fdatasync` of the segment, and a
+    /// small buffered write to the lock file. It occasionally starts a new segment.
     ///
     /// # Errors
     ///
@@ -214,8 +220,8 @@ impl Wal {
         self.guarded(|log| {
             let mut progress = log.resume(write)?;
             let result = log.go_on(write, &mut progress);
-            if result.as_ref().is_err_and(WalError::is_passing) {
-                log.interrupt(write, progress);
+            if let Some(error) = result.as_ref().err().filter(|error| error.is_passing()) {
+                log.interrupt(write, progress, error);
             }
             result
         })
@@ -475,7 +481,7 @@ impl Wal {
             self.carried.local = Some(local.clone());
             self.manifest.tail_cut_lsn = 0;
         }
-        Ok(())
+        watermark::write(&*self.lock, &self.dir, &self.manifest, self.next_lsn - 1)
     }
 
     /// Switches to a new segment of at least `bytes`.
@@ -538,9 +544,9 @@ impl Wal {
     /// Writes the manifest, recording the LSN of the last synced batch.
     fn write_manifest(&mut self) -> Result<(), WalError> {
         self.manifest.synced_lsn = self.next_lsn - 1;
-        self.manifest.write(&*self.fs, &self.dir)?;
+        self.manifest.write_reserved(&*self.fs, &self.dir, self.reservation.take())?;
         self.garbage.append(&mut self.forgotten);
-        Ok(())
+        self.reserve_manifest()
     }
 
     fn snapshot_index(&self) -> u64 {

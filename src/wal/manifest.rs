@@ -8,7 +8,7 @@ use crate::{
     mutant::Mutant,
     wal::{
         WalError,
-        fs::Fs,
+        fs::{Fs, FsFile},
         segment::{FORMAT_VERSION, u32_at, u64_at},
     },
 };
@@ -49,17 +49,23 @@ pub(super) struct SnapshotFile {
     pub(super) serial: u64,
 }
 
+/// A temporary file that was allocated by [`Manifest::reserve`].
+#[derive(Debug)]
+pub(super) struct Reservation {
+    length: usize,
+}
+
 impl Manifest {
     /// Reads the manifest in `dir`, or returns `None` if there is none.
     pub(super) fn read(fs: &dyn Fs, dir: &Path) -> Result<Option<Self>, WalError> {
         let path = dir.join(MANIFEST);
-        let file = match fs.open(&path) {
+        let file = match fs.open_read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             opened => opened.map_err(|error| WalError::io("open", &path, error))?,
         };
         let length = file.len().map_err(|error| WalError::io("measure", &path, error))?;
-        if length < FIXED as u64 || length > BYTES_MAX as u64 {
-            let reason = format!("{length} bytes long, expected {FIXED} to {BYTES_MAX}");
+        if length > BYTES_MAX {
+            let reason = format!("{length} bytes long, expected at most {BYTES_MAX}");
             return Err(WalError::corrupt(&path, 0, reason));
         }
         let mut bytes = vec![0; length as usize];
@@ -71,16 +77,39 @@ impl Manifest {
 
     /// Atomically and durably replaces the manifest in `dir`.
     pub(super) fn write(&self, fs: &dyn Fs, dir: &Path) -> Result<(), WalError> {
+        self.write_reserved(fs, dir, None)
+    }
+
+    /// Allocates the temporary file for the next write, so that this write succeeds even if another
+    /// process has filled the disk.
+    pub(super) fn reserve(&self, fs: &dyn Fs, dir: &Path) -> Result<Reservation, WalError> {
+        let staged = dir.join(MANIFEST_STAGED);
+        let bytes = self.encode();
+        let file = create(fs, &staged)?;
+        file.write_at(&bytes, 0).map_err(|error| WalError::io("write", &staged, error))?;
+        Ok(Reservation { length: bytes.len() })
+    }
+
+    /// Replaces the manifest like [`write`](Self::write), using the reserved file if possible.
+    pub(super) fn write_reserved(
+        &self,
+        fs: &dyn Fs,
+        dir: &Path,
+        reservation: Option<Reservation>,
+    ) -> Result<(), WalError> {
         let path = dir.join(MANIFEST);
         let staged = dir.join(MANIFEST_STAGED);
-        match fs.remove(&staged) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(WalError::io("remove", &staged, error));
+        let bytes = self.encode();
+        // A file cannot be truncated, so a longer one is unusable.
+        let reserved = reservation.filter(|it| it.length <= bytes.len()).map(|_| fs.open(&staged));
+        let file = match reserved {
+            Some(Ok(file)) => file,
+            Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(WalError::io("open", &staged, error));
             }
-            _ => {}
-        }
-        let file = fs.create(&staged).map_err(|error| WalError::io("create", &staged, error))?;
-        file.write_at(&self.encode(), 0).map_err(|error| WalError::io("write", &staged, error))?;
+            _ => create(fs, &staged)?,
+        };
+        file.write_at(&bytes, 0).map_err(|error| WalError::io("write", &staged, error))?;
         file.sync_data().map_err(|error| WalError::io("sync", &staged, error))?;
         fs.rename(&staged, &path).map_err(|error| WalError::io("replace", &path, error))?;
         if Mutant::DirectoryNotSynced.active() {
@@ -185,6 +214,24 @@ impl Manifest {
     }
 }
 
+/// Creates an empty file, replacing an existing one.
+fn create(fs: &dyn Fs, path: &Path) -> Result<Box<dyn FsFile>, WalError> {
+    match fs.remove(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(WalError::io("remove", path, error))
+        }
+        _ => fs.create(path).map_err(|error| WalError::io("create", path, error)),
+    }
+}
+
+/// Opens a file that the manifest lists, for reading.
+pub(super) fn open_listed(fs: &dyn Fs, path: &Path) -> Result<Box<dyn FsFile>, WalError> {
+    fs.open_read(path).map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => WalError::Missing { file: path.to_path_buf() },
+        _ => WalError::io("open", path, error),
+    })
+}
+
 pub(crate) const MANIFEST: &str = "MANIFEST";
 pub(super) const MANIFEST_STAGED: &str = "MANIFEST.tmp";
 /// The maximum number of snapshots in a manifest, including the current one.
@@ -195,4 +242,6 @@ const CRC_AT: usize = 12;
 const NUMBERS_AT: usize = 48;
 const FIXED: usize = NUMBERS_AT + 12 * 8;
 const SNAPSHOT: usize = 5 * 8;
-const BYTES_MAX: usize = FIXED + SNAPSHOTS_MAX * SNAPSHOT;
+/// The maximum length of a manifest of any format version. A newer manifest must be reported as
+/// such, not as corrupt, even if it is longer than this release's.
+const BYTES_MAX: u64 = 1 << 20;

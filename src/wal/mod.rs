@@ -14,6 +14,7 @@ mod fs;
 mod log;
 mod manifest;
 mod memory;
+mod names;
 mod open;
 mod options;
 mod recover;
@@ -22,12 +23,14 @@ mod segment;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+mod watermark;
 
 pub use chore::{Chore, ChoreDone};
 pub use error::WalError;
 pub use fs::{Fs, FsFile, OsFs};
 pub use log::Wal;
 pub use memory::{Fault, Keep, MemoryFs, Unsynced};
+pub use names::is_store_file;
 pub use options::{WalOptions, WalStatus};
 
 #[cfg(feature = "tcp")]

@@ -11,11 +11,12 @@ use crate::{
     wal::{
         Wal, WalError, WalOptions, chore,
         fs::{Fs, FsFile},
-        log::{Active, KEPT_FREE_BYTES, SPARE_PREFIX, Spare},
-        manifest::{MANIFEST, Manifest, SnapshotFile},
-        recover::{self, Recovered, Segment, segment_name, segment_sequence},
+        log::{Active, KEPT_FREE_BYTES, Spare},
+        manifest::{MANIFEST, Manifest, SnapshotFile, open_listed},
+        names::FileKind,
+        recover::{self, Recovered, Segment, segment_name},
         sector::{SECTOR, Sectors, Stamps},
-        snapshot,
+        snapshot, watermark,
     },
 };
 
@@ -37,7 +38,8 @@ pub(super) fn open(
     };
     check_owner(dir, &manifest, cluster, node)?;
     let snapshot = read_snapshot(&*fs, dir, &manifest)?;
-    let mut recovered = recover::recover(&*fs, dir, &manifest)?;
+    let watermark = watermark::read(&*lock, dir, &manifest)?;
+    let mut recovered = recover::recover(&*fs, dir, &manifest, watermark)?;
     check_state(dir, &manifest, &recovered)?;
     check_leftovers(&*fs, dir, &manifest, &recovered, &names)?;
     if Mutant::TailCutTooFar.active() && !recovered.cut.is_empty() {
@@ -104,9 +106,8 @@ fn found(
     options: &WalOptions,
 ) -> Result<Manifest, WalError> {
     let remains = |name: &&String| {
-        segment_sequence(name).is_some()
-            || name.starts_with(SPARE_PREFIX)
-            || name.starts_with(snapshot::PREFIX)
+        use FileKind::{Segment, Snapshot, Spare};
+        matches!(FileKind::of(name), Some(Segment(_) | Spare | Snapshot))
     };
     if let Some(file) = names.iter().find(remains) {
         return Err(WalError::ManifestMissing { dir: dir.to_path_buf(), file: file.clone() });
@@ -176,13 +177,7 @@ fn read_snapshot(
     manifest: &Manifest,
 ) -> Result<Option<RestoredSnapshot>, WalError> {
     for older in manifest.snapshots.iter().skip(1) {
-        let path = dir.join(snapshot::file_name(older));
-        match fs.open(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Err(WalError::Missing { file: path });
-            }
-            opened => opened.map_err(|error| WalError::io("open", &path, error))?,
-        };
+        open_listed(fs, &dir.join(snapshot::file_name(older)))?;
     }
     let Some(current) = manifest.snapshots.first() else {
         return Ok(None);
@@ -228,12 +223,13 @@ fn check_leftovers(
     names: &[String],
 ) -> Result<(), WalError> {
     for name in names {
-        if segment_sequence(name).is_none_or(|sequence| sequence <= manifest.active_segment) {
+        if !matches!(FileKind::of(name), Some(FileKind::Segment(n)) if n > manifest.active_segment)
+        {
             continue;
         }
         let path = dir.join(name);
         let mut sector = [0; SECTOR];
-        let file = reopen(fs, &path)?;
+        let file = fs.open_read(&path).map_err(|error| WalError::io("open", &path, error))?;
         file.read_at(&mut sector, 0).map_err(|error| WalError::io("read", &path, error))?;
         if recover::is_ahead(&sector, manifest.key, log.next_lsn) {
             let reason = "the manifest is older than this segment: somebody put it back";
@@ -249,9 +245,8 @@ fn make_room(fs: &dyn Fs, dir: &Path, names: &[String]) -> Result<(), WalError> 
     if fs.free_bytes(dir).is_ok_and(|free| free >= KEPT_FREE_BYTES) {
         return Ok(());
     }
-    let needless = |name: &&String| {
-        name.starts_with(SPARE_PREFIX) || (name.ends_with(snapshot::STAGED) && is_ours(name))
-    };
+    let needless =
+        |name: &&String| matches!(FileKind::of(name), Some(FileKind::Spare | FileKind::Temporary));
     let needless: Vec<String> = names.iter().filter(needless).cloned().collect();
     chore::remove_all(fs, dir, &needless)
 }
@@ -296,7 +291,7 @@ fn drop_covered(manifest: &mut Manifest, segments: &mut Vec<Segment>, next_lsn: 
     }
 }
 
-/// Removes unreferenced files, except for one finished snapshot and the spare segments.
+/// Removes the store's unreferenced files, except for one finished snapshot and the spare segments.
 fn clean(
     fs: &dyn Fs,
     dir: &Path,
@@ -309,26 +304,30 @@ fn clean(
     let mut garbage = Vec::new();
     for name in names {
         let path = dir.join(name);
-        let mut keep = true;
-        if name.ends_with(snapshot::STAGED) && is_ours(name) {
-            keep = false;
-        } else if let Some(sequence) = segment_sequence(name) {
-            keep = (manifest.first_segment..=manifest.active_segment).contains(&sequence);
-        } else if name.starts_with(SPARE_PREFIX) {
-            let file = match fs.open(&path) {
-                // Already removed by `make_room`.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                opened => opened.map_err(|error| WalError::io("open", &path, error))?,
-            };
-            let length = file.len().map_err(|error| WalError::io("measure", &path, error))?;
-            keep = options.is_spare(length, log_bytes) && spares.len() < options.spares_max;
-            if keep {
-                spares.push(Spare { name: name.clone(), length });
+        let keep = match FileKind::of(name) {
+            Some(FileKind::Temporary) => false,
+            Some(FileKind::Segment(sequence)) => {
+                (manifest.first_segment..=manifest.active_segment).contains(&sequence)
             }
-        } else if name.starts_with(snapshot::PREFIX) && !is_named(manifest, name) {
-            staged = staged.or(finished(fs, dir, manifest, &path)?);
-            keep = staged.is_some_and(|file| snapshot::file_name(&file) == *name);
-        }
+            Some(FileKind::Spare) => {
+                let file = match fs.open(&path) {
+                    // Already removed by `make_room`.
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                    opened => opened.map_err(|error| WalError::io("open", &path, error))?,
+                };
+                let length = file.len().map_err(|error| WalError::io("measure", &path, error))?;
+                let keep = options.is_spare(length, log_bytes) && spares.len() < options.spares_max;
+                if keep {
+                    spares.push(Spare { name: name.clone(), length });
+                }
+                keep
+            }
+            Some(FileKind::Snapshot) if !is_named(manifest, name) => {
+                staged = staged.or(finished(fs, dir, manifest, &path)?);
+                staged.is_some_and(|file| snapshot::file_name(&file) == *name)
+            }
+            Some(FileKind::Snapshot | FileKind::Manifest) | None => true,
+        };
         if !keep {
             garbage.push(name.clone());
         }
@@ -360,10 +359,6 @@ fn finished(
 fn is_named(manifest: &Manifest, name: &str) -> bool {
     let mut files = manifest.snapshots.iter();
     files.any(|file| snapshot::file_name(file) == name)
-}
-
-fn is_ours(name: &str) -> bool {
-    [MANIFEST, SPARE_PREFIX, snapshot::PREFIX, "wal-"].iter().any(|prefix| name.starts_with(prefix))
 }
 
 fn reopen(fs: &dyn Fs, path: &Path) -> Result<Box<dyn FsFile>, WalError> {

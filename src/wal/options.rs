@@ -42,7 +42,8 @@ pub struct WalStatus {
     /// Whether the disk lacks space for the next segment and a snapshot. If so, stop accepting
     /// proposals.
     pub no_space: bool,
-    /// The number of bytes that can be appended without allocating more disk space.
+    /// The number of bytes that can be appended without allocating more disk space. This is 0
+    /// while a write is waiting for space.
     pub room_bytes: u64,
     /// The free disk space at the last check, or `u64::MAX` if unknown.
     pub free_bytes: u64,

@@ -7,14 +7,16 @@
 //! Only the last batch can be torn. It is certainly torn if one of its sectors was never written.
 //! If all its sectors were written but the checksum fails, or if a sector has an invalid stamp, the
 //! batch may have been acknowledged. It is truncated, and `tail_cut` reports this.
+//!
+//! The watermark can prove that a batch was durable although it looks torn or was never written.
 
-use std::{io, path::PathBuf};
+use std::path::PathBuf;
 
 use crate::{
     wal::{
         WalError,
         fs::{Fs, FsFile},
-        manifest::Manifest,
+        manifest::{Manifest, open_listed},
         sector::{SECTOR, STAMP, Stamps, Written},
         segment::{
             Batch, BatchHeader, Carried, SegmentHeader, checksum, decode_batch, stamps_hold,
@@ -58,11 +60,13 @@ pub(super) struct Recovered {
     pub(super) local_after_cut: bool,
 }
 
-/// Reads all segments listed in the manifest.
+/// Reads all segments listed in the manifest. `watermark` is the LSN of a batch that is known to
+/// have been durable, or 0.
 pub(super) fn recover(
     fs: &dyn Fs,
     dir: &std::path::Path,
     manifest: &Manifest,
+    watermark: u64,
 ) -> Result<Recovered, WalError> {
     let mut log = Recovered {
         segments: Vec::new(),
@@ -107,7 +111,7 @@ pub(super) fn recover(
         }
         while begun && log.batch(&reader, manifest, sequence)? {}
         if active {
-            log.end(&reader, manifest)?;
+            log.end(&reader, manifest, watermark)?;
         }
         ended = Some((reader.path, log.offset));
     }
@@ -228,7 +232,12 @@ impl Recovered {
     }
 
     /// Classifies the data after the last valid batch of the active segment.
-    fn end(&mut self, reader: &Reader, manifest: &Manifest) -> Result<(), WalError> {
+    fn end(
+        &mut self,
+        reader: &Reader,
+        manifest: &Manifest,
+        watermark: u64,
+    ) -> Result<(), WalError> {
         // The segment header counts as part of the first batch.
         let start = if self.offset == SECTOR as u64 { 0 } else { self.offset };
         let tail = self.tail(reader, Stamps::new(manifest.key), start)?;
@@ -239,10 +248,11 @@ impl Recovered {
                 "batch {expected} is damaged, and a later one stands at byte {place}"
             ));
         }
-        if expected <= manifest.synced_lsn {
+        // The loss of only the last batch is handled below, like any other damage to that batch.
+        if expected <= manifest.synced_lsn || expected < watermark {
             return corrupt(format!(
                 "the log ends before batch {expected}, but batch {} was durable",
-                manifest.synced_lsn
+                manifest.synced_lsn.max(watermark)
             ));
         }
         let end = self.extent_end(reader, start)?;
@@ -264,7 +274,7 @@ impl Recovered {
                 // The header is unreadable. The batch is torn if the header was never written.
                 None => sectors(start.max(SECTOR as u64) + 1).any(|place| !is_written(place)),
             };
-        self.ambiguous = !tail.damaged.is_empty() || !torn;
+        self.ambiguous = !tail.damaged.is_empty() || !torn || expected == watermark;
         self.cut = tail.written;
         self.cut.extend(tail.damaged);
         self.offset = start;
@@ -323,12 +333,7 @@ struct Reader {
 
 impl Reader {
     fn open(fs: &dyn Fs, path: PathBuf) -> Result<Self, WalError> {
-        let file = match fs.open(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Err(WalError::Missing { file: path });
-            }
-            opened => opened.map_err(|error| WalError::io("open", &path, error))?,
-        };
+        let file = open_listed(fs, &path)?;
         let length = file.len().map_err(|error| WalError::io("measure", &path, error))?;
         if length % SECTOR as u64 != 0 || length < 2 * SECTOR as u64 {
             let reason = format!("{length} bytes long, which no segment is");
@@ -383,14 +388,6 @@ pub(super) fn segment_name(sequence: u64) -> String {
     format!("{SEGMENT_PREFIX}{sequence:016x}{SEGMENT_SUFFIX}")
 }
 
-pub(super) fn segment_sequence(name: &str) -> Option<u64> {
-    let digits = name.strip_prefix(SEGMENT_PREFIX)?.strip_suffix(SEGMENT_SUFFIX)?;
-    if digits.len() != 16 {
-        return None;
-    }
-    u64::from_str_radix(digits, 16).ok()
-}
-
-const SEGMENT_PREFIX: &str = "wal-";
-const SEGMENT_SUFFIX: &str = ".log";
+pub(super) const SEGMENT_PREFIX: &str = "wal-";
+pub(super) const SEGMENT_SUFFIX: &str = ".log";
 const PIECE_BYTES: u64 = 1 << 20;

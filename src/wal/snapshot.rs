@@ -1,9 +1,6 @@
 //! Staging, finishing and verifying snapshot files.
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
@@ -13,7 +10,7 @@ use crate::{
     wal::{
         WalError,
         fs::{Fs, FsFile},
-        manifest::SnapshotFile,
+        manifest::{SnapshotFile, open_listed},
         segment::{FORMAT_VERSION, u32_at, u64_at},
     },
 };
@@ -164,12 +161,7 @@ fn open(
     expected: &SnapshotFile,
 ) -> Result<(Box<dyn FsFile>, PathBuf), WalError> {
     let path = dir.join(file_name(expected));
-    let file = match fs.open(&path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return Err(WalError::Missing { file: path });
-        }
-        opened => opened.map_err(|error| WalError::io("open", &path, error))?,
-    };
+    let file = open_listed(fs, &path)?;
     let io = |op, error| WalError::io(op, &path, error);
     let length = file.len().map_err(|error| io("measure", error))?;
     if length.checked_sub(HEADER as u64) != Some(expected.length) {
@@ -222,7 +214,7 @@ pub(super) fn peek(
     path: &Path,
     store: StoreId,
 ) -> Result<Option<SnapshotFile>, WalError> {
-    let file = fs.open(path).map_err(|error| WalError::io("open", path, error))?;
+    let file = fs.open_read(path).map_err(|error| WalError::io("open", path, error))?;
     let mut header = [0; HEADER];
     let count = file.read_at(&mut header, 0).map_err(|error| WalError::io("read", path, error))?;
     let snapshot = (|| {

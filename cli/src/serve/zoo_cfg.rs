@@ -31,7 +31,11 @@ impl ZooCfg {
         let data = lines.iter().rfind(|(name, _)| name == "dataDir").map(|it| it.1.clone());
         let data = data.ok_or_else(|| named("dataDir is missing".to_owned()))?;
         let id_file = Path::new(&data).join("myid");
-        let id = std::fs::read_to_string(&id_file).ok().and_then(|it| it.trim().parse().ok());
+        let id = match std::fs::read(&id_file) {
+            Ok(bytes) => String::from_utf8_lossy(&bytes).trim().parse().ok(),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+            Err(error) => return Err(named(format!("cannot read {}: {error}", id_file.display()))),
+        };
         Self::of(&lines, &data, id).map_err(|why| {
             let id_file = id_file.display();
             named(why.unwrap_or_else(|| format!("{id_file} has to hold the number of this server")))

@@ -13,6 +13,8 @@ use crate::{
 pub(super) struct Interrupted {
     write: Write,
     progress: Progress,
+    /// Whether the error was a lack of disk space.
+    lacks_space: bool,
 }
 
 /// The parts of a write that have been completed.
@@ -36,8 +38,30 @@ impl Wal {
         }
     }
 
-    pub(super) fn interrupt(&mut self, write: &Write, progress: Progress) {
-        self.interrupted = Some(Interrupted { write: write.clone(), progress });
+    pub(super) fn interrupt(&mut self, write: &Write, progress: Progress, error: &WalError) {
+        let lacks_space = matches!(error, WalError::NoSpace { .. });
+        self.interrupted = Some(Interrupted { write: write.clone(), progress, lacks_space });
+        self.measure();
+    }
+
+    /// Returns `true` if a write is waiting for disk space. The file system may still report free
+    /// space then, for example if a quota is exhausted.
+    fn waits_for_space(&self) -> bool {
+        self.interrupted.as_ref().is_some_and(|it| it.lacks_space)
+    }
+
+    /// Reserves space for the next manifest, without which a spare segment is unusable on a full
+    /// disk. Does nothing if the file system reports no limit, or if a resource is already lacking.
+    pub(super) fn reserve_manifest(&mut self) -> Result<(), WalError> {
+        if self.free_bytes == u64::MAX {
+            return Ok(());
+        }
+        match self.manifest.reserve(&*self.fs, &self.dir) {
+            Ok(reservation) => self.reservation = Some(reservation),
+            Err(error) if error.is_passing() => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
     }
 
     /// Abandons the snapshot of an interrupted write if nothing depends on it, so that the rest of
@@ -47,7 +71,7 @@ impl Wal {
     /// [`Node::snapshot_dropped`](crate::node::Node::snapshot_dropped) before reporting the write
     /// to the node as persisted.
     pub fn skip_snapshot(&mut self) -> bool {
-        let Some(Interrupted { write, progress }) = &mut self.interrupted else {
+        let Some(Interrupted { write, progress, .. }) = &mut self.interrupted else {
             return false;
         };
         let left = write.snapshot.get(progress.steps..).unwrap_or_default();
@@ -85,11 +109,14 @@ impl Wal {
         let staged = self.staging.as_ref().map_or(0, |staging| staging.length());
         let snapshot = last.max(self.snapshot_wanted).saturating_sub(staged);
         let refused = self.spare_refused && self.spares.is_empty();
-        !refused && self.free_bytes >= spare + snapshot + KEPT_FREE_BYTES
+        !refused && !self.waits_for_space() && self.free_bytes >= spare + snapshot + KEPT_FREE_BYTES
     }
 
     /// Returns the number of bytes that can be appended without allocating more disk space.
     pub(super) fn room_bytes(&self) -> u64 {
+        if self.waits_for_space() {
+            return 0;
+        }
         let spares: u64 = self.spares.iter().map(|spare| spare.length).sum();
         let active = match (&self.active, self.segments.back()) {
             (Some(active), Some(segment)) => segment.length - active.offset,

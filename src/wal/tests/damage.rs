@@ -279,6 +279,8 @@ fn on_a_real_disk_a_torn_tail_is_cut_and_a_flipped_bit_refused() {
     file.read_at(&mut bytes, 0).expect("it can be read");
     let at = last_batch(&bytes);
     file.write_at(&[0; 512], at as u64 + 512).expect("torn");
+    // A torn batch was never synced, so the watermark does not include it.
+    fs.remove(&path.join("LOCK")).expect("it is there");
     let (wal, restored) = open_in(Arc::clone(&fs), &path).expect("a torn tail");
     assert_eq!(restored.entries.len(), 32);
     assert_eq!((restored.store, restored.boot.counter), (first.store, 2));

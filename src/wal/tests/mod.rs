@@ -5,6 +5,8 @@ mod damage;
 mod model;
 mod room;
 mod rules;
+mod shared;
+mod zeroed;
 
 use std::{path::Path, sync::Arc};
 

@@ -282,3 +282,57 @@ fn an_opening_that_shortens_the_log_keeps_the_vote() {
     }
     assert!(moments > 100 && wal.status().segments > 3, "{moments}, {:?}", wal.status());
 }
+
+/// Switching to the spare segment needs a new manifest, for which space was reserved.
+#[test]
+fn the_spare_segment_is_usable_after_another_process_has_filled_the_disk() {
+    let fs = MemoryFs::new();
+    fs.set_capacity(1 << 30);
+    let (mut wal, _) = open_small(&fs).expect("a new store");
+    wal.persist(&entries(1..=1, 1)).expect("there is space");
+    run_chores(&mut wal);
+    fs.set_capacity(0);
+    for index in 2..=30 {
+        wal.persist(&entries(index..=index, 1)).expect("two segments hold 30 batches");
+    }
+    let error = wal.persist(&entries(31..=31, 1)).expect_err("both are full");
+    assert!(matches!(error, WalError::NoSpace { .. }), "{error}");
+    fs.set_capacity(1 << 30);
+    wal.persist(&entries(31..=31, 1)).expect("there is space again");
+}
+
+/// The file system reports free space, as it does when a quota is exhausted.
+#[test]
+fn a_write_that_waits_for_space_makes_the_status_full() {
+    let fs = MemoryFs::new();
+    let (mut wal, _) = open_small(&fs).expect("a new store");
+    for (fault, is_full) in [(Fault::NoDescriptors(1), false), (Fault::NoSpace(1), true)] {
+        fs.arm(&[fault]);
+        wal.persist(&entries(1..=1, 1)).expect_err("a resource is lacking");
+        let status = wal.status();
+        assert_eq!((status.no_space, status.room_bytes == 0), (is_full, is_full), "{fault:?}");
+    }
+    fs.arm(&[]);
+    wal.persist(&entries(1..=1, 1)).expect("there is space again");
+    assert!(!wal.status().no_space);
+}
+
+/// Only a file system with a limit has a reserved manifest.
+#[test]
+fn a_crash_at_any_point_loses_nothing_with_a_reserved_manifest() {
+    let fs = MemoryFs::new();
+    fs.set_capacity(1 << 30);
+    let (mut wal, _) = open_small(&fs).expect("a new store");
+    let mut model = Model::default();
+    fs.record();
+    for (at, write) in script(3, 60).iter().enumerate() {
+        let states = model.through(write);
+        wal.persist(write).expect("there is space");
+        run_chores(&mut wal);
+        for (seed, moment) in (0..).zip(fs.recorded()) {
+            moment.crash(Keep::Random { seed });
+            check(&moment, &states, &format!("write {at}, moment {seed}"));
+        }
+        model = states.last().expect("there is one").clone();
+    }
+}

@@ -1,0 +1,82 @@
+//! Acknowledged batches at the end of the log that are replaced by zeros, on a real disk.
+
+use tempfile::TempDir;
+
+use super::*;
+use crate::wal::OsFs;
+
+/// A store with 15 batches of one sector each, which fill the two 4 KiB blocks of its segment.
+struct Store(TempDir);
+
+impl Store {
+    fn new() -> Self {
+        let store = Self(tempfile::tempdir().expect("a directory"));
+        let (mut wal, _) = store.open().expect("a new store");
+        for index in 1..=15 {
+            wal.persist(&entries(index..=index, 1)).expect("an entry");
+        }
+        store
+    }
+
+    fn open(&self) -> Result<(Wal, Restored), WalError> {
+        open_in(Arc::new(OsFs), self.0.path())
+    }
+
+    fn zero(&self, name: &str, offset: u64, length: usize) {
+        let file = OsFs.open(&self.0.path().join(name)).expect("the file");
+        file.write_at(&vec![0; length], offset).expect("it is overwritten");
+    }
+}
+
+const SEGMENT: &str = "wal-0000000000000001.log";
+
+#[test]
+fn s4_a_zeroed_last_block_is_corruption() {
+    for (offset, length) in [(4096, 4096), (0, 8192)] {
+        let store = Store::new();
+        store.zero(SEGMENT, offset, length);
+        let error = store.open().expect_err("acknowledged batches are gone");
+        assert!(error.is_damage() && error.to_string().contains("batch 15 was durable"), "{error}");
+    }
+}
+
+#[test]
+fn s5_a_zeroed_last_batch_is_an_ambiguous_truncation() {
+    let store = Store::new();
+    store.zero(SEGMENT, 8192 - 512, 512);
+    // The second open ignores the watermark, which is then from an earlier boot.
+    for _ in 0..2 {
+        let (_, restored) = store.open().expect("only the last batch is gone");
+        assert!(restored.tail_cut);
+        assert_eq!(restored.entries.len(), 14);
+    }
+}
+
+#[test]
+fn a_watermark_from_another_store_is_ignored() {
+    let store = Store::new();
+    for name in OsFs.list(store.0.path()).expect("the names") {
+        if name != "LOCK" {
+            OsFs.remove(&store.0.path().join(name)).expect("it is removed");
+        }
+    }
+    let options = WalOptions { entropy: Some([8; 32]), ..options(8192) };
+    for _ in 0..2 {
+        let opened =
+            Wal::open_with(Arc::new(OsFs), store.0.path(), cluster(), node(1), options.clone());
+        let (mut wal, restored) = opened.expect("the new store");
+        assert!(!restored.tail_cut);
+        wal.persist(&hard(1, 1, 0)).expect("a hard state");
+    }
+}
+
+/// Pins the limit that docs/storage.md states.
+#[test]
+fn a_zeroed_last_block_is_not_detected_if_the_watermark_is_lost_too() {
+    let store = Store::new();
+    store.zero(SEGMENT, 4096, 4096);
+    store.zero("LOCK", 0, 512);
+    let (_, restored) = store.open().expect("the log looks complete");
+    assert!(!restored.tail_cut);
+    assert_eq!(restored.entries.len(), 7);
+}

@@ -1,0 +1,47 @@
+//! The LSN of the last synced batch, recorded outside the segments.
+//!
+//! Zeros at the end of a segment look the same whether a batch was never written or was destroyed
+//! later. The watermark tells the two apart. It is written to the lock file after each sync and is
+//! never synced itself, so it can be stale or missing, but it is never ahead of the durable log.
+//! For the layout, see docs/design/storage.md, "Watermark".
+
+use std::path::Path;
+
+use crate::wal::{WalError, fs::FsFile, manifest::Manifest, open::LOCK, segment::u64_at};
+
+/// Records that batch `lsn` is durable. Does nothing if space or memory is lacking.
+pub(super) fn write(
+    lock: &dyn FsFile,
+    dir: &Path,
+    manifest: &Manifest,
+    lsn: u64,
+) -> Result<(), WalError> {
+    let written = lock.write_hint(&encode(manifest, lsn));
+    match written.map_err(|error| WalError::io("write", &dir.join(LOCK), error)) {
+        Err(error) if error.is_passing() => Ok(()),
+        written => written,
+    }
+}
+
+/// Returns the LSN that the boot in `manifest` recorded last, or 0 if there is no valid record.
+///
+/// A record from another boot is ignored, because a release that does not maintain the watermark
+/// may have truncated the log since.
+pub(super) fn read(lock: &dyn FsFile, dir: &Path, manifest: &Manifest) -> Result<u64, WalError> {
+    let mut bytes = [0; BYTES];
+    lock.read_at(&mut bytes, 0).map_err(|error| WalError::io("read", &dir.join(LOCK), error))?;
+    Ok(u64_at(&bytes, 32).filter(|lsn| bytes == encode(manifest, *lsn)).unwrap_or(0))
+}
+
+fn encode(manifest: &Manifest, lsn: u64) -> [u8; BYTES] {
+    let mut out = [0; BYTES];
+    out[..16].copy_from_slice(manifest.store.as_bytes());
+    out[16..24].copy_from_slice(&manifest.boot.counter.to_le_bytes());
+    out[24..32].copy_from_slice(&manifest.boot.nonce.to_le_bytes());
+    out[32..40].copy_from_slice(&lsn.to_le_bytes());
+    let crc = crc32c::crc32c(&out[..40]);
+    out[40..].copy_from_slice(&crc.to_le_bytes());
+    out
+}
+
+const BYTES: usize = 44;
