@@ -8,6 +8,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fmt::Display,
     ops::RangeInclusive,
     path::Path,
     sync::{Arc, Mutex, OnceLock},
@@ -19,7 +20,7 @@ use metrics::{
     SharedString, Unit,
 };
 use quorate::{
-    ClusterId, Config, ConfigBuilder, CreateMode, NodeId,
+    ClusterId, Config, ConfigBuilder, CreateMode, Member, NodeId,
     client::Error,
     driver::{Driver, Host, Inbox},
     node::SubmitError,
@@ -51,7 +52,7 @@ impl Exporter {
     }
 
     /// What a member has published, as `name{label=value}` without the member's own label.
-    fn value(&self, member: u64, series: &str) -> f64 {
+    fn value(&self, member: impl Display, series: &str) -> f64 {
         let seen = self.0.lock().unwrap();
         let of = |key: &Key| {
             let labels = key.labels().map(|it| format!("{}={}", it.key(), it.value()));
@@ -214,6 +215,7 @@ fn writes_and_elections_move_the_numbers_of_their_members() {
     let before = exporter.value(other, "quorate_elections_total");
     members.remove(leader as usize - 1).stop();
     assert_eq!(exporter.value(leader, "quorate_role{role=leader}"), 0.0, "it was stopped");
+    assert!(exporter.value(leader, "quorate_has_leader").is_nan(), "it triggers no alert");
     exporter.until("an election", |it| it.value(other, "quorate_elections_total") > before);
     let next = exporter.leader(1..=3);
     exporter.until("one is missed", |it| it.value(next, "quorate_members_behind") == 1.0);
@@ -231,6 +233,47 @@ fn a_refusal_is_counted_under_its_reason() {
     let series = |reason| format!("quorate_refusals_total{{reason={reason}}}");
     exporter.until("it is counted", |it| it.value(11, &series("rate_limited")) == 1.0);
     assert_eq!(exporter.value(11, &series("overloaded")), 0.0);
+}
+
+#[test]
+fn an_instance_publishes_while_it_waits_and_retires_the_series_of_an_old_id() {
+    let (exporter, data) = (Exporter::installed(), tempfile::tempdir().unwrap());
+    let (one, cluster) = (NodeId::new(1).unwrap(), ClusterId::named("instances"));
+    let probe = TcpTransport::bind(one, cluster, "127.0.0.1:0", Inbox::new()).unwrap();
+    let address = probe.local_addr();
+    drop(probe);
+    let builder =
+        |dir| Member::builder("instances").data(data.path().join(dir)).founders([address]);
+    let learner = builder("learner").listen("127.0.0.1:0").start().unwrap();
+    exporter.until("it reports waiting", |it| it.value("none", "quorate_waiting") == 1.0);
+    assert_eq!(exporter.value("none", "quorate_has_leader"), 0.0);
+
+    let founder = builder("founder").listen(address).found_at_once(true).start().unwrap();
+    let joined_id =
+        || learner.client().status().wait().ok().filter(|it| it.belongs).map(|it| it.id);
+    exporter.until("it joins", |_| joined_id().is_some());
+    let old = joined_id().unwrap();
+    exporter.until("it has a leader", |it| it.value(old, "quorate_has_leader") == 1.0);
+    assert!(exporter.value("none", "quorate_has_leader").is_nan());
+    assert_eq!(exporter.value("none", "quorate_waiting"), 0.0);
+    let voter = founder.client().status().wait().unwrap().id.to_string();
+    let connected = "quorate_peer_connected{peer=other}";
+    exporter.until("it is a peer", |it| it.value(&voter, connected) == 1.0);
+
+    founder.client().remove(old).wait().unwrap();
+    exporter.until("it rejoins", |_| joined_id().is_some_and(|id| id != old));
+    assert_eq!(exporter.value(old, "quorate_role{role=ended}"), 0.0);
+    assert!(exporter.value(old, "quorate_has_leader").is_nan());
+    assert!(exporter.value(old, "quorate_disk_free_bytes").is_nan());
+
+    let seen = exporter.0.lock().unwrap();
+    let of_founder = |key: &&Key| key.labels().next().is_some_and(|it| it.value() == voter);
+    let labels = seen.values.keys().filter(of_founder).flat_map(Key::labels);
+    let peers: BTreeSet<_> =
+        labels.filter(|it| it.key() == "peer").map(|it| it.value().to_owned()).collect();
+    // Stopping the members publishes, which needs the lock.
+    drop(seen);
+    assert_eq!(peers, BTreeSet::from(["other".to_owned()]));
 }
 
 /// `docs/observing.md` has a row for each: name, kind, unit, labels.

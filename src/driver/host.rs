@@ -28,7 +28,7 @@ use crate::{
     },
     id::NodeId,
     net::LoopHandle,
-    node::{Ended, Node, OpenError, Restored, SubmitError},
+    node::{Ended, Node, OpenError, Restored},
     op::Identities,
     time::Now,
     wal::{OsFs, WalError},
@@ -357,6 +357,12 @@ impl Host {
         self.sockets.take().map_or(Ok(()), |sockets| sockets.move_to(to))
     }
 
+    /// Takes the gauges that the host has published, so that they can be retired later.
+    #[cfg(feature = "tcp")]
+    pub(super) fn take_gauges(&mut self) -> super::Gauges {
+        self.meter.take_gauges()
+    }
+
     /// Returns the clock for all further turns.
     pub(super) fn take_clock(&mut self) -> SystemClock {
         self.turn_clock.take().map_or(self.clock, TurnClock::into_system)
@@ -383,13 +389,14 @@ impl Host {
         if !waits {
             return;
         }
-        let why = Error::Submit(SubmitError::DiskHangs { waited: self.node.disk_waits() });
+        let refusal = self.node.blocked_error();
+        let why = Error::Submit(refusal.clone());
         let mut holes = BTreeSet::new();
         let first = self.arrivals.pick(late, &why, &mut holes);
         let then = self.shared.mailbox.pick(late, &why, &mut holes);
         for Picked { status, late } in [first, then] {
             self.told |= !(status.is_empty() && late.is_empty());
-            self.meter.gave_up(late.len());
+            self.meter.gave_up(&refusal, late.len());
             status.into_iter().for_each(|call| call.answer(&mut self.node));
             late.into_iter().for_each(|(call, why, adopt)| call.refuse_adopting(why, adopt));
         }

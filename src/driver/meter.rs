@@ -3,18 +3,27 @@
 //! Invariant: a request costs no more here than a few additions, and a drain of the node two looks
 //! at the clock.
 
+mod peers;
 mod series;
+#[cfg(feature = "tcp")]
+mod vacancy;
 
-use std::{collections::VecDeque, thread, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    thread,
+    time::Duration,
+};
 
 use metrics::Histogram;
 
 use self::series::Series;
+#[cfg(feature = "tcp")]
+pub(super) use self::{series::Gauges, vacancy::VacancyMeter};
 use crate::{
     client::{Clock, mailbox::Mailbox},
-    driver::{SystemClock, Traffic, Transport},
+    driver::{Link, SystemClock, Traffic, Transport},
     id::NodeId,
-    node::{Node, Output, Ready, RequestError, Role, Status, Write},
+    node::{Node, Output, Ready, RequestError, Role, Status, SubmitError, Write},
 };
 
 /// The numbers of one host.
@@ -29,8 +38,10 @@ pub(super) struct Meter {
     /// By kind and outcome, in the order of [`KINDS`] and [`OUTCOMES`].
     answers: [[u64; OUTCOMES.len()]; KINDS.len()],
     watch_events: u64,
-    /// Requests that were refused because the disk hangs.
-    gave_up: u64,
+    /// The number of requests that were refused while the node was blocked, by reason.
+    gave_up: BTreeMap<&'static str, u64>,
+    /// The transport's totals at the last publication.
+    links: BTreeMap<NodeId, Link>,
     /// Requests for which the inbox had no room.
     overflows: u64,
     publishes_at: Duration,
@@ -41,7 +52,8 @@ impl Meter {
     pub(super) fn new(member: NodeId, transport: &dyn Transport) -> Self {
         series::describe();
         let mut series = Series::new(member);
-        publish_connections(&mut series, &transport.traffic(), Series::begin);
+        let traffic = transport.traffic();
+        publish_inbound(&mut series, &traffic, Series::begin);
         Self {
             commit: series.histogram("quorate_commit_seconds"),
             apply: series.histogram("quorate_apply_seconds"),
@@ -49,7 +61,8 @@ impl Meter {
             proposed: VecDeque::new(),
             answers: Default::default(),
             watch_events: 0,
-            gave_up: 0,
+            gave_up: BTreeMap::new(),
+            links: traffic.peers,
             overflows: 0,
             publishes_at: Duration::ZERO,
         }
@@ -83,9 +96,10 @@ impl Meter {
         Some(ready)
     }
 
-    /// So many requests were refused because the disk hangs.
-    pub(super) fn gave_up(&mut self, requests: usize) {
-        self.gave_up += requests as u64;
+    /// Counts requests that were refused with `error` while the node was blocked.
+    pub(super) fn gave_up(&mut self, error: &SubmitError, requests: usize) {
+        let reason = if *error == SubmitError::DiskFull { "disk_full" } else { "disk_hangs" };
+        *self.gave_up.entry(reason).or_default() += requests as u64;
     }
 
     /// Publishes everything if it is time.
@@ -114,6 +128,15 @@ impl Meter {
         let status = Status { role: Role::Follower, ..node.status() };
         self.publish_all(&status, node, transport, mailbox);
         self.publish_role(node.ended().map(|_| ENDED));
+        if node.ended().is_none() {
+            // An orderly stop must not leave an alert firing.
+            self.take_gauges().retire();
+        }
+    }
+
+    /// Takes the gauges of the last publication.
+    pub(super) fn take_gauges(&mut self) -> series::Gauges {
+        self.series.take_gauges()
     }
 
     fn count(&mut self, output: &Output) {
@@ -143,7 +166,10 @@ impl Meter {
         self.publish_consensus(status, node);
         self.publish_sizes(status);
         self.publish_requests(node, mailbox);
-        publish_connections(&mut self.series, &transport.traffic(), Series::counter);
+        let traffic = transport.traffic();
+        publish_inbound(&mut self.series, &traffic, Series::counter);
+        peers::publish_links(&mut self.series, &status.members, &self.links, &traffic.peers);
+        self.links = traffic.peers;
     }
 
     fn publish_role(&mut self, present: Option<&str>) {
@@ -151,7 +177,7 @@ impl Meter {
             let is_present = u64::from(present == Some(role));
             self.series.gauge("quorate_role", &[("role", role)], is_present);
         }
-        self.series.clear_others();
+        self.series.retire_others();
     }
 
     fn publish_consensus(&mut self, status: &Status, node: &Node) {
@@ -163,9 +189,8 @@ impl Meter {
         series.gauge("quorate_has_leader", &[], status.leader.is_some().into());
         series.gauge("quorate_waiting", &[], status.waiting.is_some().into());
         series.gauge("quorate_members_behind", &[], behind);
-        for (peer, lag) in node.lags() {
-            series.gauge("quorate_lag_entries", &[("peer", &peer.to_string())], lag * if_leader);
-        }
+        let lags = node.lags().into_iter().map(|(peer, lag)| (peer, lag * if_leader));
+        peers::publish_lags(series, &status.members, lags);
         series.counter("quorate_elections_total", &[], node.counts().elections);
         series.counter("quorate_refused_frames_total", &[], status.refused_frames);
     }
@@ -199,7 +224,7 @@ impl Meter {
             }
         }
         for (&reason, &refused) in &node.counts().refused {
-            let total = if reason == "disk_hangs" { refused + self.gave_up } else { refused };
+            let total = refused + self.gave_up.get(reason).unwrap_or(&0);
             series.counter("quorate_refusals_total", &[("reason", reason)], total);
         }
         let of = [("reason", "inbox_full")];
@@ -208,19 +233,11 @@ impl Meter {
     }
 }
 
-fn publish_connections(
+fn publish_inbound(
     series: &mut Series,
     traffic: &Traffic,
     count: fn(&mut Series, &'static str, &[(&'static str, &str)], u64),
 ) {
-    for (peer, link) in &traffic.peers {
-        let peer = peer.to_string();
-        let of = [("peer", &*peer)];
-        series.gauge("quorate_peer_connected", &of, link.connected.into());
-        count(series, "quorate_connection_failures_total", &of, link.failures);
-        count(series, "quorate_sent_bytes_total", &of, link.sent_bytes);
-        count(series, "quorate_dropped_frames_total", &of, link.dropped_frames);
-    }
     for (reason, total) in &traffic.refused {
         count(series, "quorate_refused_connections_total", &[("reason", reason)], *total);
     }

@@ -45,8 +45,12 @@ pub use log::Log;
 pub use memory_network::{MemoryNetwork, MemoryTransport};
 #[cfg(feature = "metrics")]
 use meter::{DiskTimer, Meter};
+#[cfg(all(feature = "metrics", feature = "tcp"))]
+use meter::{Gauges, VacancyMeter};
 #[cfg(not(feature = "metrics"))]
 use no_meter::{DiskTimer, Meter};
+#[cfg(all(not(feature = "metrics"), feature = "tcp"))]
+use no_meter::{Gauges, VacancyMeter};
 #[cfg(any(feature = "sim", feature = "tcp"))]
 pub(crate) use remote_host::RemoteHost;
 #[cfg(any(feature = "sim", feature = "tcp"))]

@@ -6,7 +6,7 @@ use crate::{
     client::{Clock, mailbox::Mailbox},
     driver::Transport,
     id::NodeId,
-    node::{Node, Ready, Write},
+    node::{Node, Ready, SubmitError, Write},
 };
 
 #[derive(Debug)]
@@ -26,11 +26,35 @@ impl Meter {
         drain(node)
     }
 
-    pub(super) fn gave_up(&self, _: usize) {}
+    pub(super) fn gave_up(&self, _: &SubmitError, _: usize) {}
 
     pub(super) fn publish(&self, _: Duration, _: &Node, _: &dyn Transport, _: &Mailbox) {}
 
     pub(super) fn end(&self, _: &Node, _: &dyn Transport, _: &Mailbox) {}
+
+    #[cfg(feature = "tcp")]
+    pub(super) fn take_gauges(&self) -> Gauges {
+        Gauges
+    }
+}
+
+#[cfg(feature = "tcp")]
+#[derive(Debug)]
+pub(super) struct Gauges;
+
+#[cfg(feature = "tcp")]
+#[derive(Debug)]
+pub(super) struct VacancyMeter;
+
+#[cfg(feature = "tcp")]
+impl VacancyMeter {
+    pub(super) fn new(_: Duration, _: Option<Gauges>) -> Self {
+        Self
+    }
+
+    pub(super) fn publish(&mut self, _: Duration) {}
+
+    pub(super) fn retire_previous(&mut self) {}
 }
 
 #[derive(Debug)]

@@ -148,6 +148,11 @@ impl Disk {
         barrier || self.out.len() >= WRITES_OUT_MAX || self.waited(tick) >= self.write_ticks_max
     }
 
+    /// Returns `true` if the disk is full and the log has no room left, so that writes wait.
+    pub(super) fn is_out_of_space(&self) -> bool {
+        self.usage.log_room_bytes == Some(0)
+    }
+
     /// Whether a leader may propose: past this, commands gather for a larger entry.
     pub(super) fn has_room(&self) -> bool {
         self.out.len() < PROPOSALS_AHEAD

@@ -34,6 +34,29 @@ impl Node {
         told.map(|(member, _)| *member).chain(own).collect()
     }
 
+    /// Warns when a write has taken an election timeout. A write that waits for space was already
+    /// reported by [`set_disk`](Self::set_disk).
+    pub(super) fn warn_of_stalled_write(&self) {
+        let is_due = self.disk.waited(self.clock.tick) == u64::from(self.config.election_ticks);
+        if is_due && !self.disk.is_out_of_space() {
+            slog::warn!(
+                self.config.logger,
+                "the disk has taken an election timeout for one write: check whether it is busy, \
+                 or the process is out of file descriptors or memory; this member pauses until \
+                 the write is done, and the others may elect another leader"
+            );
+        }
+    }
+
+    /// Returns the error for a request that the node cannot accept because it is blocked.
+    #[cfg(feature = "driver")]
+    pub(crate) fn blocked_error(&self) -> super::SubmitError {
+        match self.disk.is_out_of_space() {
+            true => super::SubmitError::DiskFull,
+            false => super::SubmitError::DiskHangs { waited: self.disk.stands_for() },
+        }
+    }
+
     /// Tells the others when this member's disk is full, again and again, and when it is no more.
     pub(super) fn tick_disks(&mut self) {
         let is_full = self.disk.usage.is_full;

@@ -192,14 +192,7 @@ impl Node {
         let passed_us = self.clock.advance(now, self.config.tick_interval);
         self.clock.last_index = self.consensus.last_index();
         self.drain.is_due = true;
-        if self.disk.waited(self.clock.tick) == u64::from(self.config.election_ticks) {
-            slog::warn!(
-                self.config.logger,
-                "the disk has taken an election timeout for one write: see what keeps it busy; \
-                 this member pauses until the write is done, and the others may elect another \
-                 leader"
-            );
-        }
+        self.warn_of_stalled_write();
         self.refusals.told.clear();
         self.refusals.asked.clear();
         let committed = self.consensus.committed_in_term();
@@ -239,7 +232,11 @@ impl Node {
     /// sessions and what grows the tree, so that the log has room for what makes room; and if this
     /// member leads, it hands over to one that has room.
     pub fn set_disk(&mut self, disk: DiskUse) {
+        let was_out_of_space = self.disk.is_out_of_space();
         self.disk.usage = disk;
+        if self.disk.is_out_of_space() && !was_out_of_space {
+            slog::warn!(self.config.logger, "{}", Waiting::DiskFull);
+        }
     }
 
     /// Says how the transport reaches the other members, for [`status`](Self::status).
@@ -380,12 +377,6 @@ impl Node {
             leadership.heir = heir;
         }
         heir.is_some_and(|heir| self.transfer_leader(heir).is_ok())
-    }
-
-    /// For how long the disk has been at the write for which the node waits.
-    #[cfg(feature = "driver")]
-    pub(crate) fn disk_waits(&self) -> std::time::Duration {
-        self.disk.stands_for()
     }
 
     /// Campaigns now instead of waiting for the election timeout, if this node may.

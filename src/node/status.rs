@@ -113,7 +113,8 @@ pub struct DiskUse {
     pub snapshot_bytes: u64,
     /// There is hardly space for more: what makes the state grow is refused.
     pub is_full: bool,
-    /// What the log can still take on a full disk; `None` if it can grow.
+    /// What the log can still take on a full disk; `None` if it can grow. While a write is waiting
+    /// for space, this is `Some(0)`.
     pub log_room_bytes: Option<u64>,
     /// What the disk has left for this member, if that is known.
     pub free_bytes: Option<u64>,
@@ -351,6 +352,7 @@ impl Node {
     /// What the node knows of itself and its cluster.
     pub fn status(&self) -> Status {
         let waiting = match self.identity.waiting() {
+            _ if self.disk_hangs() && self.disk.is_out_of_space() => Some(Waiting::DiskFull),
             _ if self.disk_hangs() => Some(Waiting::Disk),
             _ if self.is_quarantined() => Some(Waiting::GoodState),
             _ if self.membership.members.is_empty() => {

@@ -44,6 +44,9 @@ pub enum Waiting {
     GoodState,
     /// What another member waits for, in its own words.
     Told(String),
+    /// A write to the log is waiting for disk space. The node pauses until space is freed, and the
+    /// others may elect another leader.
+    DiskFull,
 }
 
 impl fmt::Display for Waiting {
@@ -89,6 +92,10 @@ impl fmt::Display for Waiting {
             Self::Disk => f.write_str(
                 "the disk has been at one write for more than an election timeout: see what it \
                  waits for; this member goes on by itself",
+            ),
+            Self::DiskFull => f.write_str(
+                "the disk is full and the log cannot grow: free space; this member pauses until \
+                 then, and resumes by itself",
             ),
             Self::CutTail => f.write_str(
                 "a damaged tail was cut off the log, and there is no leader to catch up with: \

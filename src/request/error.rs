@@ -75,9 +75,10 @@ pub enum SubmitError {
         retry_after: Duration,
     },
     /// This node's disk is nearly full. Deletes and session closes are still accepted, but requests
-    /// that grow the tree are not.
+    /// that grow the tree are not. While a write to the log is waiting for space, no request is.
     #[error(
-        "the disk of this node is nearly full: free space there; deletes and closes still pass"
+        "the disk of this node is full or nearly full: free space there; deletes and closes pass \
+         as long as the log has room"
     )]
     DiskFull,
     /// A disk write on this node has stalled, and no requests are accepted until it completes. Use

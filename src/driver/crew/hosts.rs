@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use super::{Crew, DISK_PATIENCE, Helpers, Hosted};
 use crate::{
     client::Shared,
-    driver::{Host, Vacancy},
+    driver::{Host, Vacancy, VacancyMeter},
     net::LoopHandle,
     node::{Ended, Node},
 };
@@ -95,6 +95,7 @@ impl Crew {
     /// Drops the host that is over, and serves until another one comes. Returns whether one has.
     pub(super) fn await_host(&mut self) -> bool {
         let log_closed = self.hosted.as_mut().and_then(|it| it.log_closed.take());
+        let gauges = self.hosted.as_mut().map(|it| it.host.take_gauges());
         self.drop_host();
         let Some(Succession { vacancy, next, shared }) = &self.succession else { return false };
         if let Some(closed) = log_closed {
@@ -104,17 +105,21 @@ impl Crew {
         next.lock().ended.clone_from(&self.course.lock().ended);
         self.show_node();
         let mailbox = &self.helpers.mailbox;
+        let mut meter = VacancyMeter::new(self.clock.now().mono, gauges);
         let why = loop {
             self.hosted = next.lock().hosted.take();
             if self.hosted.is_some() {
+                meter.retire_previous();
                 return true;
             }
             if mailbox.heed() {
+                meter.retire_previous();
                 break "the member was stopped".to_owned();
             }
             if let Some(why) = next.lock().over.take() {
                 break why;
             }
+            meter.publish(self.clock.now().mono);
             let next_at = vacancy.turn(shared, self.clock.now());
             let follows = || next.lock().hosted.is_some() || mailbox.has_news(true);
             let left = next_at.saturating_sub(self.clock.now().mono);

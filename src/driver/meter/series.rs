@@ -7,8 +7,6 @@ use std::{
 
 use metrics::{Histogram, Key, Label, Level, Metadata, Unit, with_recorder};
 
-use crate::id::NodeId;
-
 /// The series of one member.
 #[derive(Debug)]
 pub(super) struct Series {
@@ -20,8 +18,26 @@ pub(super) struct Series {
     gauges_before: BTreeSet<Key>,
 }
 
+/// Gauges that keep their last values until they are retired.
+#[derive(Debug, Default)]
+pub(in crate::driver) struct Gauges(BTreeSet<Key>);
+
+impl Gauges {
+    pub(super) fn retire(&mut self) {
+        mem::take(&mut self.0).iter().for_each(retire);
+    }
+}
+
+/// Sets a gauge to a value that triggers no alert, because the facade cannot delete a series.
+///
+/// That value is 0, unless 0 indicates a problem. Then it is NaN, which fails every comparison.
+fn retire(key: &Key) {
+    let value = if UNHEALTHY_AT_ZERO.contains(&key.name()) { f64::NAN } else { 0.0 };
+    with_recorder(|recorder| recorder.register_gauge(key, &METADATA).set(value));
+}
+
 impl Series {
-    pub(super) fn new(member: NodeId) -> Self {
+    pub(super) fn new(member: impl ToString) -> Self {
         Self {
             member: Label::new("member", member.to_string()),
             published: BTreeMap::new(),
@@ -46,13 +62,27 @@ impl Series {
         self.gauges.insert(key);
     }
 
-    /// All gauges have their values. One that has none any more, as of a peer that was removed,
-    /// would keep its last one for ever: it becomes 0.
-    pub(super) fn clear_others(&mut self) {
-        for key in self.gauges_before.difference(&self.gauges) {
-            with_recorder(|recorder| recorder.register_gauge(key, &METADATA).set(0.0));
-        }
+    /// Ends a publication, and retires the gauges that were only part of the previous one, such as
+    /// those of a removed peer.
+    pub(super) fn retire_others(&mut self) {
+        self.gauges_before.difference(&self.gauges).for_each(retire);
         self.gauges_before = mem::take(&mut self.gauges);
+    }
+
+    /// Takes the gauges of the last publication.
+    pub(super) fn take_gauges(&mut self) -> Gauges {
+        Gauges(mem::take(&mut self.gauges_before))
+    }
+
+    /// Adds `value` to a counter.
+    pub(super) fn increment(
+        &self,
+        name: &'static str,
+        labels: &[(&'static str, &str)],
+        value: u64,
+    ) {
+        let key = self.key(name, labels);
+        with_recorder(|recorder| recorder.register_counter(&key, &METADATA).increment(value));
     }
 
     /// Adds what has come to the total since the last time. So the counter only grows, also when a
@@ -100,6 +130,9 @@ pub(super) fn describe() {
         }
     });
 }
+
+const UNHEALTHY_AT_ZERO: [&str; 3] =
+    ["quorate_has_leader", "quorate_disk_free_bytes", "quorate_peer_connected"];
 
 const GAUGES: [(&str, Unit, &str); 16] = [
     ("quorate_role", Unit::Count, "1 for the role that the member has, 0 for the others"),

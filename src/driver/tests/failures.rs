@@ -12,7 +12,7 @@ use crate::{
 
 pub(super) const DIR: &str = "/data";
 
-fn open(fs: &MemoryFs, n: u64, draw: u64) -> (Log, Restored) {
+pub(super) fn open(fs: &MemoryFs, n: u64, draw: u64) -> (Log, Restored) {
     let mut options = WalOptions::default();
     let mut entropy = [n as u8; 32];
     entropy[..8].copy_from_slice(&draw.to_le_bytes());

@@ -1,10 +1,14 @@
 //! A member whose disk is full, or whose process has no descriptors left, lives and goes on.
 
 use super::{
-    failures::{DIR, ended, make, on_disks},
+    failures::{DIR, ended, make, on_disks, open},
     *,
 };
-use crate::wal::{Fault, Fs, MemoryFs};
+use crate::{
+    net::lines::Lines,
+    node::Waiting,
+    wal::{Fault, Fs, MemoryFs},
+};
 
 /// Nothing more has room, beside what a log has set aside.
 fn fill(disk: &MemoryFs) {
@@ -94,4 +98,34 @@ fn a_write_that_lacks_something_waits_and_the_member_lives() {
             }
         }
     }
+}
+
+#[test]
+fn a_sole_voter_whose_disk_is_filled_at_once_reports_a_full_disk_and_not_a_slow_one() {
+    let (board, now) = (MemoryNetwork::new(), Arc::new(Mutex::new(Duration::ZERO)));
+    let (disk, lines) = (MemoryFs::new(), Lines::default());
+    let config = Config::founding(ClusterId::named("trio"), id(1), [id(1)])
+        .found_at_once(true)
+        .tick_interval(Duration::from_millis(10))
+        .renewal_interval(Duration::from_millis(100))
+        .logger(lines.logger());
+    let host = host_on(open(&disk, 1, 1), 1, &board, &now, |_| config);
+    let mut solo = Trio { hosts: vec![Some(host)], board, now };
+    let client = solo.client(1);
+    solo.until("it leads", |it| it.wait(make(&client, "/old", 1)).ok());
+
+    fill(&disk);
+    // Accepted before the member notices, and larger than the spare segment.
+    let in_flight = make(&client, "/large", 200 << 10);
+    let waiting = solo.until("it pauses", |it| it.wait(client.status()).ok()?.waiting);
+    assert_eq!(waiting, Waiting::DiskFull);
+    assert!(is_full(&solo, 1));
+    let refusal = solo.wait(make(&client, "/refused", 1)).expect_err("no room");
+    assert!(no_room(&refusal), "{refusal:?}");
+    assert!(solo.wait(in_flight).expect_err("it is not durable").outcome_unknown());
+    let log = lines.text();
+    assert!(log.contains("the disk is full") && !log.contains("election timeout"), "{log}");
+
+    disk.set_capacity(1 << 30);
+    solo.until("it resumes", |it| it.wait(make(&client, "/new", 1)).ok());
 }
