@@ -56,7 +56,9 @@ start() {
     echo "hosts: files" >"/etc/netns/$net/nsswitch.conf"
     ADDRESS[$pod]=$address
     names
-    SECRET_FILE=$WORLD/secret PROBES=0.0.0.0:8080 ip netns exec "$net" "$SERVICE" \
+    local variables=()
+    [[ $pod != web-* ]] || variables=("ADVERTISE=$address:7001")
+    SECRET_FILE=$WORLD/secret PROBES=0.0.0.0:8080 ip netns exec "$net" env "${variables[@]}" "$SERVICE" \
         0.0.0.0:7001 "$WORLD/$pod" "$FOUNDERS" "$@" >>"$WORLD/$pod.log" 2>&1 &
     PID[$pod]=$!
 }

@@ -13,7 +13,8 @@
 //! the last argument it gives up its place for good.
 //!
 //! `SECRET_FILE` in the environment names a file with the cluster's secret, and `PROBES` an address
-//! where the instance tells how it is (docs/deploying.md).
+//! where the instance tells how it is (docs/deploying.md). `ADVERTISE` is the `host:port` address
+//! at which the other instances reach this one.
 
 mod probes;
 
@@ -53,6 +54,9 @@ async fn run() -> Result<(), Box<dyn Error>> {
     }
     if let Ok(file) = env::var("SECRET_FILE") {
         builder = builder.secret(ClusterSecret::from_file(file)?);
+    }
+    if let Ok(address) = env::var("ADVERTISE") {
+        builder = builder.advertise(address);
     }
     let member = Arc::new(builder.start()?);
     if let Ok(address) = env::var("PROBES") {
