@@ -1,0 +1,358 @@
+//! The process that `tests/chaos` runs on each machine. It uses the cluster continuously, and
+//! prints the events that `history.py` describes and checks.
+//!
+//! `chaos_worker NAME FOUNDER,.. LISTEN DIRECTORY` runs a member. Without the last two arguments
+//! it runs a remote client.
+//!
+//! | variable | effect |
+//! |---|---|
+//! | `PACE_MS` | the pause between two writes of a workload; 500 by default |
+//! | `LEAVE` | if set, a member leaves the cluster when it stops |
+//! | `SECRET_FILE`, `PROBES` | for a member, as in `examples/service` |
+//!
+//! SIGTERM stops the worker, SIGUSR1 prints the appended values, and SIGUSR2 stops the counters.
+
+#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "a program does I/O")]
+
+#[path = "../../examples/service/src/probes.rs"]
+mod probes;
+
+use std::{
+    env,
+    error::Error as StdError,
+    fmt::{Arguments, Write as _},
+    process::{self, ExitCode},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
+    time::Duration,
+};
+
+use quorate::{
+    CreateMode, List, Member, Path,
+    client::{Client, Error},
+    node::Consistency,
+    service::{Service, Term},
+    tcp::ClusterSecret,
+};
+use rustix::time::{ClockId, clock_gettime};
+use slog::{KV as _, Logger};
+use tokio::{
+    select,
+    signal::unix::{SignalKind, signal},
+    task::{spawn, spawn_blocking},
+    time::sleep,
+};
+
+/// Prints one event, with the current time.
+macro_rules! record {
+    ($($words:tt)*) => { println!("{:.6} {}", now(), format!($($words)*)) };
+}
+
+/// Set by SIGUSR2, so that all readers of a counter converge on its last value.
+static COUNTERS_STOPPED: AtomicBool = AtomicBool::new(false);
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> ExitCode {
+    let Err(error) = run().await else { return ExitCode::SUCCESS };
+    record!("exit {error}");
+    ExitCode::FAILURE
+}
+
+async fn run() -> Result<(), Box<dyn StdError>> {
+    let arguments: Vec<String> = env::args().skip(1).collect();
+    let [name, founders, rest @ ..] = &arguments[..] else {
+        return Err("usage: chaos_worker NAME FOUNDER,.. [LISTEN DIRECTORY]".into());
+    };
+    let pace = Duration::from_millis(env::var("PACE_MS").map_or(Ok(500), |it| it.parse())?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut print_values = signal(SignalKind::user_defined1())?;
+    let mut stop_counters = signal(SignalKind::user_defined2())?;
+    let id = format!("{name}.{}", process::id());
+    record!("start {id}");
+
+    let logger = Logger::root(EventDrain, slog::o!());
+    let (member, service) = if let [listen, data] = rest {
+        let member = start_member(founders, listen, data, logger)?;
+        let service = member.service().clone();
+        (Some(member), service)
+    } else {
+        (None, Service::new(Client::connect(founders.split(',')).logger(logger).start()?))
+    };
+    let worker = Worker { service: service.clone(), id, pace };
+    for workload in ["lead", "lock", "append", "put", "read", "follow"] {
+        spawn(worker.clone().run(workload));
+    }
+
+    loop {
+        select! {
+            _ = print_values.recv() => match appended_values(service.client()).await {
+                Ok(values) => record!("values {}", values.join(" ")),
+                Err(error) => record!("error values {error}"),
+            },
+            _ = stop_counters.recv() => COUNTERS_STOPPED.store(true, Ordering::Relaxed),
+            _ = terminate.recv() => break,
+        }
+    }
+    record!("stopping");
+    match member {
+        Some(member) => spawn_blocking(move || member.stop()).await??,
+        None => service.close().await?,
+    }
+    record!("stopped");
+    Ok(())
+}
+
+fn start_member(
+    founders: &str,
+    listen: &str,
+    data: &str,
+    logger: Logger,
+) -> Result<Arc<Member>, Box<dyn StdError>> {
+    let mut builder = Member::builder("chaos").data(data).listen(listen).logger(logger);
+    if env::var_os("LEAVE").is_some() {
+        builder = builder.leave_on_stop(Duration::from_secs(30));
+    }
+    if let Ok(file) = env::var("SECRET_FILE") {
+        builder = builder.secret(ClusterSecret::from_file(file)?);
+    }
+    let member = Arc::new(builder.founders(founders.split(',')).start()?);
+    if let Ok(address) = env::var("PROBES") {
+        probes::serve(&address, &member)?;
+    }
+    let monitored = Arc::clone(&member);
+    thread::spawn(move || monitor(&monitored));
+    Ok(member)
+}
+
+/// Records each change of the member's health and status.
+fn monitor(member: &Member) {
+    let mut last_health = String::new();
+    let mut last_status = String::new();
+    loop {
+        let health = member.health();
+        let line = match (health.alive, health.ready) {
+            (Err(reason), _) => format!("health dead {reason}"),
+            (_, Err(reason)) => format!("health unready {reason}"),
+            _ => "health ready".to_owned(),
+        };
+        record_if_changed(&mut last_health, line);
+
+        if let Some(Ok(status)) = member.client().status().wait_timeout(Duration::from_secs(1)) {
+            let line = format!(
+                "status id={} role={:?} term={} voter={} voters={} members={}",
+                status.id,
+                status.role,
+                status.term,
+                status.members.get(&status.id).is_some_and(|it| it.voter),
+                status.members.values().filter(|it| it.voter).count(),
+                status.members.len(),
+            );
+            record_if_changed(&mut last_status, line);
+        }
+        thread::sleep(Duration::from_millis(300));
+    }
+}
+
+fn record_if_changed(last: &mut String, line: String) {
+    if *last != line {
+        record!("{line}");
+        *last = line;
+    }
+}
+
+/// The workloads of one process.
+#[derive(Clone)]
+struct Worker {
+    service: Service,
+    /// Unique among all processes of a run.
+    id: String,
+    pace: Duration,
+}
+
+impl Worker {
+    /// Runs a workload, and restarts it whenever it fails.
+    async fn run(self, workload: &str) {
+        loop {
+            let result = match workload {
+                "lead" => self.lead().await,
+                "lock" => self.lock().await,
+                "append" => self.append().await,
+                "put" => self.put().await,
+                "read" => self.read().await,
+                _ => self.follow().await,
+            };
+            if let Err(error) = result {
+                record!("error {workload} {error}");
+            }
+            sleep(self.pace).await;
+        }
+    }
+
+    /// Increments the counter `/lead` for as long as this process is the elected leader.
+    async fn lead(&self) -> Result<(), Error> {
+        let worker = self.clone();
+        let job = move |term: Term| {
+            let worker = worker.clone();
+            async move {
+                let count = async {
+                    loop {
+                        worker.increment("lead", &term).await;
+                        sleep(worker.pace).await;
+                    }
+                };
+                select! { biased; () = record_held("lead", &term) => {}, () = count => {} }
+            }
+        };
+        self.service.lead("/leader", job).await
+    }
+
+    /// Increments the counter `/lock` once, under a lock.
+    async fn lock(&self) -> Result<(), Error> {
+        let worker = self.clone();
+        let job = |term: Term| async move {
+            let count = worker.increment("lock", &term);
+            select! { biased; () = record_held("lock", &term) => {}, () = count => {} }
+        };
+        self.service.with_lock("/mutex", job).await?;
+        sleep(self.pace * 2).await;
+        Ok(())
+    }
+
+    /// Reads a counter and writes the next value. Only mutual exclusion makes this atomic.
+    async fn increment(&self, counter: &str, term: &Term) {
+        if COUNTERS_STOPPED.load(Ordering::Relaxed) {
+            return;
+        }
+        let path = format!("/{counter}");
+        let token = term.token().as_u64();
+        let incremented = async {
+            let next = number(self.service.get(&path).await?) + 1;
+            term.put(&path, next.to_string()).await.map(|()| next)
+        };
+        match incremented.await {
+            Ok(next) => record!("{counter} {token} {next}"),
+            Err(error) => record!("error {counter} {error}"),
+        }
+    }
+
+    /// Appends unique values to `/list`, until the session ends.
+    async fn append(&self) -> Result<(), Error> {
+        let client = self.service.client();
+        let session = client.open_session(Service::TTL).await?;
+        while session.over().is_none() {
+            let began = now();
+            let value = format!("{}@{began:.6}", self.id);
+            let prefix = Path::sequential_prefix("/list/e-").expect("a valid prefix");
+            match session.create_sequential(prefix, value.clone(), CreateMode::Persistent).await {
+                Ok(_) => record!("append {began:.6} {value}"),
+                Err(error) if error.outcome_unknown() => record!("unknown {value} {error}"),
+                Err(error) => {
+                    record!("refused {value} {error}");
+                    // The first append of a run is refused because the parent is missing.
+                    let _ = client.create(&list_path(), "", CreateMode::Persistent).await;
+                }
+            }
+            sleep(self.pace * 2).await;
+        }
+        Ok(())
+    }
+
+    async fn put(&self) -> Result<(), Error> {
+        let began = now();
+        self.service.put(format!("/put/{}", self.id), began.to_string()).await?;
+        record!("put {began:.6}");
+        Ok(())
+    }
+
+    async fn read(&self) -> Result<(), Error> {
+        let began = now();
+        let value = number(self.service.get("/lead").await?);
+        record!("read {began:.6} {value}");
+        sleep(self.pace).await;
+        Ok(())
+    }
+
+    /// Registers this process, and follows the registry and the counter `/lead`.
+    async fn follow(&self) -> Result<(), Error> {
+        let _registration = self.service.register("/instances", self.id.clone()).await?;
+        let living = self.service.living("/instances").await?;
+        let counter = self.service.follow("/lead").await?;
+        let names = |all: Vec<_>| all.iter().map(text).collect::<Vec<_>>().join(" ");
+        record!("living {}", names(living.get()));
+        record!("follow {}", number(counter.get()));
+        loop {
+            select! {
+                all = living.changed() => record!("living {}", names(all?)),
+                value = counter.changed() => record!("follow {}", number(value?)),
+            }
+        }
+    }
+}
+
+/// Records repeatedly that the term was held at some moment between two times.
+async fn record_held(counter: &str, term: &Term) {
+    loop {
+        let before = now();
+        if term.is_held() {
+            record!("held {counter} {} {before:.6}", term.token().as_u64());
+        }
+        sleep(Duration::from_millis(50)).await;
+    }
+}
+
+async fn appended_values(client: &Client) -> Result<Vec<String>, Error> {
+    let mut values = Vec::new();
+    let mut request = List::of(list_path()).with_data();
+    loop {
+        let page = client.list(request.clone(), Consistency::Linearizable).await?;
+        values.extend(page.children.iter().filter_map(|it| it.data.as_ref()).map(text));
+        let Some(last) = page.resume else { return Ok(values) };
+        request = request.after(last);
+    }
+}
+
+/// Prints the library's log records as events.
+struct EventDrain;
+
+impl slog::Drain for EventDrain {
+    type Ok = ();
+    type Err = slog::Never;
+
+    fn log(&self, record: &slog::Record<'_>, _: &slog::OwnedKVList) -> Result<(), slog::Never> {
+        if record.level().is_at_least(slog::Level::Info) {
+            let mut line = LogLine(record.msg().to_string());
+            let _ = record.kv().serialize(record, &mut line);
+            record!("log {} {}", record.level(), line.0);
+        }
+        Ok(())
+    }
+}
+
+struct LogLine(String);
+
+impl slog::Serializer for LogLine {
+    fn emit_arguments(&mut self, key: slog::Key, value: &Arguments<'_>) -> slog::Result {
+        Ok(write!(self.0, " {key}={value}")?)
+    }
+}
+
+/// Returns `CLOCK_MONOTONIC` in seconds, which all processes of a run share.
+fn now() -> f64 {
+    let time = clock_gettime(ClockId::Monotonic);
+    time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
+}
+
+fn list_path() -> Path {
+    Path::new("/list").expect("a valid path")
+}
+
+fn text(bytes: impl AsRef<[u8]>) -> String {
+    String::from_utf8_lossy(bytes.as_ref()).into_owned()
+}
+
+fn number(value: Option<impl AsRef<[u8]>>) -> u64 {
+    value.and_then(|it| text(it).parse().ok()).unwrap_or(0)
+}
