@@ -161,7 +161,9 @@ class Machine:
 
     def describe(self):
         """Returns the state of the process, for messages."""
-        events = (self.latest(kind) for kind in ("exit", "health", "status"))
+        if not self.is_running():
+            return f"exited: {' '.join(self.latest('exit').words) or 'no error reported'}"
+        events = (self.latest(kind) for kind in ("health", "status"))
         return "; ".join(" ".join([it.kind, *it.words]) for it in events if it.words)
 
     def probe(self, path):
