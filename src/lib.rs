@@ -127,6 +127,7 @@
 //! | `driver` | hosts, threads, client handles | yes |
 //! | `tcp` | the TCP transport | yes |
 //! | `tls` | certificates for members and for ZooKeeper's clients | no |
+//! | `tls-no-provider` | the same, without enabling a crypto provider in `rustls` | no |
 //! | `zookeeper` | the ZooKeeper client protocol, and a listener for its clients | no |
 //! | `metrics` | numbers of each member, through the facade of that name | no |
 //! | `tracing` | the log as events of `tracing`, where no logger is given | no |
@@ -171,7 +172,7 @@ pub mod sim;
 #[cfg(feature = "tcp")]
 pub mod tcp;
 mod time;
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 pub mod tls;
 #[cfg(feature = "wal")]
 pub mod wal;
@@ -190,7 +191,7 @@ mod manual {
     pub struct AService;
     #[doc = include_str!("../docs/clients.md")]
     pub struct Clients;
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     #[doc = include_str!("../docs/securing.md")]
     pub struct Securing;
     #[cfg(feature = "zookeeper")]

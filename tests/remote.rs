@@ -199,6 +199,31 @@ fn a_wrong_address_is_refused_and_a_silent_one_named() {
     assert!(!matches!(error, Error::Request(RequestError::NoLeader)) && error.is_retryable());
 }
 
+#[test]
+fn credentials_on_the_builder_survive_transport_options() {
+    let [own, accepted, of_clients] = [1, 2, 3].map(|it| ClusterSecret::new([it; 16]).unwrap());
+    let data = tempfile::tempdir().unwrap();
+    let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let _member = Member::builder("remote")
+        .data(data.path())
+        .listen(address)
+        .founders([address])
+        .found_at_once(true)
+        .secret(own)
+        .accept_secret(accepted.clone())
+        .client_secret(of_clients.clone())
+        .superuser(Identity::Digest(DigestId::of_password("admin", "pw").unwrap()))
+        .transport(TcpOptions::default())
+        .start()
+        .unwrap();
+    let connect = |secret| Client::connect([address]).secret(secret);
+    let admin = connect(of_clients).user("admin", "pw").start().unwrap();
+    admin.create(&path("/a"), "", CreateMode::Persistent).wait().unwrap();
+    admin.image().wait().unwrap();
+    let refused = connect(accepted).start().unwrap().image().wait().unwrap_err();
+    assert!(matches!(refused.op(), Some(OpError::NoAuth { .. })), "{refused:?}");
+}
+
 /// Who has no right is refused; who has proven that he is a superuser changes the members.
 #[test]
 fn lists_of_rights_hold_for_users() {

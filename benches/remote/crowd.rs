@@ -4,28 +4,29 @@
 use std::{
     error::Error,
     fs,
-    io::{BufRead as _, BufReader, Read as _, Write as _},
+    io::{Read as _, Write as _},
     path::Path,
-    process::{Child, Command, Stdio},
     time::Duration,
 };
 
 use quorate::client::Client;
 
+use crate::role::{CLIENTS_PER_PROCESS, Role};
+
 /// Connects so many clients, each with a session, and prints what the member's process needs.
 pub(crate) fn run(dir: &Path, count: usize) -> Result<(), Box<dyn Error>> {
     let dir = dir.join("crowd").display().to_string();
     let (member, address) = Role::start("--member", &[&dir])?;
-    let (before, _) = used(member.0.id())?;
-    let each = count.min(EACH);
+    let (before, _) = used(member.id())?;
+    let each = count.min(CLIENTS_PER_PROCESS);
     let clients = (0..count.div_ceil(each)).map(|_| {
         let (clients, _) = Role::start("--clients", &[&each.to_string(), &address])?;
         Ok(clients)
     });
     let clients: Vec<Role> = clients.collect::<Result<_, Box<dyn Error>>>()?;
-    let (_, began) = used(member.0.id())?;
+    let (_, began) = used(member.id())?;
     std::thread::sleep(SETTLE);
-    let (after, ended) = used(member.0.id())?;
+    let (after, ended) = used(member.id())?;
     println!(
         "{} clients with sessions: the member's process has {:.0} MiB, {:.0} of them more than \
          before, and takes {:.1} % of a processor",
@@ -53,8 +54,6 @@ pub(crate) fn play(role: &str, rest: &[String]) -> Result<bool, Box<dyn Error>> 
             for _ in 0..count.parse::<usize>()? {
                 let client = Client::connect([address]).start()?;
                 clients.push(client.open_session(Duration::from_secs(30)));
-                // All at once would have to wait for each other's handshakes.
-                std::thread::sleep(Duration::from_micros(500));
             }
             _clients = clients.into_iter().map(|it| it.wait()).collect::<Result<Vec<_>, _>>()?;
             println!("connected");
@@ -67,32 +66,6 @@ pub(crate) fn play(role: &str, rest: &[String]) -> Result<bool, Box<dyn Error>> 
     std::process::exit(0);
 }
 
-struct Role(Child);
-
-impl Role {
-    /// With the first line that it says.
-    fn start(role: &str, words: &[&str]) -> Result<(Self, String), Box<dyn Error>> {
-        let mut command = Command::new(std::env::current_exe()?);
-        command.arg(role).args(words).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.spawn()?;
-        let mut line = String::new();
-        let said = child.stdout.take().ok_or("it has no output")?;
-        BufReader::new(said).read_line(&mut line)?;
-        match line.trim() {
-            "" => Err(format!("{role} has ended before it was ready").into()),
-            line => Ok((Self(child), line.to_owned())),
-        }
-    }
-}
-
-impl Drop for Role {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// Resident bytes of a process, and the seconds of processor time that it has taken.
 fn used(process: u32) -> Result<(f64, f64), Box<dyn Error>> {
     let stat = fs::read_to_string(format!("/proc/{process}/stat"))?;
@@ -103,7 +76,5 @@ fn used(process: u32) -> Result<(f64, f64), Box<dyn Error>> {
     Ok((pages * 4_096.0, (ticks.0 + ticks.1) / 100.0))
 }
 
-/// Clients of one process: each has a thread, and a few descriptors.
-const EACH: usize = 2_000;
 const SETTLE: Duration = Duration::from_secs(20);
 const MIB: f64 = (1 << 20) as f64;

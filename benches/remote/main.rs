@@ -1,5 +1,6 @@
 //! Clients outside the cluster beside handles of a member: one write under way, and many; then ten
-//! thousand clients that are connected to one member.
+//! thousand clients that are connected to one member (`clients`), and that move when it is killed
+//! (`failover`).
 //!
 //! `cargo bench --bench remote -- [--quick] [--dir DIR] [--only SCENARIO,..]`
 
@@ -12,10 +13,12 @@
 mod crowd;
 #[path = "../measure/disk.rs"]
 mod disk;
+mod failover;
 #[path = "../measure/numbers.rs"]
 mod measure;
 #[path = "../measure/members.rs"]
 mod members;
+mod role;
 
 use std::{
     collections::VecDeque,
@@ -59,6 +62,7 @@ fn main() -> ExitCode {
 fn benchmark() -> Result<(), Box<dyn Error>> {
     let words: Vec<String> = std::env::args().skip(1).collect();
     if let [role, rest @ ..] = &words[..] {
+        failover::play(role, rest)?;
         if crowd::play(role, rest)? {
             return Ok(());
         }
@@ -103,8 +107,12 @@ fn run(arguments: &Arguments, dir: &Path) -> Result<(), Box<dyn Error>> {
             }
         }
     }
+    let clients = if arguments.quick { 1_000 } else { 10_000 };
     if wants("clients") {
-        crowd::run(dir, if arguments.quick { 1_000 } else { 10_000 })?;
+        crowd::run(dir, clients)?;
+    }
+    if wants("failover") {
+        failover::run(dir, clients)?;
     }
     Ok(())
 }

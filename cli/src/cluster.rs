@@ -14,7 +14,7 @@ pub(crate) struct Cluster {
     #[arg(long, global = true, value_name = "HOST:PORT,..", value_delimiter = ',')]
     #[arg(env = "QUORATE_CONNECT", default_value = "127.0.0.1:7001")]
     connect: Vec<String>,
-    /// The secret that the members share
+    /// A client secret of the cluster, or the members' secret
     #[arg(long, global = true, value_name = "FILE", env = "QUORATE_SECRET_FILE")]
     secret_file: Option<PathBuf>,
     /// A certificate of the members' authorities, in PEM; goes with the next three

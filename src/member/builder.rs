@@ -128,8 +128,29 @@ impl Builder {
         self
     }
 
+    /// Also accepts `secret` from members and clients, in order to rotate the cluster's
+    /// [`secret`](Self::secret) without downtime. Each call adds one.
+    pub fn accept_secret(mut self, secret: ClusterSecret) -> Self {
+        self.transport.accepted_secrets.push(secret);
+        self
+    }
+
+    /// Accepts `secret` from remote clients, which cannot use it to act as members. Each call adds
+    /// one. The members must have a different [`secret`](Self::secret).
+    pub fn client_secret(mut self, secret: ClusterSecret) -> Self {
+        self.transport.client_secrets.push(secret);
+        self
+    }
+
+    /// Lets remote clients with this identity bypass ACLs, take backups and change the membership.
+    /// Each call adds one. There is no superuser by default.
+    pub fn superuser(mut self, identity: crate::Identity) -> Self {
+        self.transport.superusers.push(identity);
+        self
+    }
+
     /// Certificates with which the instances know each other.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     pub fn certificates(mut self, certificates: crate::tls::MemberCertificates) -> Self {
         self.transport.certificates = Some(certificates);
         self
@@ -142,11 +163,20 @@ impl Builder {
         self
     }
 
-    /// Other bounds and deadlines of the connections. The secret, the certificates and
-    /// `accept_unproven` stay as they were given, unless `options` sets them.
+    /// Other bounds and deadlines of the connections. The secrets, the certificates, the
+    /// superusers and `accept_unproven` stay as they were given, unless `options` sets them.
     pub fn transport(mut self, mut options: TcpOptions) -> Self {
         options.secret = options.secret.or(self.transport.secret);
-        #[cfg(feature = "tls")]
+        if options.accepted_secrets.is_empty() {
+            options.accepted_secrets = self.transport.accepted_secrets;
+        }
+        if options.client_secrets.is_empty() {
+            options.client_secrets = self.transport.client_secrets;
+        }
+        if options.superusers.is_empty() {
+            options.superusers = self.transport.superusers;
+        }
+        #[cfg(feature = "tls-no-provider")]
         {
             options.certificates = options.certificates.or(self.transport.certificates);
         }

@@ -103,7 +103,7 @@ impl Runtime {
             match errand {
                 Errand::Ask(address, question) => self.transport.ask(address, question),
                 Errand::Dial(id, address) => {
-                    if let Err(why) = self.transport.connect(id, &address) {
+                    if let Err(why) = self.transport.relocate(id, &address) {
                         let logger = &self.instance.logger;
                         warn!(logger, "a member is not dialed"; "peer" => %id, "why" => %why);
                     }

@@ -12,8 +12,14 @@ use super::Bell;
 
 /// A handle to a blocking task that runs on its own thread.
 pub(crate) struct Errand<T> {
-    found: Arc<Mutex<Option<T>>>,
+    shared: Arc<Mutex<Shared<T>>>,
     thread: Option<JoinHandle<()>>,
+}
+
+struct Shared<T> {
+    result: Option<T>,
+    /// The waker of the service that last polled the task.
+    bell: Bell,
 }
 
 impl<T: Send + 'static> Errand<T> {
@@ -26,21 +32,29 @@ impl<T: Send + 'static> Errand<T> {
         bell: &Bell,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<Self> {
-        let found = Arc::new(Mutex::new(None));
-        let (bell, told) = (bell.clone(), Arc::clone(&found));
+        let shared = Arc::new(Mutex::new(Shared { result: None, bell: bell.clone() }));
+        let theirs = Arc::clone(&shared);
         let thread = Builder::new().name("quorate-errand".into()).stack_size(STACK_BYTES);
         let thread = thread.spawn(move || {
-            let done = work();
-            *told.lock() = Some(done);
-            bell.ring();
+            let result = work();
+            let mut shared = theirs.lock();
+            shared.result = Some(result);
+            shared.bell.ring();
         })?;
-        Ok(Self { found, thread: Some(thread) })
+        Ok(Self { shared, thread: Some(thread) })
     }
 
     /// Takes the result. Returns `None` if the task is still running or the result was already
     /// taken.
-    pub(crate) fn take(&mut self) -> Option<T> {
-        let found = self.found.lock().take()?;
+    ///
+    /// As with a future, only the `bell` of the latest call is woken, so a service can move to
+    /// another event loop while the task runs.
+    pub(crate) fn poll(&mut self, bell: &Bell) -> Option<T> {
+        let found = {
+            let mut shared = self.shared.lock();
+            shared.bell = bell.clone();
+            shared.result.take()?
+        };
         if let Some(thread) = self.thread.take() {
             // The thread is about to exit, so this does not block for long.
             let _ = thread.join();
@@ -57,3 +71,52 @@ impl<T> fmt::Debug for Errand<T> {
 
 /// The stack size of a task. Tasks do not recurse or keep large values on the stack.
 const STACK_BYTES: usize = 512 << 10;
+
+#[cfg(test)]
+mod tests {
+    use std::{sync::mpsc, time::Duration};
+
+    use mio::event::Event;
+
+    use super::*;
+    use crate::net::{After, EventLoop, Place, Service};
+
+    /// A service that polls a task, and reports the result of each turn.
+    struct Polls {
+        errand: Errand<u8>,
+        place: Place,
+        results: mpsc::Sender<Option<u8>>,
+    }
+
+    impl Service for Polls {
+        fn notice(&mut self, _: usize, _: &Event) {}
+
+        fn turn(&mut self) -> After {
+            let result = self.errand.poll(self.place.bell());
+            self.results.send(result).unwrap();
+            if result.is_some() { After::Over } else { After::Within(Duration::MAX) }
+        }
+    }
+
+    #[test]
+    fn a_task_wakes_the_loop_that_its_service_has_moved_to() {
+        let (finish, finished) = mpsc::channel();
+        let first = EventLoop::new().unwrap();
+        let (results, turns) = mpsc::channel();
+        let mut started = None;
+        let _ = first.handle().seat(|place| {
+            started = Some(Errand::start(place.bell(), move || finished.recv().unwrap())?);
+            Err(io::ErrorKind::Other.into())
+        });
+        let errand = started.unwrap();
+        let (_, thread) = EventLoop::spawn("second".into(), |place| {
+            Ok(Box::new(Polls { errand, place, results }))
+        })
+        .unwrap();
+        let next_turn = || turns.recv_timeout(Duration::from_secs(10));
+        assert_eq!(next_turn(), Ok(None));
+        finish.send(7).unwrap();
+        assert_eq!(next_turn(), Ok(Some(7)));
+        thread.join().unwrap();
+    }
+}

@@ -6,6 +6,7 @@ use std::{
 };
 
 use mio::{Interest, event::Event, net::TcpStream};
+use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
 
 use super::Place;
 
@@ -16,7 +17,7 @@ pub(crate) struct Stream {
     /// Whether more data may be available to read.
     readable: bool,
     writable: bool,
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     session: Option<Box<rustls::Connection>>,
 }
 
@@ -28,6 +29,8 @@ struct Socket {
     writable: bool,
     /// Whether the peer has closed or the socket has failed. If so, read until EOF or the error.
     ends: bool,
+    /// Whether a write has failed, so that no more data can be sent.
+    is_broken: bool,
 }
 
 impl Stream {
@@ -35,10 +38,10 @@ impl Stream {
     pub(crate) fn new(tcp: TcpStream) -> Self {
         let (readable, writable) = (true, true);
         Self {
-            socket: Socket { tcp, readable, writable, ends: false },
+            socket: Socket { tcp, readable, writable, ends: false, is_broken: false },
             readable,
             writable,
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "tls-no-provider")]
             session: None,
         }
     }
@@ -67,7 +70,7 @@ impl Stream {
         socket.writable |= event.is_writable() || event.is_error();
         self.readable |= socket.readable;
         self.writable |= socket.writable;
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "tls-no-provider")]
         if self.session.is_some() && self.send_sealed().is_err() {
             // The next read reports the error.
             self.readable = true;
@@ -82,9 +85,19 @@ impl Stream {
         self.writable
     }
 
-    /// Shuts down the write side of the connection.
+    /// Returns `true` while the TLS layer holds written data that the socket has yet to take.
+    /// Closing the connection would discard it. An event follows whenever some of it is sent.
+    pub(crate) fn has_unsent(&self) -> bool {
+        #[cfg(feature = "tls-no-provider")]
+        let is_buffered = self.session.as_ref().is_some_and(|it| it.wants_write());
+        #[cfg(not(feature = "tls-no-provider"))]
+        let is_buffered = false;
+        is_buffered && !self.socket.is_broken
+    }
+
+    /// Shuts down the write side of the connection. See [`has_unsent`](Self::has_unsent).
     pub(crate) fn finish(&mut self) {
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "tls-no-provider")]
         if let Some(session) = &mut self.session {
             session.send_close_notify();
             // Ignore errors: the peer may already be gone.
@@ -116,7 +129,7 @@ impl Stream {
     }
 }
 
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 impl Stream {
     /// Switches the connection to TLS, starting with the handshake of `session`.
     pub(crate) fn secure(&mut self, mut session: rustls::Connection) {
@@ -195,15 +208,14 @@ impl Stream {
 impl Stream {
     /// Writes the last bytes before a close, so that they can share a packet with the FIN.
     pub(crate) fn write_last(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "tls-no-provider")]
         if self.is_sealed() {
             return self.write(bytes);
         }
         #[cfg(any(target_os = "linux", target_os = "android"))]
         if self.writable {
-            use rustix::net::{SendFlags, send};
-            let flags = SendFlags::MORE | SendFlags::NOSIGNAL;
-            let result = again(|| Ok(send(&self.socket.tcp, bytes, flags)?));
+            let flags = SendFlags::MORE | NO_SIGPIPE;
+            let result = again(|| Ok(rustix::net::send(&self.socket.tcp, bytes, flags)?));
             self.writable = result.is_ok();
             return result;
         }
@@ -227,7 +239,7 @@ impl Read for Stream {
         if !self.readable {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "tls-no-provider")]
         if self.is_sealed() {
             let result = self.read_sealed(buffer);
             // A short read means that no decrypted data is left.
@@ -250,7 +262,7 @@ impl Write for Stream {
         if !self.writable {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "tls-no-provider")]
         if self.is_sealed() {
             let result = self.write_sealed(slices);
             self.writable = result.is_ok();
@@ -290,8 +302,12 @@ impl Write for Socket {
         if !self.writable {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        let result = again(|| self.tcp.write_vectored(slices));
+        // Unlike `writev`, `sendmsg` can be told not to raise SIGPIPE, which would kill a host
+        // process that does not ignore it.
+        let send = || sendmsg(&self.tcp, slices, &mut SendAncillaryBuffer::default(), NO_SIGPIPE);
+        let result = again(|| Ok(send()?));
         self.writable = result.is_ok();
+        self.is_broken |= result.as_ref().is_err_and(|it| it.kind() != io::ErrorKind::WouldBlock);
         result
     }
 
@@ -311,8 +327,37 @@ fn again<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
 }
 
 /// The maximum outgoing data that a TLS session buffers while the socket is not writable.
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 const SEALED_BYTES_MAX: usize = 256 << 10;
 /// Whether a short read is enough to get a new readiness event when more data arrives, without
 /// reading until `WouldBlock` (see `epoll(7)`).
 const TELLS_BY_COUNT: bool = cfg!(any(target_os = "linux", target_os = "android"));
+#[cfg(not(target_vendor = "apple"))]
+const NO_SIGPIPE: SendFlags = SendFlags::NOSIGNAL;
+/// On Apple's systems, `mio` and the standard library set `SO_NOSIGPIPE` on new sockets instead.
+#[cfg(target_vendor = "apple")]
+const NO_SIGPIPE: SendFlags = SendFlags::empty();
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    };
+
+    use super::*;
+
+    #[test]
+    #[expect(clippy::disallowed_types, reason = "only a real socket raises the signal")]
+    fn writing_to_a_closed_socket_raises_no_sigpipe() {
+        let raised = Arc::new(AtomicBool::new(false));
+        signal_hook::flag::register(signal_hook::consts::SIGPIPE, Arc::clone(&raised)).unwrap();
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let socket = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let mut stream = Stream::new(TcpStream::from_std(socket));
+        stream.finish();
+        let written = stream.write_vectored(&[IoSlice::new(b"a"), IoSlice::new(b"b")]);
+        assert_eq!(written.map_err(|it| it.kind()), Err(io::ErrorKind::BrokenPipe));
+        assert!(!raised.load(Ordering::SeqCst));
+    }
+}

@@ -342,13 +342,16 @@ impl Line {
 
 /// Who speaks on a connection, as far as that is proven.
 fn identities(stream: &Stream, address: SocketAddr) -> Vec<Identity> {
-    #[cfg_attr(not(feature = "tls"), expect(unused_mut, reason = "there are no certificates"))]
+    #[cfg_attr(
+        not(feature = "tls-no-provider"),
+        expect(unused_mut, reason = "there are no certificates")
+    )]
     let mut all = vec![Identity::Ip(address.ip().to_canonical())];
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     if let Some(subject) = stream.certificate().and_then(crate::tls::subject) {
         all.extend(crate::op::Subject::new(&subject).ok().map(Identity::X509));
     }
-    #[cfg(not(feature = "tls"))]
+    #[cfg(not(feature = "tls-no-provider"))]
     let _ = stream;
     all
 }

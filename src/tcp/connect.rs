@@ -71,7 +71,8 @@ impl Client {
 }
 
 impl Connect {
-    /// The secret that the cluster's members share.
+    /// Authenticates with one of the cluster's [client secrets](TcpOptions::client_secrets), or
+    /// with the secret of its members.
     #[must_use]
     pub fn secret(mut self, secret: ClusterSecret) -> Self {
         self.options.secret = Some(secret);
@@ -88,7 +89,7 @@ impl Connect {
 
     /// A certificate of this client, and the name of the cluster whose members it trusts. The
     /// subject of the certificate is the client's identity there.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     #[must_use]
     pub fn tls(mut self, certificates: crate::tls::MemberCertificates) -> Self {
         self.options.certificates = Some(certificates);
@@ -149,7 +150,7 @@ fn run(mut host: RemoteHost, seat: &Seat, mut sockets: EventLoop, shared: &Share
         host.begin_turn(now);
         let mut line = shared.line.lock();
         let next = line.turn(&mut host, now);
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "tls-no-provider")]
         let next = next.min(line.renew(clock.now()));
         let turn = host.turn(now);
         line.send(&mut host, now);
@@ -204,7 +205,7 @@ struct Line {
     faults: Vec<(String, String)>,
     rounds: u32,
     /// Takes up new files.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     renewal: Option<crate::tls::Renewal>,
 }
 
@@ -223,13 +224,13 @@ struct Connected {
 
 impl Line {
     fn new(given: Vec<String>, options: TcpOptions, place: Place) -> Self {
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "tls-no-provider")]
         let renewal = options
             .certificates
             .as_ref()
             .map(|it| crate::tls::Renewal::new(it.certificates().clone(), options.logger.clone()));
         Self {
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "tls-no-provider")]
             renewal,
             options,
             place,
@@ -257,7 +258,7 @@ impl Line {
         }
     }
 
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     fn renew(&mut self, now: crate::time::Now) -> Duration {
         let bell = self.place.bell();
         self.renewal.as_mut().map_or(Duration::MAX, |it| it.tick(now.mono, now, bell))

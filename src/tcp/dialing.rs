@@ -20,11 +20,15 @@ use crate::{
     net::{Errand, Place, Stream},
 };
 
+type Lookup = Errand<io::Result<Vec<SocketAddr>>>;
+
 #[derive(Debug)]
 pub(super) struct Connecting {
     pub(super) stream: Option<Stream>,
+    /// The socket address that was tried last.
+    pub(super) address: Option<SocketAddr>,
     /// Finds what a name stands for.
-    lookup: Option<Errand<io::Result<Vec<SocketAddr>>>>,
+    lookup: Option<Lookup>,
     /// Addresses that were not tried, the next one last.
     left: Vec<SocketAddr>,
     until: Duration,
@@ -54,15 +58,22 @@ pub(super) enum Next {
 impl Connecting {
     /// To an address, or a name, which is looked up anew each time.
     pub(super) fn to(address: &str, place: &Place) -> Result<Self, DialFault> {
-        let (left, lookup) = match address.parse() {
-            Ok(address) => (vec![address], None),
-            Err(_) => {
-                let name = address.to_owned();
-                let look_up = move || name.to_socket_addrs().map(Iterator::collect);
-                (Vec::new(), Some(Errand::start(place.bell(), look_up)?))
-            }
-        };
-        Ok(Self { stream: None, lookup, left, until: Duration::ZERO, fault: DialFault::NoAddress })
+        if let Ok(address) = address.parse() {
+            return Ok(Self::to_socket(address));
+        }
+        let name = address.to_owned();
+        let look_up = move || name.to_socket_addrs().map(Iterator::collect);
+        Ok(Self::new(Vec::new(), Some(Errand::start(place.bell(), look_up)?)))
+    }
+
+    /// Starts an attempt to connect to one socket address.
+    pub(super) fn to_socket(address: SocketAddr) -> Self {
+        Self::new(vec![address], None)
+    }
+
+    fn new(left: Vec<SocketAddr>, lookup: Option<Lookup>) -> Self {
+        let fault = DialFault::NoAddress;
+        Self { stream: None, address: None, lookup, left, until: Duration::ZERO, fault }
     }
 
     /// Tries one address after the other; `None` as soon as a stream is connected.
@@ -74,7 +85,7 @@ impl Connecting {
         now: Duration,
     ) -> Result<Option<Next>, DialFault> {
         if let Some(lookup) = &mut self.lookup {
-            let Some(found) = lookup.take() else {
+            let Some(found) = lookup.poll(place.bell()) else {
                 return Ok(Some(Next::At(Duration::MAX)));
             };
             self.lookup = None;
@@ -94,6 +105,7 @@ impl Connecting {
         let Some(address) = self.left.pop() else {
             return Err(mem::replace(&mut self.fault, DialFault::NoAddress));
         };
+        self.address = Some(address);
         self.until = now.saturating_add(options.connect_timeout);
         let connect = || {
             let mut stream = Stream::connect(address)?;
@@ -118,11 +130,11 @@ impl Greeting {
         now: Duration,
     ) -> Result<Self, DialFault> {
         stream.hurry()?;
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "tls-no-provider")]
         if let Some(certificates) = options.certificates.as_ref().filter(|_| !in_clear) {
             stream.secure(certificates.connect()?);
         }
-        #[cfg(not(feature = "tls"))]
+        #[cfg(not(feature = "tls-no-provider"))]
         let _ = in_clear;
         let hello = hello.encode();
         // A new socket has room for it.

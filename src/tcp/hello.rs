@@ -182,7 +182,7 @@ impl TcpRefusal {
             Self::Version => "run releases that work together",
             Self::OtherCluster => "give all members the same cluster, and their own addresses",
             Self::OtherReceiver | Self::Itself => "correct the addresses of the members",
-            Self::Full => "see who opens so many connections",
+            Self::Full => "see who opens so many connections, and the limit of open files",
             Self::Unproven => "give all members the same secret",
             Self::Clear => "give all members certificates",
             Self::Untrusted => "give all members certificates of this cluster",

@@ -22,13 +22,16 @@
 mod clients;
 mod connect;
 mod dialing;
+mod fallback;
 mod frames;
+mod handshakes;
 mod hello;
 mod inbound;
 mod network;
 mod options;
 mod outbound;
 mod reception;
+mod responder;
 mod secret;
 mod status;
 #[cfg(test)]
@@ -182,6 +185,11 @@ pub(crate) fn is_address(text: &str) -> bool {
     port.parse::<u16>().is_ok() && (is_name || is_v6(bare))
 }
 
+fn checked_address(address: impl ToString) -> Result<String, TcpError> {
+    let address = address.to_string();
+    if is_address(&address) { Ok(address) } else { Err(TcpError::Address { address }) }
+}
+
 impl Transport for TcpTransport {
     fn made_for(&self) -> MadeFor {
         let served = Arc::clone(&self.network);
@@ -258,19 +266,26 @@ pub struct TcpHandle {
 impl TcpHandle {
     /// Dials `peer` at `address` (`host:port`) until told otherwise.
     ///
-    /// A host name is resolved anew at each attempt. For a peer that is known already this changes
-    /// its address: the old connection is closed, and the new address dialed at once.
+    /// A host name is resolved anew at each attempt. If it does not lead to the peer, the attempt
+    /// also tries the IP address at which the name last did. For a peer that is known already this
+    /// changes its address: the old connection is closed, and the new address dialed at once.
     ///
     /// # Errors
     ///
     /// [`TcpError::Address`], [`TcpError::Itself`], [`TcpError::TooManyPeers`], or
     /// [`TcpError::Closed`] when the transport was dropped.
     pub fn connect(&self, peer: NodeId, address: impl ToString) -> Result<(), TcpError> {
-        let address = address.to_string();
-        match is_address(&address) {
-            true => self.network.lock().connect(peer, address),
-            false => Err(TcpError::Address { address }),
-        }
+        let address = checked_address(address)?;
+        self.network.lock().connect(peer, address)
+    }
+
+    /// Like [`connect`](Self::connect), but keeps a working connection to `peer`.
+    ///
+    /// The new address is used for later attempts. If it does not lead to the peer, for example
+    /// because DNS is stale, they also try the socket address that last worked.
+    pub(crate) fn relocate(&self, peer: NodeId, address: impl ToString) -> Result<(), TcpError> {
+        let address = checked_address(address)?;
+        self.network.lock().relocate(peer, address)
     }
 
     /// Forgets `peer`: what waits for it is dropped. What it sends still arrives.

@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use super::{
     TcpError,
     clients::Clients,
+    handshakes::{Handshakes, LISTENER},
     inbound::Inbound,
     options::TcpOptions,
     outbound::Peer,
@@ -46,7 +47,7 @@ pub(super) struct Home {
     /// Takes what arrives.
     pub(super) inbox: Inbox,
     pub(super) clock: Clock,
-    #[cfg_attr(not(feature = "tls"), expect(dead_code, reason = "certificates end"))]
+    #[cfg_attr(not(feature = "tls-no-provider"), expect(dead_code, reason = "certificates end"))]
     wall_clock: SystemClock,
     pub(super) place: Place,
     /// Who answers those that do not know who is here.
@@ -65,7 +66,7 @@ pub(super) struct Network {
     clients: Clients,
     /// How often it has moved to another loop.
     moves: u64,
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     renewal: Option<crate::tls::Renewal>,
 }
 
@@ -83,7 +84,8 @@ impl Network {
         let member = slog::FnValue(move |_: &slog::Record<'_>| shown.load(Ordering::Relaxed));
         options.logger = options.logger.new(slog::o!("member" => member));
         options.warn(local_addr);
-        place.register(&mut listener, super::inbound::LISTENER, mio::Interest::READABLE)?;
+        place.register(&mut listener, LISTENER, mio::Interest::READABLE)?;
+        let handshakes = Handshakes::new(listener, &options)?;
         let wall_clock = SystemClock::start();
         let clock = wall_clock.handle();
         let home = Home {
@@ -97,18 +99,18 @@ impl Network {
             place,
             reception: None,
         };
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "tls-no-provider")]
         let renewal = home.options.certificates.as_ref().map(|it| {
             crate::tls::Renewal::new(it.certificates().clone(), home.options.logger.clone())
         });
         Ok(Self {
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "tls-no-provider")]
             renewal,
             home,
             local_addr,
             peers: BTreeMap::new(),
             questions: BTreeMap::new(),
-            inbound: Some(Inbound::new(listener)),
+            inbound: Some(Inbound::new(handshakes)),
             clients: Clients::default(),
             moves: 0,
         })
@@ -138,6 +140,16 @@ impl Network {
             let number = (1..=max).find(is_free).ok_or(TcpError::TooManyPeers { max })?;
             self.peers.insert(id, Peer::new(id, address, number));
         }
+        self.home.place.bell().ring();
+        Ok(())
+    }
+
+    /// Like `connect`, but keeps a working connection to the peer.
+    pub(super) fn relocate(&mut self, id: NodeId, address: String) -> Result<(), TcpError> {
+        let Some(peer) = self.peers.get_mut(&id) else {
+            return self.connect(id, address);
+        };
+        peer.relocate(address, &self.home, self.home.clock.now());
         self.home.place.bell().ring();
         Ok(())
     }
@@ -217,7 +229,7 @@ impl Network {
                 clients: self.clients.len(),
                 ..self.inbound.as_ref().map(Inbound::status).unwrap_or_default()
             },
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "tls-no-provider")]
             certificate_ends: {
                 let certificates = self.home.options.certificates.as_ref();
                 certificates.and_then(|it| it.certificates().ends_at())
@@ -239,8 +251,7 @@ impl Network {
             return After::Over;
         };
         let now = self.home.clock.now();
-        inbound.set_takes_clients(self.clients.len() < self.home.options.clients_max);
-        let turn = inbound.turn(&self.home, now);
+        let turn = inbound.turn(&self.home, self.clients.len(), now);
         for newcomer in inbound.take_clients() {
             self.clients.admit(newcomer, &self.home, now);
         }
@@ -248,7 +259,7 @@ impl Network {
         let (more, look_at) = self.clients.turn(&self.home, addresses, now);
         let peers = self.peers.values_mut().map(|peer| peer.turn(&self.home, now));
         let next = peers.fold(turn.next.min(look_at), Duration::min).min(self.ask_on(now));
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "tls-no-provider")]
         let next = self.renewal.iter_mut().fold(next, |next, renewal| {
             next.min(renewal.tick(now, self.home.wall_clock.now(), self.home.place.bell()))
         });

@@ -5,7 +5,7 @@ use std::{io, net::SocketAddr, path::PathBuf, time::Duration};
 use slog::Logger;
 use thiserror::Error;
 
-use super::secret::ClusterSecret;
+use super::{hello::Hello, secret::ClusterSecret};
 use crate::{id::NodeId, wire::FRAME_BYTES_MAX};
 
 /// The bounds and deadlines of a [`TcpTransport`](super::TcpTransport), and where it logs.
@@ -24,15 +24,17 @@ pub struct TcpOptions {
     pub peers_max: usize,
     /// Connections from members. Default: 128.
     pub connections_max: usize,
-    /// Connections from clients outside the cluster ([`Client::connect`]); 0 serves none. Default:
-    /// 16,384.
+    /// Connections from remote clients ([`Client::connect`]); 0 refuses all of them. At most three
+    /// quarters of the process's limit of open files are used for them. Default: 16,384.
     ///
     /// [`Client::connect`]: crate::client::Client::connect
     pub clients_max: usize,
     /// Clients outside the cluster with one of these identities may do everything, also change the
     /// members. Default: nobody.
     pub superusers: Vec<crate::Identity>,
-    /// Connections that have not said a whole hello; the oldest makes room. Default: 64.
+    /// Concurrent handshakes of clients and of connections that have not sent a hello yet. Members
+    /// have a separate limit. At most an eighth of the process's limit of open files is used for
+    /// them. Default: 4,096.
     pub handshakes_max: usize,
     /// How long a connection may take to be made. Default: 2 s.
     pub connect_timeout: Duration,
@@ -49,9 +51,15 @@ pub struct TcpOptions {
     /// What every connection between members proves to know. It keeps out who does not have it,
     /// and hides nothing. Default: none.
     pub secret: Option<ClusterSecret>,
+    /// Further secrets that are accepted from members and clients, for rotating `secret` without
+    /// downtime. Outgoing connections always use `secret`, which must be set. Default: none.
+    pub accepted_secrets: Vec<ClusterSecret>,
+    /// Secrets that are accepted from remote clients only, so that a client cannot act as a member.
+    /// They require `secret`, and must differ from the secrets of members. Default: none.
+    pub client_secrets: Vec<ClusterSecret>,
     /// With these every connection between members is sealed, and only members have one. Default:
     /// none, and everything crosses the network in the clear.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     pub certificates: Option<crate::tls::MemberCertificates>,
     /// While a running cluster changes over to a secret or to certificates: members that have none
     /// yet are taken, too, and are spoken to as they understand it. Default: no.
@@ -71,7 +79,7 @@ impl Default for TcpOptions {
             connections_max: 128,
             clients_max: 16_384,
             superusers: Vec::new(),
-            handshakes_max: 64,
+            handshakes_max: 4_096,
             connect_timeout: Duration::from_secs(2),
             handshake_timeout: Duration::from_secs(2),
             probe_interval: Duration::from_secs(1),
@@ -79,7 +87,9 @@ impl Default for TcpOptions {
             backoff_min: Duration::from_millis(20),
             backoff_max: Duration::from_secs(1),
             secret: None,
-            #[cfg(feature = "tls")]
+            accepted_secrets: Vec::new(),
+            client_secrets: Vec::new(),
+            #[cfg(feature = "tls-no-provider")]
             certificates: None,
             accept_unproven: false,
             logger: crate::config::default_logger(),
@@ -91,7 +101,7 @@ impl TcpOptions {
     /// Says it when strangers could reach this address and members prove nothing, or when this
     /// member cannot prove that it is one.
     pub(super) fn warn(&self, address: SocketAddr) {
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "tls-no-provider")]
         if let Some(certificates) = &self.certificates {
             if let Some(name) = certificates.missing_name() {
                 slog::warn!(
@@ -109,7 +119,30 @@ impl TcpOptions {
         }
     }
 
+    /// Returns the secrets with which the sender of `hello` may authenticate.
+    pub(super) fn secrets_for(&self, hello: &Hello) -> impl Iterator<Item = &ClusterSecret> {
+        let of_clients = if hello.serves { &[] } else { &self.client_secrets[..] };
+        of_clients.iter().chain(self.member_secrets())
+    }
+
+    fn member_secrets(&self) -> impl Iterator<Item = &ClusterSecret> {
+        self.secret.iter().chain(&self.accepted_secrets)
+    }
+
+    fn check_secrets(&self) -> Result<(), TcpError> {
+        let has_others = !self.accepted_secrets.is_empty() || !self.client_secrets.is_empty();
+        if has_others && self.secret.is_none() {
+            return Err(TcpError::NoMemberSecret);
+        }
+        let is_of_members = |it| self.member_secrets().any(|secret| secret.is_same(it));
+        if self.client_secrets.iter().any(is_of_members) {
+            return Err(TcpError::SharedClientSecret);
+        }
+        Ok(())
+    }
+
     pub(super) fn check(&self) -> Result<(), TcpError> {
+        self.check_secrets()?;
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let backoff = ms(self.backoff_min);
         let probe = ms(self.probe_interval);
@@ -196,6 +229,18 @@ pub enum TcpError {
         /// What the system says.
         source: io::Error,
     },
+    /// Client secrets or further accepted secrets are set, but the members' own secret is not.
+    #[error(
+        "a client secret or an accepted secret is set without a secret for members, so connections \
+         would not be authenticated: set the members' secret too"
+    )]
+    NoMemberSecret,
+    /// A client secret is also a secret of the members.
+    #[error(
+        "a client secret must differ from the secrets of members, or clients could act as members: \
+         generate one with `openssl rand -hex 32`"
+    )]
+    SharedClientSecret,
     /// A member does not dial itself.
     #[error("node {id} must not be its own peer")]
     Itself {

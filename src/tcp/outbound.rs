@@ -16,6 +16,7 @@ use slog::{debug, info, warn};
 
 use super::{
     dialing::{Connecting, DialFault, Greeting, Next},
+    fallback::Fallback,
     frames::FrameBatch,
     hello::{Hello, Welcome},
     inbound::{ANSWER, ANSWER_BYTES_MAX},
@@ -33,6 +34,7 @@ pub(super) struct Peer {
     number: usize,
     queue: VecDeque<Bytes>,
     state: State,
+    fallback: Fallback,
     /// When the present attempt to connect began, and how many have failed before it.
     began: Duration,
     attempt: u32,
@@ -70,6 +72,9 @@ struct Connection {
     /// When it was last asked whether it lives, and when it last said so.
     probed: Duration,
     sign: Duration,
+    /// Whether the peer's address has changed since `sign`. The peer may have restarted elsewhere
+    /// without closing this connection, so it must answer a probe promptly.
+    is_suspect: bool,
 }
 
 impl Peer {
@@ -78,6 +83,7 @@ impl Peer {
             number,
             queue: VecDeque::new(),
             state: State::Due,
+            fallback: Fallback::default(),
             began: Duration::ZERO,
             attempt: 0,
             away: None,
@@ -134,13 +140,34 @@ impl Peer {
         }
     }
 
-    /// Dials another address from now on.
+    /// Changes the peer's address, and closes the connection to the old one.
     pub(super) fn redirect(&mut self, address: String, home: &Home, now: Duration) {
         if self.status.address != address {
-            self.fail(&DialFault::Closed, home, now);
+            self.restart(home, now);
+            self.fallback = Fallback::default();
             self.status.address = address;
-            (self.state, self.attempt) = (State::Due, 0);
         }
+    }
+
+    /// Changes the peer's address for later attempts, and keeps an open connection.
+    pub(super) fn relocate(&mut self, address: String, home: &Home, now: Duration) {
+        if self.status.address == address {
+            return;
+        }
+        match &mut self.state {
+            State::Connected(connection) => connection.is_suspect = true,
+            // The handshake either verifies the peer or times out soon.
+            State::Greeting(_) => {}
+            State::Due | State::Pausing { .. } | State::Connecting(_) => self.restart(home, now),
+        }
+        self.attempt = 0;
+        self.status.address = address;
+    }
+
+    /// Abandons the connection or attempt, and starts the next attempt without a pause.
+    fn restart(&mut self, home: &Home, now: Duration) {
+        self.fail(&DialFault::Closed, home, now);
+        (self.state, self.attempt) = (State::Due, 0);
     }
 
     /// Takes what the loop says of its socket.
@@ -181,7 +208,10 @@ impl Peer {
             match self.step(home, now) {
                 Ok(Next::Step) => {}
                 Ok(Next::At(moment)) => return moment,
-                Err(fault) => self.fail(&fault, home, now),
+                Err(fault) => match self.fallback.failed(fault) {
+                    Ok(address) => self.state = State::Connecting(Connecting::to_socket(address)),
+                    Err(fault) => self.fail(&fault, home, now),
+                },
             }
         }
     }
@@ -192,11 +222,16 @@ impl Peer {
             State::Pausing { until } if now < *until => return Ok(Next::At(*until)),
             State::Due | State::Pausing { .. } => {
                 self.began = now;
+                self.fallback.begin();
                 let connecting = Connecting::to(&self.status.address, &home.place)?;
                 self.state = State::Connecting(connecting);
             }
             State::Connecting(connecting) => {
-                if let Some(next) = connecting.step(self.number, options, &home.place, now)? {
+                let next = connecting.step(self.number, options, &home.place, now)?;
+                if let Some(address) = connecting.address {
+                    self.fallback.dialing(address);
+                }
+                if let Some(next) = next {
                     return Ok(next);
                 }
                 if let Some(stream) = connecting.stream.take() {
@@ -243,9 +278,10 @@ impl Peer {
         status.connected = true;
         status.connections += 1;
         self.away = None;
+        let socket = self.fallback.succeeded();
         if status.peer != ANYBODY {
             info!(home.options.logger, "connected"; "peer" => status.peer.as_u64(),
-                "address" => &status.address);
+                "address" => &status.address, "socket" => socket);
         }
         self.state = State::Connected(Box::new(Connection {
             stream: greeting.stream,
@@ -253,6 +289,7 @@ impl Peer {
             returned: BytesMut::new(),
             probed: now,
             sign: now,
+            is_suspect: false,
         }));
         Ok(())
     }
@@ -335,6 +372,7 @@ impl Connection {
                 Err(error) => return Err(error),
             }
             self.sign = now;
+            self.is_suspect = false;
         }
         while let Some(frame) = next_answer(&mut self.returned) {
             deliver(frame);
@@ -344,7 +382,11 @@ impl Connection {
 
     /// Asks whether the peer lives when it is time; returns when that is again.
     fn probe(&mut self, options: &TcpOptions, now: Duration) -> Result<Duration, DialFault> {
-        let silent_at = self.sign.saturating_add(options.silence_max);
+        let mut silence_max = options.silence_max;
+        if self.is_suspect {
+            silence_max = silence_max.min(options.probe_interval + options.handshake_timeout);
+        }
+        let silent_at = self.sign.saturating_add(silence_max);
         if now >= silent_at {
             return Err(DialFault::Silent);
         }

@@ -22,7 +22,7 @@ use super::{
     hello::{HELLO_BYTES, TcpRefusal, WELCOME_BYTES, framed, unframed},
 };
 
-/// A secret that all members of a cluster share, and nobody else has.
+/// A shared secret that authenticates the members of a cluster, or its remote clients.
 #[derive(Clone)]
 pub struct ClusterSecret(Vec<u8>);
 
@@ -53,6 +53,11 @@ impl ClusterSecret {
         let text = std::fs::read(path)
             .map_err(|source| TcpError::SecretFile { path: path.to_owned(), source })?;
         Self::new(text.trim_ascii_end())
+    }
+
+    /// Compares two secrets of the local configuration. This does not run in constant time.
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        self.0 == other.0
     }
 
     fn sum(&self, parts: &[&[u8]]) -> Option<Hmac<Sha256>> {

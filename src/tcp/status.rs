@@ -16,7 +16,7 @@ pub struct TcpStatus {
     /// Those that dial.
     pub inbound: InboundStatus,
     /// When this member's certificate ends, if it came from a file. The log warns a month before.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     pub certificate_ends: Option<std::time::SystemTime>,
 }
 

@@ -5,6 +5,8 @@
     reason = "the tests speak to the transport over real sockets"
 )]
 
+mod addresses;
+mod crowds;
 mod refusals;
 mod set_up;
 mod trust;
@@ -115,6 +117,60 @@ impl Member {
     fn inbound(&self) -> InboundStatus {
         self.transport.handle().status().inbound
     }
+}
+
+/// The initiator of a handshake, driven step by step by the test.
+struct Initiator {
+    stream: TcpStream,
+    hello: [u8; hello::HELLO_BYTES],
+}
+
+impl Initiator {
+    /// Connects to `member`, and sends a hello that offers to prove a secret.
+    fn start(member: &Member, to: NodeId, serves: bool) -> Self {
+        let (cluster, from) = (cluster(), node(77));
+        let hello = hello::Hello { cluster, from, to, hears: false, proves: true, serves }.encode();
+        let mut stream = TcpStream::connect(member.transport.local_addr()).unwrap();
+        stream.set_read_timeout(Some(WAIT)).unwrap();
+        stream.write_all(&hello).unwrap();
+        Self { stream, hello }
+    }
+
+    fn client(member: &Member) -> Self {
+        Self::start(member, reception::ANYBODY, false)
+    }
+
+    /// Waits for the first response, and returns whether it is a challenge.
+    fn is_challenged(&self) -> bool {
+        let mut magic = [0; 4];
+        self.stream.peek(&mut magic).unwrap();
+        magic == *secret::CHALLENGE_MAGIC
+    }
+
+    /// Answers the challenge, and checks that a welcome proves the same secret.
+    fn finish(&mut self, secret: &ClusterSecret) -> Result<(), TcpRefusal> {
+        let mut said = None;
+        if self.is_challenged() {
+            let mut challenge = [0; secret::CHALLENGE_BYTES];
+            self.stream.read_exact(&mut challenge).unwrap();
+            let proof = secret.prove(&self.hello, &challenge).unwrap();
+            self.stream.write_all(&proof).unwrap();
+            said = Some(secret::Said { hello: self.hello, challenge, proof });
+        }
+        let mut welcome = [0; hello::WELCOME_BYTES];
+        self.stream.read_exact(&mut welcome).unwrap();
+        hello::Welcome::decode(&welcome).unwrap().verdict?;
+        let mut sum = [0; secret::SUM_BYTES];
+        self.stream.read_exact(&mut sum).unwrap();
+        assert!(secret.is_sealed(&said.unwrap(), &welcome, &sum));
+        Ok(())
+    }
+}
+
+/// Makes `member` accept discovery requests.
+fn answer_requests(member: &Member) {
+    let reception = Reception { answer: Box::new(|_, _| vec![1]), hear: Box::new(|_, _| {}) };
+    member.transport.handle().receive(reception);
 }
 
 fn until(what: &str, mut holds: impl FnMut() -> bool) {

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
     client::Resumption,
-    crypto::{CryptoProvider, ring},
+    crypto::CryptoProvider,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     server::{NoServerSessionStorage, WebPkiClientVerifier},
 };
@@ -23,7 +23,7 @@ pub(super) struct PemFiles {
     certificate: PathBuf,
     key: PathBuf,
     authorities: PathBuf,
-    /// The modification time and length of each file when it was last read.
+    /// The modification time and length of each file when they were last loaded successfully.
     seen: Mutex<[Option<(SystemTime, u64)>; 3]>,
 }
 
@@ -46,8 +46,12 @@ impl PemFiles {
     }
 
     /// Reads the files and builds the client and server configurations.
+    ///
+    /// After an error the files still count as changed, so that the next reload tries again.
     pub(super) fn read(&self) -> Result<Current, TlsError> {
-        *self.seen.lock() = self.look();
+        let provider = provider()?;
+        // Look before reading, so that a concurrent change is picked up by the next reload.
+        let seen = self.look();
         let unfit = |why: String| TlsError::Certificate { path: self.certificate.clone(), why };
         let chain = certificates(&self.certificate)?;
         let key = PrivateKeyDer::from_pem_file(&self.key).map_err(|error| TlsError::File {
@@ -63,7 +67,6 @@ impl PemFiles {
             })?;
         }
         let authorities = Arc::new(authorities);
-        let provider = CryptoProvider::get_default().cloned().unwrap_or_else(own_provider);
         let client = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .map_err(|error| unfit(error.to_string()))?
@@ -90,23 +93,31 @@ impl PemFiles {
             Ok(Arc::new(server))
         };
         let ends_at = chain.first().and_then(ends_at);
-        Ok(Current {
+        let current = Current {
             client: Arc::new(client),
             server: server(false)?,
             open_server: server(true)?,
             ends_at,
             own: chain.into_iter().next(),
-        })
+        };
+        *self.seen.lock() = seen;
+        Ok(current)
     }
 }
 
-/// Returns the `ring` provider, which unlike the alternatives needs no extra build tools.
+/// Returns the default provider of the process, or else `ring` if the feature `tls` is enabled.
 ///
-/// Later `rustls` releases discourage it because it has no post-quantum algorithms. Applications
-/// that need them can install another provider.
+/// Unlike the alternatives, `ring` needs no extra build tools. Later `rustls` releases discourage
+/// it because it has no post-quantum algorithms.
 #[allow(deprecated, reason = "only some releases of rustls say so")]
-fn own_provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
+fn provider() -> Result<Arc<CryptoProvider>, TlsError> {
+    match CryptoProvider::get_default() {
+        Some(installed) => Ok(Arc::clone(installed)),
+        #[cfg(feature = "tls")]
+        None => Ok(Arc::new(rustls::crypto::ring::default_provider())),
+        #[cfg(not(feature = "tls"))]
+        None => Err(TlsError::NoProvider),
+    }
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {

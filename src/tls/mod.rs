@@ -10,17 +10,18 @@
 //! ```
 //!
 //! Changed certificate files are reloaded within a minute while the member runs. Established
-//! connections are not affected.
+//! connections are not affected. A reload that fails is retried until it succeeds.
 //!
-//! TLS 1.2 and 1.3 are supported through `rustls`. The `ring` crypto provider is used unless the
-//! application has installed another default provider.
+//! TLS 1.2 and 1.3 are supported through `rustls`, with the default crypto provider of the process.
+//! If none is installed, the feature `tls` falls back to `ring`. The feature `tls-no-provider`
+//! enables no provider in `rustls`, and the application must install one.
 
 mod files;
 mod renewal;
-#[cfg(test)]
+#[cfg(all(test, feature = "tls"))]
 pub(crate) mod samples;
 mod subject;
-#[cfg(test)]
+#[cfg(all(test, feature = "tls"))]
 mod tests;
 
 use std::{
@@ -68,7 +69,8 @@ impl Certificates {
     ///
     /// # Errors
     ///
-    /// Returns a [`TlsError`] that identifies the file and the problem.
+    /// Returns a [`TlsError`] that identifies the file and the problem, or
+    /// [`TlsError::NoProvider`].
     pub fn from_files(
         certificate: impl AsRef<Path>,
         key: impl AsRef<Path>,
@@ -206,6 +208,22 @@ pub enum TlsError {
         /// The underlying error.
         why: String,
     },
+    /// The process has no default crypto provider, and the feature `tls` is not enabled.
+    ///
+    /// With only `tls-no-provider`, install a provider before loading certificates:
+    ///
+    /// ```
+    /// # use quorate::tls::{Certificates, TlsError};
+    /// # let load = || Certificates::from_files("missing.pem", "missing.key", "missing-ca.pem");
+    /// # assert_eq!(matches!(load(), Err(TlsError::NoProvider)), cfg!(not(feature = "tls")));
+    /// rustls::crypto::ring::default_provider().install_default().expect("none is installed yet");
+    /// # assert!(matches!(load(), Err(TlsError::File { .. })));
+    /// ```
+    #[error(
+        "no rustls crypto provider is installed: call `CryptoProvider::install_default` before \
+         loading certificates, or enable quorate's feature `tls`"
+    )]
+    NoProvider,
     /// The cluster name cannot be used in a certificate's DNS name.
     #[error(
         "a certificate cannot name the cluster `{cluster}`: use letters, digits, `-` and `.` alone"

@@ -29,7 +29,7 @@ impl Renewal {
     /// Runs any reload or expiry check that is due, and returns the time of the next reload check.
     pub(crate) fn tick(&mut self, now: Duration, wall: Now, bell: &Bell) -> Duration {
         let logger = &self.logger;
-        match self.look.as_mut().and_then(Errand::take) {
+        match self.look.as_mut().and_then(|look| look.poll(bell)) {
             Some(Ok(true)) => info!(logger, "new certificates are in use"),
             Some(Err(error)) => {
                 warn!(logger, "the old certificates stay in use: mend the new files";

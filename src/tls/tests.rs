@@ -73,3 +73,24 @@ fn a_cluster_whose_name_no_certificate_can_have_is_refused() {
         assert!(matches!(refused, Err(TlsError::Name { cluster }) if cluster == name), "{name}");
     }
 }
+
+#[test]
+fn a_failed_reload_is_retried_although_the_files_look_unchanged() {
+    let authority = Authority::new();
+    let certificates = Certificates::sample(&authority, &["member.a"], "one", 2030);
+    let before = certificates.ends_at();
+    let [_, key, _] = authority.write(&["member.a"], "one", 2040);
+    let valid = std::fs::read(&key).unwrap();
+    // As with a permission error, the repair changes neither the length nor the time of the file.
+    let write_key = |bytes: &[u8]| {
+        std::fs::write(&key, bytes).unwrap();
+        let file = std::fs::File::options().write(true).open(&key).unwrap();
+        file.set_modified(SystemTime::UNIX_EPOCH).unwrap();
+    };
+    write_key(&vec![b'x'; valid.len()]);
+    assert!(certificates.reload().is_err());
+    write_key(&valid);
+    assert!(certificates.reload().unwrap());
+    assert!(certificates.ends_at() > before);
+    assert!(!certificates.reload().unwrap());
+}

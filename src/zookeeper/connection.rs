@@ -131,7 +131,7 @@ impl Connection {
     }
 
     /// The client has shown a certificate with this subject, before it has said anything.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     pub(super) fn certify(&mut self, subject: &str) {
         let identities = crate::op::Subject::new(subject).ok().and_then(|subject| {
             let own = self.identities.as_slice().iter().cloned();

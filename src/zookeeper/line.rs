@@ -21,7 +21,7 @@ pub(super) struct Line {
     /// Since it was opened, or set back.
     pub(super) traffic: Traffic,
     /// It speaks TLS, and its certificate was not looked at.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     pub(super) is_unknown: bool,
     /// It is among those that are touched.
     pub(super) touched: bool,
@@ -38,7 +38,7 @@ impl Line {
     }
 
     /// Once the client has said something, its certificate is known.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     pub(super) fn certify(&mut self) {
         if !std::mem::take(&mut self.is_unknown) {
             return;

@@ -25,7 +25,7 @@ use mio::{Interest, event::Event as Readiness, net::TcpStream};
 use parking_lot::Mutex;
 
 use self::sockets::Port;
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 use crate::tls::Renewal;
 use crate::{
     client::{Client, Gateway, GatewayAnswer, GatewayEvent, GatewayRequest},
@@ -62,7 +62,7 @@ use crate::{
 pub struct Listener {
     /// One at least.
     addresses: Vec<SocketAddr>,
-    #[cfg_attr(not(feature = "tls"), expect(dead_code, reason = "there are none"))]
+    #[cfg_attr(not(feature = "tls-no-provider"), expect(dead_code, reason = "there are none"))]
     secure: Vec<SocketAddr>,
     stopping: Arc<AtomicBool>,
     bell: Bell,
@@ -102,7 +102,7 @@ impl Listener {
     ) -> io::Result<Self> {
         let port = |is_secure| move |socket| Port { socket, is_secure };
         let mut ports: Vec<Port> = sockets::bind(addresses)?.into_iter().map(port(false)).collect();
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "tls-no-provider")]
         if let Some(secure) = &options.secure {
             ports.extend(sockets::bind(&secure.addresses)?.into_iter().map(port(true)));
         }
@@ -146,7 +146,7 @@ impl Listener {
     }
 
     /// Where clients speak TLS: see [`ListenerOptions::secure`].
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     pub fn secure_addrs(&self) -> &[SocketAddr] {
         &self.secure
     }
@@ -188,7 +188,7 @@ struct Server {
     ports: Vec<Port>,
     address: SocketAddr,
     secure_port: Option<u16>,
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     renewal: Option<Renewal>,
     client: Client,
     gateway: Gateway,
@@ -236,7 +236,7 @@ impl Server {
     ) -> Self {
         let shared = Arc::new(options.connection.clone());
         let waker = place.bell().waker();
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "tls-no-provider")]
         let renewal = options.secure.as_ref().map(|it| {
             // The transport of the member tells its log.
             Renewal::new(it.certificates.clone(), it.logger.clone())
@@ -245,7 +245,7 @@ impl Server {
             ports,
             address,
             secure_port,
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "tls-no-provider")]
             renewal,
             client: client.clone(),
             gateway: gateway(client, place.bell()),
@@ -296,7 +296,10 @@ impl Server {
         }
     }
 
-    #[cfg_attr(not(feature = "tls"), expect(unused_variables, reason = "no port is secure"))]
+    #[cfg_attr(
+        not(feature = "tls-no-provider"),
+        expect(unused_variables, reason = "no port is secure")
+    )]
     fn welcome(&mut self, (socket, is_secure): (TcpStream, bool), peer: SocketAddr, now: Duration) {
         // As ZooKeeper has it, an address of the old kind stays one on a socket of both.
         let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
@@ -315,7 +318,7 @@ impl Server {
         if stream.register(&self.place, number).and_then(|()| stream.hurry()).is_err() {
             return;
         }
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "tls-no-provider")]
         if let Some(secure) = self.options.secure.as_ref().filter(|_| is_secure) {
             let Ok(session) = secure.certificates.accept(secure.takes_anybody) else {
                 return;
@@ -333,7 +336,7 @@ impl Server {
             peer,
             since_ms: self.clock.now().wall_ms,
             traffic: Traffic::default(),
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "tls-no-provider")]
             is_unknown: is_secure,
             touched: false,
             lingers: None,
@@ -389,7 +392,7 @@ impl Server {
     fn tick(&mut self, now: Duration) {
         self.next_tick = now.saturating_add(TICK);
         self.system_znodes.tick(now);
-        #[cfg(feature = "tls")]
+        #[cfg(feature = "tls-no-provider")]
         if let Some(renewal) = &mut self.renewal {
             renewal.tick(now, self.clock.now(), self.place.bell());
         }

@@ -22,7 +22,7 @@ mod record;
 mod report;
 mod request;
 mod response;
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 mod secure;
 mod servers;
 mod slot;
@@ -37,7 +37,7 @@ pub(crate) mod samples;
 #[cfg(test)]
 mod tests;
 
-#[cfg(feature = "tls")]
+#[cfg(feature = "tls-no-provider")]
 pub use self::secure::SecurePort;
 pub use self::{
     code::{ErrorCode, EventType, OpCode, WatcherType},

@@ -69,7 +69,7 @@ pub struct ListenerOptions {
     /// not here are told as their own listeners know them. Default: empty.
     pub servers: BTreeMap<NodeId, ServerAddress>,
     /// A port of its own for clients that speak TLS. Default: none.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "tls-no-provider")]
     pub secure: Option<crate::zookeeper::SecurePort>,
     /// Where the member keeps its data, for the word `conf`. Default: none.
     pub data_dir: Option<PathBuf>,
@@ -111,7 +111,7 @@ impl Default for ListenerOptions {
             drain_max: Duration::from_secs(1),
             words: Word::ALL.iter().copied().collect(),
             servers: BTreeMap::new(),
-            #[cfg(feature = "tls")]
+            #[cfg(feature = "tls-no-provider")]
             secure: None,
             data_dir: None,
         }

@@ -13,8 +13,10 @@
 //! the last argument it gives up its place for good.
 //!
 //! `SECRET_FILE` in the environment names a file with the cluster's secret, and `PROBES` an address
-//! where the instance tells how it is (docs/deploying.md).
+//! where the instance tells how it is (docs/deploying.md). The module `credentials` lists the
+//! variables for further secrets and for the superuser.
 
+mod credentials;
 mod probes;
 
 use std::{env, error::Error, process::ExitCode, sync::Arc, time::Duration};
@@ -23,7 +25,6 @@ use quorate::{
     Member,
     client::Error as Refused,
     service::{Service, Term},
-    tcp::ClusterSecret,
 };
 use tokio::{
     select,
@@ -51,9 +52,7 @@ async fn run() -> Result<(), Box<dyn Error>> {
     if rest.first().is_some_and(|it| it == "leave") {
         builder = builder.leave_on_stop(Duration::from_secs(30));
     }
-    if let Ok(file) = env::var("SECRET_FILE") {
-        builder = builder.secret(ClusterSecret::from_file(file)?);
-    }
+    builder = credentials::configure(builder)?;
     let member = Arc::new(builder.start()?);
     if let Ok(address) = env::var("PROBES") {
         probes::serve(&address, &member)?;

@@ -16,6 +16,7 @@ use std::{
 struct World {
     data: tempfile::TempDir,
     founders: String,
+    environment: Vec<(&'static str, PathBuf)>,
     running: BTreeMap<usize, Child>,
     lines: Receiver<(usize, String)>,
     sender: Sender<(usize, String)>,
@@ -25,10 +26,25 @@ struct World {
 }
 
 impl World {
+    fn new(founders: &[String]) -> Self {
+        let (sender, lines) = channel();
+        Self {
+            data: tempfile::tempdir().expect("a directory"),
+            founders: founders.join(","),
+            environment: Vec::new(),
+            running: BTreeMap::new(),
+            lines,
+            sender,
+            count: 0,
+            counts: 0,
+        }
+    }
+
     fn start(&mut self, instance: usize, dir: &str, listen: &str, leaves: bool) {
         let mut command = Command::new(env!("CARGO_BIN_EXE_service"));
         command.args([listen, &self.dir(dir).display().to_string(), &self.founders]);
         command.args(leaves.then_some("leave")).stdout(Stdio::piped());
+        command.envs(self.environment.iter().cloned());
         let mut child = command.spawn().expect("it starts");
         let lines = BufReader::new(child.stdout.take().expect("piped")).lines();
         let sender = self.sender.clone();
@@ -92,16 +108,7 @@ impl Drop for World {
 fn one_instance_works_at_a_time_whatever_befalls_them() {
     let held = [(); 6].map(|()| TcpListener::bind("127.0.0.1:0").expect("a free port"));
     let at = held.map(|it| it.local_addr().expect("bound").to_string());
-    let (sender, lines) = channel();
-    let mut world = World {
-        data: tempfile::tempdir().expect("a directory"),
-        founders: at[..3].join(","),
-        running: BTreeMap::new(),
-        lines,
-        sender,
-        count: 0,
-        counts: 0,
-    };
+    let mut world = World::new(&at[..3]);
     (0..3).for_each(|it| world.start(it, &it.to_string(), &at[it], false));
     let leader = world.until("3 instances live", 5);
     world.end(leader, "-KILL");
@@ -135,4 +142,25 @@ fn one_instance_works_at_a_time_whatever_befalls_them() {
     }
     world.until("3 instances live", 5);
     assert!(world.count > last);
+}
+
+#[test]
+fn the_superuser_takes_a_backup_with_the_client_secret() {
+    let held = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let at = held.map(|it| it.local_addr().unwrap().to_string());
+    let mut world = World::new(&at);
+    for name in ["SECRET_FILE", "CLIENT_SECRET_FILE", "ADMIN_PASSWORD_FILE"] {
+        std::fs::write(world.dir(name), format!("contents of {name}\n")).unwrap();
+        world.environment.push((name, world.dir(name)));
+    }
+    (0..3).for_each(|it| world.start(it, &it.to_string(), &at[it], false));
+    world.until("3 instances live", 1);
+    let secret = quorate::tcp::ClusterSecret::from_file(world.dir("CLIENT_SECRET_FILE")).unwrap();
+    let backup = |password| {
+        let connect = quorate::client::Client::connect(&at).secret(secret.clone());
+        connect.user("admin", password).start().unwrap().image().wait()
+    };
+    backup("contents of ADMIN_PASSWORD_FILE").unwrap();
+    let refused = backup("guessed").unwrap_err();
+    assert!(matches!(refused.op(), Some(quorate::OpError::NoAuth { .. })), "{refused:?}");
 }

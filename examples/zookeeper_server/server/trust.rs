@@ -18,6 +18,8 @@ impl Options<'_> {
         options.logger = self.log.logger.clone();
         let secret = self.values.get("--secret-file").map(ClusterSecret::from_file);
         options.secret = secret.transpose()?;
+        options.accepted_secrets = self.secrets("--accept-secret-file")?;
+        options.client_secrets = self.secrets("--client-secret-file")?;
         // Who may do everything over ZooKeeper's protocol may do so over that of the crate.
         if let Some((user, hash)) =
             self.values.get("--super-digest").and_then(|it| it.split_once(':'))
@@ -31,6 +33,12 @@ impl Options<'_> {
             options.certificates = self.certificates()?.map(name).transpose()?;
         }
         Ok(options)
+    }
+
+    /// Reads the secrets from the comma-separated files of the option `name`.
+    fn secrets(&self, name: &str) -> Result<Vec<ClusterSecret>, Failure> {
+        let files = self.values.get(name).into_iter().flat_map(|it| it.split(','));
+        Ok(files.map(|it| ClusterSecret::from_file(it.trim())).collect::<Result<_, _>>()?)
     }
 
     #[cfg(feature = "tls")]
@@ -66,9 +74,11 @@ impl Options<'_> {
 
 /// The options of this file.
 #[cfg(feature = "tls")]
-pub(crate) const USAGE: &str = " [--secret-file FILE] [--accept-unproven yes|no] \
+pub(crate) const USAGE: &str = " [--secret-file FILE] [--accept-secret-file FILE,..] \
+    [--client-secret-file FILE,..] [--accept-unproven yes|no] \
     [--certificate FILE --key FILE --authorities FILE] \
     [--secure-client HOST:PORT [--clients-without-certificate yes|no]]";
 #[cfg(not(feature = "tls"))]
-pub(crate) const USAGE: &str =
-    " [--secret-file FILE] [--accept-unproven yes|no] (certificates need the feature `tls`)";
+pub(crate) const USAGE: &str = " [--secret-file FILE] [--accept-secret-file FILE,..] \
+    [--client-secret-file FILE,..] [--accept-unproven yes|no] \
+    (certificates need the feature `tls`)";

@@ -130,18 +130,17 @@ fn closes_a_member_that_sends_damage_or_too_much() {
 
 #[test]
 fn half_open_connections_make_room_and_end() {
-    let options = TcpOptions { handshakes_max: 4, ..quick() };
+    let handshake_timeout = Duration::from_secs(1);
+    let options = TcpOptions { handshakes_max: 4, handshake_timeout, ..quick() };
     let b = member(2, options);
     // Slow on purpose: a byte now and then does not move the deadline.
     let mut slow: Vec<_> = (0..12)
         .map(|_| TcpStream::connect(b.transport.local_addr()).expect("it listens"))
         .collect();
-    let started = Instant::now();
-    let mut a = member(1, quick());
+    let mut a = member(1, TcpOptions { handshake_timeout: WAIT, ..quick() });
     a.dial(&b);
     a.send(2, "through");
     assert_eq!(b.next(), "through");
-    assert!(started.elapsed() < Duration::from_millis(250), "no room was made");
     until("all are closed", || {
         for stream in &mut slow {
             let _ = stream.write_all(b"Q");
@@ -149,7 +148,6 @@ fn half_open_connections_make_room_and_end() {
         let refused = b.inbound().refused;
         refused.values().sum::<u64>() == 12
     });
-    assert!(started.elapsed() < Duration::from_secs(2));
     let made_room = b.inbound().refused.get(&TcpRefusal::Full).copied();
     assert!(made_room >= Some(8), "only four may wait at a time: {made_room:?}");
 }

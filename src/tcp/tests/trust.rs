@@ -68,6 +68,67 @@ fn a_cluster_changes_over_to_a_secret_one_by_one() {
 }
 
 #[test]
+fn a_secret_is_rotated_without_accepting_strangers() {
+    let (old, new) = ("0123456789abcdef", "0123456789abcdeg");
+    let both = |own, accepted| {
+        let accepted_secrets = vec![ClusterSecret::new(accepted).unwrap()];
+        TcpOptions { accepted_secrets, ..secret(own) }
+    };
+    let steps = [secret(old), both(old, new), both(new, old), secret(new)];
+    for pair in steps.windows(2) {
+        assert_talk("consecutive steps", pair[0].clone(), pair[1].clone());
+    }
+    for stranger in [quick(), secret("0123456789abcdeh")] {
+        assert_refused(stranger, both(old, new), Some(TcpRefusal::Unproven));
+    }
+    assert_refused(secret(old), secret(new), Some(TcpRefusal::Unproven));
+}
+
+#[test]
+fn a_client_secret_admits_clients_but_neither_members_nor_discovery_requests() {
+    let [own, accepted, first, second, wrong] =
+        [1, 2, 3, 4, 5].map(|it| ClusterSecret::new([it; 16]).unwrap());
+    let options = TcpOptions {
+        secret: Some(own.clone()),
+        accepted_secrets: vec![accepted.clone()],
+        client_secrets: vec![first.clone(), second.clone()],
+        ..TcpOptions::default()
+    };
+    let b = member(2, options);
+    answer_requests(&b);
+    let verdict = |admits| if admits { Ok(()) } else { Err(TcpRefusal::Unproven) };
+    for (secret, as_client, as_member) in [
+        (own, true, true),
+        (accepted, true, true),
+        (first, true, false),
+        (second, true, false),
+        (wrong, false, false),
+    ] {
+        assert_eq!(Initiator::client(&b).finish(&secret), verdict(as_client));
+        for to in [node(2), reception::ANYBODY] {
+            assert_eq!(Initiator::start(&b, to, true).finish(&secret), verdict(as_member));
+        }
+    }
+}
+
+#[test]
+fn secrets_that_would_not_protect_the_members_are_refused() {
+    let [own, other] = [1, 2].map(|it| ClusterSecret::new([it; 16]).unwrap());
+    let check = |secret: Option<&ClusterSecret>,
+                 accepted: &[ClusterSecret],
+                 clients: &[ClusterSecret]| {
+        let (accepted_secrets, client_secrets) = (accepted.to_vec(), clients.to_vec());
+        TcpOptions { secret: secret.cloned(), accepted_secrets, client_secrets, ..quick() }.check()
+    };
+    let (owns, others) = ([own.clone()], [other]);
+    assert!(matches!(check(None, &others, &[]), Err(TcpError::NoMemberSecret)));
+    assert!(matches!(check(None, &[], &others), Err(TcpError::NoMemberSecret)));
+    assert!(matches!(check(Some(&own), &[], &owns), Err(TcpError::SharedClientSecret)));
+    assert!(matches!(check(Some(&own), &others, &others), Err(TcpError::SharedClientSecret)));
+    assert!(check(Some(&own), &owns, &others).is_ok());
+}
+
+#[test]
 fn a_port_that_strangers_reach_is_told_of_and_so_is_who_is_refused() {
     let logged = Lines::default();
     let open = TcpOptions { logger: logged.logger(), ..quick() };

@@ -53,7 +53,7 @@ impl Server {
             match line.stream.read(&mut self.buffer) {
                 Ok(0) => line.connection.hang_up(),
                 Ok(count) => {
-                    #[cfg(feature = "tls")]
+                    #[cfg(feature = "tls-no-provider")]
                     line.certify();
                     line.connection.receive(&self.buffer[..count], &mut self.watches, now);
                     // Who asks a word may say at once that there is no more.
@@ -106,14 +106,16 @@ impl Server {
             line.connection.leave();
             line.connection.take_asks(|ask| self.asks.push((id, ask)));
         }
-        if line.connection.is_finished() && !line.has_parted() {
+        // The last responses may still be in the TLS buffer. The connection's timeout applies.
+        let is_flushing = line.connection.is_finished() && line.stream.has_unsent();
+        if line.connection.is_finished() && !is_flushing && !line.has_parted() {
             line.linger(now);
         }
         let reads = self.draining.is_none() && line.connection.wants_input();
         if line.stream.is_readable() && (reads || line.lingers.is_some()) {
             line.touch(id, &mut self.touched);
         }
-        let is_over = line.connection.is_over() && line.lingers.is_none();
+        let is_over = line.connection.is_over() && !is_flushing && line.lingers.is_none();
         self.attend(id);
         if is_over {
             self.close(id);

@@ -8,7 +8,7 @@ use std::{
 
 use rustls::{ClientConnection, StreamOwned};
 
-use super::listener::{ask, connect, dial, driver, is_closed, listener, settle};
+use super::listener::{ask, connect, dial, driver, is_closed, listener, receive, send, settle};
 use crate::{
     tls::{Certificates, samples::Authority},
     zookeeper::*,
@@ -55,8 +55,8 @@ fn a_clients_certificate_is_who_it_is() {
     connect(&mut bob);
     let mut request = Vec::new();
     get.encode(5, &mut request);
-    super::listener::send(&mut bob, &request);
-    let refused = super::listener::receive(&mut bob);
+    send(&mut bob, &request);
+    let refused = receive(&mut bob);
     let (header, _) = Response::decode(Some(OpCode::GetData), &refused).expect("valid");
     assert_eq!(header.err, -102, "no rights");
     listener.stop();
@@ -87,4 +87,37 @@ fn each_port_takes_its_own_and_no_bad_certificate() {
     }
     let mut good = dial_secure(address, &Certificates::sample(&authority, &["ann"], "ann", 2040));
     assert_ne!(connect(&mut good), 0);
+}
+
+/// The size of a socket's buffers is not known, so each client asks for a little more than the
+/// last. For one of them, the last responses are in the TLS buffer when the session closes.
+#[test]
+fn responses_before_the_close_of_a_session_all_arrive() {
+    let (authority, driver) = (Authority::new(), driver());
+    let certificates = Certificates::sample(&authority, &["localhost"], "server", 2040);
+    let listener = listener(&driver, options(certificates.clone()));
+    settle(&driver);
+    let (path, data) = ("/large".parse().unwrap(), vec![7; 200_000]);
+    let created = driver.client().create(&path, data.clone(), crate::CreateMode::Persistent);
+    created.wait().unwrap();
+    let get = Request::GetData(WatchedRequest { path: "/large", watch: false });
+    let start = |reads| {
+        let mut socket = dial_secure(listener.secure_addrs()[0], &certificates);
+        connect(&mut socket);
+        for request in std::iter::repeat_n(&get, reads).chain([&Request::CloseSession]) {
+            let mut packet = Vec::new();
+            request.encode(5, &mut packet);
+            send(&mut socket, &packet);
+        }
+        (reads, socket)
+    };
+    let clients: Vec<_> = (1..=25).map(start).collect();
+    for (reads, mut socket) in clients {
+        for _ in 0..reads {
+            assert!(receive(&mut socket).len() > data.len());
+        }
+        let closed = receive(&mut socket);
+        assert_eq!(Response::decode(Some(OpCode::CloseSession), &closed).unwrap().0.err, 0);
+        assert!(is_closed(&mut socket));
+    }
 }

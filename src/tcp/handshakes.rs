@@ -1,0 +1,370 @@
+//! The listening socket, and admission control for incoming handshakes.
+//!
+//! Invariants: handshakes are bounded in number, in duration, and in the time that they take from
+//! one turn of the event loop. A handshake that is making progress is never closed for the sake of
+//! a client or an unidentified connection. `docs/design/frames.md` describes the limits.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    io::{self, Write as _},
+    net::SocketAddr,
+    time::Duration,
+};
+
+use mio::{event::Event, net::TcpListener};
+use rustix::process::{Resource, getrlimit};
+use slog::{debug, warn};
+
+use super::{
+    hello::{Hello, TcpRefusal, Welcome},
+    network::Home,
+    options::TcpOptions,
+    responder::{Rejection, Responder},
+    status::InboundStatus,
+};
+use crate::net::{Complaints, Place, Stream};
+
+/// The incoming connections that have not completed their handshake.
+#[derive(Debug)]
+pub(super) struct Handshakes {
+    listener: TcpListener,
+    /// The time of the next `accept`. The event loop reports new connections, but not that file
+    /// descriptors have become available again.
+    accepts_at: Duration,
+    /// The process's limit of open files when a connection last arrived.
+    descriptors_max: usize,
+    /// By socket number, which is also the order of age and of deadlines.
+    pending: BTreeMap<usize, Pending>,
+    /// The numbers of the pending handshakes in each [`Stage`].
+    stages: [BTreeSet<usize>; 4],
+    /// The handshakes that have had an event since their last step.
+    ready: VecDeque<usize>,
+    next_number: usize,
+    authenticated: Vec<Authenticated>,
+    complaints: Complaints,
+    /// Only the counters of accepted and refused connections are used.
+    status: InboundStatus,
+}
+
+#[derive(Debug)]
+struct Pending {
+    stream: Stream,
+    address: SocketAddr,
+    accepted_at: Duration,
+    responder: Responder,
+    hello: Option<Hello>,
+    is_ready: bool,
+}
+
+/// The progress of a handshake, which determines the limit that it counts towards.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stage {
+    /// Neither a complete hello nor the start of a TLS handshake has arrived.
+    Silent,
+    /// The TLS handshake has started, and the hello follows it.
+    #[cfg_attr(not(feature = "tls-no-provider"), expect(dead_code, reason = "there is no TLS"))]
+    Tls,
+    /// A client has sent its hello, and has yet to prove a secret.
+    Client,
+    /// The same for a member, including one that sends a discovery request.
+    Member,
+}
+
+/// A connection whose initiator is authenticated.
+#[derive(Debug)]
+pub(super) struct Authenticated {
+    pub(super) number: usize,
+    pub(super) stream: Stream,
+    pub(super) address: SocketAddr,
+    pub(super) hello: Hello,
+    /// The bytes that complete the handshake, to be sent if the connection is admitted.
+    pub(super) welcome: Vec<u8>,
+}
+
+impl Handshakes {
+    pub(super) fn new(listener: TcpListener, options: &TcpOptions) -> io::Result<Self> {
+        let this = Self {
+            listener,
+            accepts_at: Duration::ZERO,
+            descriptors_max: descriptors_max(),
+            pending: BTreeMap::new(),
+            stages: Default::default(),
+            ready: VecDeque::new(),
+            next_number: FIRST_NUMBER,
+            authenticated: Vec::new(),
+            complaints: Complaints::default(),
+            status: InboundStatus::default(),
+        };
+        // With a backlog no longer than the limit, a connection waits for about one handshake. In a
+        // longer one, every initiator could time out before its turn.
+        let backlog = i32::try_from(this.shared_max(options)).unwrap_or(i32::MAX);
+        rustix::net::listen(&this.listener, backlog.clamp(BACKLOG_MIN, BACKLOG_MAX))?;
+        Ok(this)
+    }
+
+    /// Handles an event for the listener or for a pending handshake.
+    pub(super) fn notice(&mut self, number: usize, event: &Event) {
+        if number == LISTENER {
+            self.accepts_at = Duration::ZERO;
+            self.descriptors_max = descriptors_max();
+        }
+        let Some(pending) = self.pending.get_mut(&number) else { return };
+        pending.stream.notice(event);
+        if !std::mem::replace(&mut pending.is_ready, true) {
+            match pending.stage() {
+                Stage::Member => self.ready.push_front(number),
+                _ => self.ready.push_back(number),
+            }
+        }
+    }
+
+    /// Moves the sockets to another event loop.
+    pub(super) fn move_to(&mut self, home: &Home, place: &Place) -> io::Result<()> {
+        home.place.deregister(&mut self.listener);
+        place.register(&mut self.listener, LISTENER, mio::Interest::READABLE)?;
+        self.accepts_at = Duration::ZERO;
+        for (&number, pending) in &mut self.pending {
+            pending.stream.deregister(&home.place);
+            pending.stream.register(place, number)?;
+        }
+        Ok(())
+    }
+
+    /// Advances handshakes and accepts connections for a bounded time, and returns the connections
+    /// that have been authenticated.
+    pub(super) fn turn(&mut self, home: &Home, now: Duration) -> Vec<Authenticated> {
+        loop {
+            // Started handshakes come first, so that they finish before their deadlines under load.
+            match self.ready.pop_front() {
+                Some(number) => self.step(number, home, now),
+                None if now >= self.next_accept(&home.options) => self.accept(home, now),
+                None => break,
+            }
+            if home.clock.now().saturating_sub(now) >= TURN_MAX {
+                break;
+            }
+        }
+        while let Some((oldest, _)) = self.next_deadline(&home.options).filter(|it| now >= it.1) {
+            self.close(oldest, TcpRefusal::Late.into(), home, now);
+        }
+        std::mem::take(&mut self.authenticated)
+    }
+
+    /// Counts and logs a refusal, and reports it to an initiator that speaks the protocol.
+    pub(super) fn refuse(
+        &mut self,
+        mut stream: Stream,
+        address: SocketAddr,
+        Rejection { refusal, claimed }: Rejection,
+        home: &Home,
+        now: Duration,
+    ) {
+        *self.status.refused.entry(refusal).or_default() += 1;
+        let speaks = [TcpRefusal::Version, TcpRefusal::Checksum, TcpRefusal::Clear];
+        if !claimed.is_empty() || speaks.contains(&refusal) {
+            let welcome = Welcome { from: home.id, verdict: Err(refusal) };
+            // The send buffer of a new socket has room for it, so this fails only if it is closed.
+            let _ = stream.write(&welcome.encode());
+        }
+        let logger = &home.options.logger;
+        if refusal == TcpRefusal::Late {
+            // TCP health checks connect without sending anything.
+            debug!(logger, "a connection said nothing"; "address" => %address);
+        } else if self.complaints.is_due(address.ip(), format!("{refusal} {claimed}"), now) {
+            warn!(logger, "connection refused: {}", refusal.remedy(); "address" => %address,
+                "why" => %refusal, "claimed" => claimed);
+        }
+    }
+
+    /// Returns the time at which a turn is due even without an event. It may be in the past.
+    pub(super) fn next_turn(&self, options: &TcpOptions) -> Duration {
+        if !self.ready.is_empty() {
+            return Duration::ZERO;
+        }
+        let deadline = self.next_deadline(options).map_or(Duration::MAX, |(_, it)| it);
+        deadline.min(self.next_accept(options))
+    }
+
+    pub(super) fn status(&self) -> &InboundStatus {
+        &self.status
+    }
+
+    /// Returns the limit of established clients. They must leave file descriptors for handshakes,
+    /// members and the store.
+    pub(super) fn clients_max(&self, options: &TcpOptions) -> usize {
+        options.clients_max.min(self.descriptors_max / 4 * 3)
+    }
+
+    /// Returns the limit of the handshakes that are not known to be from members.
+    fn shared_max(&self, options: &TcpOptions) -> usize {
+        options.handshakes_max.min(self.descriptors_max.div_ceil(8))
+    }
+
+    fn is_full(&self, options: &TcpOptions) -> bool {
+        self.pending.len() - self.stage(Stage::Member).len() >= self.shared_max(options)
+    }
+
+    fn stage(&self, stage: Stage) -> &BTreeSet<usize> {
+        &self.stages[stage as usize]
+    }
+
+    fn next_deadline(&self, options: &TcpOptions) -> Option<(usize, Duration)> {
+        let (&number, oldest) = self.pending.first_key_value()?;
+        Some((number, oldest.accepted_at.saturating_add(options.handshake_timeout)))
+    }
+
+    /// Returns the time from which a connection can be accepted. At the limit, new connections wait
+    /// in the backlog until a handshake ends or a silent connection can be evicted.
+    fn next_accept(&self, options: &TcpOptions) -> Duration {
+        if !self.is_full(options) {
+            return self.accepts_at;
+        }
+        let silent = self.stage(Stage::Silent).first().and_then(|it| self.pending.get(it));
+        let evicts_at = silent.map_or(Duration::MAX, |it| it.accepted_at.saturating_add(GRACE));
+        self.accepts_at.max(evicts_at)
+    }
+
+    fn accept(&mut self, home: &Home, now: Duration) {
+        let (socket, address) = match self.listener.accept() {
+            Ok(accepted) => accepted,
+            Err(error) => return self.accept_failed(&error, home, now),
+        };
+        self.status.accepted += 1;
+        if self.is_full(&home.options) {
+            self.evict_oldest(Stage::Silent, home, now);
+        }
+        let number = self.next_number;
+        self.next_number += 1;
+        let mut stream = Stream::new(socket);
+        if let Err(error) = stream.register(&home.place, number).and_then(|()| stream.hurry()) {
+            return self.accept_failed(&error, home, now);
+        }
+        let responder = Responder::default();
+        let pending =
+            Pending { stream, address, accepted_at: now, responder, hello: None, is_ready: true };
+        self.insert(number, pending);
+        self.ready.push_back(number);
+    }
+
+    fn accept_failed(&mut self, error: &io::Error, home: &Home, now: Duration) {
+        match error.kind() {
+            io::ErrorKind::WouldBlock => self.accepts_at = Duration::MAX,
+            // These do not affect the next connection in the backlog.
+            io::ErrorKind::ConnectionAborted | io::ErrorKind::Interrupted => {}
+            // The process is out of file descriptors or memory, possibly only for a moment.
+            _ => {
+                let count = &mut self.status.accept_failures;
+                *count += 1;
+                if count.is_power_of_two() {
+                    warn!(home.options.logger, "connections of peers cannot be accepted: see the \
+                        limit of open files"; "why" => %error, "count" => *count);
+                }
+                self.accepts_at = now.saturating_add(ACCEPT_PAUSE);
+            }
+        }
+    }
+
+    fn step(&mut self, number: usize, home: &Home, now: Duration) {
+        let Some(mut pending) = self.remove(number) else { return };
+        pending.is_ready = false;
+        match self.advance(&mut pending, home, now) {
+            Ok(None) => self.insert(number, pending),
+            Ok(Some((hello, welcome))) => {
+                let Pending { stream, address, .. } = pending;
+                self.authenticated.push(Authenticated { number, stream, address, hello, welcome });
+            }
+            Err(rejection) => self.refuse(pending.stream, pending.address, rejection, home, now),
+        }
+    }
+
+    /// Processes the bytes that have arrived. Returns the hello and the welcome on completion.
+    fn advance(
+        &mut self,
+        pending: &mut Pending,
+        home: &Home,
+        now: Duration,
+    ) -> Result<Option<(Hello, Vec<u8>)>, Rejection> {
+        let Pending { stream, responder, .. } = pending;
+        let hello = match pending.hello {
+            Some(hello) => hello,
+            None => {
+                let Some(hello) = responder.read_hello(stream, home)? else { return Ok(None) };
+                self.admit(&hello, home, now)?;
+                *pending.hello.insert(hello)
+            }
+        };
+        let welcome = responder.authenticate(&hello, stream, home)?;
+        Ok(welcome.map(|welcome| (hello, welcome)))
+    }
+
+    /// Applies the limit for the kind of initiator that `hello` claims to be.
+    fn admit(&mut self, hello: &Hello, home: &Home, now: Duration) -> Result<(), Rejection> {
+        if hello.serves {
+            if self.stage(Stage::Member).len() >= MEMBER_HANDSHAKES_MAX {
+                self.evict_oldest(Stage::Member, home, now);
+            }
+        } else if self.stage(Stage::Client).len() >= self.shared_max(&home.options).div_ceil(2) {
+            // The other half stays available for reading hellos, which may be from members.
+            return Err(Rejection::of(hello, TcpRefusal::Full));
+        }
+        Ok(())
+    }
+
+    fn evict_oldest(&mut self, stage: Stage, home: &Home, now: Duration) {
+        if let Some(&oldest) = self.stage(stage).first() {
+            self.close(oldest, TcpRefusal::Full.into(), home, now);
+        }
+    }
+
+    fn close(&mut self, number: usize, rejection: Rejection, home: &Home, now: Duration) {
+        if let Some(pending) = self.remove(number) {
+            self.refuse(pending.stream, pending.address, rejection, home, now);
+        }
+    }
+
+    fn insert(&mut self, number: usize, pending: Pending) {
+        self.stages[pending.stage() as usize].insert(number);
+        self.pending.insert(number, pending);
+    }
+
+    fn remove(&mut self, number: usize) -> Option<Pending> {
+        let pending = self.pending.remove(&number)?;
+        self.stages[pending.stage() as usize].remove(&number);
+        Some(pending)
+    }
+}
+
+impl Pending {
+    fn stage(&self) -> Stage {
+        match self.hello {
+            Some(hello) if hello.serves => Stage::Member,
+            Some(_) => Stage::Client,
+            #[cfg(feature = "tls-no-provider")]
+            None if self.stream.is_sealed() => Stage::Tls,
+            None => Stage::Silent,
+        }
+    }
+}
+
+/// Returns the process's current limit of open files.
+fn descriptors_max() -> usize {
+    let limit = getrlimit(Resource::Nofile).current;
+    limit.and_then(|it| usize::try_from(it).ok()).unwrap_or(usize::MAX)
+}
+
+/// The number of the listening socket. Those of peers follow, and then those of connections.
+pub(super) const LISTENER: usize = 0;
+const FIRST_NUMBER: usize = 1 << 17;
+/// The bounds of the kernel's queue of connections. The upper one limits the time that a connection
+/// waits while TLS handshakes use all of the processor.
+const BACKLOG_MIN: i32 = 128;
+const BACKLOG_MAX: i32 = 1_024;
+/// Enough for a connection and a discovery request from every member at once.
+const MEMBER_HANDSHAKES_MAX: usize = 2 * crate::config::MEMBERS_MAX;
+/// The time for which a silent connection cannot be evicted. Its first bytes usually arrive just
+/// after it is accepted.
+const GRACE: Duration = Duration::from_millis(20);
+/// The time after which a turn ends, so that a burst of handshakes does not delay heartbeats.
+const TURN_MAX: Duration = Duration::from_millis(5);
+/// The pause after `accept` has failed for lack of resources.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);

@@ -1,0 +1,139 @@
+//! The accepting side of one handshake: TLS, the hello, and the proof of a secret.
+
+use std::io::{self, Write as _};
+
+use super::{
+    dialing::fill,
+    hello::{HELLO_BYTES, Hello, TcpRefusal, Welcome},
+    network::Home,
+    secret::{CHALLENGE_BYTES, PROOF_BYTES, Said, challenge},
+};
+use crate::net::Stream;
+
+/// The state of an incoming handshake.
+#[derive(Debug, Default)]
+pub(super) struct Responder {
+    hello: Vec<u8>,
+    challenge: Option<[u8; CHALLENGE_BYTES]>,
+    proof: Vec<u8>,
+}
+
+/// The reason for which a handshake is refused.
+#[derive(Debug)]
+pub(super) struct Rejection {
+    pub(super) refusal: TcpRefusal,
+    /// The identity that the initiator claimed, or the TLS error. Empty if there is neither.
+    pub(super) claimed: String,
+}
+
+impl Responder {
+    /// Reads and checks the hello. Returns `None` until all of it has arrived.
+    pub(super) fn read_hello(
+        &mut self,
+        stream: &mut Stream,
+        home: &Home,
+    ) -> Result<Option<Hello>, Rejection> {
+        #[cfg(feature = "tls-no-provider")]
+        if let Some(certificates) = &home.options.certificates {
+            if self.hello.is_empty() && !stream.is_sealed() {
+                match stream.first_byte()? {
+                    None => return Ok(None),
+                    Some(TLS_HANDSHAKE) => {
+                        stream.secure(certificates.certificates().accept(false)?)
+                    }
+                    Some(_) if home.options.accept_unproven => {}
+                    Some(_) => return Err(TcpRefusal::Clear.into()),
+                }
+            }
+        }
+        fill(stream, &mut self.hello, HELLO_BYTES)?;
+        let Some(bytes) = self.hello.first_chunk() else { return Ok(None) };
+        let hello = Hello::decode(bytes)?;
+        let checked = hello.check(home.cluster, home.id, home.reception.is_some());
+        checked.map_err(|refusal| Rejection::of(&hello, refusal))?;
+        #[cfg(feature = "tls-no-provider")]
+        if let Some(certificates) = &home.options.certificates {
+            let shown = stream.certificate();
+            let is_member = || shown.is_some_and(|it| certificates.is_member(it));
+            if stream.is_sealed() && hello.serves && !is_member() {
+                let subject = shown.and_then(crate::tls::subject).unwrap_or_default();
+                let claimed = format!("{hello}, as {subject}");
+                return Err(Rejection { refusal: TcpRefusal::Untrusted, claimed });
+            }
+        }
+        Ok(Some(hello))
+    }
+
+    /// Challenges the sender of `hello` if a secret is required. Returns the encoded welcome once
+    /// the sender is authenticated.
+    pub(super) fn authenticate(
+        &mut self,
+        hello: &Hello,
+        stream: &mut Stream,
+        home: &Home,
+    ) -> Result<Option<Vec<u8>>, Rejection> {
+        let options = &home.options;
+        let welcome = Welcome { from: home.id, verdict: Ok(()) }.encode();
+        if options.secret.is_none() || (!hello.proves && options.accept_unproven) {
+            return Ok(Some(welcome.to_vec()));
+        }
+        if !hello.proves {
+            return Err(Rejection::of(hello, TcpRefusal::Unproven));
+        }
+        let challenge = match self.challenge {
+            Some(challenge) => challenge,
+            None => {
+                let challenge = challenge()?;
+                // The send buffer of a new socket has room for it.
+                stream.write_all(&challenge)?;
+                *self.challenge.insert(challenge)
+            }
+        };
+        fill(stream, &mut self.proof, PROOF_BYTES)?;
+        let (Some(&bytes), Some(&proof)) = (self.hello.first_chunk(), self.proof.first_chunk())
+        else {
+            return Ok(None);
+        };
+        let mut refusal = TcpRefusal::Unproven;
+        // The proof covers the hello, so the proof of a client cannot be reused for a member.
+        for secret in options.secrets_for(hello) {
+            match secret.check(&bytes, &challenge, &proof) {
+                Ok(()) => {
+                    let sum = secret.seal(&Said { hello: bytes, challenge, proof }, &welcome);
+                    return Ok(Some([&welcome[..], &sum].concat()));
+                }
+                Err(error) => refusal = error,
+            }
+        }
+        Err(Rejection::of(hello, refusal))
+    }
+}
+
+impl Rejection {
+    /// Refuses the sender of `hello`.
+    pub(super) fn of(hello: &Hello, refusal: TcpRefusal) -> Self {
+        Self { refusal, claimed: hello.to_string() }
+    }
+}
+
+impl From<TcpRefusal> for Rejection {
+    fn from(refusal: TcpRefusal) -> Self {
+        Self { refusal, claimed: String::new() }
+    }
+}
+
+impl From<io::Error> for Rejection {
+    fn from(error: io::Error) -> Self {
+        match error.kind() {
+            // This is how `Stream` reports TLS errors.
+            io::ErrorKind::InvalidData => {
+                Self { refusal: TcpRefusal::Untrusted, claimed: error.to_string() }
+            }
+            _ => TcpRefusal::Late.into(),
+        }
+    }
+}
+
+/// The first byte of a TLS handshake. No hello starts with it.
+#[cfg(feature = "tls-no-provider")]
+const TLS_HANDSHAKE: u8 = 0x16;

@@ -1,0 +1,76 @@
+//! Peers whose addresses change or are stale.
+
+use super::*;
+
+/// Options with which no connection times out on a busy machine.
+fn patient() -> TcpOptions {
+    TcpOptions { backoff_max: Duration::from_millis(50), ..TcpOptions::default() }
+}
+
+fn wait_for_delivery(from: &mut Member, to: &Member) {
+    until("a frame arrives", || {
+        from.send(to.id, "frame");
+        to.arrived.try_recv().is_some()
+    });
+}
+
+#[test]
+fn relocating_keeps_a_working_connection_and_applies_to_the_next_one() {
+    let (mut a, b) = (member(1, patient()), member(2, patient()));
+    a.transport.handle().relocate(node(2), b.transport.local_addr()).unwrap();
+    wait_for_delivery(&mut a, &b);
+    let moved = member(2, patient());
+    let address = moved.transport.local_addr().to_string();
+    a.transport.handle().relocate(node(2), &address).unwrap();
+    let peer = a.peer(2);
+    assert_eq!((peer.connected, peer.failures, peer.address), (true, 0, address));
+    drop(b);
+    wait_for_delivery(&mut a, &moved);
+}
+
+#[test]
+fn a_stale_address_falls_back_to_the_one_that_last_worked() {
+    let other = member(3, patient());
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    for stale in [
+        closed.to_string(),
+        silent.local_addr().unwrap().to_string(),
+        other.transport.local_addr().to_string(),
+        // The lookup fails without a DNS request, because of the NUL byte.
+        "no\0name:1".to_owned(),
+    ] {
+        let (mut a, b) = (member(1, quick()), member(2, patient()));
+        a.dial(&b);
+        wait_for_delivery(&mut a, &b);
+        a.transport.network.lock().relocate(node(2), stale).unwrap();
+        let address = b.transport.local_addr();
+        drop(b);
+        until("the fallback has failed too", || a.peer(2).failures >= 2);
+        let b = member_at(2, address, patient());
+        wait_for_delivery(&mut a, &b);
+    }
+}
+
+#[test]
+fn connecting_to_another_address_forgets_the_old_one() {
+    let (mut a, b, other) = (member(1, patient()), member(2, patient()), member(3, patient()));
+    a.dial(&b);
+    wait_for_delivery(&mut a, &b);
+    a.transport.connect(node(2), other.transport.local_addr()).unwrap();
+    until("several attempts fail", || a.peer(2).failures >= 3);
+    assert_eq!(a.peer(2).connections, 1);
+}
+
+#[test]
+fn relocating_gives_up_a_dead_connection_before_the_silence_limit() {
+    let mut a = member(1, TcpOptions { silence_max: WAIT * 10, ..quick() });
+    let dead = TcpListener::bind("127.0.0.1:0").unwrap();
+    a.transport.connect(node(2), dead.local_addr().unwrap()).unwrap();
+    let (mut stream, _) = dead.accept().unwrap();
+    stream.write_all(&hello::Welcome { from: node(2), verdict: Ok(()) }.encode()).unwrap();
+    until("it is connected", || a.peer(2).connected);
+    let moved = member(2, patient());
+    a.transport.handle().relocate(node(2), moved.transport.local_addr()).unwrap();
+    wait_for_delivery(&mut a, &moved);
+}

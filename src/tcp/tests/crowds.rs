@@ -1,0 +1,73 @@
+//! Many clients that connect at once.
+
+use super::*;
+
+fn key() -> ClusterSecret {
+    ClusterSecret::new("0123456789abcdef").unwrap()
+}
+
+/// Options with which a handshake never times out during a test.
+fn patient() -> TcpOptions {
+    TcpOptions { secret: Some(key()), handshake_timeout: WAIT * 10, ..TcpOptions::default() }
+}
+
+#[test]
+fn clients_beyond_the_limit_are_refused_and_evict_no_handshake() {
+    let b = member(2, TcpOptions { handshakes_max: 8, ..patient() });
+    answer_requests(&b);
+    let start_members = || [node(2), reception::ANYBODY].map(|to| Initiator::start(&b, to, true));
+    let mut early = start_members();
+    assert!(early.iter().all(Initiator::is_challenged));
+    let mut clients = Vec::new();
+    for at in 0..100 {
+        let client = Initiator::client(&b);
+        assert_eq!(client.is_challenged(), at < 4, "half of the limit is for clients");
+        clients.push(client);
+    }
+    for initiator in early.iter_mut().chain(&mut start_members()) {
+        assert_eq!(initiator.finish(&key()), Ok(()));
+    }
+    for (at, client) in clients.iter_mut().enumerate() {
+        assert_eq!(client.finish(&key()), if at < 4 { Ok(()) } else { Err(TcpRefusal::Full) });
+    }
+    assert_eq!(Initiator::client(&b).finish(&key()), Ok(()));
+}
+
+#[test]
+fn the_client_limit_holds_within_a_burst_and_does_not_apply_to_members() {
+    let b = member(2, TcpOptions { clients_max: 3, ..patient() });
+    let mut clients: Vec<_> = (0..10).map(|_| Initiator::client(&b)).collect();
+    let served = clients.iter_mut().map(|it| it.finish(&key())).filter(Result::is_ok).count();
+    assert_eq!(served, 3);
+    assert_eq!(Initiator::start(&b, node(2), true).finish(&key()), Ok(()));
+}
+
+#[cfg(feature = "tls")]
+#[test]
+fn tls_handshakes_beyond_the_limit_wait_and_evict_none() {
+    use crate::tls::{Certificates, MemberCertificates, samples::Authority};
+
+    let own = Certificates::sample(&Authority::new(), &["member.tests"], "one", 2040);
+    let certificates = Some(MemberCertificates::new(own.clone(), "tests").unwrap());
+    let b = member(2, TcpOptions { certificates, secret: None, handshakes_max: 2, ..patient() });
+    let start = |address: SocketAddr, id| {
+        let mut socket = TcpStream::connect(address).unwrap();
+        socket.set_read_timeout(Some(WAIT)).unwrap();
+        let mut session = own.connect("member.tests".try_into().unwrap()).unwrap();
+        session.write_tls(&mut socket).unwrap();
+        (node(id), rustls::StreamOwned::new(session, socket))
+    };
+    // Holding the lock keeps the member from seeing a connection before its first bytes.
+    let network = b.transport.network.lock();
+    let address = network.local_addr();
+    let started: Vec<_> = (10..20).map(|id| start(address, id)).collect();
+    drop(network);
+    for (from, mut stream) in started {
+        let (cluster, to) = (cluster(), node(2));
+        let hello = hello::Hello { cluster, from, to, hears: false, proves: false, serves: true };
+        stream.write_all(&hello.encode()).unwrap();
+        let mut welcome = [0; hello::WELCOME_BYTES];
+        stream.read_exact(&mut welcome).unwrap();
+        assert_eq!(hello::Welcome::decode(&welcome).unwrap().verdict, Ok(()));
+    }
+}
