@@ -14,8 +14,10 @@
 //!
 //! `SECRET_FILE` in the environment names a file with the cluster's secret, and `PROBES` an address
 //! where the instance tells how it is (docs/deploying.md). `ADVERTISE` is the `host:port` address
-//! at which the other instances reach this one.
+//! at which the other instances reach this one. The module `credentials` lists the variables for
+//! further secrets and for the superuser.
 
+mod credentials;
 mod probes;
 
 use std::{env, error::Error, process::ExitCode, sync::Arc, time::Duration};
@@ -24,7 +26,6 @@ use quorate::{
     Member,
     client::Error as Refused,
     service::{Service, Term},
-    tcp::ClusterSecret,
 };
 use tokio::{
     select,
@@ -52,9 +53,7 @@ async fn run() -> Result<(), Box<dyn Error>> {
     if rest.first().is_some_and(|it| it == "leave") {
         builder = builder.leave_on_stop(Duration::from_secs(30));
     }
-    if let Ok(file) = env::var("SECRET_FILE") {
-        builder = builder.secret(ClusterSecret::from_file(file)?);
-    }
+    builder = credentials::configure(builder)?;
     if let Ok(address) = env::var("ADVERTISE") {
         builder = builder.advertise(address);
     }
