@@ -240,7 +240,8 @@ impl fmt::Debug for LeaseId {
 ///
 /// Zxids come from one cluster-wide counter that increases by 1 for each such transaction. Failed
 /// operations, keep-alives and clock advances do not increase it. A zxid is also the fencing token
-/// of anything that its transaction created.
+/// of anything that its transaction created. A restore or rescue advances the counter by about
+/// 2^51, so store zxids as 64-bit integers, never as floating-point numbers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Zxid(u64);
 
@@ -291,6 +292,9 @@ impl Lineage {
     /// The lineage of a member that has not yet applied any entry from a leader.
     pub const NONE: Self = Self([0; 16]);
 
+    /// The number of predecessors that a cluster remembers.
+    pub(crate) const PREDECESSORS_MAX: usize = 64;
+
     /// Creates a lineage from its bytes.
     pub const fn from_bytes(bytes: [u8; 16]) -> Self {
         Self(bytes)
@@ -305,6 +309,20 @@ impl Lineage {
     /// random for this cluster.
     pub(crate) const fn of(first: StoreId) -> Self {
         Self(first.0)
+    }
+
+    /// Encodes a list of predecessors.
+    pub(crate) fn encode_list(lineages: &[Self]) -> Vec<u8> {
+        lineages.iter().flat_map(|lineage| lineage.0).collect()
+    }
+
+    /// Decodes a list of predecessors. Returns `None` if it is malformed or too long.
+    pub(crate) fn decode_list(bytes: &[u8]) -> Option<Vec<Self>> {
+        if bytes.len() > Self::PREDECESSORS_MAX * 16 {
+            return None;
+        }
+        let decode = |bytes: &[u8]| bytes.try_into().ok().map(Self).filter(|&it| it != Self::NONE);
+        bytes.chunks(16).map(decode).collect()
     }
 }
 

@@ -63,6 +63,7 @@ mutants! {
     FoundsAgain, "founds-again", "membership", "who belonged to a cluster may found another one";
     MajorityUnchecked, "majority-unchecked", "membership", "a change may leave no majority";
     LaggingCounted, "lagging-counted", "membership", "voters that lag count for that majority";
+    RestoredServesAlone, "restored-serves-alone", "membership", "a restored store awaits no voters";
     // The state machine.
     EntryAppliedTwice, "entry-applied-twice", "run-loop", "the entry after a snapshot counts twice";
     OwnClock, "own-clock", "sessions", "deadlines pass by the clock of each member";
@@ -117,6 +118,7 @@ mutants! {
     RightsOfToday, "rights-of-today", "watches", "an event asks only for today's rights";
     WatchHurries, "watch-hurries", "watches", "a watch does not wait for where it goes on";
     TransferNotResumed, "transfer-not-resumed", "snapshots", "a chunk that is lost stays lost";
+    RestoreRepeatsTokens, "restore-repeats-tokens", "snapshots", "a restore ignores the wall clock";
     // Clients outside the cluster.
     SecretKept, "secret-kept", "remote", "a repeated opening has the secret of the last attempt";
     LimitsFirst, "limits-first", "remote", "a full disk refuses what was answered elsewhere";

@@ -22,7 +22,7 @@ pub struct EntryRecord {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CommandRecord {
-    #[prost(oneof = "command_record::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
+    #[prost(oneof = "command_record::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
     pub kind: ::core::option::Option<command_record::Kind>,
 }
 /// Nested message and enum types in `CommandRecord`.
@@ -53,6 +53,9 @@ pub mod command_record {
         RaiseRelease(super::RaiseRelease),
         #[prost(message, tag = "12")]
         SetLimits(super::SetLimits),
+        /// Since release 0.3.
+        #[prost(message, tag = "13")]
+        AwaitVoters(super::AwaitVoters),
     }
 }
 /// A transaction of a session, exactly once and in sequence.
@@ -485,6 +488,13 @@ pub struct SetLimits {
     #[prost(message, optional, tag = "2")]
     pub limits: ::core::option::Option<ParametersRecord>,
 }
+/// Sets the number of voters that a restored cluster needs before it serves clients.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AwaitVoters {
+    /// 0 puts the cluster into service.
+    #[prost(uint32, tag = "1")]
+    pub count: u32,
+}
 /// Records the store id of a member whose store is not known yet.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PinStore {
@@ -742,6 +752,12 @@ pub struct SnapshotHead {
     /// The least strict that each limit was, if any was changed: what the state may hold.
     #[prost(message, optional, tag = "13")]
     pub widest: ::core::option::Option<ParametersRecord>,
+    /// Since release 0.3. The lineages that this one continues, newest first; 16 bytes each.
+    #[prost(bytes = "bytes", tag = "14")]
+    pub predecessors: ::prost::bytes::Bytes,
+    /// Since release 0.3. Present until a restored cluster is in service; 0 if no count is set.
+    #[prost(uint32, optional, tag = "15")]
+    pub awaited_voters: ::core::option::Option<u32>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ParametersRecord {
@@ -1275,6 +1291,22 @@ pub struct TransferAsk {
     #[prost(uint64, tag = "3")]
     pub number: u64,
 }
+/// Since release 0.3. Tells a configured peer, member or not, which history the sender has.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerProbe {
+    /// All zeros if the sender has no history.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub lineage: ::prost::bytes::Bytes,
+    /// Whether this is the response to a probe.
+    #[prost(bool, tag = "2")]
+    pub is_response: bool,
+    /// Whether the sender's cluster began with a backup.
+    #[prost(bool, tag = "3")]
+    pub is_restored: bool,
+    /// Whether the sender is empty and waits to be added to a cluster.
+    #[prost(bool, tag = "4")]
+    pub is_joining: bool,
+}
 /// Who asks, or answers.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IntroductionRecord {
@@ -1799,6 +1831,13 @@ pub struct StatusRecord {
     pub held_back_by: ::prost::alloc::vec::Vec<u64>,
     #[prost(message, repeated, tag = "39")]
     pub peers: ::prost::alloc::vec::Vec<PeerRecord>,
+    /// 16 bytes each.
+    #[prost(bytes = "bytes", tag = "40")]
+    pub predecessors: ::prost::bytes::Bytes,
+    #[prost(uint64, repeated, tag = "41")]
+    pub configured: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "42")]
+    pub applicants: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerRecord {
@@ -1873,4 +1912,13 @@ pub struct MemberState {
     /// Where the other members are, as far as this one knows: one a line.
     #[prost(bytes = "bytes", tag = "5")]
     pub addresses: ::prost::bytes::Bytes,
+    /// Since release 0.3. The id of the cluster, 16 bytes.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub cluster: ::prost::bytes::Bytes,
+    /// Since release 0.3. As in SnapshotHead.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub predecessors: ::prost::bytes::Bytes,
+    /// Since release 0.3. The reason why the member refuses clients; empty if it does not.
+    #[prost(bytes = "bytes", tag = "8")]
+    pub refusal: ::prost::bytes::Bytes,
 }

@@ -19,7 +19,8 @@ impl Release {
     /// Adds long paths, long transactions and changeable limits.
     pub(crate) const V0_2: Self = Self { major: 0, minor: 2 };
 
-    /// Adds [`Op::Put`](crate::Op::Put) and [`Op::DeleteIfPresent`](crate::Op::DeleteIfPresent).
+    /// Adds [`Op::Put`](crate::Op::Put), [`Op::DeleteIfPresent`](crate::Op::DeleteIfPresent) and
+    /// the ancestry of a restored cluster.
     pub(crate) const V0_3: Self = Self { major: 0, minor: 3 };
 
     /// The release of this build. A rule must name the release that introduced it, never this one.

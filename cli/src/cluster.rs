@@ -26,7 +26,7 @@ pub(crate) struct Cluster {
     /// The authorities
     #[arg(long, global = true, value_name = "FILE", env = "QUORATE_AUTHORITIES")]
     authorities: Option<PathBuf>,
-    /// The name of the cluster, which its members' certificates have
+    /// The name of the cluster; members of other clusters are rejected
     #[arg(long, global = true, value_name = "NAME", env = "QUORATE_CLUSTER")]
     cluster: Option<String>,
     /// A user, as lists of rights know them; goes with the next one
@@ -50,6 +50,10 @@ impl Cluster {
         let mut connect = Client::connect(addresses);
         if let Some(file) = &self.secret_file {
             connect = connect.secret(ClusterSecret::from_file(file).map_err(Ended::usage)?);
+        }
+        // With certificates, the TLS handshake checks the name, for members of any release.
+        if let Some(name) = self.cluster.as_ref().filter(|_| self.certificate.is_none()) {
+            connect = connect.cluster(name);
         }
         if let Some(user) = &self.user {
             let file = self.need("--user", "--password-file", self.password_file.as_deref())?;

@@ -19,6 +19,7 @@ impl Status {
         let status = cluster.client()?.status().wait()?;
         let troubles = troubles(&status);
         let voters = status.members.values().filter(|it| it.voter).count();
+        let predecessors: Vec<_> = status.predecessors.iter().map(ToString::to_string).collect();
         if cluster.json {
             let line = json!({
                 "member": status.id.as_u64(),
@@ -27,6 +28,9 @@ impl Status {
                 "term": status.term,
                 "applied": status.applied,
                 "zxid": status.zxid.as_u64(),
+                "lineage": status.lineage.to_string(),
+                "predecessors": predecessors,
+                "configured": status.configured.iter().map(|it| it.as_u64()).collect::<Vec<_>>(),
                 "release": status.release.to_string(),
                 "members": status.members.len(),
                 "voters": voters,
@@ -44,12 +48,17 @@ impl Status {
             Some(leader) => format!("member {leader}, in term {}", status.term),
             None => "none is known".to_owned(),
         };
+        let lineage = match predecessors.first() {
+            Some(parent) => format!("{}, restored from {parent}", status.lineage),
+            None => status.lineage.to_string(),
+        };
         let disk = status.disk;
         for (name, value) in [
             ("asked", format!("member {}", status.id)),
             ("leader", leader),
             ("members", format!("{}, of which {voters} vote", status.members.len())),
             ("release", status.release.to_string()),
+            ("lineage", lineage),
             ("transaction", status.zxid.to_string()),
             ("znodes", format!("{}, {} bytes", status.znodes, status.tree_bytes)),
             ("sessions", status.sessions.to_string()),
@@ -113,6 +122,19 @@ fn troubles(status: &node::Status) -> Vec<String> {
     });
     troubles
         .extend(silent.map(|(id, it)| format!("member {id} does not answer at {}", it.address)));
+    let voters = status.members.iter().filter(|(_, member)| member.voter);
+    let voters: BTreeSet<NodeId> = voters.map(|(&id, _)| id).collect();
+    if status.belongs && !status.configured.is_empty() && status.configured != voters {
+        let (voters, configured) = (list(&voters), list(&status.configured));
+        troubles.push(format!(
+            "the voters ({voters}) differ from the configured ones ({configured}): correct the \
+             configuration, or change the membership"
+        ));
+    }
+    if !status.strangers.is_empty() {
+        let strangers = list(&status.strangers);
+        troubles.push(format!("these peers belong to another cluster of this name: {strangers}"));
+    }
     if !status.full_disks.is_empty() {
         troubles.push(format!("the disks of these members are full: {}", list(&status.full_disks)));
     }

@@ -100,6 +100,10 @@ impl Restore {
         }
         read?;
         eprintln!("{} is the first member of the new cluster `{}`", self.data.display(), self.name);
+        eprintln!(
+            "start the other members with empty data directories, and do not restore the backup \
+             there: the cluster accepts writes once a majority of its voters has joined"
+        );
         Ok(())
     }
 }

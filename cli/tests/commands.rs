@@ -282,6 +282,97 @@ fn a_backup_begins_a_new_cluster_and_a_store_is_read_without_a_change() {
     assert_eq!(server.run(&["inspect", &damaged]).status.code(), Some(1), "it is damaged");
 }
 
+/// Three servers with the same `--peers`, whose data directories are `1`, `2` and `3`.
+struct Ensemble {
+    folder: TempDir,
+    peers: [String; 3],
+    processes: Vec<Child>,
+}
+
+impl Ensemble {
+    /// Restores a backup that has `/color` into the directories of the given servers.
+    fn restored(ids: &[&str]) -> Self {
+        let old = Server::start();
+        old.say(&["set", "/color", "blue"]);
+        let (backup, password) = (old.path("backup"), old.path("password"));
+        old.say(&["--user", "super", "--password-file", &password, "backup", &backup]);
+        let folder = tempfile::tempdir().expect("a folder");
+        for id in ids {
+            let data = folder.path().join(id).display().to_string();
+            old.say(&["restore", &backup, "--id", id, "--data", &data]);
+        }
+        let peers = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
+        Self { folder, peers, processes: Vec::new() }
+    }
+
+    fn start(&mut self, id: usize) {
+        let [one, two, three] = &self.peers;
+        let process = quorate()
+            .args(["serve", "--id", &id.to_string(), "--client", "127.0.0.1:0"])
+            .args(["--peer", &self.peers[id - 1], "--peers", &format!("1={one},2={two},3={three}")])
+            .arg("--data")
+            .arg(self.folder.path().join(id.to_string()))
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn();
+        self.processes.push(process.expect("it starts"));
+    }
+
+    fn stop(&mut self) {
+        for mut process in self.processes.drain(..) {
+            let _ = process.kill();
+            let _ = process.wait();
+        }
+    }
+
+    /// Repeats a command at one server until its output contains `expected`.
+    fn wait_for(&self, id: usize, arguments: &[&str], expected: &str) {
+        let until = Instant::now() + Duration::from_secs(60);
+        loop {
+            let output =
+                quorate().args(["--connect", &self.peers[id - 1]]).args(arguments).output();
+            let output = output.expect("it runs");
+            if output.status.success() && String::from_utf8_lossy(&output.stdout).contains(expected)
+            {
+                return;
+            }
+            assert!(Instant::now() < until, "{arguments:?} at {id}: {output:?}");
+            thread::sleep(Duration::from_millis(100));
+        }
+    }
+}
+
+impl Drop for Ensemble {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+#[test]
+fn empty_servers_join_the_one_with_the_restored_backup() {
+    let mut ensemble = Ensemble::restored(&["1"]);
+    ensemble.start(1);
+    ensemble.wait_for(1, &["status"], "accepts no writes until it has 2 voters");
+    ensemble.wait_for(1, &["status"], "the voters (1) differ from the configured ones (1, 2, 3)");
+    [2, 3].into_iter().for_each(|id| ensemble.start(id));
+    ensemble.wait_for(3, &["status"], "3, of which 3 vote");
+    ensemble.stop();
+
+    [2, 3].into_iter().for_each(|id| ensemble.start(id));
+    ensemble.wait_for(3, &["--cluster", "zookeeper", "get", "/color"], "blue");
+    ensemble.wait_for(2, &["set", "/color", "red"], "");
+}
+
+#[test]
+fn servers_that_each_restored_the_backup_report_the_conflict() {
+    let mut ensemble = Ensemble::restored(&["1", "2"]);
+    [1, 2].into_iter().for_each(|id| ensemble.start(id));
+    for (id, other) in [(1, 1), (2, 0)] {
+        let conflict = format!("{} has the same cluster name", ensemble.peers[other]);
+        ensemble.wait_for(id, &["status"], &conflict);
+    }
+}
+
 #[test]
 fn the_last_instance_of_three_goes_on_after_a_rescue() {
     let folder = tempfile::tempdir().expect("a folder");

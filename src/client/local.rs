@@ -19,6 +19,9 @@ pub(crate) enum LocalCall {
     /// Ends this member, whose cluster has a successor.
     #[cfg(feature = "tcp")]
     Succeed(NodeId, Promise<()>),
+    /// Sets or clears a conflict with a peer.
+    #[cfg(feature = "tcp")]
+    SetConflict(Option<crate::node::Conflict>),
 }
 
 impl LocalCall {
@@ -40,6 +43,8 @@ impl LocalCall {
                 node.succeeded(id);
                 promise.fill(Ok(()));
             }
+            #[cfg(feature = "tcp")]
+            Self::SetConflict(conflict) => node.set_conflict(conflict),
         }
     }
 
@@ -52,6 +57,8 @@ impl LocalCall {
             Self::TransferLeader(_, promise) => promise.fill(Err(error)),
             #[cfg(feature = "tcp")]
             Self::Succeed(_, promise) => promise.fill(Err(error)),
+            #[cfg(feature = "tcp")]
+            Self::SetConflict(_) => {}
         }
     }
 }

@@ -366,6 +366,15 @@ impl Client {
         self.ask(|promise| Call::Local(LocalCall::Succeed(id, promise)))
     }
 
+    /// Sets or clears a conflict with a peer. While one is set and the node is the only voter, it
+    /// refuses clients.
+    ///
+    /// The setting belongs to the current node. A node that replaces it starts without one.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn set_conflict(&self, conflict: Option<crate::node::Conflict>) {
+        self.call(Call::Local(LocalCall::SetConflict(conflict)));
+    }
+
     /// The clock by which sessions and guards are measured: it goes on while the machine sleeps,
     /// where the platform can tell.
     pub fn now(&self) -> Duration {

@@ -106,6 +106,11 @@ pub(crate) enum Command {
         origin: Option<Origin>,
         release: Release,
     },
+    /// Sets the number of voters that a restored cluster needs before it serves clients. 0 puts it
+    /// into service.
+    AwaitVoters {
+        count: u32,
+    },
     /// The members compare their states after an earlier entry (docs/design/divergence.md,
     /// "Comparing").
     CompareStates {
@@ -286,6 +291,7 @@ impl Command {
                 let (index, version, digest) = (*index, *version, *digest);
                 Kind::CompareStates(proto::CompareStates { index, version, digest })
             }
+            Self::AwaitVoters { count } => Kind::AwaitVoters(proto::AwaitVoters { count: *count }),
             Self::SetLimits { origin, limits } => Kind::SetLimits(proto::SetLimits {
                 origin: Some(origin_to_record(origin)),
                 limits: Some(limits.to_record()),
@@ -345,6 +351,7 @@ impl Command {
                 let proto::CompareStates { index, version, digest } = record;
                 Self::CompareStates { index, version, digest }
             }
+            Kind::AwaitVoters(record) => Self::AwaitVoters { count: record.count },
             Kind::SetLimits(record) => Self::SetLimits {
                 origin: origin(record.origin)?,
                 limits: record

@@ -43,6 +43,12 @@ pub struct Config {
     pub(crate) founders: Option<BTreeSet<NodeId>>,
     /// The backup to bootstrap from, instead of an empty state.
     pub(crate) backup: Option<Backup>,
+    /// Whether `backup` is the state of a rescued member.
+    pub(crate) is_rescue: bool,
+    /// The number of voters that the deployment is configured with, or 0 if it is unknown.
+    pub(crate) configured_voters: usize,
+    /// The members that the deployment is configured with. Empty if they are unknown.
+    pub(crate) configured_members: BTreeSet<NodeId>,
     pub(crate) tick_interval: Duration,
     pub(crate) heartbeat_ticks: u32,
     pub(crate) election_ticks: u32,
@@ -96,7 +102,8 @@ impl Config {
     /// any cluster. In addition to the requirements of [`founding`](Self::founding), all founders
     /// must have the same backup, the intervals stored in the backup, and an empty data directory.
     /// The limits stored in the backup apply to the new cluster. Once restored, a data directory
-    /// can be reopened with the same backup, or without one (using `founding`).
+    /// can be reopened with the same backup, or without one (using `founding`). The new cluster
+    /// starts under the rules of release 0.3, so members of earlier releases cannot be part of it.
     ///
     /// The new cluster ignores members of the old one. Even so, give it a different cluster id, and
     /// stop all remaining members of the old cluster first, or clients may write to both.
@@ -104,9 +111,12 @@ impl Config {
     /// Changes made after the backup was taken are lost. In the restored cluster:
     ///
     /// - The old sessions and leases have ended, and their ephemeral znodes are deleted.
-    /// - Zxids, session ids and lease ids continue 2^40 higher, so fencing tokens keep increasing.
+    /// - Zxids, session ids and lease ids continue 2^40 higher. The first leader also adds its wall
+    ///   clock in microseconds to the zxid, so fencing tokens keep increasing even if the same
+    ///   backup was restored before, provided that the clock has not gone back since then.
     /// - The history restarts in a new [`Lineage`](crate::Lineage), so resumed watches end with
-    ///   `Compacted`.
+    ///   `Compacted`. The lineage of the backup becomes a
+    ///   [predecessor](crate::node::Status::predecessors).
     /// - Znode versions continue from those in the backup. Read a znode again before making a write
     ///   that is conditional on its version.
     ///
@@ -139,7 +149,8 @@ impl Config {
 
     /// Starts configuring a member that joins a running cluster once it is added as a learner.
     ///
-    /// The intervals must match those of the founders.
+    /// The intervals must match those of the founders. The data directory must be empty, or belong
+    /// to a member that joined, or to a founder whose cluster was never bootstrapped.
     pub fn joining(cluster: ClusterId, id: NodeId) -> ConfigBuilder {
         ConfigBuilder::new(cluster, id, None)
     }
@@ -195,6 +206,9 @@ impl fmt::Debug for Config {
             .field("cluster", &self.cluster)
             .field("founders", &self.founders)
             .field("backup", &self.backup.as_ref().map(|backup| backup.crc))
+            .field("is_rescue", &self.is_rescue)
+            .field("configured_voters", &self.configured_voters)
+            .field("configured_members", &self.configured_members)
             .field("tick_interval", &self.tick_interval)
             .field("heartbeat_ticks", &self.heartbeat_ticks)
             .field("election_ticks", &self.election_ticks)
@@ -225,8 +239,11 @@ impl ConfigBuilder {
             config: Config {
                 id,
                 cluster,
+                configured_members: founders.clone().unwrap_or_default(),
                 founders,
                 backup: None,
+                is_rescue: false,
+                configured_voters: 0,
                 tick_interval: Duration::from_millis(50),
                 heartbeat_ticks: 2,
                 election_ticks: 10,
@@ -335,6 +352,41 @@ impl ConfigBuilder {
         self
     }
 
+    /// Sets the number of voters that the deployment is configured with. Default: 0 (unknown).
+    ///
+    /// A cluster that was just restored from a backup accepts no writes and no sessions until it
+    /// has a majority of `count` voters, and reports
+    /// [`Waiting::RestoredVoters`](crate::node::Waiting::RestoredVoters) meanwhile. This prevents
+    /// split brain if the backup was restored on several members, or beside a running cluster.
+    /// Membership changes and local reads are not affected.
+    ///
+    /// The leader replicates the requirement, so members that join do not need this setting. It has
+    /// no effect on a cluster that has ever met the requirement or accepted a write.
+    pub fn configured_voters(mut self, count: usize) -> Self {
+        self.config.configured_voters = count;
+        self
+    }
+
+    /// Sets the voters that the deployment is configured with. Default: the founders, or none for
+    /// a member that joins.
+    ///
+    /// This does not change the membership. The node logs any difference from the actual voters,
+    /// and probes the configured members that are not in its cluster. If one of them has a
+    /// different history, a sole voter refuses clients with
+    /// [`Waiting::Conflict`](crate::node::Waiting::Conflict). An empty list disables both checks.
+    pub fn configured_members(mut self, members: impl IntoIterator<Item = NodeId>) -> Self {
+        self.config.configured_members = members.into_iter().collect();
+        self
+    }
+
+    /// Marks a [`Config::restoring`] as a rescue, which serves clients without waiting for
+    /// [`configured_voters`](Self::configured_voters).
+    #[cfg(any(test, feature = "tcp"))]
+    pub(crate) fn rescued(mut self) -> Self {
+        self.config.is_rescue = true;
+        self
+    }
+
     /// Sets how long all members must run a newer release before the cluster activates that
     /// release's changes to the replicated state. Default: 1 h.
     ///
@@ -379,6 +431,9 @@ impl ConfigBuilder {
             }
             in_range("founding members", founders.len() as u64, 1..=MEMBERS_MAX as u64)?;
         }
+        let members_max = MEMBERS_MAX as u64;
+        in_range("configured voters", config.configured_voters as u64, 0..=members_max)?;
+        in_range("configured members", config.configured_members.len() as u64, 0..=members_max)?;
         in_range("tick interval in ms", as_millis(config.tick_interval), 1..=60_000)?;
         in_range("heartbeat ticks", config.heartbeat_ticks.into(), 1..=1_000)?;
         let election_min = u64::from(config.heartbeat_ticks) * 2;

@@ -123,7 +123,7 @@ impl Gateways {
     /// Without a leader nobody waits for a session: another member may have one to give, and who is
     /// held here loses the time that his own session has left.
     pub(super) fn tick(&mut self, endpoint: &dyn Endpoint) {
-        if endpoint.has_leader() {
+        if endpoint.has_leader() && endpoint.refusal().is_none() {
             return;
         }
         for gateway in self.open.values_mut() {

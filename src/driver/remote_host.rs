@@ -17,6 +17,7 @@ use crate::{
         dispatcher::{Dispatcher, Entropy},
         seat::Seat,
     },
+    id::ClusterId,
     node::{Image, Status},
     remote::{Link, LinkOptions, NO_VIEW, TalkFault, Told},
     request::{Inquiry, SubmitError, Ticket},
@@ -74,6 +75,11 @@ impl RemoteHost {
         self.link.log_in(user, password);
     }
 
+    /// Accepts only a member of this cluster at first contact.
+    pub(crate) fn expect_cluster(&mut self, cluster: ClusterId) {
+        self.link.expect_cluster(cluster);
+    }
+
     /// A connection to a member stands.
     pub(crate) fn connected(&mut self) {
         self.link.connected();
@@ -96,7 +102,7 @@ impl RemoteHost {
     }
 
     /// Why another member is to be asked, if one is.
-    pub(crate) fn leaves(&self) -> Option<&'static str> {
+    pub(crate) fn leaves(&self) -> Option<&str> {
         self.link.leaves()
     }
 

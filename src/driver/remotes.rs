@@ -113,7 +113,7 @@ impl Remotes {
 
     /// Without a leader nothing takes effect here, and another member may know one.
     pub(super) fn tick(&mut self, endpoint: &dyn Endpoint, now: Duration) {
-        if endpoint.has_leader() {
+        if endpoint.has_leader() && endpoint.refusal().is_none() {
             self.led_at = now;
         } else if now.saturating_sub(self.led_at) >= LEADERLESS_MAX {
             self.led_at = now;
@@ -435,12 +435,17 @@ fn found_at(zxid: Zxid, found: ReadOutcome) -> Telling {
 }
 
 fn state(endpoint: &dyn Endpoint) -> Telling {
+    let refusal = endpoint.refusal();
     Telling::State(MemberState {
         zxid: endpoint.zxid(),
         lineage: endpoint.lineage(),
-        led: endpoint.has_leader(),
+        // Clients of release 0.2 ignore the refusal, but leave a member without a leader.
+        led: endpoint.has_leader() && refusal.is_none(),
         version: TALK_VERSION,
         addresses: Vec::new(),
+        cluster: endpoint.cluster(),
+        predecessors: endpoint.predecessors().to_vec(),
+        refusal,
     })
 }
 

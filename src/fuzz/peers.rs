@@ -182,7 +182,7 @@ mod tests {
     fn there_is_a_frame_of_each_kind() {
         let kinds: std::collections::BTreeSet<u8> =
             real_frames().iter().map(|frame| frame.encode()[6]).collect();
-        assert_eq!(kinds, (1..=19).collect());
+        assert_eq!(kinds, (1..=20).collect());
         let sent: std::collections::BTreeSet<u8> =
             recorded().iter().map(|frame| frame.encode()[6]).collect();
         assert!(sent.is_superset(&[1, 3, 4, 5, 6, 7, 8, 9, 10, 11].into()), "{sent:?}");

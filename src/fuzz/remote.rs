@@ -90,8 +90,9 @@ fn busy() -> crate::remote::Link {
     let Some(session) = SessionId::new(7) else { return link };
     link.connected();
     let _ = link.submit(Request::OpenSession { secret, ttl, identities });
-    let (zxid, lineage, until) = (Zxid::new(3), Lineage::NONE, Duration::ZERO);
-    let state = MemberState { zxid, lineage, led: true, version: TALK_VERSION, addresses: vec![] };
+    let (zxid, lineage, until) = (Zxid::new(3), Lineage::from_bytes([1; 16]), Duration::ZERO);
+    let state =
+        MemberState { zxid, lineage, led: true, version: TALK_VERSION, ..MemberState::default() };
     let attachment = Attachment { session, epoch, ttl, until, last_seq: 0, lineage };
     let mut frame = BytesMut::new();
     Tell { number: 0, what: Telling::State(state) }.put(&mut frame);

@@ -54,7 +54,7 @@ pub(super) fn frame_of(body: Body) -> Frame {
 }
 
 /// One body of each kind.
-pub(super) fn bodies() -> [Body; 19] {
+pub(super) fn bodies() -> [Body; 20] {
     let bytes = create("/seed", 1).encode();
     let entry = LogEntry::new(9, 2, EntryKind::Normal, bytes.clone());
     let message = RaftMessage { kind: 3, term: 2, entries: vec![entry], ..RaftMessage::default() };
@@ -82,6 +82,12 @@ pub(super) fn bodies() -> [Body; 19] {
         Body::ChangeAsk(ChangeAsk { change, term: 2, number: 2, force: true }),
         Body::ChangeRefused { context: [3; 16], why: Some(why) },
         Body::TransferAsk { to: NODE, term: 2, number: 3 },
+        Body::PeerProbe(crate::wire::PeerProbe {
+            lineage: crate::Lineage::from_bytes([1; 16]),
+            is_response: false,
+            is_restored: true,
+            is_joining: false,
+        }),
     ]
 }
 

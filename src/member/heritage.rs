@@ -157,7 +157,9 @@ impl Instance {
         let (cluster, id) = (self.store.cluster, opened.id);
         let config = match opened.restored.has_state() {
             true => self.going_on(&opened),
-            false => Config::restoring(cluster, id, [id], [heritage.image]).found_at_once(true),
+            false => {
+                Config::restoring(cluster, id, [id], [heritage.image]).rescued().found_at_once(true)
+            }
         };
         self.open(opened, config, now)
     }

@@ -246,6 +246,8 @@ impl Instance {
         let Opened { id, log, restored } = opened;
         let (opening, has_state) = (restored.boot.counter, restored.has_state());
         self.is_young = !has_state;
+        // Founders are configured by address, so their ids say nothing about the membership.
+        let config = config.configured_members([]);
         let host = (self.make_host)((self.configure)(config).build()?, log, restored)?;
         self.steward.lock().set_node(id, opening, has_state, now);
         Ok(host)

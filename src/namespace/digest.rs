@@ -14,6 +14,7 @@ use crate::{
         lease::Lease,
         quota::Metered,
         record::reply_to_bytes,
+        restore::Ancestry,
         session::Session,
         znode::Znode,
     },
@@ -57,6 +58,7 @@ pub(super) struct Head<'a> {
     pub(super) widest: &'a Parameters,
     pub(super) release: Release,
     pub(super) lineage: Lineage,
+    pub(super) ancestry: &'a Ancestry,
     pub(super) zxid: Zxid,
     pub(super) clock_us: u64,
     pub(super) wall_ms: u64,
@@ -75,6 +77,10 @@ pub(super) fn digest(head: &Head<'_>, parts: [Sum; 3]) -> Digest {
     if head.release > Release::FIRST {
         hash.word(head.release.to_u32().into());
         head.widest.words().for_each(|word| hash.word(word));
+    }
+    if head.ancestry.is_restored() {
+        head.ancestry.predecessors.iter().for_each(|lineage| hash.bytes(lineage.as_bytes()));
+        hash.word(head.ancestry.awaited_voters.map_or(u64::MAX, u64::from));
     }
     let parts = parts.into_iter().map(Sum::value);
     let value = parts.fold(hash.end(), u64::wrapping_add);

@@ -5,6 +5,7 @@ use std::fmt;
 use super::{
     digest::{self, Digest, Sum},
     history::History,
+    restore::Ancestry,
     sessions::Sessions,
     tree::Tree,
 };
@@ -24,6 +25,7 @@ pub(crate) struct Frozen {
     pub(super) release: Release,
     /// Set by the first entry that names a store, which is the first one with commands.
     pub(super) lineage: Lineage,
+    pub(super) ancestry: Ancestry,
     pub(super) zxid: Zxid,
     pub(super) clock_us: u64,
     pub(super) wall_ms: u64,
@@ -40,6 +42,7 @@ impl Frozen {
             widest: &self.widest,
             release: self.release,
             lineage: self.lineage,
+            ancestry: &self.ancestry,
             zxid: self.zxid,
             clock_us: self.clock_us,
             wall_ms: self.wall_ms,

@@ -28,6 +28,7 @@ mod quota;
 mod record;
 mod replica;
 mod replies;
+mod restore;
 mod session;
 mod sessions;
 mod snapshot;
@@ -55,6 +56,7 @@ pub(crate) use self::{
     digest::Digest,
     frozen::Frozen,
     history::Change,
+    restore::{Ancestry, RestoreKind},
     session::SessionState,
     snapshot::{Decoder, Encoder},
 };
@@ -106,6 +108,7 @@ impl Namespace {
             widest: parameters,
             release: Release::FIRST,
             lineage: Lineage::NONE,
+            ancestry: Ancestry::default(),
             zxid: Zxid::ZERO,
             clock_us: 0,
             wall_ms: 0,
@@ -124,34 +127,6 @@ impl Namespace {
             #[cfg(any(test, fuzzing))]
             told: Vec::new(),
         }
-    }
-
-    /// The state that a cluster begins with that is founded from this one.
-    ///
-    /// No zxid, and no id of a session or lease, that this cluster gave after this state comes
-    /// again. Its sessions end, for nobody knows what they were told after this state; with them
-    /// go their nodes. Nobody can resume from before it.
-    ///
-    /// # Errors
-    ///
-    /// What is at its end, after about four million restores on top of each other.
-    pub(crate) fn into_restored(mut self) -> Result<Self, &'static str> {
-        let next_id = self.state.sessions.next_id() + RESTORE_JUMP;
-        if LeaseId::new(next_id).is_none() {
-            return Err("it has no ids for sessions left");
-        }
-        self.state.zxid = Zxid::new(self.state.zxid.as_u64() + RESTORE_JUMP);
-        while let Some((id, _)) = self.state.sessions.after(None) {
-            self.end_session(id);
-        }
-        if self.state.zxid.as_u64() >= snapshot::COUNTER_MAX {
-            return Err("it has no zxids left");
-        }
-        let state = &mut self.state;
-        state.sessions = Sessions::starting_at(next_id);
-        state.history = History::new(state.zxid);
-        state.lineage = Lineage::NONE;
-        Ok(Self::thaw(self.state))
     }
 
     /// Moves the clocks before the commands of an entry (docs/design/sessions.md, "Replicated
@@ -199,6 +174,10 @@ impl Namespace {
     }
 
     fn carry_out(&mut self, command: &Command) -> Applied {
+        if matches!(command, Command::PlainTxn { .. } | Command::OpenSession { .. }) {
+            // A restored cluster that has served a client is in service.
+            self.state.ancestry.awaited_voters = None;
+        }
         match *command {
             Command::SessionTxn { session, epoch, seq, acked, ref txn } => Applied::Sequenced {
                 session,
@@ -234,7 +213,7 @@ impl Namespace {
             Command::ReapNode { ref path, czxid } => self.reap_node(path.clone(), czxid),
             Command::PinStore { store, .. } => {
                 if self.state.lineage == Lineage::NONE {
-                    self.state.lineage = Lineage::of(store);
+                    self.begin_lineage(store);
                 }
                 Applied::Nothing
             }
@@ -248,6 +227,10 @@ impl Namespace {
                     Some(origin) => Applied::Administered { origin },
                     None => Applied::Nothing,
                 }
+            }
+            Command::AwaitVoters { count } => {
+                self.state.ancestry.await_voters(count);
+                Applied::Nothing
             }
             Command::CompareStates { .. } => Applied::Nothing,
         }
@@ -568,9 +551,6 @@ pub(crate) enum Applied {
     /// The command is not for this state machine.
     Nothing,
 }
-
-/// Zxids, and ids of sessions and leases, that a restored cluster leaves to the one before it.
-const RESTORE_JUMP: u64 = 1 << 40;
 
 fn limit(limit: LimitName, value: usize, max: usize) -> OpError {
     OpError::Limit { limit, value: value as u64, max: max as u64 }

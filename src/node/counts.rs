@@ -80,6 +80,7 @@ fn reason(error: &SubmitError) -> Option<&'static str> {
         SubmitError::Quarantined => "quarantined",
         SubmitError::RateLimited { .. } => "rate_limited",
         SubmitError::Compacted { .. }
+        | SubmitError::Conflict { .. }
         | SubmitError::NotHere { .. }
         | SubmitError::Refused { .. }
         | SubmitError::Unreachable { .. }

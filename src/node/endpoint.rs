@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::{
-    id::{LeaseId, Lineage, Secret, SessionId, Zxid},
+    id::{ClusterId, LeaseId, Lineage, Secret, SessionId, Zxid},
     namespace::View,
     node::Node,
     request::{Endpoint, Inquiry, Pieces, Read, Request, SubmitError, Ticket, Watch, WatchId},
@@ -69,6 +69,18 @@ impl Endpoint for Node {
 
     fn lineage(&self) -> Lineage {
         self.view().lineage()
+    }
+
+    fn predecessors(&self) -> &[Lineage] {
+        &self.namespace.ancestry().predecessors
+    }
+
+    fn cluster(&self) -> Option<ClusterId> {
+        Some(self.config.cluster)
+    }
+
+    fn refusal(&self) -> Option<String> {
+        self.waits_to_serve().map(|waiting| waiting.to_string())
     }
 
     fn session_epoch(&self, session: SessionId) -> Option<u64> {

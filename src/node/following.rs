@@ -82,7 +82,7 @@ impl Node {
             Some(leader) if leader != self.config.id => leader,
             _ => return,
         };
-        if self.pending.has_outbox() {
+        if self.pending.has_outbox() && self.waits_after_restore().is_none() {
             let term = self.following.term;
             for (number, commands) in self.pending.take_unheard(term) {
                 self.send_forward(leader, number, commands.concat().into());

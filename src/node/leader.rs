@@ -36,6 +36,8 @@ pub(crate) struct Leadership {
     pub(super) reaper: Reaper,
     /// Whose rules it has proposed to put into force.
     raised: Option<Release>,
+    /// The last count that it has proposed in `Command::AwaitVoters`.
+    awaited_voters: Option<u32>,
     /// Stores of members that the log does not know yet, already proposed.
     pins: BTreeMap<NodeId, StoreId>,
     /// The last entry after which the members are to compare their states.
@@ -109,6 +111,13 @@ impl Leadership {
         }
     }
 
+    /// Proposes, once, the number of voters that a restored cluster waits for.
+    pub(super) fn await_voters(&mut self, count: u32) {
+        if self.awaited_voters.replace(count) != Some(count) {
+            self.push(Command::AwaitVoters { count }.encode());
+        }
+    }
+
     /// Asks for a comparison of states, unless one is under way; `asked` is the last one that was
     /// applied.
     pub(crate) fn compare(&mut self, asked: u64, report: DigestReport) {
@@ -172,13 +181,14 @@ impl Leadership {
 impl Node {
     /// A leader's part: its own and the others' commands go into the log.
     pub(super) fn lead(&mut self) {
+        let is_in_service = self.waits_after_restore().is_none();
         let Some(leadership) = &mut self.leadership else {
             return;
         };
         if self.pending.has_outbox() {
             // Without room they stay with their origin, which bounds them, and are not sent again.
             let has_room = leadership.buffer_bytes < self.config.limits.pending_bytes_max;
-            let outbox = self.pending.take_outbox(self.following.term, has_room);
+            let outbox = self.pending.take_outbox(self.following.term, has_room && is_in_service);
             outbox.commands.into_iter().for_each(|part| leadership.push(part));
             outbox.keep_alives.into_iter().for_each(|it| leadership.hold(it));
         }

@@ -32,6 +32,7 @@ mod apply;
 mod basic_status;
 mod changes;
 mod clock;
+mod configured;
 #[cfg(feature = "metrics")]
 mod counts;
 mod digests;
@@ -64,6 +65,7 @@ mod ready;
 mod reaper;
 mod releases;
 mod replay;
+mod restore;
 mod snapshots;
 mod status;
 mod submit;
@@ -86,6 +88,7 @@ pub use crate::{
 };
 #[cfg(feature = "sim")]
 pub(crate) use basic_status::BasicStatus;
+pub use configured::Conflict;
 pub use identity::LocalRecordError;
 pub use open::OpenError;
 pub use peers::StepError;
@@ -109,6 +112,7 @@ use crate::{
     namespace::{Namespace, Past, View},
     node::{
         clock::Clock,
+        configured::ConfiguredPeers,
         disk::Disk,
         drain::Drain,
         following::Following,
@@ -150,6 +154,7 @@ pub struct Node {
     refusals: Refusals,
     heard: Heard,
     founding: CallsHeard,
+    configured: ConfiguredPeers,
     releases: Releases,
     full_disks: FullDisks,
     consensus: Consensus,
@@ -215,7 +220,9 @@ impl Node {
         self.tick_transfers();
         self.tick_founding();
         self.tick_greetings();
+        self.tick_configured();
         self.tick_releases();
+        self.tick_restore();
         self.tick_disks();
         Ok(())
     }
@@ -254,6 +261,7 @@ impl Node {
     /// [`SubmitError`]: the read was not taken.
     pub fn read(&mut self, read: Read) -> Result<Ticket, SubmitError> {
         self.check_running()?;
+        self.check_no_conflict()?;
         let max = self.config.limits.pending_count_max;
         refuse_if(self.reads.len() >= max, "pending_count_max", max)?;
         let position = match read.caller {

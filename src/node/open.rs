@@ -12,9 +12,10 @@ use crate::{
     config::{Backup, Config},
     consensus::{Consensus, Options, RestoredLog},
     id::Incarnation,
-    namespace::{Decoder, Namespace},
+    namespace::{Decoder, Namespace, RestoreKind},
     node::{
         clock::Clock,
+        configured::ConfiguredPeers,
         digests::{Digests, EntryDigest},
         disk::Disk,
         drain::Drain,
@@ -105,6 +106,9 @@ impl Node {
         if let Some(record) = restored.local.clone() {
             identity.restore(record)?;
         }
+        if config.founders.is_none() {
+            ignore_unused_bootstrap(&mut restored);
+        }
         if restored.tail_cut {
             identity.set_tail_cut();
         }
@@ -162,6 +166,7 @@ impl Node {
             refusals: Refusals::default(),
             heard: Heard::default(),
             founding: CallsHeard::new(&config),
+            configured: ConfiguredPeers::default(),
             releases: Releases::default(),
             full_disks: FullDisks::default(),
             peers: BTreeMap::new(),
@@ -217,6 +222,18 @@ fn begin_with(
     let founding = Founding::new(config, &founders, begins);
     identity.set_bootstrap(founding.crc);
     Ok((founding.namespace, founding.membership, founding.write))
+}
+
+/// Hides the bootstrap snapshot of a founder that joins a cluster instead of bootstrapping one.
+///
+/// Every bootstrap snapshot has the same index and term, so Raft would take it for that of the
+/// leader. It stays on disk until the leader's snapshot replaces it.
+fn ignore_unused_bootstrap(restored: &mut Restored) {
+    let is_bootstrap = restored.snapshot.as_ref().is_some_and(|it| it.index == FOUNDING.index);
+    if is_bootstrap && restored.entries.is_empty() {
+        restored.snapshot = None;
+        restored.hard_state = restored.hard_state.map(|it| HardState::new(it.term, it.vote, 0));
+    }
 }
 
 /// The operator has decided: the member votes again without what was cut. It may have voted in the
@@ -284,9 +301,10 @@ fn read_backup(config: &Config, backup: &Backup) -> Result<Namespace, OpenError>
     let of_backup = |why: String| OpenError::Backup { why };
     let chunks = backup.chunks.iter().cloned();
     let (namespace, _) = restore(Decoder::of_backup(), chunks).map_err(of_backup)?;
+    let kind = if config.is_rescue { RestoreKind::Rescue } else { RestoreKind::Backup };
     match namespace.parameters().other_interval(&config.parameters()) {
         Some(other) => Err(OpenError::OtherParameters(other)),
-        None => namespace.into_restored().map_err(|why| of_backup(why.into())),
+        None => namespace.into_restored(kind).map_err(|why| of_backup(why.into())),
     }
 }
 

@@ -104,6 +104,11 @@ impl Node {
         if from != peer || to != here || from == here {
             return Err(StepError::Address { from, to, peer, here });
         }
+        if let Body::PeerProbe(probe) = frame.body {
+            // The sender need not be a member, so its store is neither checked nor pinned.
+            self.take_probe(from, probe);
+            return Ok(());
+        }
         if let Body::Refused { reason, known, promise } = frame.body {
             let pinned = self.identity.pinned_store(from);
             let stranger = pinned.is_some_and(|pinned| pinned != frame.incarnation.store);
@@ -161,6 +166,9 @@ impl Node {
         if let Err(reason) = self.identity.hello(from, hello) {
             let own = self.identity.own;
             return Err(self.refuse(from, own, reason));
+        }
+        if self.identity.takes_part() {
+            self.configured.forget(from);
         }
         self.releases.tell(from, hello.release);
         self.full_disks.tell(from, hello.disk_full, self.clock.tick);
@@ -321,7 +329,7 @@ impl Node {
                 }
                 self.consensus.report_snapshot(from, delivered);
             }
-            Body::Hello(_) | Body::Raft(_) | Body::Refused { .. } => {}
+            Body::Hello(_) | Body::Raft(_) | Body::Refused { .. } | Body::PeerProbe(_) => {}
             body => self.take_state_body(from, body),
         }
         Ok(())
@@ -371,6 +379,10 @@ impl Node {
         if self.leadership.is_none() || term != self.consensus.term() {
             return Ok(());
         }
+        if self.waits_after_restore().is_some() {
+            // The sender does not know of the wait yet. It repeats the frame.
+            return Ok(());
+        }
         let malformed = |why: String| StepError::Message { from, why };
         let mut batch = Batch(commands.clone());
         let mut keep_alives = Vec::new();
@@ -385,6 +397,7 @@ impl Node {
                     Command::Expire { .. }
                     | Command::ReapNode { .. }
                     | Command::PinStore { .. }
+                    | Command::AwaitVoters { .. }
                     | Command::CompareStates { .. },
                 ) => {
                     return Err(malformed("only a leader makes this command".into()));

@@ -216,6 +216,16 @@ impl Restored {
             tail_cut: false,
         }
     }
+
+    /// Returns `true` if the store belongs to a member that joins or has joined its cluster. Such a
+    /// store must be opened with [`Config::joining`](crate::Config::joining).
+    pub fn is_joiner(&self) -> bool {
+        self.record().is_some_and(|record| !record.founder)
+    }
+
+    fn record(&self) -> Option<crate::proto::LocalRecord> {
+        prost::Message::decode(self.local.clone()?).ok()
+    }
 }
 
 #[cfg(feature = "tcp")]
@@ -231,10 +241,6 @@ impl Restored {
             Some(record) if record.founder => record.founded,
             _ => self.snapshot.is_some() || !self.entries.is_empty(),
         }
-    }
-
-    fn record(&self) -> Option<crate::proto::LocalRecord> {
-        prost::Message::decode(self.local.clone()?).ok()
     }
 }
 

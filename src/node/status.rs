@@ -38,6 +38,15 @@ pub struct Status {
     pub zxid: Zxid,
     /// Of which history its zxids are.
     pub lineage: Lineage,
+    /// The lineages that this cluster continues through restores and rescues, newest first. At most
+    /// 64 are kept. Restores and rescues by releases before 0.3 are not recorded.
+    pub predecessors: Vec<Lineage>,
+    /// The voters according to this member's configuration, which may differ from `members`. See
+    /// [`configured_members`](crate::ConfigBuilder::configured_members).
+    pub configured: BTreeSet<NodeId>,
+    /// The configured members that are not in the cluster, and have reported to this one that they
+    /// are empty and wait to be added. Only the leader asks them.
+    pub applicants: BTreeSet<NodeId>,
     /// The members as of `applied`.
     pub members: BTreeMap<NodeId, MemberEntry>,
     /// How it reaches the others, as its transport says; empty where that says nothing.
@@ -357,8 +366,14 @@ impl Node {
                 Some(self.consensus.leader().map_or(Waiting::Admission, Waiting::Tree))
             }
             Some(Waiting::CatchUp) if self.is_stuck() => Some(Waiting::CutTail),
-            waiting => self.waits_for_call().or(waiting).or_else(|| self.waits_for_voters()),
+            waiting => self
+                .waits_to_join_restored()
+                .or_else(|| self.waits_for_call())
+                .or(waiting)
+                .or_else(|| self.waits_for_voters())
+                .or_else(|| self.waits_to_serve()),
         };
+        let unrelated = self.unrelated_peers().map(|(id, _)| id);
         let (znodes, ephemerals) = self.namespace.znodes();
         let counters = self.consensus.counters().iter();
         Status {
@@ -373,12 +388,15 @@ impl Node {
             last_term: self.consensus.last_term(),
             zxid: self.namespace.zxid(),
             lineage: self.namespace.lineage(),
+            predecessors: self.namespace.ancestry().predecessors.to_vec(),
+            configured: self.config.configured_members.clone(),
+            applicants: self.applicants(),
             members: self.membership.members.clone(),
             peers: self.peers.clone(),
             belongs: self.identity.takes_part()
                 && self.membership.members.contains_key(&self.config.id),
             waiting,
-            strangers: self.founding.strangers.clone(),
+            strangers: self.founding.strangers.iter().copied().chain(unrelated).collect(),
             ended: self.ended.clone(),
             divergence: self.integrity.divergence(),
             refused_frames: self.refusals.frames,
@@ -397,6 +415,11 @@ impl Node {
             release: self.namespace.release(),
             upgrade: self.upgrade(),
         }
+    }
+
+    /// Returns the reason why this member does not serve clients even if it has a leader.
+    pub(super) fn waits_to_serve(&self) -> Option<Waiting> {
+        self.conflict().map(Waiting::Conflict).or_else(|| self.waits_after_restore())
     }
 
     /// The voters that are silent, if there is no leader for want of them.

@@ -26,6 +26,9 @@ impl Node {
     /// [`SubmitError`]: the request was not taken, did nothing and never will.
     pub fn submit(&mut self, request: Request) -> Result<Ticket, SubmitError> {
         self.check_running()?;
+        if request.is_client_work() {
+            self.check_no_conflict()?;
+        }
         let ticket = self.pending.next_ticket();
         match request {
             Request::SessionTxn { seq, .. } | Request::CloseSession { seq }

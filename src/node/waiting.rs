@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use super::Conflict;
 use crate::{id::NodeId, request::listed};
 
 /// What a node waits for before it takes part. Its text names who is waited for, and the remedy.
@@ -42,6 +43,20 @@ pub enum Waiting {
     /// over the state of another member, which needs most voters to be up. See
     /// [`Status::divergence`](super::Status::divergence).
     GoodState,
+    /// The cluster was restored from a backup, and accepts no writes or sessions until it has a
+    /// majority of the [configured voters](crate::ConfigBuilder::configured_voters).
+    RestoredVoters {
+        /// The current number of voters.
+        voters: usize,
+        /// The number of voters that the cluster needs.
+        required: usize,
+    },
+    /// This founder cannot bootstrap a cluster, because the given founder has restored one from a
+    /// backup. Reopen the same data directory with [`Config::joining`](crate::Config::joining).
+    RestoredPeer(NodeId),
+    /// This member is the only voter, and refuses clients because a configured peer has another
+    /// history under the same cluster name.
+    Conflict(Conflict),
     /// What another member waits for, in its own words.
     Told(String),
 }
@@ -102,6 +117,23 @@ impl fmt::Display for Waiting {
                 f,
                 "waiting for the tree from member {leader}: if that goes on, tell that member this \
                  one's address, and check that it can be reached there"
+            ),
+            Self::RestoredVoters { voters, required } => write!(
+                f,
+                "this cluster was restored from a backup, and accepts no writes until it has \
+                 {required} voters (it has {voters}): start the other members with empty data \
+                 directories. Restore a backup on one member only, and not while the old cluster \
+                 is running"
+            ),
+            Self::RestoredPeer(id) => write!(
+                f,
+                "member {id} has restored the cluster from a backup: this member must join it \
+                 instead of bootstrapping a new one"
+            ),
+            Self::Conflict(conflict) => write!(
+                f,
+                "{conflict}, so clients are refused to prevent split brain: choose the data to \
+                 keep, and let the other members join it with empty data directories"
             ),
             Self::GoodState => f.write_str(
                 "the state of this member differs from that of most voters, and is being replaced: \

@@ -73,7 +73,8 @@ pub(super) fn refused_to_record(error: &SubmitError) -> FailureRecord {
         },
         SubmitError::DiskFull => record(7, 0, 0, 0),
         SubmitError::DiskHangs { waited } => record(8, as_micros(*waited), 0, 0),
-        SubmitError::Quarantined => record(9, 0, 0, 0),
+        // For this code, clients of all releases try another member.
+        SubmitError::Quarantined | SubmitError::Conflict { .. } => record(9, 0, 0, 0),
         SubmitError::NoLeader => record(10, 0, 0, 0),
         SubmitError::Membership(why) => membership(11, *why),
         SubmitError::Behind { from, applied } => record(12, from.as_u64(), applied.as_u64(), 0),

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     command::access::{quota_from_record, quota_to_record},
-    id::{LeaseId, Lineage, SessionId, Zxid},
+    id::{ClusterId, LeaseId, Lineage, SessionId, Zxid},
     namespace::{reply_from_record, reply_to_record, stat_from_record, stat_to_record},
     op::{Content, Event, LeaseStat, Outcome, Owned, Reply, Usage},
     path::Path,
@@ -98,6 +98,12 @@ pub(crate) struct MemberState {
     pub(crate) version: u32,
     /// Where other members are.
     pub(crate) addresses: Vec<String>,
+    /// The id of the cluster. Members before release 0.3 do not report it.
+    pub(crate) cluster: Option<ClusterId>,
+    /// The lineages that `lineage` continues.
+    pub(crate) predecessors: Vec<Lineage>,
+    /// The reason why the member refuses clients. If there is one, `led` is `false`.
+    pub(crate) refusal: Option<String>,
 }
 
 impl Tell {
@@ -191,6 +197,11 @@ impl Telling {
                 led: state.led,
                 version: state.version,
                 addresses: text(&state.addresses.join("\n")),
+                cluster: state
+                    .cluster
+                    .map_or(Bytes::new(), |it| Bytes::copy_from_slice(it.as_bytes())),
+                predecessors: Lineage::encode_list(&state.predecessors).into(),
+                refusal: text(state.refusal.as_deref().unwrap_or_default()),
             }),
         }
     }
@@ -248,6 +259,10 @@ impl Telling {
                     .lines()
                     .map(str::to_owned)
                     .collect(),
+                cluster: it.cluster[..].try_into().ok().map(ClusterId::from_bytes),
+                predecessors: Lineage::decode_list(&it.predecessors)?,
+                refusal: (!it.refusal.is_empty())
+                    .then(|| String::from_utf8_lossy(&it.refusal).into_owned()),
             }),
             of_watch => return Self::of_watch(of_watch),
         })

@@ -243,6 +243,7 @@ fn tells() -> Vec<Telling> {
             led: true,
             version: 1,
             addresses: vec!["a:1".into(), "[::1]:2".into()],
+            ..MemberState::default()
         }),
     ]);
     tells
@@ -314,7 +315,8 @@ fn nothing_waits_for_a_history_that_is_gone() {
             lineage,
             led: true,
             version: TALK_VERSION,
-            addresses: vec![],
+            predecessors: vec![Lineage::from_bytes([1; 16])],
+            ..MemberState::default()
         };
         link.connected();
         let mut frame = BytesMut::new();
@@ -337,4 +339,74 @@ fn nothing_waits_for_a_history_that_is_gone() {
     assert_eq!(asked_after(1, 40), Consistency::AtLeast(Zxid::new(50)));
     assert_eq!(asked_after(2, 7), Consistency::Local);
     assert_eq!(asked_after(2, 7), Consistency::AtLeast(Zxid::new(7)));
+}
+
+/// Returns the state of a serving member. The lineages are given by their repeated byte.
+fn member(name: &str, lineage: u8, predecessors: &[u8]) -> MemberState {
+    MemberState {
+        lineage: Lineage::from_bytes([lineage; 16]),
+        led: true,
+        version: TALK_VERSION,
+        addresses: vec![format!("{name}-{lineage}:1")],
+        cluster: Some(crate::ClusterId::named(name)),
+        predecessors: predecessors.iter().map(|&byte| Lineage::from_bytes([byte; 16])).collect(),
+        ..MemberState::default()
+    }
+}
+
+/// Connects to a member with a write pending. Fails with the reason if the link leaves it.
+fn contact(link: &mut Link, state: MemberState) -> Result<(), String> {
+    link.connected();
+    let txn = Op::Get { path: path("/a") }.into();
+    link.submit(Request::Txn { identities: Identities::none(), txn }).expect("there is room");
+    let mut frame = BytesMut::new();
+    Tell { number: 0, what: Telling::State(state) }.put(&mut frame);
+    link.receive(frame.freeze()).expect("valid");
+    assert_eq!(link.send(1 << 20).is_some(), link.leaves().is_none());
+    link.leaves().map_or(Ok(()), |why| Err(why.to_owned()))
+}
+
+fn link() -> Link {
+    let options = LinkOptions { max_drift_ppm: 0, patience: Duration::from_secs(10) };
+    Link::new(options, Duration::ZERO, || None)
+}
+
+#[test]
+fn a_client_accepts_only_its_own_lineage_and_its_successors() {
+    let mut link = link();
+    assert!(contact(&mut link, member("orders", 0, &[])).is_err(), "it has no history yet");
+    assert_eq!(contact(&mut link, member("orders", 1, &[])), Ok(()));
+    for foreign in [member("billing", 2, &[]), member("orders", 2, &[9])] {
+        let why = contact(&mut link, foreign).expect_err("another cluster");
+        assert!(why.contains("another cluster"), "{why}");
+    }
+    assert!(contact(&mut link, member("billing", 0, &[])).is_err());
+    assert_eq!(link.addresses(), ["orders-1:1"]);
+
+    assert_eq!(contact(&mut link, member("renamed", 4, &[3, 1])), Ok(()));
+    assert!(contact(&mut link, member("orders", 1, &[])).is_err(), "a predecessor");
+    assert!(contact(&mut link, member("renamed", 5, &[3, 1])).is_err(), "a sibling");
+}
+
+#[test]
+fn a_client_does_not_follow_a_restored_copy_that_is_not_in_service() {
+    let mut link = link();
+    assert_eq!(contact(&mut link, member("orders", 1, &[])), Ok(()));
+    let refusal = Some("it waits for voters".to_owned());
+    let copy = MemberState { led: false, refusal: refusal.clone(), ..member("orders", 2, &[1]) };
+    assert_eq!(contact(&mut link, copy).err(), refusal);
+    assert_eq!(link.addresses(), ["orders-1:1"]);
+    assert_eq!(contact(&mut link, member("orders", 1, &[])), Ok(()));
+}
+
+#[test]
+fn the_name_of_the_cluster_is_checked_at_first_contact() {
+    let mut link = link();
+    link.expect_cluster(crate::ClusterId::named("orders"));
+    let of_0_2 = MemberState { cluster: None, ..member("orders", 1, &[]) };
+    assert!(contact(&mut link, member("billing", 2, &[])).is_err());
+    assert!(contact(&mut link, of_0_2.clone()).is_err());
+    assert_eq!(contact(&mut link, member("orders", 1, &[])), Ok(()));
+    assert_eq!(contact(&mut link, of_0_2), Ok(()));
+    assert_eq!(contact(&mut link, member("renamed", 3, &[1])), Ok(()));
 }

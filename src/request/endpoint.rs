@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::{
-    id::{LeaseId, Lineage, Secret, SessionId, Zxid},
+    id::{ClusterId, LeaseId, Lineage, Secret, SessionId, Zxid},
     namespace::View,
     request::{Inquiry, Pieces, Read, Request, SubmitError, Ticket, Watch, WatchId},
 };
@@ -59,6 +59,21 @@ pub(crate) trait Endpoint {
 
     /// Of which history that is.
     fn lineage(&self) -> Lineage;
+
+    /// Returns the lineages that this one continues, if this is a member.
+    fn predecessors(&self) -> &[Lineage] {
+        &[]
+    }
+
+    /// Returns the id of the cluster, if this is a member.
+    fn cluster(&self) -> Option<ClusterId> {
+        None
+    }
+
+    /// Returns the reason why this member refuses clients even if it has a leader.
+    fn refusal(&self) -> Option<String> {
+        None
+    }
 
     /// The epoch of a session's attachment in force, as far as it is known.
     fn session_epoch(&self, session: SessionId) -> Option<u64>;

@@ -91,6 +91,16 @@ pub enum SubmitError {
     /// copying another member's state. Use another node in the meantime.
     #[error("the state of this node differs from that of most voters, and is being replaced")]
     Quarantined,
+    /// This node is the only voter, and a configured peer has another history under the same
+    /// cluster name. Its status gives the remedy.
+    #[error(
+        "refused to prevent split brain: {address} has the same cluster name as this member but \
+         another history"
+    )]
+    Conflict {
+        /// The address of the peer.
+        address: String,
+    },
     /// The request requires a leader, and none is known.
     #[error("no leader is known")]
     NoLeader,
@@ -169,6 +179,7 @@ impl SubmitError {
                 | Self::DiskFull
                 | Self::DiskHangs { .. }
                 | Self::Quarantined
+                | Self::Conflict { .. }
                 | Self::NoLeader
                 | Self::Unreachable { .. }
                 | Self::Membership(_)

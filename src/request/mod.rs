@@ -145,6 +145,21 @@ pub enum Request {
     FinishUpgrade,
 }
 
+impl Request {
+    /// Returns `true` if the request writes to the tree, or starts or extends a session or lease.
+    pub(crate) fn is_client_work(&self) -> bool {
+        matches!(
+            self,
+            Self::Txn { .. }
+                | Self::SessionTxn { .. }
+                | Self::OpenSession { .. }
+                | Self::Attach { .. }
+                | Self::KeepAlive { .. }
+                | Self::KeepLeaseAlive { .. }
+        )
+    }
+}
+
 /// The position of a command in its session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Seq {

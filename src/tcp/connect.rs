@@ -35,6 +35,7 @@ use crate::{
 #[derive(Clone, Debug)]
 pub struct Connect {
     addresses: Vec<String>,
+    cluster: Option<ClusterId>,
     login: Option<(String, String)>,
     options: TcpOptions,
 }
@@ -47,6 +48,9 @@ impl Client {
     /// is connected to one member at a time, and goes on with another one when that is gone, cut
     /// off or stopped; sessions, watches and what is under way go with it. What only a member has
     /// (views of the whole tree, the past) is refused, with what to use instead.
+    ///
+    /// The client stays in the cluster that it contacts first, even if another cluster later takes
+    /// over an address. Use [`Connect::cluster`] to check the first one too.
     ///
     /// The connection closes when the last handle is dropped. When `main` returns, the process
     /// waits up to 1 s for the cluster to release the sessions and locks that were dropped. That
@@ -66,11 +70,22 @@ impl Client {
     /// ```
     pub fn connect(addresses: impl IntoIterator<Item = impl ToString>) -> Connect {
         let addresses = addresses.into_iter().map(|it| it.to_string()).collect();
-        Connect { addresses, login: None, options: TcpOptions::default() }
+        Connect { addresses, cluster: None, login: None, options: TcpOptions::default() }
     }
 }
 
 impl Connect {
+    /// Sets the name of the cluster to connect to. Default: that of the first member that responds.
+    ///
+    /// The name is checked at first contact, which needs a member of release 0.3 or later. From
+    /// then on the client accepts only that cluster, or one that was restored or rescued from it
+    /// under any name.
+    #[must_use]
+    pub fn cluster(mut self, name: &str) -> Self {
+        self.cluster = Some(ClusterId::named(name));
+        self
+    }
+
     /// The secret that the cluster's members share.
     #[must_use]
     pub fn secret(mut self, secret: ClusterSecret) -> Self {
@@ -120,6 +135,9 @@ impl Connect {
         let seat = Seat::outside();
         let options = LinkOptions { max_drift_ppm: MAX_DRIFT_PPM, patience: PATIENCE };
         let mut host = RemoteHost::new(options, &seat, random_bytes);
+        if let Some(cluster) = self.cluster {
+            host.expect_cluster(cluster);
+        }
         if let Some((user, password)) = self.login {
             host.log_in(user, password);
         }

@@ -7,7 +7,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::{FrameError, Hello, Pin, Promise, RaftMessage, Refusal};
 use crate::{
     config::MEMBERS_MAX,
-    id::{NodeId, Zxid},
+    id::{Lineage, NodeId, Zxid},
     proto,
 };
 
@@ -79,6 +79,19 @@ pub(crate) enum Body {
         /// A sequence number, shared with [`Forward`].
         number: u64,
     },
+    PeerProbe(PeerProbe),
+}
+
+/// The sender's history, for a configured peer that need not be a member of the same cluster
+/// (docs/design/identity.md, "Configured peers").
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct PeerProbe {
+    pub(crate) lineage: Lineage,
+    pub(crate) is_response: bool,
+    /// Whether the sender's cluster began with a backup.
+    pub(crate) is_restored: bool,
+    /// Whether the sender is empty and waits to be added to a cluster.
+    pub(crate) is_joining: bool,
 }
 
 /// A member's state digest after applying an entry (docs/design/divergence.md, "Comparing").
@@ -157,6 +170,7 @@ impl Body {
             Self::ChangeAsk(_) => 17,
             Self::ChangeRefused { .. } => 18,
             Self::TransferAsk { .. } => 19,
+            Self::PeerProbe(_) => 20,
         }
     }
 
@@ -236,9 +250,10 @@ impl Body {
             Self::StateOffer { index, term } => {
                 put(out, &proto::StateOffer { index: *index, term: *term });
             }
-            Self::ChangeAsk(_) | Self::ChangeRefused { .. } | Self::TransferAsk { .. } => {
-                self.encode_of_members(out);
-            }
+            Self::ChangeAsk(_)
+            | Self::ChangeRefused { .. }
+            | Self::TransferAsk { .. }
+            | Self::PeerProbe(_) => self.encode_of_members(out),
         }
     }
 
@@ -260,6 +275,10 @@ impl Body {
             }
             Self::TransferAsk { to, term, number } => {
                 put(out, &proto::TransferAsk { to: to.as_u64(), term: *term, number: *number });
+            }
+            &Self::PeerProbe(PeerProbe { lineage, is_response, is_restored, is_joining }) => {
+                let lineage = Bytes::copy_from_slice(lineage.as_bytes());
+                put(out, &proto::PeerProbe { lineage, is_response, is_restored, is_joining });
             }
             _ => {}
         }
@@ -312,7 +331,7 @@ impl Body {
                 Self::SnapshotStaged { index: record.index, term: record.term, crc: record.crc }
             }
             11..=16 => return Self::decode_of_states(kind, bytes),
-            17..=19 => return Self::decode_of_members(kind, bytes),
+            17..=20 => return Self::decode_of_members(kind, bytes),
             _ => {
                 return Err(FrameError::Field { field: "kind of body" });
             }
@@ -326,6 +345,13 @@ impl Body {
                 let record: proto::ChangeAsk = parse(bytes, "change ask")?;
                 let proto::ChangeAsk { change, term, number, force } = record;
                 Self::ChangeAsk(ChangeAsk { change, term, number, force })
+            }
+            20 => {
+                let record: proto::PeerProbe = parse(bytes, "peer probe")?;
+                let proto::PeerProbe { lineage, is_response, is_restored, is_joining } = record;
+                let lineage = lineage[..].try_into().map(Lineage::from_bytes);
+                let lineage = lineage.map_err(|_| FrameError::Field { field: "lineage" })?;
+                Self::PeerProbe(PeerProbe { lineage, is_response, is_restored, is_joining })
             }
             18 => {
                 let record: proto::ChangeRefused = parse(bytes, "change refused")?;

@@ -21,7 +21,7 @@ use thiserror::Error;
 
 pub use self::entry::{EntryKind, HardState, LogEntry};
 pub(crate) use self::{
-    body::{Body, ChangeAsk, ChangeRefusal, Chunk, DigestReport, Forward, MARKS_MAX},
+    body::{Body, ChangeAsk, ChangeRefusal, Chunk, DigestReport, Forward, MARKS_MAX, PeerProbe},
     entry::ENTRIES_MAX,
     message::{RaftMessage, SnapshotMeta},
     opening::{Hello, Opening, Openings, Pin, Promise, Refusal},

@@ -45,6 +45,7 @@ fn a_backup_of_0_2_is_restored_whole() {
     let anonymous = cluster.hosts[0].client();
     let client = anonymous.with_identities(Identities::new([owner]).expect("one identity"));
     cluster.wait(client.get(&Path::root(), Consistency::Linearizable)).expect("a leader");
+    assert_eq!(cluster.hosts[0].node().status().predecessors.len(), 1);
     let view = cluster.wait(client.view()).expect("a view");
     let expected = fs::read_to_string(stores.join("backup.expected")).expect("the listing");
     assert_eq!(listing(&view, &Path::root()), expected);

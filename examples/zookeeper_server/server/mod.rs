@@ -7,6 +7,7 @@ mod listen;
 mod log;
 mod options;
 mod peers;
+mod restore;
 mod trust;
 mod values;
 #[path = "../../member/waits.rs"]
@@ -25,7 +26,8 @@ use std::{
 use quorate::zookeeper::Listener;
 
 use listen::{listen, look_up};
-use options::Options;
+use options::{Options, Start};
+use restore::{Next, Rebuilder};
 
 pub(crate) type Failure = Box<dyn Error + Send + Sync>;
 
@@ -41,10 +43,19 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
         signal_hook::flag::register(signal, Arc::clone(&stop))?;
     }
     let options = Options::of(arguments)?;
+    if run_node(&options, Start::AsConfigured, &stop)? == Next::Join {
+        eprintln!("another server has restored the cluster from a backup: joining it");
+        run_node(&options, Start::Joining, &stop)?;
+    }
+    Ok(())
+}
+
+/// Serves until it is told to stop, the node ends, or the node must be reopened.
+fn run_node(options: &Options<'_>, start: Start, stop: &AtomicBool) -> Result<Next, Failure> {
     let (client, served) = (options.address("--client")?, options.listener()?);
-    let (driver, mut peers) = options.start(&stop)?;
+    let (driver, mut peers) = options.start(start, stop)?;
     let serve = |found: &[_]| Listener::spawn_on(driver.client(), found, served.clone());
-    let listener = listen(("--client", client), &stop, look_up, serve)?;
+    let listener = listen(("--client", client), stop, look_up, serve)?;
     let serving = listener.local_addrs().iter().map(|it| format!("serving on {it}\n"));
     #[cfg(feature = "tls")]
     let serving =
@@ -52,17 +63,20 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     // At once: whoever has read one line may not want another.
     print!("{}", serving.collect::<String>());
     let mut waits = waits::Waits::new(driver.client().clone());
-    while driver.is_running() && !stop.load(Ordering::Acquire) {
+    let mut rebuilder = Rebuilder::new(driver.client().clone());
+    let mut next = Next::Continue;
+    while next == Next::Continue && driver.is_running() && !stop.load(Ordering::Acquire) {
         thread::park_timeout(Duration::from_millis(250));
         waits.look();
         options.log.print();
         if let Some(peers) = &mut peers {
             peers.follow(&listener.servers(), driver.client().now());
+            next = rebuilder.poll();
         }
     }
     listener.stop();
     match driver.stop() {
         Some(why) => Err(format!("the node has ended: {why}").into()),
-        None => Ok(()),
+        None => Ok(next),
     }
 }

@@ -1,11 +1,17 @@
 //! What the command line says, and the node that it asks for.
 
-use std::{collections::BTreeMap, io, sync::atomic::AtomicBool, time::Duration};
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 use quorate::{
-    ClusterId, Config, NodeId,
-    driver::{Driver, Host, Inbox, MemoryNetwork},
+    ClusterId, Config, ConfigBuilder, NodeId,
+    driver::{self, Driver, Host, Inbox, MemoryNetwork},
     tcp::{TcpError, TcpTransport},
+    wal::OsFs,
     zookeeper::{ListenerOptions, ServerAddress, Word},
 };
 
@@ -21,6 +27,14 @@ use super::{
 pub(crate) struct Options<'a> {
     pub(crate) values: BTreeMap<&'a str, &'a str>,
     pub(crate) log: Log,
+}
+
+/// The way in which the node is opened.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Start {
+    AsConfigured,
+    /// It joins a cluster, even if the options make it a founder.
+    Joining,
 }
 
 impl<'a> Options<'a> {
@@ -54,19 +68,19 @@ impl<'a> Options<'a> {
     }
 
     /// Opens the node. A server without an address for others has nobody to reach.
-    pub(crate) fn start(&self, stop: &AtomicBool) -> Result<(Driver, Option<Peers>), Failure> {
+    pub(crate) fn start(
+        &self,
+        start: Start,
+        stop: &AtomicBool,
+    ) -> Result<(Driver, Option<Peers>), Failure> {
         let (id, cluster) = (self.id()?, ClusterId::named("zookeeper"));
         let (mut peers, members, inbox) = (self.peers()?, self.addresses("--join")?, Inbox::new());
         let founders = if peers.is_empty() { vec![id] } else { peers.keys().copied().collect() };
-        let config = match members.is_empty() {
-            true => Config::founding(cluster, id, founders),
-            false => Config::joining(cluster, id),
+        let joining = self.configure(Config::joining(cluster, id))?;
+        let config = match start == Start::AsConfigured && members.is_empty() {
+            true => self.configure(Config::founding(cluster, id, founders))?,
+            false => joining.clone(),
         };
-        // Who has no address was never reached by anybody.
-        let alone = !self.values.contains_key("--peer");
-        let at_once = alone || self.yes("--found-at-once", false)?;
-        let config = config.logger(self.log.logger.clone());
-        let config = config.limits(self.limits()?).found_at_once(at_once).build()?;
         peers.extend(members);
         let data = self.need("--data")?.as_ref();
         if peers.is_empty() {
@@ -87,7 +101,22 @@ impl<'a> Options<'a> {
             transport.connect(*peer, address)?;
         }
         let others = Peers::new(transport.handle(), id, peers.into_iter());
-        Ok((Driver::spawn(Host::open(config, data, transport, inbox)?)?, Some(others)))
+        let (log, restored) = driver::Log::open(Arc::new(OsFs), data, cluster, id)?;
+        // A server that has joined a restored cluster is still listed as a founder.
+        let is_listed = self.values.contains_key("--peers");
+        let config = if is_listed && restored.is_joiner() { joining } else { config };
+        Ok((Driver::spawn(Host::new(config, log, restored, transport, inbox)?)?, Some(others)))
+    }
+
+    fn configure(&self, config: ConfigBuilder) -> Result<Config, Failure> {
+        // A server without a peer address cannot have had other members.
+        let alone = !self.values.contains_key("--peer");
+        let at_once = alone || self.yes("--found-at-once", false)?;
+        let configured = self.addresses("--peers")?;
+        let config = config.configured_voters(configured.len());
+        let config = config.configured_members(configured.into_keys());
+        let config = config.logger(self.log.logger.clone());
+        Ok(config.limits(self.limits()?).found_at_once(at_once).build()?)
     }
 
     pub(crate) fn listener(&self) -> Result<ListenerOptions, Failure> {

@@ -64,8 +64,11 @@ impl Peers {
         let Self { transport, given, told, .. } = self;
         told.retain(|id, (_, last)| {
             let stays = now.saturating_sub(*last) < FAREWELL;
-            if !stays && !given.contains_key(id) {
-                transport.disconnect(*id);
+            match given.get(id) {
+                _ if stays => {}
+                // A restored backup may have had an outdated address for it.
+                Some(address) => drop(transport.connect(*id, address)),
+                None => transport.disconnect(*id),
             }
             stays
         });

@@ -432,7 +432,7 @@ fn a_backup_founds_a_cluster_in_a_directory_of_its_own() {
     let name = ClusterId::named("new");
     let new = start(Config::restoring(name, id(1), [id(1)], backup).found_at_once(true), "new");
     let set = new.client().set(&path("/7"), "new", Some(0)).wait().expect("set");
-    assert!(set.zxid.as_u64() > 1 << 40 && set.zxid > image.zxid());
+    assert!(set.zxid.as_u64() > 1 << 50, "the first leader adds its wall clock");
     let status = new.client().status().wait().expect("it runs");
     assert_ne!(status.lineage, image.lineage());
     new.stop();

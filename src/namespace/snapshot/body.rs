@@ -13,7 +13,7 @@ use crate::{
     id::{LeaseId, Lineage, NodeId, SecretHash, SessionId, Zxid},
     mutant::Mutant,
     namespace::{
-        Frozen,
+        Ancestry, Frozen,
         access::{KeptAcl, shared},
         history::History,
         lease::Lease,
@@ -80,12 +80,19 @@ impl Body {
                 bytes.try_into().ok().map(Lineage::from_bytes).filter(|&it| it != Lineage::NONE)
             }
         };
+        let predecessors = Lineage::decode_list(&head.predecessors);
+        let ancestry = Ancestry {
+            predecessors: predecessors.ok_or("its predecessors are not valid")?.into(),
+            awaited_voters: head.awaited_voters,
+        };
+        check(!ancestry.is_restored() || release >= Release::V0_3, "its release has no ancestry")?;
         let body = Self {
             state: Frozen {
                 parameters,
                 widest,
                 release,
                 lineage: lineage.ok_or("its lineage is not valid")?,
+                ancestry,
                 zxid: Zxid::new(head.zxid),
                 clock_us: head.clock_us,
                 wall_ms: head.wall_ms,

@@ -55,6 +55,8 @@ impl Encoder {
             },
             release: state.release.to_told(),
             widest: (state.widest != state.parameters).then(|| state.widest.to_record()),
+            predecessors: Lineage::encode_list(&state.ancestry.predecessors).into(),
+            awaited_voters: state.ancestry.awaited_voters,
         };
         let head = proto::SnapshotRecord { kind: Some(Kind::Head(head)) };
         let head_crc = crc32c::crc32c(&head.encode_to_vec());

@@ -7,6 +7,7 @@ use prost::Message as _;
 use super::*;
 use crate::{
     namespace::{
+        restore::{CLOCK_JUMP_MAX, RESTORE_JUMP},
         session::Session,
         snapshot::SnapshotError,
         znode::{Value, Znode},
@@ -57,7 +58,7 @@ fn rule_12_a_state_that_is_restored_has_no_session_and_no_past() {
             (kept, sessions) = (kept - stored.owned, sessions + 1);
             session = ns.state.sessions.after(Some(id));
         }
-        let mut again = ns.into_restored().unwrap();
+        let mut again = ns.into_restored(RestoreKind::Backup).unwrap();
         assert_eq!(again.zxid().as_u64(), zxid + RESTORE_JUMP + sessions);
         assert_eq!((again.sessions(), again.state.sessions.next_id()), (0, next + RESTORE_JUMP));
         assert_eq!(again.view().descendants(&Path::root(), u64::MAX).unwrap().0, kept);
@@ -67,15 +68,38 @@ fn rule_12_a_state_that_is_restored_has_no_session_and_no_past() {
         check_indexes(&restored(&again, 1000));
     }
     let mut last = Namespace::new(parameters());
-    last.state.zxid = Zxid::new((1 << 62) - RESTORE_JUMP);
-    assert!(last.into_restored().is_err());
+    last.state.zxid = Zxid::new((1 << 62) - 2 * CLOCK_JUMP_MAX - RESTORE_JUMP);
+    assert!(last.into_restored(RestoreKind::Backup).is_err());
     // The end of each session takes one.
     let mut last = busy(5, 200);
-    last.state.zxid = Zxid::new((1 << 62) - RESTORE_JUMP - 1);
-    assert!(last.into_restored().is_err());
+    last.state.zxid = Zxid::new((1 << 62) - 2 * CLOCK_JUMP_MAX - RESTORE_JUMP - 1);
+    assert!(last.into_restored(RestoreKind::Backup).is_err());
     let mut last = Namespace::new(parameters());
     last.state.sessions = Sessions::starting_at((1 << 56) - RESTORE_JUMP);
-    assert!(last.into_restored().is_err());
+    assert!(last.into_restored(RestoreKind::Backup).is_err());
+}
+
+#[test]
+fn predecessors_are_bounded_and_survive_a_snapshot() {
+    let lineage = |byte: u8| Lineage::from_bytes([byte; 16]);
+    let mut ns = Namespace::new(parameters());
+    for byte in 1..=70 {
+        // An absurd clock must not exhaust the zxids.
+        ns.begin_entry(0, u64::MAX);
+        ns.begin_lineage(crate::StoreId::from_bytes([byte; 16]));
+        ns = ns.into_restored(RestoreKind::Backup).unwrap();
+    }
+    let newest_first: Vec<Lineage> = (7..=70).rev().map(lineage).collect();
+    assert_eq!(ns.ancestry().predecessors[..], newest_first);
+    assert_eq!(restored(&ns, 9).ancestry(), ns.ancestry());
+
+    let before = ns.digest();
+    ns.apply(Command::AwaitVoters { count: 2 });
+    assert_ne!(ns.digest(), before);
+    assert_eq!(restored(&ns, 9).ancestry().awaited_voters, Some(2));
+    ns.apply(Command::AwaitVoters { count: 0 });
+    ns.apply(Command::AwaitVoters { count: 2 });
+    assert_eq!(ns.ancestry().awaited_voters, None, "it stays in service");
 }
 
 /// The first store that the log names is the lineage, for ever.
@@ -211,10 +235,11 @@ fn an_impossible_state_is_refused() {
     fixture.plain(create("/d/y", "", CreateMode::Persistent));
     assert!(decode_records(&fixture.ns, |_, _| {}).is_ok());
     #[expect(clippy::type_complexity, reason = "a name and an edit, for one test")]
-    let edits: [(&str, fn(&mut Kind)); 44] = [
+    let edits: [(&str, fn(&mut Kind)); 45] = [
         ("counters", |it| head(it, |it| it.zxid = u64::MAX)),
         ("counters", |it| head(it, |it| it.next_session = 0)),
         ("starts after", |it| head(it, |it| it.history_floor = 99)),
+        ("predecessors", |it| head(it, |it| it.predecessors = Bytes::from_static(&[1; 15]))),
         ("lineage", |it| head(it, |it| it.lineage = Bytes::from_static(&[0; 16]))),
         ("lineage", |it| head(it, |it| it.lineage = Bytes::from_static(&[1; 15]))),
         ("parameters are not valid", |records| {

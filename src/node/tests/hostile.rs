@@ -189,6 +189,7 @@ fn mutate(draw: &mut Draw, body: &mut Body) {
                 (why.reason, why.node) = (draw.next(12) as u32, draw.number(why.node));
             }
         }
+        Body::PeerProbe(probe) => probe.is_response ^= true,
         Body::TransferAsk { to, number, .. } => {
             (*to, *number) = (id(1 + draw.next(5)), draw.number(*number));
         }

@@ -3,6 +3,7 @@
 
 mod calls;
 mod changes;
+mod configured;
 mod contract;
 mod cut_tail;
 mod divergence;
@@ -193,6 +194,8 @@ pub(super) struct Cluster {
     pub(super) name: &'static str,
     /// What founders begin with.
     pub(super) backup: Option<Vec<Bytes>>,
+    /// Adjusts the configuration of each member.
+    pub(super) configure: fn(NodeId, crate::ConfigBuilder) -> crate::ConfigBuilder,
     /// Things that came out to be dropped elsewhere.
     pub(super) garbage: usize,
     /// Members that run release 0.1.
@@ -226,6 +229,7 @@ impl Cluster {
             found_at_once: true,
             name: "test",
             backup: None,
+            configure: |_, builder| builder,
             garbage: 0,
             earlier: BTreeSet::new(),
             on_0_2: BTreeSet::new(),
@@ -288,7 +292,7 @@ impl Cluster {
             Some((per_second, burst)) => builder.session_rate(per_second, burst),
             None => builder,
         };
-        let builder = builder.found_at_once(self.found_at_once);
+        let builder = (self.configure)(member, builder.found_at_once(self.found_at_once));
         let config = builder.limits(self.limits.clone()).build().expect("a valid set-up");
         match self.earlier.contains(&member) {
             true => Config { release: Release::FIRST, ..config },

@@ -47,7 +47,8 @@ fn rule_12_what_a_restored_cluster_gives_was_never_given_before() {
     assert_eq!(other.lineage, lineage);
     let mut new = Cluster::restored("restored", 11, &backup);
     let (at, now, zxid) = state(&mut new);
-    assert_eq!(zxid.as_u64(), saved.as_u64() + (1 << 40) + 1, "a session and its node have ended");
+    assert!(zxid.as_u64() > saved.as_u64() + (1 << 40));
+    assert_eq!(new.nodes[&at].status().predecessors, [lineage]);
     assert!(zxid > lost && now != lineage && now != Lineage::NONE);
     let there = ["/a", "/b", "/e", "/lost"].map(|path| new.exists(at, path));
     assert_eq!(there, [true, true, false, false]);
@@ -106,6 +107,154 @@ fn rule_12_a_watch_resumes_only_in_its_own_history() {
     assert!(two.node(there).watch(resume(Some(other), seen)).is_ok());
     let beginning = one.node(at).watch(resume(Some(lineage), Zxid::ZERO)).map(drop);
     assert!(matches!(beginning, Err(SubmitError::Compacted { .. })), "its history begins later");
+}
+
+/// Restores `backup` on member 1 alone, `seconds` after the start of the test.
+fn restore_alone(backup: &[Bytes], store: u8, seconds: u64, configure: Configure) -> Cluster {
+    let mut cluster = Cluster::new(0);
+    cluster.founders = vec![id(1)];
+    cluster.backup = Some(backup.to_vec());
+    cluster.configure = configure;
+    cluster.now = Duration::from_secs(seconds);
+    cluster.disks.insert(id(1), Disk::new(store));
+    cluster.start(id(1));
+    cluster.elect();
+    cluster.run(2);
+    cluster
+}
+
+type Configure = fn(NodeId, crate::ConfigBuilder) -> crate::ConfigBuilder;
+
+fn waiting(cluster: &Cluster, member: u64) -> Option<Waiting> {
+    cluster.nodes[&id(member)].status().waiting
+}
+
+fn add_voter(cluster: &mut Cluster, member: u64) {
+    cluster.join(member);
+    cluster.change(id(1), Request::AddLearner(id(member))).expect("added");
+    cluster.run(40);
+    cluster.change(id(1), Request::Promote(id(member))).expect("promoted");
+    cluster.run(3);
+}
+
+#[test]
+fn tokens_increase_when_a_backup_is_restored_again() {
+    let (mut old, mut backup, _) = old();
+    let (_, original, mut last_token) = state(&mut old);
+    let mut predecessors = vec![original];
+    // The second round restores a backup of a restored cluster.
+    for stores in [[11, 12], [13, 14]] {
+        let source = backup.clone();
+        let mut lineages = Vec::new();
+        for store in stores {
+            let mut new = restore_alone(&source, store, store.into(), |_, config| config);
+            let path = format!("/lock-{store}");
+            let Ok(Outcome::Created { stat, .. }) = new.write(id(1), create(&path)) else {
+                panic!("the write failed");
+            };
+            assert!(stat.czxid > last_token, "{} follows {last_token}", stat.czxid);
+            last_token = stat.czxid;
+            let status = new.nodes[&id(1)].status();
+            assert_eq!(status.predecessors, predecessors);
+            lineages.push(status.lineage);
+            backup = new.nodes[&id(1)].image().chunks().collect();
+        }
+        assert_ne!(lineages[0], lineages[1]);
+        predecessors.insert(0, lineages[1]);
+    }
+}
+
+#[test]
+fn a_restored_cluster_accepts_no_write_before_it_has_a_majority_of_its_voters() {
+    let (_, backup, _) = old();
+    // `quorate restore` runs the node without knowing the deployment.
+    let mut new = restore_alone(&backup, 11, 1, |_, config| config);
+    new.configure = |member, config| config.configured_voters(if member == id(1) { 5 } else { 0 });
+    new.restart(id(1));
+    new.elect();
+    assert_eq!(waiting(&new, 1), Some(Waiting::RestoredVoters { voters: 1, required: 3 }));
+    add_voter(&mut new, 2);
+
+    // Member 2 has only the snapshot to know of the wait, also after a restart and as the leader.
+    new.restart(id(2));
+    new.run(20);
+    for leader in [1, 2] {
+        let current = new.elect();
+        new.node(current).transfer_leader(id(leader)).expect("a voter");
+        new.run(20);
+        assert_eq!(new.leader(), Some(id(leader)));
+        for at in [1, 2] {
+            assert_eq!(waiting(&new, at), Some(Waiting::RestoredVoters { voters: 2, required: 3 }));
+            new.submit(id(at), open(Secret::from_bytes([1; 16]), TTL));
+        }
+        let writes = [1, 2].map(|at| (id(at), new.submit(id(at), plain(create("/early")))));
+        new.run(new.limits.request_ticks_max as usize + 1);
+        for (at, ticket) in writes {
+            assert_eq!(new.reply(at, ticket), Err(RequestError::NoLeader));
+        }
+        assert_eq!(new.nodes[&id(1)].status().sessions, 0);
+    }
+
+    let held = new.submit(id(1), plain(create("/held")));
+    add_voter(&mut new, 3);
+    assert!(new.reply(id(1), held).is_ok());
+    assert!(!new.exists(id(1), "/early"));
+    new.assert_agreement();
+}
+
+#[test]
+fn a_restored_cluster_waits_only_once() {
+    let (_, backup, _) = old();
+    let mut new = restore_alone(&backup, 11, 1, |_, config| config.configured_voters(3));
+    add_voter(&mut new, 2);
+    new.change(id(1), Request::Remove(id(2))).expect("removed");
+    new.kill(id(2));
+    new.restart(id(1));
+    new.elect();
+    assert_eq!(waiting(&new, 1), None);
+    new.write(id(1), create("/after")).expect("it is in service");
+}
+
+#[test]
+fn rescues_and_clusters_in_service_do_not_wait() {
+    let (_, backup, _) = old();
+    let mut rescued = restore_alone(&backup, 11, 1, |_, it| it.configured_voters(3).rescued());
+    rescued.write(id(1), create("/after")).expect("a rescue is exempt");
+    assert_eq!(rescued.nodes[&id(1)].status().predecessors.len(), 1);
+
+    let mut used = restore_alone(&backup, 12, 1, |_, config| config);
+    used.write(id(1), create("/before")).expect("no voters are configured");
+    used.configure = |_, config| config.configured_voters(3);
+    used.restart(id(1));
+    used.elect();
+    used.write(id(1), create("/after")).expect("it is in service");
+}
+
+#[test]
+fn an_empty_founder_joins_a_restored_peer_with_the_same_store() {
+    let (_, backup, _) = old();
+    let configure: Configure = |_, it| it.configured_voters(3).configured_members((1..=3).map(id));
+    let mut new = restore_alone(&backup, 11, 1, configure);
+    new.founders = (1..=3).map(id).collect();
+    new.backup = None;
+    new.restart(id(1));
+    [2, 3].into_iter().for_each(|member| new.join(member));
+    new.run(40);
+    for member in [2, 3] {
+        assert_eq!(waiting(&new, member), Some(Waiting::RestoredPeer(id(1))));
+        new.founders.retain(|&founder| founder != id(member));
+        // The unused bootstrap snapshot is still on disk at the second start.
+        new.restart(id(member));
+        new.restart(id(member));
+        new.run(20);
+        assert_eq!(new.nodes[&id(1)].status().applicants, [id(member)].into());
+        new.change(id(1), Request::AddLearner(id(member))).expect("added");
+        new.run(40);
+        new.change(id(1), Request::Promote(id(member))).expect("promoted");
+    }
+    new.write(id(3), create("/after")).expect("it is in service");
+    assert!(new.exists(id(3), "/a"));
+    new.assert_agreement();
 }
 
 #[test]

@@ -8,6 +8,7 @@
 //! connections until they are answered; what outside a session may have left once does not leave
 //! again.
 
+mod affinity;
 mod inquiries;
 mod requests;
 mod sessions;
@@ -22,6 +23,7 @@ use std::{
 use bytes::{Bytes, BytesMut};
 
 use self::{
+    affinity::Affinity,
     inquiries::Inquiring,
     requests::Pending,
     sessions::{Attempt, LinkSession, Renewal},
@@ -29,7 +31,7 @@ use self::{
 };
 use super::{Ask, Asked, MemberState, Placed, TALK_VERSION, TalkFault, Tell, Telling};
 use crate::{
-    id::{LeaseId, Lineage, Secret, SessionId, Zxid},
+    id::{ClusterId, LeaseId, Lineage, Secret, SessionId, Zxid},
     mutant::Mutant,
     namespace::View,
     op::Identities,
@@ -87,7 +89,9 @@ pub(crate) struct Link {
     early: Vec<u64>,
     /// The newest state that was shown: nothing older is shown after it.
     seen: Zxid,
-    lineage: Lineage,
+    affinity: Affinity,
+    /// The reason why the connected member is unusable, if that is not just the lack of a leader.
+    rejection: Option<String>,
     /// What goes to the member next.
     out: VecDeque<Ask>,
     told: VecDeque<Told>,
@@ -166,7 +170,8 @@ impl Link {
             inquiries: BTreeMap::new(),
             early: Vec::new(),
             seen: Zxid::ZERO,
-            lineage: Lineage::NONE,
+            affinity: Affinity::Any,
+            rejection: None,
             out: VecDeque::new(),
             told: VecDeque::new(),
             addresses: Vec::new(),
@@ -177,6 +182,11 @@ impl Link {
     /// Each member is told this user and password first.
     pub(crate) fn log_in(&mut self, user: String, password: String) {
         self.login = Some((user, password));
+    }
+
+    /// Accepts only a member of this cluster at first contact.
+    pub(crate) fn expect_cluster(&mut self, cluster: ClusterId) {
+        self.affinity = Affinity::Named(cluster);
     }
 
     /// What comes from now on comes at this moment.
@@ -196,6 +206,7 @@ impl Link {
             return;
         }
         self.line = Line::Down;
+        self.rejection = None;
         self.out.clear();
         self.attempts.clear();
         self.renewals.clear();
@@ -214,9 +225,11 @@ impl Link {
     }
 
     /// Why the connection is to be closed, and another member to be asked, if it is.
-    pub(crate) fn leaves(&self) -> Option<&'static str> {
+    pub(crate) fn leaves(&self) -> Option<&str> {
         match self.line {
-            Line::Left(why) if !Mutant::NeverLeaves.active() => Some(why),
+            Line::Left(why) if !Mutant::NeverLeaves.active() => {
+                Some(self.rejection.as_deref().unwrap_or(why))
+            }
             _ => None,
         }
     }
@@ -340,18 +353,31 @@ impl Link {
     }
 
     fn hear_state(&mut self, state: MemberState) {
-        if state.lineage != self.lineage && state.lineage != Lineage::NONE {
-            // A cluster that was restored counts anew.
-            (self.lineage, self.seen) = (state.lineage, Zxid::ZERO);
+        if let Err(foreign) = self.affinity.check(&state) {
+            self.rejection = Some(foreign.to_string());
+            self.line = Line::Left(LEADERLESS);
+            return;
         }
-        if !state.addresses.is_empty() {
-            self.addresses = state.addresses;
+        // A member that refuses clients may be a restored copy of a cluster that is still running.
+        self.rejection = state.refusal;
+        let has_history = state.lineage != Lineage::NONE;
+        if self.rejection.is_none() {
+            if has_history && state.lineage != self.affinity.lineage() {
+                // Zxids of different lineages are not comparable.
+                (self.affinity, self.seen) = (Affinity::Pinned(state.lineage), Zxid::ZERO);
+            }
+            // A member without a history may be about to join any cluster.
+            let is_own = state.lineage == self.affinity.lineage();
+            if is_own && !state.addresses.is_empty() {
+                self.addresses = state.addresses;
+            }
         }
         self.member_version = state.version;
-        if !state.led && matches!(self.line, Line::New { .. }) && self.asks_status() {
+        let serves = state.led && has_history && self.rejection.is_none();
+        if !serves && matches!(self.line, Line::New { .. }) && self.asks_status() {
             self.line = Line::Leaderless { since: self.now };
             self.inquire_again();
-        } else if !state.led {
+        } else if !serves {
             self.line = Line::Left(LEADERLESS);
         } else if matches!(self.line, Line::New { .. } | Line::Leaderless { .. }) {
             self.line = Line::Up { led: self.now, probe: None };
@@ -486,7 +512,7 @@ impl Endpoint for Link {
     }
 
     fn lineage(&self) -> Lineage {
-        self.lineage
+        self.affinity.lineage()
     }
 
     fn session_epoch(&self, _: SessionId) -> Option<u64> {

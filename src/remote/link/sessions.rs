@@ -150,7 +150,8 @@ impl Link {
             let epoch = its.told_epoch();
             self.sessions.insert(session, its);
             self.ttl_min = self.ttl_min.min(ttl);
-            let attachment = Attachment { epoch, until, lineage: self.lineage, ..attachment };
+            let attachment =
+                Attachment { epoch, until, lineage: self.affinity.lineage(), ..attachment };
             self.tell(Output::Session { ticket: Ticket(number), result: Ok(attachment) });
         }
         self.arm_all_of(session);

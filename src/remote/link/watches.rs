@@ -201,7 +201,7 @@ impl Link {
     }
 
     pub(super) fn content(&mut self, number: u64, zxid: Zxid, nodes: Vec<Placed>, last: bool) {
-        let lineage = self.lineage;
+        let lineage = self.affinity.lineage();
         let Some(its) = self.watches.get_mut(&number) else { return };
         its.nodes.extend(nodes);
         self.arming.entry(number).and_modify(|since| *since = self.now);
@@ -216,7 +216,7 @@ impl Link {
     }
 
     pub(super) fn events(&mut self, number: u64, zxid: Zxid, events: Vec<Event>) {
-        let lineage = self.lineage;
+        let lineage = self.affinity.lineage();
         let Some(its) = self.watches.get_mut(&number) else { return };
         let count = u32::try_from(events.len()).unwrap_or(u32::MAX);
         its.watch.credit = its.watch.credit.saturating_sub(count);
@@ -232,7 +232,7 @@ impl Link {
     }
 
     pub(super) fn progressed(&mut self, number: u64, zxid: Zxid) {
-        let lineage = self.lineage;
+        let lineage = self.affinity.lineage();
         let Some(its) = self.watches.get_mut(&number) else { return };
         its.cursor = Some((zxid, its.cursor.map_or(lineage, |it| it.1)));
         match its.content {

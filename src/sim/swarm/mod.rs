@@ -189,6 +189,12 @@ impl Swarm {
         cluster.run_for(ORPHANS_MAX)?;
         self.agree(cluster, doomed)?;
         settle(cluster, doomed, books, services)?;
+        // A backup of a corrupted state is rejected.
+        let leader = cluster.leader().filter(|_| !rot);
+        if let Some(leader) = leader.and_then(|id| cluster.member(id)?.process()) {
+            super::check::check_restores(leader.node(), small)
+                .map_err(|why| cluster.violation("restore", why))?;
+        }
         Ok((leader_after, write_after))
     }
 

@@ -1,0 +1,104 @@
+//! The state of a cluster that begins with a backup (docs/design/snapshots.md, "Backups").
+
+use std::sync::Arc;
+
+use super::{Namespace, history::History, sessions::Sessions, snapshot::COUNTER_MAX};
+use crate::{
+    id::{LeaseId, Lineage, StoreId, Zxid},
+    mutant::Mutant,
+    release::Release,
+};
+
+/// The origin of a restored or rescued cluster. The default value is that of any other cluster.
+///
+/// Invariant: any other value exists only under the rules of 0.3 or later.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Ancestry {
+    /// The lineages that this one continues, newest first.
+    pub(crate) predecessors: Arc<[Lineage]>,
+    /// The number of voters that the cluster needs before it serves clients, or 0 if no leader has
+    /// set one. `None` once the cluster is in service.
+    pub(crate) awaited_voters: Option<u32>,
+}
+
+/// The reason why a cluster begins with the state of another one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum RestoreKind {
+    /// An operator restores a backup. The cluster may have to wait for more voters.
+    Backup,
+    /// A survivor continues without the lost majority. The cluster is in service at once.
+    Rescue,
+}
+
+impl Ancestry {
+    /// Returns `true` if the cluster was restored or rescued under the rules of 0.3 or later.
+    pub(crate) fn is_restored(&self) -> bool {
+        !self.predecessors.is_empty() || self.awaited_voters.is_some()
+    }
+
+    /// Applies `Command::AwaitVoters`. A cluster that is in service stays in service.
+    pub(super) fn await_voters(&mut self, count: u32) {
+        self.awaited_voters = self.awaited_voters.and(Some(count)).filter(|&count| count > 0);
+    }
+}
+
+impl Namespace {
+    /// Converts the state of a backup into the initial state of a new cluster.
+    ///
+    /// The counters skip the values that the old cluster may have issued after the backup. All
+    /// sessions end, because their later responses are unknown, and their ephemeral znodes are
+    /// deleted. The history is discarded.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a counter is exhausted, which takes about 2,000 successive restores.
+    pub(crate) fn into_restored(mut self, kind: RestoreKind) -> Result<Self, &'static str> {
+        let next_id = self.state.sessions.next_id() + RESTORE_JUMP;
+        if LeaseId::new(next_id).is_none() {
+            return Err("it has no ids for sessions left");
+        }
+        self.state.zxid = Zxid::new(self.state.zxid.as_u64() + RESTORE_JUMP);
+        while let Some((id, _)) = self.state.sessions.after(None) {
+            self.end_session(id);
+        }
+        if self.state.zxid.as_u64() >= COUNTER_MAX - 2 * CLOCK_JUMP_MAX {
+            return Err("it has no zxids left");
+        }
+        let state = &mut self.state;
+        let parent = Some(state.lineage).filter(|&lineage| lineage != Lineage::NONE);
+        let predecessors = parent.into_iter().chain(state.ancestry.predecessors.iter().copied());
+        state.ancestry = Ancestry {
+            predecessors: predecessors.take(Lineage::PREDECESSORS_MAX).collect(),
+            awaited_voters: (kind == RestoreKind::Backup).then_some(0),
+        };
+        state.release = state.release.max(Release::V0_3);
+        state.sessions = Sessions::starting_at(next_id);
+        state.history = History::new(state.zxid);
+        state.lineage = Lineage::NONE;
+        Ok(Self::thaw(self.state))
+    }
+
+    /// Returns the origin of this cluster.
+    pub(crate) fn ancestry(&self) -> &Ancestry {
+        &self.state.ancestry
+    }
+
+    /// Starts the lineage with the first store that the log names.
+    ///
+    /// A restored cluster also adds the leader's wall clock to its zxid. The fixed jump alone would
+    /// issue the same fencing tokens after each restore of one backup.
+    pub(super) fn begin_lineage(&mut self, store: StoreId) {
+        let state = &mut self.state;
+        state.lineage = Lineage::of(store);
+        if state.ancestry.is_restored() && !Mutant::RestoreRepeatsTokens.active() {
+            let wall_us = state.wall_ms.saturating_mul(1_000).min(CLOCK_JUMP_MAX);
+            state.zxid = Zxid::new(state.zxid.as_u64() + wall_us);
+        }
+    }
+}
+
+/// The number of zxids, session ids and lease ids that a restored cluster leaves to its
+/// predecessor.
+pub(super) const RESTORE_JUMP: u64 = 1 << 40;
+/// The most that the wall clock adds to the zxid. In microseconds, this is the year 2255.
+pub(super) const CLOCK_JUMP_MAX: u64 = 1 << 53;

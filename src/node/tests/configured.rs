@@ -1,0 +1,83 @@
+//! Conflicts between a cluster and its configured peers (docs/design/identity.md, "Configured
+//! peers").
+
+use super::*;
+use crate::request::{Consistency, Read, ReadOp};
+
+/// Starts each member alone, and then restarts all of them as the founders of one cluster.
+fn alone_then_together(count: u8) -> Cluster {
+    let mut cluster = Cluster::new(0);
+    let members: Vec<NodeId> = (1..=count).map(|member| id(member.into())).collect();
+    for &member in &members {
+        cluster.founders = vec![member];
+        cluster.join(member.as_u64());
+        cluster.elect();
+        cluster.kill(member);
+    }
+    cluster.founders.clone_from(&members);
+    members.into_iter().for_each(|member| cluster.start(member));
+    cluster.run(40);
+    cluster
+}
+
+fn refuses_clients(node: &mut Node) -> bool {
+    let consistency = Consistency::Local;
+    let read = node.read(Read { caller: Caller::world(), op: ReadOp::Barrier, consistency });
+    let write = node.submit(plain(create("/a")));
+    let session = node.submit(open(Secret::from_bytes([1; 16]), Duration::from_secs(9)));
+    let refused = [read, write, session].map(|it| matches!(it, Err(SubmitError::Conflict { .. })));
+    let is_reported = matches!(node.status().waiting, Some(Waiting::Conflict(_)));
+    assert_eq!(refused, [is_reported; 3]);
+    is_reported
+}
+
+#[test]
+fn sole_voters_with_different_histories_refuse_clients() {
+    let mut cluster = alone_then_together(3);
+    for member in (1..=3).map(id) {
+        assert!(refuses_clients(cluster.node(member)));
+        let status = cluster.node(member).status();
+        assert_eq!((status.strangers.len(), status.configured.len()), (2, 3));
+        assert_eq!(status.ended, None);
+    }
+
+    // A peer that is down still has its data.
+    [2, 3].into_iter().for_each(|member| cluster.kill(id(member)));
+    cluster.run(100);
+    assert!(refuses_clients(cluster.node(id(1))));
+
+    cluster.founders = vec![id(1)];
+    for member in [2, 3] {
+        cluster.disks.insert(id(member), Disk::new(20 + member as u8));
+        cluster.start(id(member));
+    }
+    cluster.run(20);
+    assert!(!refuses_clients(cluster.node(id(1))));
+}
+
+#[test]
+fn a_predecessor_is_no_conflict_but_a_successor_is() {
+    let mut cluster = Cluster::elected(1);
+    cluster.backup = Some(cluster.nodes[&id(1)].image().chunks().collect());
+    cluster.founders = vec![id(2)];
+    cluster.join(2);
+    cluster.run(40);
+    cluster.backup = None;
+    cluster.founders = vec![id(1), id(2)];
+    [1, 2].into_iter().for_each(|member| cluster.restart(id(member)));
+    cluster.run(40);
+    assert!(refuses_clients(cluster.node(id(1))));
+    assert!(!refuses_clients(cluster.node(id(2))));
+}
+
+#[test]
+fn a_reported_conflict_stops_only_a_sole_voter() {
+    for voters in [1, 3] {
+        let mut cluster = Cluster::elected(voters);
+        let conflict = Conflict { address: "peer:7001".into(), lineage: None };
+        cluster.node(id(1)).set_conflict(Some(conflict));
+        assert_eq!(refuses_clients(cluster.node(id(1))), voters == 1);
+        cluster.node(id(1)).set_conflict(None);
+        assert!(!refuses_clients(cluster.node(id(1))));
+    }
+}
