@@ -149,8 +149,7 @@ impl Config {
 
     /// Starts configuring a member that joins a running cluster once it is added as a learner.
     ///
-    /// The intervals must match those of the founders. The data directory must be empty, or belong
-    /// to a member that joined, or to a founder whose cluster was never bootstrapped.
+    /// The intervals must match those of the founders.
     pub fn joining(cluster: ClusterId, id: NodeId) -> ConfigBuilder {
         ConfigBuilder::new(cluster, id, None)
     }

@@ -61,7 +61,7 @@ impl Node {
     /// Once per election timeout, probes the configured members that are not in the cluster.
     pub(super) fn tick_configured(&mut self) {
         let is_due = self.clock.tick % u64::from(self.config.election_ticks) == 1;
-        if !is_due || self.namespace.lineage() == Lineage::NONE {
+        if !is_due || !self.identity.takes_part() {
             return;
         }
         self.log_difference();
@@ -149,7 +149,7 @@ impl Node {
 
     fn log_difference(&mut self) {
         let configured = &self.config.configured_members;
-        if configured.is_empty() {
+        if configured.is_empty() || self.namespace.lineage() == Lineage::NONE {
             return;
         }
         let voters = self.membership.voters();

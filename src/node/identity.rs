@@ -123,7 +123,7 @@ pub enum LocalRecordError {
          directory"
     )]
     SecondCluster,
-    /// The store bootstrapped a cluster and is configured to join one, or the reverse.
+    /// A founder remains one for ever, and so does a member that joined.
     #[error(
         "the store {}; start with the kind of configuration that it was made with",
         match founder {
@@ -183,15 +183,13 @@ impl Identity {
         if record.version != RECORD_VERSION {
             return Err(malformed(record.version));
         }
-        // A founder is not bound to anything until its cluster is bootstrapped.
-        let joins_instead = record.founder && !record.founded && self.founders.is_none();
-        if record.founder != self.founders.is_some() && !joins_instead {
+        if record.founder != self.founders.is_some() {
             return Err(LocalRecordError::OtherKind { founder: record.founder });
         }
         if let Some(configured) = self.backup.filter(|it| record.backup != Some(*it)) {
             return Err(LocalRecordError::OtherBackup { stored: record.backup, configured });
         }
-        if self.founders.is_some() {
+        if record.founder {
             // What a later release would make of the same set-up may have other bytes, and a backup
             // need not be there any more.
             (self.bootstrap, self.backup) = (record.bootstrap, record.backup);
@@ -214,9 +212,7 @@ impl Identity {
         self.opening.before = earlier.ok_or(malformed(record.version))?;
         let before = pins.iter().find(|pin| pin.node == self.id);
         before.into_iter().for_each(|pin| self.opening.before.push(pin.incarnation.boot));
-        if !joins_instead {
-            self.pins.extend(pins.into_iter().map(|pin| (pin.node, pin.incarnation)));
-        }
+        self.pins.extend(pins.into_iter().map(|pin| (pin.node, pin.incarnation)));
         self.pins.insert(self.id, self.own);
         self.founded |= record.founded;
         self.listens &= !self.founded;

@@ -224,7 +224,7 @@ fn begin_with(
     Ok((founding.namespace, founding.membership, founding.write))
 }
 
-/// Hides the bootstrap snapshot of a founder that joins a cluster instead of bootstrapping one.
+/// Hides the bootstrap snapshot that remains after [`Restored::abandon_bootstrap`].
 ///
 /// Every bootstrap snapshot has the same index and term, so Raft would take it for that of the
 /// leader. It stays on disk until the leader's snapshot replaces it.

@@ -12,8 +12,9 @@ use bytes::Bytes;
 
 use crate::{
     id::{Boot, NodeId, StoreId},
+    record::put_delimited,
     request::Output,
-    wire::{HardState, LogEntry},
+    wire::{HardState, LogEntry, Pin},
 };
 
 /// One drain of a node. Send, persist, send what [`persisted`] returns, deliver: in this order.
@@ -221,6 +222,24 @@ impl Restored {
     /// store must be opened with [`Config::joining`](crate::Config::joining).
     pub fn is_joiner(&self) -> bool {
         self.record().is_some_and(|record| !record.founder)
+    }
+
+    /// Converts the store of a founder that has not bootstrapped its cluster into that of a member
+    /// that joins. Has no effect on any other store.
+    ///
+    /// Call this before opening the node with [`Config::joining`](crate::Config::joining), if it
+    /// has reported [`Waiting::RestoredPeer`](super::Waiting::RestoredPeer).
+    pub fn abandon_bootstrap(&mut self) {
+        let Some(mut record) = self.record().filter(|it| it.founder && !it.founded) else { return };
+        let Ok(pins) = Pin::decode_all(record.pins.clone()) else { return };
+        // Peers may know this store's earlier openings, but their stores may have been replaced.
+        let mut own_pin = Vec::new();
+        for pin in pins.into_iter().filter(|pin| pin.incarnation.store == self.store) {
+            put_delimited(&mut own_pin, &pin.to_record());
+        }
+        record.pins = own_pin.into();
+        record.founder = false;
+        self.local = Some(prost::Message::encode_to_vec(&record).into());
     }
 
     fn record(&self) -> Option<crate::proto::LocalRecord> {

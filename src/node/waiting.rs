@@ -52,7 +52,8 @@ pub enum Waiting {
         required: usize,
     },
     /// This founder cannot bootstrap a cluster, because the given founder has restored one from a
-    /// backup. Reopen the same data directory with [`Config::joining`](crate::Config::joining).
+    /// backup. Reopen it as a member that joins: see
+    /// [`abandon_bootstrap`](super::Restored::abandon_bootstrap).
     RestoredPeer(NodeId),
     /// This member is the only voter, and refuses clients because a configured peer has another
     /// history under the same cluster name.

@@ -101,7 +101,10 @@ impl<'a> Options<'a> {
             transport.connect(*peer, address)?;
         }
         let others = Peers::new(transport.handle(), id, peers.into_iter());
-        let (log, restored) = driver::Log::open(Arc::new(OsFs), data, cluster, id)?;
+        let (log, mut restored) = driver::Log::open(Arc::new(OsFs), data, cluster, id)?;
+        if start == Start::Joining {
+            restored.abandon_bootstrap();
+        }
         // A server that has joined a restored cluster is still listed as a founder.
         let is_listed = self.values.contains_key("--peers");
         let config = if is_listed && restored.is_joiner() { joining } else { config };

@@ -435,6 +435,13 @@ fn a_backup_founds_a_cluster_in_a_directory_of_its_own() {
     assert!(set.zxid.as_u64() > 1 << 50, "the first leader adds its wall clock");
     let status = new.client().status().wait().expect("it runs");
     assert_ne!(status.lineage, image.lineage());
+    #[cfg(feature = "tcp")]
+    {
+        let conflict = crate::node::Conflict { address: "peer:7001".into(), lineage: None };
+        new.client().set_conflict(Some(conflict));
+        let refused = new.client().set(&path("/7"), "split", None).wait();
+        assert!(matches!(refused, Err(Error::Submit(crate::node::SubmitError::Conflict { .. }))));
+    }
     new.stop();
     let again = start(founding("new"), "new");
     let (data, stat) =

@@ -208,6 +208,8 @@ fn a_restored_cluster_waits_only_once() {
     let mut new = restore_alone(&backup, 11, 1, |_, config| config.configured_voters(3));
     add_voter(&mut new, 2);
     new.change(id(1), Request::Remove(id(2))).expect("removed");
+    // This makes the commit of the removal durable.
+    new.write(id(1), create("/before")).expect("it is in service");
     new.kill(id(2));
     new.restart(id(1));
     new.elect();
@@ -243,6 +245,11 @@ fn an_empty_founder_joins_a_restored_peer_with_the_same_store() {
     for member in [2, 3] {
         assert_eq!(waiting(&new, member), Some(Waiting::RestoredPeer(id(1))));
         new.founders.retain(|&founder| founder != id(member));
+        let disk = new.disks.get_mut(&id(member)).expect("a disk");
+        let mut restored = disk.clone().open();
+        restored.abandon_bootstrap();
+        assert!(restored.is_joiner());
+        disk.local = restored.local;
         // The unused bootstrap snapshot is still on disk at the second start.
         new.restart(id(member));
         new.restart(id(member));
