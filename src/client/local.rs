@@ -21,6 +21,9 @@ pub(crate) enum LocalCall {
     Succeed(NodeId, Promise<()>),
     #[cfg(feature = "tcp")]
     LongestTtl(Promise<std::time::Duration>),
+    /// Sets or clears a conflict with a peer.
+    #[cfg(feature = "tcp")]
+    SetConflict(Option<crate::node::Conflict>),
 }
 
 impl LocalCall {
@@ -44,6 +47,8 @@ impl LocalCall {
             }
             #[cfg(feature = "tcp")]
             Self::LongestTtl(promise) => promise.fill(Ok(node.longest_ttl())),
+            #[cfg(feature = "tcp")]
+            Self::SetConflict(conflict) => node.set_conflict(conflict),
         }
     }
 
@@ -58,6 +63,8 @@ impl LocalCall {
             Self::Succeed(_, promise) => promise.fill(Err(error)),
             #[cfg(feature = "tcp")]
             Self::LongestTtl(promise) => promise.fill(Err(error)),
+            #[cfg(feature = "tcp")]
+            Self::SetConflict(_) => {}
         }
     }
 }

@@ -32,6 +32,7 @@ mod apply;
 mod basic_status;
 mod changes;
 mod clock;
+mod configured;
 #[cfg(feature = "metrics")]
 mod counts;
 mod digests;
@@ -66,6 +67,7 @@ mod ready;
 mod reaper;
 mod releases;
 mod replay;
+mod restore;
 mod snapshots;
 mod status;
 mod submit;
@@ -88,6 +90,7 @@ pub use crate::{
 };
 #[cfg(feature = "sim")]
 pub(crate) use basic_status::BasicStatus;
+pub use configured::Conflict;
 pub use identity::LocalRecordError;
 pub use open::OpenError;
 pub use peers::StepError;
@@ -111,6 +114,7 @@ use crate::{
     namespace::{Namespace, Past, View},
     node::{
         clock::Clock,
+        configured::ConfiguredPeers,
         disk::Disk,
         drain::Drain,
         following::Following,
@@ -152,6 +156,7 @@ pub struct Node {
     refusals: Refusals,
     heard: Heard,
     founding: CallsHeard,
+    configured: ConfiguredPeers,
     releases: Releases,
     full_disks: FullDisks,
     consensus: Consensus,
@@ -210,7 +215,9 @@ impl Node {
         self.tick_transfers();
         self.tick_founding();
         self.tick_greetings();
+        self.tick_configured();
         self.tick_releases();
+        self.tick_restore();
         self.tick_disks();
         Ok(())
     }
@@ -253,6 +260,7 @@ impl Node {
     /// [`SubmitError`]: the read was not taken.
     pub fn read(&mut self, read: Read) -> Result<Ticket, SubmitError> {
         self.check_running()?;
+        self.check_no_conflict()?;
         let max = self.config.limits.pending_count_max;
         refuse_if(self.reads.len() >= max, "pending_count_max", max)?;
         let position = match read.caller {
