@@ -70,7 +70,9 @@ fn follow(result: &Path, request: &str) -> Result<(), Ended> {
                 eprintln!("{detail}");
                 return Ok(());
             }
-            ["refused", _, detail, ..] => return Err(Ended::failed(format!("no rescue: {detail}"))),
+            ["refused", _, detail, ..] => {
+                return Err(Ended::failed(format!("no rescue: {detail}")));
+            }
             [_, _, detail, ..] if detail != shown => {
                 eprintln!("{detail}");
                 detail.clone_into(&mut shown);

@@ -14,10 +14,7 @@ use quorate::{
     node::Consistency,
 };
 
-use crate::{
-    cluster::Cluster,
-    ended::Ended,
-};
+use crate::{cluster::Cluster, ended::Ended};
 
 #[derive(Args)]
 pub(crate) struct Backup {

@@ -290,7 +290,8 @@ impl Builder {
             random: Box::new(|| random().map_err(|error| error.to_string())),
         };
         let (change, logger) = (Arc::clone(&self.configure), self.logger.clone());
-        let configure = Box::new(move |config: ConfigBuilder| change(config.logger(logger.clone())));
+        let configure =
+            Box::new(move |config: ConfigBuilder| change(config.logger(logger.clone())));
         let (transport, host_seat) = (transport.clone(), seat.clone());
         let make_host = Box::new(move |config: Config, log, restored| {
             transport.set_id(config.id());
@@ -343,7 +344,11 @@ fn host_without_port(address: &str) -> Option<&str> {
 }
 
 /// Passes probes and their results to the controller, on the thread that serves the sockets.
-fn reception(controller: &Arc<Mutex<Controller>>, clock: SystemClock, signals: Sender<Signal>) -> Reception {
+fn reception(
+    controller: &Arc<Mutex<Controller>>,
+    clock: SystemClock,
+    signals: Sender<Signal>,
+) -> Reception {
     let (responder, prober) = (Arc::clone(controller), Arc::clone(controller));
     Reception {
         answer: Box::new(move |source, request| {

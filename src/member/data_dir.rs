@@ -41,7 +41,9 @@ impl Store {
 impl DataDir {
     /// Creates the directory, and completes an interrupted [`set_aside`](Self::set_aside).
     pub(super) fn prepare(&self) -> Result<(), WalError> {
-        self.fs.create_dir(&self.path).map_err(|error| WalError::io("create", &self.path, error))?;
+        self.fs
+            .create_dir(&self.path)
+            .map_err(|error| WalError::io("create", &self.path, error))?;
         if self.read(MOVING, 0)?.is_some() {
             self.set_aside()?;
         }
@@ -91,7 +93,9 @@ impl DataDir {
         self.fs.create_dir(&target).map_err(|error| WalError::io("create", &target, error))?;
         for name in self.store_files()? {
             let file = self.path.join(&name);
-            self.fs.rename(&file, &target.join(&name)).map_err(|error| WalError::io("move", &file, error))?;
+            self.fs
+                .rename(&file, &target.join(&name))
+                .map_err(|error| WalError::io("move", &file, error))?;
         }
         self.sync(&target)?;
         self.sync(&self.path)?;
@@ -149,7 +153,8 @@ impl DataDir {
 
     fn open_or_create(&mut self, id: NodeId) -> Result<Store, WalError> {
         let mut options = WalOptions::default();
-        options.entropy = [self.random_bytes()?, self.random_bytes()?].concat().first_chunk().copied();
+        options.entropy =
+            [self.random_bytes()?, self.random_bytes()?].concat().first_chunk().copied();
         let fs = Arc::clone(&self.fs);
         let (wal, restored) = Wal::open_with(fs, &self.path, self.cluster, id, options)?;
         Ok(Store { id, log: Log::Wal(Box::new(wal)), restored })
@@ -160,7 +165,8 @@ impl DataDir {
     }
 
     fn store_files(&self) -> Result<Vec<String>, WalError> {
-        let mut names = self.fs.list(&self.path).map_err(|error| WalError::io("list", &self.path, error))?;
+        let mut names =
+            self.fs.list(&self.path).map_err(|error| WalError::io("list", &self.path, error))?;
         names.retain(|it| wal::is_store_file(it));
         Ok(names)
     }
@@ -189,12 +195,15 @@ impl DataDir {
                 Ok(names) if names.is_empty() => return Ok(number),
                 Err((io::ErrorKind::NotFound, _)) => return Ok(number),
                 // The name is taken, possibly by another user.
-                Ok(_) | Err((io::ErrorKind::PermissionDenied | io::ErrorKind::NotADirectory, _))
+                Ok(_)
+                | Err((io::ErrorKind::PermissionDenied | io::ErrorKind::NotADirectory, _))
                     if number < ASIDE_MAX =>
                 {
                     number += 1;
                 }
-                Ok(_) => return Err(WalError::io("create", &path, io::ErrorKind::AlreadyExists.into())),
+                Ok(_) => {
+                    return Err(WalError::io("create", &path, io::ErrorKind::AlreadyExists.into()));
+                }
                 Err((_, error)) => return Err(WalError::io("list", &path, error)),
             }
         }

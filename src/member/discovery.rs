@@ -121,9 +121,11 @@ impl Discovery<'_> {
         };
         // With several founders, such connections are a normal part of the bootstrap.
         if founders.len() == 1 && self.was_mistaken_for_member {
-            return Err("members of an existing cluster are connecting to this address, so no new \
+            return Err(
+                "members of an existing cluster are connecting to this address, so no new \
                         cluster is bootstrapped: list one of them in `seeds` to join it"
-                .to_owned());
+                    .to_owned(),
+            );
         }
         let period = if founders.len() == 1 { LISTEN_ALONE } else { LISTEN };
         if self.listened < period && !found_at_once && !Mutant::SkipsListening.active() {

@@ -38,7 +38,9 @@ impl Member {
         let warnings = self.controller.lock().report().warnings.clone();
         let status = match self.status() {
             Ok(status) => status,
-            Err(reason) => return Health { alive: Err(reason.clone()), ready: Err(reason), warnings },
+            Err(reason) => {
+                return Health { alive: Err(reason.clone()), ready: Err(reason), warnings };
+            }
         };
         let ready = self.readiness(&status);
         if ready.is_ok() && !self.is_back.swap(true, Ordering::Relaxed) {
@@ -67,7 +69,8 @@ impl Member {
     }
 
     fn status(&self) -> Result<Status, String> {
-        let result = self.client.status().wait_timeout(TIMEOUT).ok_or("the node is unresponsive")?;
+        let result =
+            self.client.status().wait_timeout(TIMEOUT).ok_or("the node is unresponsive")?;
         result.map_err(|error| self.waiting().unwrap_or_else(|| error.to_string()))
     }
 
@@ -88,7 +91,9 @@ impl Member {
         let peers = self.transport.status().peers;
         let is_connected = |id: NodeId| peers.iter().any(|it| it.peer == id && it.connected);
         if status.leader.is_some_and(|id| id != status.id && !is_connected(id)) {
-            return Err(self.waiting().unwrap_or_else(|| "cannot connect to the leader".to_owned()));
+            return Err(self
+                .waiting()
+                .unwrap_or_else(|| "cannot connect to the leader".to_owned()));
         }
         Ok(())
     }
@@ -105,7 +110,8 @@ impl Member {
         // A client of a 0.2 member could create a znode there that never expires.
         if stat.lifetime != Lifetime::Ttl(PERMISSION) || stat.children > 0 {
             let unchanged = Guard { path: stopping(), check: Check::Czxid(stat.czxid) };
-            let _ = wait(znodes.txn(Txn::new(Op::DeleteTree { path: stopping() }).guard(unchanged)));
+            let _ =
+                wait(znodes.txn(Txn::new(Op::DeleteTree { path: stopping() }).guard(unchanged)));
             return Err(format!("{} was not written by a member: retry", reserved::STOPPING));
         }
         if holder == own.as_bytes() {
@@ -155,7 +161,8 @@ fn stopping() -> Path {
 }
 
 fn wait<T>(mut call: Completion<T>) -> Result<Result<T, Error>, String> {
-    call.wait_timeout(TIMEOUT).ok_or_else(|| format!("the cluster did not respond within {TIMEOUT:?}"))
+    call.wait_timeout(TIMEOUT)
+        .ok_or_else(|| format!("the cluster did not respond within {TIMEOUT:?}"))
 }
 
 /// Waits for the creation of a znode. Returns `false` if it already existed.

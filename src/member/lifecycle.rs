@@ -55,7 +55,10 @@ pub(super) enum Event {
     /// The first node of the rescued cluster is running.
     RescueCompleted,
     DamageFound(Repair),
-    Stopped { reason: String, has_left: bool },
+    Stopped {
+        reason: String,
+        has_left: bool,
+    },
 }
 
 impl Lifecycle {

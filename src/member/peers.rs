@@ -140,7 +140,11 @@ impl Peers {
     }
 
     /// Returns the recently heard instances that are in `stage`.
-    pub(super) fn recent(&self, stage: Stage, now: Duration) -> impl Iterator<Item = &Introduction> {
+    pub(super) fn recent(
+        &self,
+        stage: Stage,
+        now: Duration,
+    ) -> impl Iterator<Item = &Introduction> {
         self.heard_since(now.saturating_sub(RECENT)).filter(move |it| it.stage == stage)
     }
 }

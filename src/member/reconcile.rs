@@ -145,7 +145,8 @@ impl<'a> Membership<'a> {
     /// Removes learners that leave, have been replaced, or have been silent for a long time.
     fn dead_learners(&self) -> impl Iterator<Item = Change> {
         let is_dead = |learner: &&MemberState<'a>| {
-            let has_taken_over = |it: &MemberState<'a>| it.silent_for < GONE && it.overlaps(learner);
+            let has_taken_over =
+                |it: &MemberState<'a>| it.silent_for < GONE && it.overlaps(learner);
             let is_replaced = learner.silent_for >= GONE && self.members.iter().any(has_taken_over);
             learner.leaves || is_replaced || learner.silent_for >= LEARNER_SILENCE_MAX
         };
@@ -269,7 +270,8 @@ mod tests {
         assert_eq!(changes(&[voter(3, "x"), voter(4, "c")]), [Demote(id(3))]);
         assert_eq!(changes(&[voter(3, "x"), silent(voter(4, "c"), GONE)]), []);
 
-        let led_by_stand_in = Membership { leader: id(3), ..cluster(&[voter(3, "x"), voter(4, "c")]) };
+        let led_by_stand_in =
+            Membership { leader: id(3), ..cluster(&[voter(3, "x"), voter(4, "c")]) };
         assert_eq!(led_by_stand_in.changes(), [HandOver(id(1))]);
         for founder in [learner(4, "c"), voter(4, "c")] {
             let disputed = Membership { may_demote: false, ..cluster(&[voter(3, "x"), founder]) };

@@ -144,7 +144,11 @@ impl Rescue {
     }
 
     /// Advances the rescue. Returns whether the new cluster may start now.
-    pub(super) fn poll(&mut self, survivor: &Survivor<'_>, now: Duration) -> Result<bool, RescueError> {
+    pub(super) fn poll(
+        &mut self,
+        survivor: &Survivor<'_>,
+        now: Duration,
+    ) -> Result<bool, RescueError> {
         if survivor.status.leader.is_some() {
             self.last_renewal = now;
         }

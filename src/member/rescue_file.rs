@@ -35,7 +35,8 @@ impl RescueFile {
         }
         let Some(request) = dir.read_text(REQUEST)? else { return Ok(()) };
         dir.remove(REQUEST)?;
-        let reason = "the request predates this start of the instance: repeat it if it still applies";
+        let reason =
+            "the request predates this start of the instance: repeat it if it still applies";
         warn!(logger, "ignored a rescue request"; "why" => reason);
         report(dir, "refused", &parse(&request), reason)
     }
@@ -97,7 +98,12 @@ fn parse(text: &str) -> BTreeSet<String> {
 }
 
 /// Writes the state, the request and an explanation, one per line.
-fn report(dir: &DataDir, state: &str, lost: &BTreeSet<String>, detail: &str) -> Result<(), WalError> {
+fn report(
+    dir: &DataDir,
+    state: &str,
+    lost: &BTreeSet<String>,
+    detail: &str,
+) -> Result<(), WalError> {
     let lost = Vec::from_iter(lost.iter().map(String::as_str)).join(" ");
     dir.write(RESULT, format!("{state}\n{lost}\n{detail}\n").as_bytes())
 }

@@ -38,11 +38,16 @@ pub(super) struct Runtime {
 
 impl Runtime {
     /// Runs until the instance is stopped or fails.
-    pub(super) fn run(mut self, signals: &Receiver<Signal>, wake: Sender<Signal>) -> Result<(), MemberError> {
+    pub(super) fn run(
+        mut self,
+        signals: &Receiver<Signal>,
+        wake: Sender<Signal>,
+    ) -> Result<(), MemberError> {
         let sleeping = self.wake_on_change(wake);
         let mut awake_until = Duration::ZERO;
         loop {
-            let is_idle = self.clock.now().mono >= awake_until && self.instance.controller.lock().is_idle(None);
+            let is_idle = self.clock.now().mono >= awake_until
+                && self.instance.controller.lock().is_idle(None);
             sleeping.store(is_idle, Ordering::Relaxed);
             match signals.recv_timeout(if is_idle { IDLE_INTERVAL } else { INTERVAL }) {
                 Ok(Signal::Wake) | Err(RecvTimeoutError::Timeout) => {}
@@ -89,7 +94,10 @@ impl Runtime {
         let status = self.transport.status();
         let links = Links {
             connected: status.peers.iter().filter(|it| it.connected).map(|it| it.peer).collect(),
-            was_mistaken_for_member: status.inbound.refused.contains_key(&TcpRefusal::OtherReceiver),
+            was_mistaken_for_member: status
+                .inbound
+                .refused
+                .contains_key(&TcpRefusal::OtherReceiver),
         };
         let output = self.instance.turn(self.hosts.take_ended(), links, self.clock.now().mono)?;
         if let Some(host) = output.host {

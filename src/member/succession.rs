@@ -72,10 +72,18 @@ impl RescuedState {
             let (id, rest) = bytes.split_first_chunk()?;
             let (lineage, image) = rest.split_first_chunk()?;
             let old_id = NodeId::new(u64::from_le_bytes(*id))?;
-            Some(Self { old_id, lineage: Lineage::from_bytes(*lineage), image: bytes.slice_ref(image) })
+            Some(Self {
+                old_id,
+                lineage: Lineage::from_bytes(*lineage),
+                image: bytes.slice_ref(image),
+            })
         };
         let reason = "its header is incomplete".to_owned();
-        parse().map(Some).ok_or_else(|| WalError::Corrupt { file: dir.path.join(RESCUED), offset: 0, reason })
+        parse().map(Some).ok_or_else(|| WalError::Corrupt {
+            file: dir.path.join(RESCUED),
+            offset: 0,
+            reason,
+        })
     }
 }
 

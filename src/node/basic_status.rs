@@ -45,12 +45,6 @@ impl Node {
         self.identity.takes_part() && self.membership.members.contains_key(&self.config.id)
     }
 
-    /// How many vote, as far as it has applied.
-    #[cfg(feature = "tcp")]
-    pub(crate) fn voters(&self) -> usize {
-        self.membership.voters().len()
-    }
-
     /// The openings of stores that it has pinned on its disk, its own among them.
     pub(crate) fn pins(&self) -> impl Iterator<Item = (NodeId, Incarnation)> + '_ {
         self.identity.durable()

@@ -24,7 +24,9 @@ pub(super) fn successor<'a>(
         Some(lineage) => lineage != status.lineage,
         None => it.id.is_some_and(|id| !status.members.contains_key(&id)),
     };
-    peers.recent(Stage::Member, now).find(|it| it.succeeded.contains(&status.lineage) && is_outsider(it))
+    peers
+        .recent(Stage::Member, now)
+        .find(|it| it.succeeded.contains(&status.lineage) && is_outsider(it))
 }
 
 impl Controller {
@@ -47,7 +49,8 @@ impl Controller {
                 ));
             }
             if !is_predecessor && configured.is_some() {
-                report.conflict = Some(Conflict { address: address.clone(), lineage: peer.lineage });
+                report.conflict =
+                    Some(Conflict { address: address.clone(), lineage: peer.lineage });
             }
         }
         report.warnings.extend(self.founder_warnings(status));
@@ -89,7 +92,9 @@ impl Controller {
             return warnings;
         }
         let voters = status.members.iter().filter(|it| it.1.voter);
-        let name = |id| self.directory.get(id).map_or_else(|| format!("member {id}"), |it| it.name().clone());
+        let name = |id| {
+            self.directory.get(id).map_or_else(|| format!("member {id}"), |it| it.name().clone())
+        };
         let voters = voters.map(|(id, _)| name(*id)).collect();
         if voters != *founders {
             warnings.push(format!(
@@ -100,7 +105,8 @@ impl Controller {
             ));
         }
         let contacts = self.peers.contacts().map(|it| &it.introduction);
-        let members = contacts.filter(|it| it.stage == Stage::Member && it.may_share(self.lineage()));
+        let members =
+            contacts.filter(|it| it.stage == Stage::Member && it.may_share(self.lineage()));
         for peer in members.filter(|it| !it.founders.is_empty() && it.founders != *founders) {
             warnings.push(format!(
                 "the member at {} names other founders ({}) than this instance: start all \

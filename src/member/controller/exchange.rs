@@ -34,7 +34,8 @@ impl Controller {
                 request.location.address = SocketAddr::new(source, port).to_string();
             }
             if let Some(node) = self.node.as_mut().filter(|_| self.lifecycle.is_member()) {
-                response.confirmed = request.challenge.filter(|it| node.challenges.receive(*it, now));
+                response.confirmed =
+                    request.challenge.filter(|it| node.challenges.receive(*it, now));
             }
             self.learn(request, now);
         }
@@ -75,7 +76,8 @@ impl Controller {
     pub(in crate::member) fn synced(&self, since: Duration) -> Option<BTreeSet<NodeId>> {
         let (status, at) = self.node.as_ref()?.status.as_ref()?;
         if status.role == Role::Leader {
-            return (*at >= since).then(|| status.synced.iter().copied().chain([status.id]).collect());
+            return (*at >= since)
+                .then(|| status.synced.iter().copied().chain([status.id]).collect());
         }
         let mut heard = self.peers.heard_since(since).filter(|it| it.may_share(self.lineage()));
         let leader = heard.find(|it| it.id.is_some() && it.id == status.leader)?;
@@ -108,13 +110,16 @@ impl Controller {
             is_synced: status.is_some_and(|it| it.synced.contains(&id)),
         };
         // Former members are left out, or peers would keep reminding each other of them.
-        let entries = self.directory.iter().filter(|it| members.is_none_or(|all| all.contains_key(&it.0)));
+        let entries =
+            self.directory.iter().filter(|it| members.is_none_or(|all| all.contains_key(&it.0)));
         let node = self.node.as_ref().filter(|_| self.lifecycle.is_member());
         let log_end = status.map(|it| LogPosition { term: it.last_term, index: it.last_index });
         Introduction {
             nonce: self.settings.nonce,
             stage: self.stage(),
-            id: self.id().filter(|_| !matches!(self.lifecycle, Lifecycle::Retiring | Lifecycle::Stopped { .. })),
+            id: self.id().filter(|_| {
+                !matches!(self.lifecycle, Lifecycle::Retiring | Lifecycle::Stopped { .. })
+            }),
             location: self.location(),
             founders: self.settings.founders.clone(),
             seen: String::new(),
@@ -154,8 +159,10 @@ impl Controller {
         if introduction.may_share(self.lineage()) {
             let lineage = self.lineage();
             let contacts = self.peers.contacts().map(|it| &it.introduction);
-            let in_contact = contacts.filter(|it| it.may_share(lineage) && !it.location.address.is_empty());
-            let first_hand: BTreeSet<_> = in_contact.filter_map(|it| it.id).chain(self.id()).collect();
+            let in_contact =
+                contacts.filter(|it| it.may_share(lineage) && !it.location.address.is_empty());
+            let first_hand: BTreeSet<_> =
+                in_contact.filter_map(|it| it.id).chain(self.id()).collect();
             for peer in introduction.peers.iter().filter(|it| !first_hand.contains(&it.id)) {
                 self.directory.merge(peer.id, peer.location.clone());
             }

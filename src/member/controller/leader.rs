@@ -82,40 +82,56 @@ impl Controller {
         }
         leader.barrier.take_if(|index| status.applied >= *index);
 
-        let unsynced = status.members.keys().filter(|id| **id != status.id && !status.synced.contains(id));
+        let unsynced =
+            status.members.keys().filter(|id| **id != status.id && !status.synced.contains(id));
         let last_seen = unsynced.map(|id| (*id, leader.last_seen.get(id).copied().unwrap_or(now)));
         leader.last_seen = last_seen.collect();
         for contact in self.peers.contacts().filter(|it| it.introduction.may_share(lineage)) {
-            if let Some(seen) = contact.introduction.id.and_then(|id| leader.last_seen.get_mut(&id)) {
+            if let Some(seen) = contact.introduction.id.and_then(|id| leader.last_seen.get_mut(&id))
+            {
                 *seen = contact.at.max(*seen);
             }
         }
     }
 
-    fn membership<'a>(&'a self, status: &Status, leader: &LeaderState, now: Duration) -> Membership<'a> {
+    fn membership<'a>(
+        &'a self,
+        status: &Status,
+        leader: &LeaderState,
+        now: Duration,
+    ) -> Membership<'a> {
         let member = |(&id, is_voter): (&NodeId, bool)| {
             let location = self.directory.get(id);
-            let claim = location.map(|it| it.name()).filter(|it| self.settings.founders.contains(*it));
+            let claim =
+                location.map(|it| it.name()).filter(|it| self.settings.founders.contains(*it));
             MemberState {
                 id,
                 is_voter,
                 is_synced: id == status.id || status.synced.contains(&id),
-                silent_for: leader.last_seen.get(&id).map_or(Duration::ZERO, |at| now.saturating_sub(*at)),
+                silent_for: leader
+                    .last_seen
+                    .get(&id)
+                    .map_or(Duration::ZERO, |at| now.saturating_sub(*at)),
                 leaves: location.is_some_and(|it| it.leaves),
                 address: location.map(|it| it.address.as_str()),
                 claim: claim.map(String::as_str),
                 verified_for: claim.map_or(Duration::ZERO, |it| self.verified_for(it, id)),
             }
         };
-        let members: Vec<_> = status.members.iter().map(|(id, it)| member((id, it.voter))).collect();
-        let mut reachable = members.iter().filter(|it| it.is_voter && it.is_synced && it.id != status.id);
+        let members: Vec<_> =
+            status.members.iter().map(|(id, it)| member((id, it.voter))).collect();
+        let mut reachable =
+            members.iter().filter(|it| it.is_voter && it.is_synced && it.id != status.id);
         let voters_agree = reachable.all(|voter| {
             self.contact(voter.id).is_some_and(|it| it.founders == self.settings.founders)
         });
         Membership {
             leader: status.id,
             members,
-            applicants: self.applicants(now).filter(|it| !status.members.contains_key(it)).collect(),
+            applicants: self
+                .applicants(now)
+                .filter(|it| !status.members.contains_key(it))
+                .collect(),
             founders: self.settings.founders.len(),
             may_demote: voters_agree && status.release >= Release::V0_3,
             needs_voters: matches!(status.waiting, Some(Waiting::RestoredVoters { .. })),

@@ -84,7 +84,8 @@ impl Controller {
         }
         self.dialed.retain(|id, _| {
             let is_known = self.directory.get(*id).is_some();
-            actions.extend((!is_known).then_some(Action::Transport(TransportAction::Disconnect(*id))));
+            actions
+                .extend((!is_known).then_some(Action::Transport(TransportAction::Disconnect(*id))));
             is_known
         });
     }
@@ -97,9 +98,14 @@ impl Controller {
     }
 
     /// Returns the preferred address of a member, and its alternates if that does not lead to it.
-    fn addresses_to_try<'a>(&self, id: NodeId, location: &'a Location) -> impl Iterator<Item = &'a String> + use<'a> {
+    fn addresses_to_try<'a>(
+        &self,
+        id: NodeId,
+        location: &'a Location,
+    ) -> impl Iterator<Item = &'a String> + use<'a> {
         let preferred = &location.address;
-        let has_failed = self.peers.result(preferred).is_some() && !self.peers.leads_to(preferred, id);
+        let has_failed =
+            self.peers.result(preferred).is_some() && !self.peers.leads_to(preferred, id);
         location.addresses().take(if has_failed { usize::MAX } else { 1 })
     }
 
@@ -113,7 +119,8 @@ impl Controller {
             return SETTLED;
         }
         let responder = self.peers.responder(address);
-        let member = responder.filter(|it| it.stage == Stage::Member && it.may_share(self.lineage()));
+        let member =
+            responder.filter(|it| it.stage == Stage::Member && it.may_share(self.lineage()));
         let member = member.and_then(|it| it.id).filter(|id| self.links.connected.contains(id));
         let Some(member) = member.filter(|_| status.leader.is_some()) else {
             // An empty founder may start there at any time, and must hear from this member before

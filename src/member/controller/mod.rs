@@ -13,8 +13,8 @@ use std::{
     time::Duration,
 };
 
-pub(crate) use self::links::{Links, TransportAction};
 use self::leader::LeaderState;
+pub(crate) use self::links::{Links, TransportAction};
 use super::{
     directory::{Directory, Location},
     discovery::{Decision, Discovery, find_cluster},
@@ -245,7 +245,12 @@ impl Controller {
     }
 
     /// Starts a rescue. The requester receives exactly one outcome.
-    pub(crate) fn request_rescue(&mut self, lost: BTreeSet<String>, requester: Requester, now: Duration) {
+    pub(crate) fn request_rescue(
+        &mut self,
+        lost: BTreeSet<String>,
+        requester: Requester,
+        now: Duration,
+    ) {
         self.transition(Event::RescueRequested(Rescue::new(lost, requester, now)));
     }
 
@@ -281,7 +286,12 @@ impl Controller {
     }
 
     /// Returns the steps that are due. `status` is a new status of the node, if one has arrived.
-    pub(super) fn turn(&mut self, status: Option<Status>, links: Links, now: Duration) -> Vec<Action> {
+    pub(super) fn turn(
+        &mut self,
+        status: Option<Status>,
+        links: Links,
+        now: Duration,
+    ) -> Vec<Action> {
         self.links = links;
         let has_new_status = status.is_some_and(|it| self.update_status(it, now));
         self.update_own_location(now);
@@ -375,12 +385,14 @@ impl Controller {
     }
 
     fn advance_rescue(&mut self, now: Duration) {
-        let (Lifecycle::Rescuing(rescue), Some(node)) = (&mut self.lifecycle, &mut self.node) else {
+        let (Lifecycle::Rescuing(rescue), Some(node)) = (&mut self.lifecycle, &mut self.node)
+        else {
             return;
         };
         let Some((status, _)) = &node.status else { return };
         let successor = conflicts::successor(&self.peers, Some(status), now);
-        let survivor = Survivor { status, directory: &self.directory, peers: &self.peers, successor };
+        let survivor =
+            Survivor { status, directory: &self.directory, peers: &self.peers, successor };
         match rescue.poll(&survivor, now) {
             Ok(false) => {}
             Ok(true) => self.transition(Event::RescueApproved),

@@ -106,7 +106,10 @@ fn another_cluster_is_reported_and_its_addresses_are_ignored() {
     controller.turn(Some(status()), Links::default(), at(0));
     hear(&mut controller, "b:1", &member(2, OTHER), at(1));
     controller.turn(None, Links::default(), at(1));
-    assert_eq!(controller.report.conflict, Some(Conflict { address: "b:1".into(), lineage: Some(OTHER) }));
+    assert_eq!(
+        controller.report.conflict,
+        Some(Conflict { address: "b:1".into(), lineage: Some(OTHER) })
+    );
     assert!(controller.report.warnings.iter().any(|it| it.contains("split brain")));
     assert_eq!(controller.directory.get(id(2)), None);
 

@@ -120,7 +120,8 @@ impl Instance {
     ) -> Result<Output, MemberError> {
         let output = self.try_turn(ended, links, now);
         if let Err(error) = &output {
-            let is_removed = matches!(error, MemberError::Ended(Ended::Removed { .. } | Ended::Succeeded));
+            let is_removed =
+                matches!(error, MemberError::Ended(Ended::Removed { .. } | Ended::Succeeded));
             self.controller.lock().stopped(error.to_string(), is_removed);
         }
         if now >= self.retry_files_at {
@@ -137,7 +138,12 @@ impl Instance {
         self.calls.status = None;
     }
 
-    fn try_turn(&mut self, ended: Option<Ended>, links: Links, now: Duration) -> Result<Output, MemberError> {
+    fn try_turn(
+        &mut self,
+        ended: Option<Ended>,
+        links: Links,
+        now: Duration,
+    ) -> Result<Output, MemberError> {
         let mut output = Output::default();
         if let Some(ended) = ended {
             self.calls = Calls::default();
@@ -163,7 +169,8 @@ impl Instance {
                     self.calls.stop.get_or_insert_with(|| self.client.succeed(id));
                 }
                 Action::ConfirmQuorum => {
-                    self.calls.read = Some(self.client.exists(&Path::root(), Consistency::Linearizable));
+                    self.calls.read =
+                        Some(self.client.exists(&Path::root(), Consistency::Linearizable));
                 }
                 Action::MeasureLeases => {
                     self.calls.longest_ttl.get_or_insert_with(|| self.client.longest_ttl());

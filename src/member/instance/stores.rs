@@ -56,7 +56,8 @@ impl Instance {
     }
 
     pub(super) fn bootstrap(&mut self, id: NodeId, now: Duration) -> Result<Host, MemberError> {
-        let blank = self.stores.blank.take().filter(|it| it.id == id && it.is_founders() != Some(false));
+        let blank =
+            self.stores.blank.take().filter(|it| it.id == id && it.is_founders() != Some(false));
         let store = blank.map_or_else(|| self.dir.create_store(id), Ok)?;
         let founders = self.controller.lock().settings().founder_ids();
         // The controller has already listened for an existing cluster.
@@ -64,7 +65,11 @@ impl Instance {
         self.start_node(store, config, NodeStart::Bootstrap, now)
     }
 
-    pub(super) fn join(&mut self, members: &BTreeSet<NodeId>, now: Duration) -> Result<Host, MemberError> {
+    pub(super) fn join(
+        &mut self,
+        members: &BTreeSet<NodeId>,
+        now: Duration,
+    ) -> Result<Host, MemberError> {
         // The other founders may have completed a bootstrap with this store without its knowledge.
         let is_usable = |it: &Store| members.contains(&it.id) || it.is_founders() != Some(true);
         let store = match self.stores.blank.take().filter(is_usable) {
@@ -80,7 +85,11 @@ impl Instance {
     }
 
     /// Handles the end of the node. Returns the next one, if it starts at once.
-    pub(super) fn node_ended(&mut self, ended: Ended, now: Duration) -> Result<Option<Host>, MemberError> {
+    pub(super) fn node_ended(
+        &mut self,
+        ended: Ended,
+        now: Duration,
+    ) -> Result<Option<Host>, MemberError> {
         let controller = self.controller.lock();
         let (is_replacing, is_leaving) = (controller.is_replacing(), controller.is_leaving());
         drop(controller);
@@ -90,7 +99,9 @@ impl Instance {
             Ended::Removed { .. } | Ended::Succeeded => self.rejoin(&ended.to_string(), now)?,
             // A store with data that the peers do not know is left to an operator: it may belong to
             // a second cluster, and have writes that exist nowhere else.
-            Ended::Wiped { .. } if self.stores.started_empty => self.rejoin(&ended.to_string(), now)?,
+            Ended::Wiped { .. } if self.stores.started_empty => {
+                self.rejoin(&ended.to_string(), now)?
+            }
             _ => self.await_repair(ended.into(), now)?,
         }
         Ok(None)
@@ -112,7 +123,8 @@ impl Instance {
             self.dir.remove(REPAIRS)?;
         }
         // Probes may have shown that every known address is this instance's own.
-        let is_hopeless = self.stores.damage.is_some() && !self.controller.lock().may_have_peers(None);
+        let is_hopeless =
+            self.stores.damage.is_some() && !self.controller.lock().may_have_peers(None);
         self.stores.damage.take_if(|_| is_hopeless).map_or(Ok(()), Err)
     }
 
@@ -164,7 +176,11 @@ impl Instance {
     }
 
     /// Bootstraps the cluster of a rescue, or continues where that was interrupted.
-    fn start_rescued_cluster(&mut self, state: RescuedState, now: Duration) -> Result<Host, MemberError> {
+    fn start_rescued_cluster(
+        &mut self,
+        state: RescuedState,
+        now: Duration,
+    ) -> Result<Host, MemberError> {
         let id = self.dir.owner()?.filter(|id| *id != state.old_id);
         let store = match id.map(|_| self.dir.open_store()).transpose()?.flatten() {
             Some(store) => store,
@@ -172,7 +188,8 @@ impl Instance {
         };
         let config = match store.restored.has_state() {
             true => self.config_for(&store),
-            false => Config::restoring(self.dir.cluster, store.id, [store.id], [state.image]).found_at_once(true),
+            false => Config::restoring(self.dir.cluster, store.id, [store.id], [state.image])
+                .found_at_once(true),
         };
         self.succession.record(Some(state.lineage));
         self.start_node(store, config.rescued(), NodeStart::Rescue, now)
@@ -218,11 +235,15 @@ fn is_damage(error: &MemberError) -> bool {
         MemberError::Store(error) => error.is_damage(),
         MemberError::Host(HostError::Node(error)) => matches!(
             error,
-            OpenError::Local(LocalRecordError::RolledBack) | OpenError::NoSnapshot | OpenError::Log { .. }
+            OpenError::Local(LocalRecordError::RolledBack)
+                | OpenError::NoSnapshot
+                | OpenError::Log { .. }
         ),
         MemberError::Ended(ended) => matches!(
             ended,
-            Ended::RolledBack { .. } | Ended::Forgot { .. } | Ended::DiskFailed { fault: DiskFault::Damaged, .. }
+            Ended::RolledBack { .. }
+                | Ended::Forgot { .. }
+                | Ended::DiskFailed { fault: DiskFault::Damaged, .. }
         ),
         _ => false,
     }

@@ -67,7 +67,9 @@ fn sole_voters_that_become_peers_refuse_clients() {
     }
     let [first, second] = at.each_ref().map(|it| world.start(it, it));
     for member in [&first, &second] {
-        until("it refuses", || member.health().ready.err().filter(|it| it.contains("another history")));
+        until("it refuses", || {
+            member.health().ready.err().filter(|it| it.contains("another history"))
+        });
         assert!(member.health().warnings.iter().any(|it| it.contains("split brain")));
     }
     drop(second);

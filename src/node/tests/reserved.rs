@@ -46,7 +46,8 @@ fn a_quota_on_the_root_does_not_block_members() {
     assert!(cluster.write(id(1), create("/quorate")).is_err());
     for reserved in ["/quorate", "/quorate/stopping"] {
         let txn = create(reserved).internal();
-        let ticket = cluster.submit(id(1), Request::Txn { identities: Identities::superuser(), txn });
+        let ticket =
+            cluster.submit(id(1), Request::Txn { identities: Identities::superuser(), txn });
         cluster.run(3);
         cluster.reply(id(1), ticket).expect("members are exempt");
     }

@@ -54,7 +54,13 @@ impl Checks {
         self.acknowledged.retain(|it| it.1 <= time);
     }
 
-    fn acknowledge(&mut self, write: PendingWrite, lineage: Lineage, zxid: Zxid, now: Duration) -> Result<(), String> {
+    fn acknowledge(
+        &mut self,
+        write: PendingWrite,
+        lineage: Lineage,
+        zxid: Zxid,
+        now: Duration,
+    ) -> Result<(), String> {
         let position = self.histories.iter().position(|it| *it == lineage);
         match position {
             Some(position) if position + 1 < write.histories => {
@@ -87,7 +93,9 @@ impl World {
         let view = self.machines[at].node().ok_or("the machine is down")?.view();
         let is_lost = |it: &&(Path, Duration)| !view.stat(&it.0).is_ok_and(|it| it.is_some());
         match self.checks.acknowledged.iter().find(is_lost) {
-            Some((path, time)) => Err(format!("machine {at} lacks {path}, acknowledged at {time:?}")),
+            Some((path, time)) => {
+                Err(format!("machine {at} lacks {path}, acknowledged at {time:?}"))
+            }
             None => Ok(()),
         }
     }
@@ -110,11 +118,14 @@ impl World {
             let Some(entry) = node.entry(index) else { continue };
             let known = *checks.applied.entry((status.lineage, index)).or_insert(entry);
             if known != entry {
-                return Err(format!("entry {index} of machine {at} is {entry:?}, elsewhere {known:?}"));
+                return Err(format!(
+                    "entry {index} of machine {at} is {entry:?}, elsewhere {known:?}"
+                ));
             }
         }
         if status.role == Role::Leader {
-            let voters: Vec<_> = status.members.iter().filter(|it| it.1.voter).map(|it| it.0).collect();
+            let voters: Vec<_> =
+                status.members.iter().filter(|it| it.1.voter).map(|it| it.0).collect();
             // A dead voter is removed before its replacement is promoted.
             if voters.len() + 1 < checks.voters {
                 return Err(format!("only {} of {} voters remain", voters.len(), checks.voters));
@@ -136,7 +147,9 @@ impl World {
         let writer = checks.writers.entry(at).or_default();
         writer.pending.take_if(|it| it.start != machine.starts);
         if let Some(result) = writer.pending.as_mut().and_then(|it| it.result.try_take()) {
-            if let (Some(write), Ok(written), Some(node)) = (writer.pending.take(), result, machine.node()) {
+            if let (Some(write), Ok(written), Some(node)) =
+                (writer.pending.take(), result, machine.node())
+            {
                 return checks.acknowledge(write, node.status().lineage, written.zxid, self.now);
             }
         }

@@ -145,10 +145,12 @@ impl Machine {
         let configure = Box::new(move |config: ConfigBuilder| config.seed(node_seed));
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let controller = Controller::new(settings);
-        let mut instance = Instance::new(controller, seat.client(), dir, configure, make_host, logger);
+        let mut instance =
+            Instance::new(controller, seat.client(), dir, configure, make_host, logger);
         let host = instance.start(Duration::ZERO)?;
         let vacant = Config::joining(cluster, NodeId::new(1).expect("not 0")).build()?;
-        let vacancy = Vacancy::new(vacant, Arc::clone(&instance.waiting)).map_err(HostError::from)?;
+        let vacancy =
+            Vacancy::new(vacant, Arc::clone(&instance.waiting)).map_err(HostError::from)?;
         self.process = Some(Process {
             instance,
             seat,
@@ -175,7 +177,8 @@ impl Machine {
         let id = NodeId::new(rng.next() >> 2 | 1).expect("not 0");
         let mut options = WalOptions::default();
         options.entropy = [rng.bytes(), rng.bytes()].concat().first_chunk().copied();
-        let (wal, restored) = Wal::open_with(Arc::new(self.disk.clone()), Path::new(DATA), cluster, id, options)?;
+        let (wal, restored) =
+            Wal::open_with(Arc::new(self.disk.clone()), Path::new(DATA), cluster, id, options)?;
         let config = Config::restoring(cluster, id, [id], backup.to_vec()).found_at_once(true);
         let inbox = Inbox::new();
         let network = MemoryNetwork::new().connect(id, inbox.clone());
@@ -202,10 +205,12 @@ impl Machine {
         let Some(process) = &mut self.process else { return Vec::new() };
         let mut outgoing = Vec::new();
         if process.host_due <= now {
-            process.host_due = process.turn_host(local).map_or(now + WAKE_UP, |at| self.clock.when(at));
+            process.host_due =
+                process.turn_host(local).map_or(now + WAKE_UP, |at| self.clock.when(at));
         }
         if let Some((id, line)) = &*process.outbox.lock() {
-            outgoing.extend(line.take().into_iter().map(|(_, message)| Outgoing::Frame(*id, message)));
+            outgoing
+                .extend(line.take().into_iter().map(|(_, message)| Outgoing::Frame(*id, message)));
         }
         if process.controller_due <= now {
             process.controller_due = now + CONTROLLER_INTERVAL;
@@ -278,7 +283,9 @@ impl Process {
         }
         for action in output.transport {
             match action {
-                TransportAction::Probe(address, request) => outgoing.push(Outgoing::Probe(address, request)),
+                TransportAction::Probe(address, request) => {
+                    outgoing.push(Outgoing::Probe(address, request))
+                }
                 TransportAction::Dial(id, address) => drop(self.dials.insert(id, address)),
                 TransportAction::Disconnect(id) => {
                     self.dials.remove(&id);

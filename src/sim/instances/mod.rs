@@ -103,7 +103,8 @@ impl World {
     }
 
     fn leader(&self) -> Option<usize> {
-        (0..self.machines.len()).find(|at| self.status(*at).is_some_and(|it| it.role == Role::Leader))
+        (0..self.machines.len())
+            .find(|at| self.status(*at).is_some_and(|it| it.role == Role::Leader))
     }
 
     /// Returns the reason why the instance on machine `at` is not ready, if it runs.
@@ -117,24 +118,32 @@ impl World {
         let founders: BTreeSet<NodeId> = founders.filter_map(Machine::id).collect();
         let is_healthy = |status: Status| {
             let voters = status.members.iter().filter(|it| it.1.voter).map(|it| it.0);
-            let is_member = |it: &Machine| it.id().is_some_and(|id| status.members.contains_key(&id));
+            let is_member =
+                |it: &Machine| it.id().is_some_and(|id| status.members.contains_key(&id));
             status.belongs
                 && status.leader.is_some()
                 && status.waiting.is_none()
                 && voters.eq(&founders)
                 && self.machines.iter().all(is_member)
         };
-        (0..self.machines.len()).all(|at| self.waiting(at).is_none() && self.status(at).is_some_and(is_healthy))
+        (0..self.machines.len())
+            .all(|at| self.waiting(at).is_none() && self.status(at).is_some_and(is_healthy))
     }
 
     /// Describes every machine, for the report of a failure.
     fn describe(&self) -> String {
         let line = |(at, machine): (usize, &Machine)| {
             let status = self.status(at).map(|it| {
-                let members: Vec<_> = it.members.iter().map(|(id, it)| (id.as_u64(), it.voter)).collect();
+                let members: Vec<_> =
+                    it.members.iter().map(|(id, it)| (id.as_u64(), it.voter)).collect();
                 (it.role, it.term, it.applied, it.lineage, members)
             });
-            format!("{at} at {}: {:?} {:?} {status:?}\n", machine.ip, machine.id(), self.waiting(at))
+            format!(
+                "{at} at {}: {:?} {:?} {status:?}\n",
+                machine.ip,
+                machine.id(),
+                self.waiting(at)
+            )
         };
         self.machines.iter().enumerate().map(line).collect()
     }

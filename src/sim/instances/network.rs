@@ -96,7 +96,8 @@ impl Network {
     }
 
     fn can_connect(&self, from: usize, to: usize) -> bool {
-        let is_partitioned = self.partitions.contains(&(from, to)) || self.partitions.contains(&(to, from));
+        let is_partitioned =
+            self.partitions.contains(&(from, to)) || self.partitions.contains(&(to, from));
         from == to || !(is_partitioned || self.cannot_dial == Some(from))
     }
 
@@ -126,7 +127,9 @@ impl World {
     }
 
     pub(super) fn deliver_due_packets(&mut self) {
-        while let Some(entry) = self.network.packets.first_entry().filter(|it| it.key().0 <= self.now) {
+        while let Some(entry) =
+            self.network.packets.first_entry().filter(|it| it.key().0 <= self.now)
+        {
             let ((_, serial), packet) = entry.remove_entry();
             let machine = &self.machines[packet.to];
             if machine.process.is_some() && machine.paused_until > self.now {
@@ -142,7 +145,9 @@ impl World {
     pub(super) fn update_links(&mut self, from: usize) {
         let Some(process) = &self.machines[from].process else { return };
         let mut peers: BTreeSet<NodeId> = process.dials.keys().copied().collect();
-        peers.retain(|id| self.connect(from, *id).is_some_and(|to| self.network.can_connect(from, to)));
+        peers.retain(|id| {
+            self.connect(from, *id).is_some_and(|to| self.network.can_connect(from, to))
+        });
         if let Some(process) = &mut self.machines[from].process {
             process.links.connected = peers;
         }
@@ -203,7 +208,10 @@ impl World {
         match self.resolve(from, &address).filter(|to| self.network.can_connect(from, *to)) {
             Some(to) => {
                 let at = sent + self.network.latency();
-                self.network.post(Packet { from, to, payload: Payload::Request(address, start, request) }, at);
+                self.network.post(
+                    Packet { from, to, payload: Payload::Request(address, start, request) },
+                    at,
+                );
             }
             None => {
                 let payload = Payload::Response(address, start, Err("connection timed out"));
@@ -220,7 +228,8 @@ impl World {
         match payload {
             Payload::Frame(own, message) => {
                 let is_dropped = self.network.partitions.contains(&(from, to))
-                    || (self.network.lagging == Some(to) && message.bytes.len() > SMALL_FRAME_BYTES)
+                    || (self.network.lagging == Some(to)
+                        && message.bytes.len() > SMALL_FRAME_BYTES)
                     || machine.id() != Some(message.to);
                 if let Some(process) = machine.process.as_mut().filter(|_| !is_dropped) {
                     process.deliver(now, own, message);
@@ -241,7 +250,8 @@ impl World {
                 let result = result.map_err(|why| Unanswered { why: why.into(), member: None });
                 process.instance.controller.lock().probe_finished(&address, result, mono);
                 // A real thread handles several results in one turn as well.
-                process.controller_due = process.controller_due.min(now + Duration::from_millis(10));
+                process.controller_due =
+                    process.controller_due.min(now + Duration::from_millis(10));
             }
         }
     }

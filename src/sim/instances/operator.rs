@@ -39,7 +39,8 @@ impl Run {
         let founders = self.world.founders();
         let first = self.any_founder();
         let lost: Vec<usize> = (0..=founders / 2).map(|it| (first + it) % founders).collect();
-        let survivors: Vec<usize> = (0..self.world.machines.len()).filter(|it| !lost.contains(it)).collect();
+        let survivors: Vec<usize> =
+            (0..self.world.machines.len()).filter(|it| !lost.contains(it)).collect();
         let holder = self.rng.pick(&survivors).ok_or("there is no survivor")?;
         let old_lock = self.lock(holder)?;
         self.world.run_for(Duration::from_secs(1))?;
@@ -49,7 +50,8 @@ impl Run {
         lost.iter().for_each(|at| self.wipe(*at));
         self.world.checks.voters = 0;
         self.world.checks.histories_allowed += 1;
-        let mut names: BTreeSet<_> = lost.iter().map(|at| self.world.machines[*at].name.clone()).collect();
+        let mut names: BTreeSet<_> =
+            lost.iter().map(|at| self.world.machines[*at].name.clone()).collect();
         // The cluster may still list learners whose disks were lost earlier.
         let members = self.world.status(holder).ok_or("the holder is down")?.members;
         let is_running = |id| survivors.iter().any(|at| self.world.machines[*at].id() == Some(id));
@@ -62,7 +64,8 @@ impl Run {
             outcomes.push((*at, self.request_rescue(*at, &names)?));
         }
         let has_succeeded = |it: &&(usize, RescueOutcome)| it.1.try_recv() == Ok(Ok(()));
-        let rescuer = self.wait("a rescue succeeds", |_| outcomes.iter().find(has_succeeded).map(|it| it.0))?;
+        let rescuer =
+            self.wait("a rescue succeeds", |_| outcomes.iter().find(has_succeeded).map(|it| it.0))?;
         self.report.rescued += 1;
         if matches!(old_lock.state(), State::Held { .. }) {
             return Err("the rescued cluster has started while an old lock is held".into());
@@ -89,7 +92,10 @@ impl Run {
     /// Declares members lost that are only slow, and leaves a request behind in the directory.
     pub(super) fn rescue_a_working_cluster(&mut self) -> Result<(), String> {
         let machines = self.world.machines.len();
-        let names: BTreeSet<_> = (1..machines).filter_map(|at| self.world.machines[at].id()).map(|it| it.to_string()).collect();
+        let names: BTreeSet<_> = (1..machines)
+            .filter_map(|at| self.world.machines[at].id())
+            .map(|it| it.to_string())
+            .collect();
         for machine in &mut self.world.machines[1..] {
             machine.paused_until = self.world.now + Duration::from_secs(3);
         }
@@ -101,7 +107,8 @@ impl Run {
 
         let request = Vec::from_iter(names).join(" ");
         let file = self.world.machines[0].disk.create(&FilePath::new(DATA).join("RESCUE"));
-        file.and_then(|it| it.write_at(request.as_bytes(), 0)).map_err(|error| error.to_string())?;
+        file.and_then(|it| it.write_at(request.as_bytes(), 0))
+            .map_err(|error| error.to_string())?;
         self.shut_down(0);
         self.world.run_for(Duration::from_secs(3))?;
         (0..machines).for_each(|at| self.shut_down(at));

@@ -82,7 +82,8 @@ impl Run {
         faults: impl FnOnce(&mut Self) -> Result<(), String>,
     ) -> Result<InstancesReport, String> {
         let result = faults(&mut self).and_then(|()| self.check_recovery());
-        result.map_err(|why| format!("{why}, at {:?}\n{}", self.world.now, self.world.describe()))?;
+        result
+            .map_err(|why| format!("{why}, at {:?}\n{}", self.world.now, self.world.describe()))?;
         Ok(self.report)
     }
 
@@ -211,7 +212,9 @@ impl Run {
         expectation: &str,
         done: impl FnMut(&mut World) -> Option<T>,
     ) -> Result<T, String> {
-        self.world.run_until(TIMEOUT, done)?.ok_or_else(|| format!("timed out waiting until {expectation}"))
+        self.world
+            .run_until(TIMEOUT, done)?
+            .ok_or_else(|| format!("timed out waiting until {expectation}"))
     }
 
     /// Writes a znode that is too large for a lagging machine to receive.
@@ -220,13 +223,18 @@ impl Run {
         let path = Path::new(path).map_err(|error| error.to_string())?;
         let mut retries = 0;
         loop {
-            let mut write = client.create(&path, vec![0; SMALL_FRAME_BYTES], CreateMode::Persistent);
+            let mut write =
+                client.create(&path, vec![0; SMALL_FRAME_BYTES], CreateMode::Persistent);
             match self.wait("a write returns", |_| write.try_take())? {
                 // A member that has just joined may install a snapshot meanwhile.
                 Err(error) if error.outcome_unknown() && retries < 2 => retries += 1,
-                Err(error) if matches!(error.op(), Some(OpError::NodeExists { .. })) => return Ok(()),
+                Err(error) if matches!(error.op(), Some(OpError::NodeExists { .. })) => {
+                    return Ok(());
+                }
                 result => {
-                    return result.map(drop).map_err(|error| format!("a write at machine {at} failed: {error}"));
+                    return result
+                        .map(drop)
+                        .map_err(|error| format!("a write at machine {at} failed: {error}"));
                 }
             }
         }

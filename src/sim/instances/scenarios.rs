@@ -54,7 +54,12 @@ scenarios! {
 
 /// Runs one scenario on the smallest cluster that it applies to.
 #[cfg(test)]
-fn check(name: &str, founders: usize, learners: usize, scenario: fn(&mut Run) -> Result<(), String>) {
+fn check(
+    name: &str,
+    founders: usize,
+    learners: usize,
+    scenario: fn(&mut Run) -> Result<(), String>,
+) {
     for seed in 0..if cfg!(debug_assertions) { 1 } else { 8 } {
         let result = Run::new(founders, founders + learners, seed).execute(|run| {
             run.heal("the cluster is bootstrapped")?;
@@ -74,7 +79,8 @@ impl Run {
         // Scenarios decide for themselves which DNS answers are stale.
         self.world.run_for(self.world.network.dns_ttl * u32::from(self.report.moved > 0))?;
         self.heal("DNS caches have expired")?;
-        let result = (scenario.run)(self).and_then(|()| self.heal("the cluster recovers").map(drop));
+        let result =
+            (scenario.run)(self).and_then(|()| self.heal("the cluster recovers").map(drop));
         result.map_err(|why| format!("{}: {why}", scenario.name))
     }
 
@@ -101,7 +107,8 @@ impl Run {
         let leader = self.wait("the dead voter is replaced", |world| {
             let leader = world.leader()?;
             let members = world.status(leader)?.members;
-            let votes = world.machines[at].id().and_then(|id| members.get(&id)).is_some_and(|it| it.voter);
+            let votes =
+                world.machines[at].id().and_then(|id| members.get(&id)).is_some_and(|it| it.voter);
             (!members.contains_key(&old?) && (votes || !waits_for_vote)).then_some(leader)
         })?;
         if leader == at || self.rng.below(2) == 0 {
@@ -202,7 +209,11 @@ impl Run {
     /// All instances are stopped at once, possibly with `leave`, and restart.
     fn stop_all(&mut self) -> Result<(), String> {
         if self.rng.below(2) == 0 {
-            self.world.machines.iter().filter_map(|it| it.controller()).for_each(|it| it.lock().leave());
+            self.world
+                .machines
+                .iter()
+                .filter_map(|it| it.controller())
+                .for_each(|it| it.lock().leave());
         }
         self.world.run_for(Duration::from_secs(5))?;
         (0..self.world.machines.len()).for_each(|at| self.crash(at));
@@ -226,7 +237,8 @@ impl Run {
         if self.world.founders() > 1 {
             return self.replace_all_founders();
         }
-        let names: BTreeSet<_> = self.world.machines[..3].iter().map(|it| it.name.clone()).collect();
+        let names: BTreeSet<_> =
+            self.world.machines[..3].iter().map(|it| it.name.clone()).collect();
         for at in 0..self.world.machines.len() {
             self.world.machines[at].founders.clone_from(&names);
             self.crash(at);
