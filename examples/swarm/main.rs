@@ -2,8 +2,8 @@
 //!
 //! `cargo run --release --features sim --example swarm -- --seeds 2000`
 //!
-//! Each seed is a run of the swarm, and one of instances that found and mend their cluster by
-//! themselves; `--instances SEED` is one of the latter alone.
+//! Each seed runs the swarm, and a simulation of whole instances. `--instances` runs only the
+//! latter, and `--instances SEED` only one seed of it.
 //!
 //! Options: `--seeds N` (1000), `--from SEED` (0), `--nodes N` (1, 3, 5 and 7 in turns), `--seconds
 //! N` of faults (40), `--threads N` (2), `--calm 1` for none, `--outside 1` for workloads that are
@@ -39,7 +39,10 @@ use options::Options;
 use sum::Sum;
 
 fn main() -> ExitCode {
-    let arguments: Vec<String> = env::args().skip(1).collect();
+    let mut arguments: Vec<String> = env::args().skip(1).collect();
+    let has_no_value = |at: &usize| arguments.get(at + 1).is_none_or(|it| it.starts_with("--"));
+    let flag = arguments.iter().position(|it| it == "--instances").filter(has_no_value);
+    let only_instances = flag.map(|at| arguments.remove(at)).is_some();
     #[cfg(quorate_mutants)]
     if arguments.first().is_some_and(|it| it == "--mutants") {
         return mutants::table(&arguments[1..]);
@@ -73,6 +76,9 @@ fn main() -> ExitCode {
     let seeds = first..first + options.or("--seeds", 1000);
     let count = seeds.end - seeds.start;
     let threads = options.or("--threads", 2);
+    if only_instances {
+        return instances::table(seeds, threads);
+    }
     let (sum, failure) = run(&swarm, seeds.clone(), threads);
     sum.table();
     if let Some(why) = failure {
