@@ -27,53 +27,13 @@
 //! The node owns no clock, thread, socket, file, random source or lock. It never panics on what
 //! comes from a peer, a client or a disk: it ends in a typed state instead, see [`Ended`].
 
-mod apply;
-#[cfg(feature = "sim")]
-mod basic_status;
-mod changes;
-mod clock;
-mod configured;
-#[cfg(feature = "metrics")]
-mod counts;
-mod digests;
-mod disk;
-mod divergence;
-mod drain;
-#[cfg(feature = "driver")]
-mod endpoint;
-mod following;
-mod founding;
-mod full_disks;
-mod heard;
-mod identity;
-#[cfg(feature = "driver")]
-mod idle;
-#[cfg(feature = "driver")]
-mod inquiry;
-mod install;
-mod integrity;
-mod keep_alives;
-mod leader;
-mod log;
-#[cfg(feature = "tcp")]
-mod longest_ttl;
-mod membership;
-mod open;
-mod peers;
-mod pending;
-mod rate;
-mod reads;
-mod ready;
-mod reaper;
-mod releases;
-mod replay;
-mod restore;
-mod snapshots;
-mod status;
-mod submit;
-mod transfer;
-mod waiting;
-mod watches;
+mod cluster;
+mod replication;
+mod reporting;
+mod requests;
+mod run_loop;
+mod snapshot;
+mod verification;
 
 #[cfg(test)]
 mod tests;
@@ -88,19 +48,21 @@ pub use crate::{
         WatchEnd, WatchId,
     },
 };
+pub use cluster::configured::Conflict;
+pub use cluster::identity::LocalRecordError;
+pub use cluster::peers::StepError;
+pub use cluster::releases::Upgrade;
 #[cfg(feature = "sim")]
-pub(crate) use basic_status::BasicStatus;
-pub use configured::Conflict;
-pub use identity::LocalRecordError;
-pub use open::OpenError;
-pub use peers::StepError;
-pub use ready::{Garbage, Message, Ready, Restored, RestoredSnapshot, SnapshotWrite, Token, Write};
-pub use releases::Upgrade;
-pub use status::{
+pub(crate) use reporting::basic_status::BasicStatus;
+pub use reporting::status::{
     DiskError, DiskFault, DiskUse, Divergence, Ended, MemberEntry, Mismatch, Peer, Role, Status,
 };
-pub use transfer::Image;
-pub use waiting::Waiting;
+pub use reporting::waiting::Waiting;
+pub use run_loop::open::OpenError;
+pub use run_loop::ready::{
+    Garbage, Message, Ready, Restored, RestoredSnapshot, SnapshotWrite, Token, Write,
+};
+pub use snapshot::transfer::Image;
 
 /// The old name of [`MemberEntry`].
 #[deprecated(since = "0.2.0", note = "renamed to `MemberEntry`")]
@@ -113,25 +75,25 @@ use crate::{
     mutant::Mutant,
     namespace::{Namespace, Past, View},
     node::{
-        clock::Clock,
-        configured::ConfiguredPeers,
-        disk::Disk,
-        drain::Drain,
-        following::Following,
-        founding::CallsHeard,
-        full_disks::FullDisks,
-        heard::Heard,
-        identity::Identity,
-        integrity::Integrity,
-        leader::Leadership,
-        log::AppliedLog,
-        membership::Membership,
-        peers::Refusals,
-        pending::{PendingCommands, refuse_if},
-        reads::Reads,
-        releases::Releases,
-        transfer::Transfers,
-        watches::Watches,
+        cluster::configured::ConfiguredPeers,
+        cluster::founding::CallsHeard,
+        cluster::full_disks::FullDisks,
+        cluster::heard::Heard,
+        cluster::identity::Identity,
+        cluster::membership::Membership,
+        cluster::peers::Refusals,
+        cluster::releases::Releases,
+        replication::leader::Leadership,
+        replication::log::AppliedLog,
+        requests::following::Following,
+        requests::pending::{PendingCommands, refuse_if},
+        requests::reads::Reads,
+        requests::watches::Watches,
+        run_loop::clock::Clock,
+        run_loop::disk::Disk,
+        run_loop::drain::Drain,
+        snapshot::transfer::Transfers,
+        verification::integrity::Integrity,
     },
     op::Identities,
     time::Now,
@@ -175,7 +137,7 @@ pub struct Node {
     reads: Reads,
     watches: Watches,
     #[cfg(feature = "metrics")]
-    counts: counts::Counts,
+    counts: reporting::counts::Counts,
     ended: Option<Ended>,
 }
 
@@ -264,7 +226,7 @@ impl Node {
         let max = self.config.limits.pending_count_max;
         refuse_if(self.reads.len() >= max, "pending_count_max", max)?;
         let position = match read.caller {
-            Caller::Plain(_) => reads::SessionPosition::default(),
+            Caller::Plain(_) => requests::reads::SessionPosition::default(),
             Caller::Session(session) => {
                 let max = self.config.limits.session_pending_count_max;
                 let queue = self.pending.attached(session)?;

@@ -166,7 +166,7 @@ fn row(module: &str) -> Option<usize> {
     ROWS.iter().position(|modules| modules.contains(&module))
 }
 
-/// The module that a file is: `src/node/ready.rs` is node, ready.
+/// The module that a file is: `src/node/run_loop/ready.rs` is node, ready.
 fn place(path: &str) -> Vec<String> {
     let inside = path.trim_start_matches("src/").trim_end_matches(".rs");
     let mut parts: Vec<String> = inside.split('/').map(str::to_owned).collect();

@@ -36,8 +36,8 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    changes::{PendingChange, Sent},
-    integrity::Quarantine,
+    cluster::changes::{PendingChange, Sent},
+    verification::integrity::Quarantine,
     *,
 };
 use crate::{

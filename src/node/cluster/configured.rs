@@ -1,0 +1,184 @@
+//! Comparison of the cluster with the members in the configuration (docs/design/identity.md,
+//! "Configured peers").
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
+
+use crate::{
+    id::{Lineage, NodeId},
+    node::{Node, SubmitError, reporting::waiting::Waiting},
+    request::listed,
+    wire::{Body, PeerProbe},
+};
+
+/// A configured peer that has the same cluster name as this member, but an unrelated history.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Conflict {
+    /// The address of the peer, or its member id if the transport reports no addresses.
+    pub address: String,
+    /// The lineage of the peer, if it is known.
+    pub lineage: Option<Lineage>,
+}
+
+impl fmt::Display for Conflict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} has the same cluster name as this member but another history", self.address)?;
+        match self.lineage {
+            Some(lineage) => write!(f, " (lineage {lineage})"),
+            None => Ok(()),
+        }
+    }
+}
+
+/// The results of probing the configured members.
+#[derive(Debug, Default)]
+pub(in crate::node) struct ConfiguredPeers {
+    /// The last probe from each of them. It does not expire: a peer that is down keeps its data.
+    probes: BTreeMap<NodeId, PeerProbe>,
+    /// A conflict that the owner of the node has detected.
+    reported: Option<Conflict>,
+    /// The voters that were last compared with the configuration.
+    compared: BTreeSet<NodeId>,
+}
+
+impl ConfiguredPeers {
+    /// Discards the probe of a peer that has since proved to be a member of this cluster.
+    pub(in crate::node) fn forget(&mut self, member: NodeId) {
+        self.probes.remove(&member);
+    }
+}
+
+impl Node {
+    /// Sets or clears a conflict that was detected outside the node.
+    #[cfg(any(test, feature = "tcp"))]
+    pub(crate) fn set_conflict(&mut self, conflict: Option<Conflict>) {
+        self.configured.reported = conflict;
+    }
+
+    /// Once per election timeout, probes the configured members that are not in the cluster.
+    pub(in crate::node) fn tick_configured(&mut self) {
+        let is_due = self.clock.tick % u64::from(self.config.election_ticks) == 1;
+        if !is_due || !self.identity.takes_part() {
+            return;
+        }
+        self.log_difference();
+        if self.is_leader() || self.is_sole_voter() {
+            let configured = self.config.configured_members.iter().copied();
+            let outsiders: Vec<NodeId> = configured.filter(|&id| self.is_outsider(id)).collect();
+            outsiders.into_iter().for_each(|peer| self.send_probe(peer, false));
+        }
+    }
+
+    /// Answers a probe, and records the sender's history if it is a configured member.
+    pub(in crate::node) fn take_probe(&mut self, from: NodeId, probe: PeerProbe) {
+        if !probe.is_response {
+            self.send_probe(from, true);
+        }
+        if !self.config.configured_members.contains(&from) {
+            return;
+        }
+        let previous = self.configured.probes.insert(from, probe);
+        let is_new = previous.is_none_or(|it| it.lineage != probe.lineage);
+        if is_new && self.is_unrelated(probe.lineage) {
+            slog::warn!(
+                self.config.logger,
+                "a configured peer has the same cluster name but another history: keep one of \
+                 the two, and replace the members of the other one";
+                "peer" => from.as_u64(), "lineage" => %probe.lineage
+            );
+        }
+    }
+
+    /// Fails if this member must not serve clients because of a conflict.
+    pub(in crate::node) fn check_no_conflict(&self) -> Result<(), SubmitError> {
+        match self.conflict() {
+            Some(Conflict { address, .. }) => Err(SubmitError::Conflict { address }),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the conflict because of which this member refuses clients.
+    ///
+    /// Only a sole voter does so. If two larger clusters did, one stray process could stop both.
+    pub(in crate::node) fn conflict(&self) -> Option<Conflict> {
+        let conflict = self.configured.reported.clone().or_else(|| {
+            let (id, lineage) = self.unrelated_peers().next()?;
+            let address = self.peers.get(&id).map(|peer| peer.address.clone());
+            Some(Conflict {
+                address: address.unwrap_or_else(|| listed([&id])),
+                lineage: Some(lineage),
+            })
+        });
+        conflict.filter(|_| self.is_sole_voter())
+    }
+
+    /// Returns the configured peers whose history is neither this one nor a predecessor.
+    pub(in crate::node) fn unrelated_peers(&self) -> impl Iterator<Item = (NodeId, Lineage)> {
+        let lineages = self.configured.probes.iter().map(|(&id, probe)| (id, probe.lineage));
+        let is_removed = |id: &NodeId| self.membership.removed.contains(id);
+        lineages.filter(move |(id, lineage)| self.is_unrelated(*lineage) && !is_removed(id))
+    }
+
+    /// Returns the configured peers that are empty and wait to be added.
+    pub(in crate::node) fn applicants(&self) -> BTreeSet<NodeId> {
+        let joining = self.configured.probes.iter().filter(|(_, probe)| probe.is_joining);
+        joining.map(|(&id, _)| id).filter(|&id| self.is_outsider(id)).collect()
+    }
+
+    /// Returns the wait of a founder that cannot bootstrap because a peer has a restored cluster.
+    pub(in crate::node) fn waits_to_join_restored(&self) -> Option<Waiting> {
+        if self.identity.takes_part() {
+            return None;
+        }
+        let (&id, _) = self.configured.probes.iter().find(|(_, probe)| probe.is_restored)?;
+        Some(Waiting::RestoredPeer(id))
+    }
+
+    fn send_probe(&mut self, to: NodeId, is_response: bool) {
+        let probe = PeerProbe {
+            lineage: self.namespace.lineage(),
+            is_response,
+            is_restored: self.namespace.ancestry().is_restored(),
+            is_joining: self.membership.members.is_empty(),
+        };
+        self.send(to, Body::PeerProbe(probe));
+    }
+
+    fn log_difference(&mut self) {
+        let configured = &self.config.configured_members;
+        if configured.is_empty() || self.namespace.lineage() == Lineage::NONE {
+            return;
+        }
+        let voters = self.membership.voters();
+        if voters != self.configured.compared && voters != *configured {
+            slog::warn!(
+                self.config.logger,
+                "the voters of the cluster differ from the configured ones: correct the \
+                 configuration, or change the membership (with `reconfig` on a ZooKeeper server)";
+                "voters" => listed(&voters), "configured" => listed(configured)
+            );
+        }
+        self.configured.compared = voters;
+    }
+
+    fn is_unrelated(&self, lineage: Lineage) -> bool {
+        let own = self.namespace.lineage();
+        let is_known = own != Lineage::NONE && lineage != Lineage::NONE;
+        is_known && lineage != own && !self.namespace.ancestry().predecessors.contains(&lineage)
+    }
+
+    /// Returns `true` if `id` has never been a member of this cluster.
+    fn is_outsider(&self, id: NodeId) -> bool {
+        id != self.config.id
+            && !self.membership.members.contains_key(&id)
+            && !self.membership.removed.contains(&id)
+    }
+
+    fn is_sole_voter(&self) -> bool {
+        let voters = self.membership.members.iter().filter(|(_, member)| member.voter);
+        voters.map(|(id, _)| id).eq([&self.config.id])
+    }
+}

@@ -1,0 +1,12 @@
+//! The membership, the identity of peers, and the handling of their frames.
+
+pub(super) mod changes;
+pub(super) mod configured;
+pub(super) mod founding;
+pub(super) mod full_disks;
+pub(super) mod heard;
+pub(super) mod identity;
+pub(super) mod membership;
+pub(super) mod peers;
+pub(super) mod releases;
+pub(super) mod restore;

@@ -1,0 +1,441 @@
+//! What comes from other members: checked in full, then handed to the part that it is for.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use thiserror::Error;
+
+use crate::{
+    command::{Batch, Command, CommandError},
+    config::MEMBERS_MAX,
+    consensus::Rejected,
+    id::{Incarnation, NodeId},
+    node::{Ended, Misuse, Node, replication::leader::Leadership, snapshot::transfer::SnapshotId},
+    wire::{
+        Body, COMMAND_BYTES_MAX, FRAME_BYTES_MAX, Forward, Frame, FrameError, Hello, Pin, Promise,
+        RaftMessage, Refusal, SnapshotMeta,
+    },
+};
+
+/// Why a frame was not taken. Nothing of it had an effect.
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+#[non_exhaustive]
+pub enum StepError {
+    /// The bytes are no frame of this release.
+    #[error(transparent)]
+    Frame(#[from] FrameError),
+    /// The frame is not from the member that the transport names, or not for this one.
+    #[error("the frame goes from {from} to {to}; it came from {peer} to {here}")]
+    Address {
+        /// As the frame says.
+        from: NodeId,
+        /// As the frame says.
+        to: NodeId,
+        /// As the transport says.
+        peer: NodeId,
+        /// This member.
+        here: NodeId,
+    },
+    /// The frame belongs to another cluster.
+    #[error("the frame belongs to another cluster")]
+    OtherCluster,
+    /// The sender is not who the cluster knows under its id.
+    #[error("node {from} is refused: {why}")]
+    Refused {
+        /// The sender.
+        from: NodeId,
+        /// Why.
+        why: &'static str,
+    },
+    /// The message cannot be, or comes at a wrong time.
+    #[error("a message from node {from} is refused: {why}")]
+    Message {
+        /// The sender.
+        from: NodeId,
+        /// Why.
+        why: String,
+    },
+    /// The run loop was not kept to.
+    #[error(transparent)]
+    Misuse(#[from] Misuse),
+    /// The node has ended.
+    #[error("the node has ended: {0}")]
+    Ended(Ended),
+}
+
+/// What came of frames that were refused. A peer is answered once a tick, however much it sends.
+#[derive(Debug, Default)]
+pub(in crate::node) struct Refusals {
+    pub(in crate::node) frames: u64,
+    /// Who was told since the last tick that it is refused.
+    pub(in crate::node) told: BTreeSet<NodeId>,
+    /// Who was asked for a greeting since the last tick.
+    pub(in crate::node) asked: BTreeSet<NodeId>,
+}
+
+impl Node {
+    /// Takes a frame from another member. A frame that cannot be used is refused and counted; it
+    /// has no effect, and the caller needs to do no more than to log it.
+    ///
+    /// # Errors
+    ///
+    /// [`StepError`] says why the frame was not taken.
+    pub fn step(&mut self, from: NodeId, bytes: Bytes) -> Result<(), StepError> {
+        self.check_no_write()?;
+        if let Some(ended) = &self.ended {
+            return Err(StepError::Ended(ended.clone()));
+        }
+        let result = self.take_frame(from, &bytes);
+        self.drain.is_due = true;
+        if result.is_err() {
+            self.refusals.frames += 1;
+        }
+        result
+    }
+
+    fn take_frame(&mut self, peer: NodeId, bytes: &Bytes) -> Result<(), StepError> {
+        let here = self.config.id;
+        // The sender's limits may be other than this member's.
+        let frame = Frame::decode(bytes, FRAME_BYTES_MAX)?;
+        if frame.cluster != self.config.cluster {
+            return Err(StepError::OtherCluster);
+        }
+        let (from, to) = (frame.from, frame.to);
+        if from != peer || to != here || from == here {
+            return Err(StepError::Address { from, to, peer, here });
+        }
+        if let Body::PeerProbe(probe) = frame.body {
+            // The sender need not be a member, so its store is neither checked nor pinned.
+            self.take_probe(from, probe);
+            return Ok(());
+        }
+        if let Body::Refused { reason, known, promise } = frame.body {
+            let pinned = self.identity.pinned_store(from);
+            let stranger = pinned.is_some_and(|pinned| pinned != frame.incarnation.store);
+            if reason == Refusal::NotAMember {
+                self.identity.set_unlisted_by(from);
+            }
+            let ended = self.identity.refused(reason, known, promise);
+            if let Some(ended) = ended.filter(|_| !stranger) {
+                self.end_rolled_back(ended);
+            }
+            return Ok(());
+        }
+        self.take_call(&frame)?;
+        let hello = match &frame.body {
+            Body::Hello(hello) => Some(hello),
+            _ if self.identity.awaits_greeting(from, frame.incarnation) => {
+                // It has something to say first, and that was lost or comes later.
+                if self.refusals.asked.insert(from) {
+                    self.greet(from, true);
+                }
+                let why = "its new opening has not said hello";
+                return Err(StepError::Refused { from, why });
+            }
+            _ => None,
+        };
+        let newer = self.identity.pins.get(&from).is_some_and(|pin| *pin != frame.incarnation);
+        let admitted = self.identity.admit(from, frame.incarnation, &self.membership, hello);
+        if let Err(reason) = admitted {
+            if reason == Refusal::NotAMember && self.consensus.leader().is_none() {
+                self.ask_who_it_is();
+            }
+            return Err(self.refuse(from, frame.incarnation, reason));
+        }
+        self.heard.note(from, self.clock.tick);
+        if newer {
+            // What was sent to its last opening may be lost with it.
+            self.consensus.unreachable(from);
+            self.integrity.digests.forget(from);
+        }
+        match frame.body {
+            Body::Hello(hello) => self.take_hello(from, &hello),
+            // Before the founding is over this member does not even listen to consensus.
+            _ if !self.identity.takes_part() => Ok(()),
+            body if self.is_quarantined() => self.take_in_quarantine(from, body),
+            Body::Raft(message) => self.take_message(from, message),
+            body => self.take_body(from, body),
+        }
+    }
+
+    fn take_hello(&mut self, from: NodeId, hello: &Hello) -> Result<(), StepError> {
+        if let Some(ended) = self.identity.told(hello) {
+            self.end_rolled_back(ended);
+            return Ok(());
+        }
+        if let Err(reason) = self.identity.hello(from, hello) {
+            let own = self.identity.own;
+            return Err(self.refuse(from, own, reason));
+        }
+        if self.identity.takes_part() {
+            self.configured.forget(from);
+        }
+        self.releases.tell(from, hello.release);
+        self.full_disks.tell(from, hello.disk_full, self.clock.tick);
+        if hello.reply {
+            self.greet(from, false);
+            if self.following.leader == Some(from) {
+                self.repeat_to_leader();
+            }
+        }
+        Ok(())
+    }
+
+    /// Says who this member is, and as whom its log knows the other one.
+    pub(in crate::node) fn greet(&mut self, to: NodeId, reply: bool) {
+        let receiver = self.membership.store(to);
+        let release = self.config.release;
+        let disk_full = self.disk.usage.is_full;
+        let member_since_ms = receiver.map_or(0, |_| self.missed_since_ms(to));
+        let (agrees, greeting) = (self.identity.agrees(to), self.identity.greeting(reply));
+        let hello = Hello { receiver, release, disk_full, member_since_ms, agrees, ..greeting };
+        self.send(to, Body::Hello(hello));
+    }
+
+    /// Greets the founders that have not confirmed the founding; later, every member that has not
+    /// heard of this opening, so that an older image of this store is refused by all of them, and
+    /// those that are silent: they may have lost their disks, and found another cluster.
+    pub(in crate::node) fn tick_greetings(&mut self) {
+        let founding = !self.identity.takes_part();
+        let every = match founding {
+            true => self.config.heartbeat_ticks,
+            false => self.config.election_ticks,
+        };
+        if self.clock.tick % u64::from(every) != 1 % u64::from(every) {
+            return;
+        }
+        let greeted = match founding {
+            true => self.identity.unconfirmed(),
+            false => self.identity.ungreeted(&self.membership),
+        };
+        let missed = if founding { Vec::new() } else { self.missed() };
+        for member in greeted.into_iter().chain(missed).collect::<BTreeSet<_>>() {
+            self.greet(member, true);
+        }
+    }
+
+    /// A peer has found that this store is an older image: it is never used again.
+    fn end_rolled_back(&mut self, ended: Ended) {
+        if matches!(ended, Ended::RolledBack { .. } | Ended::Forgot { .. }) {
+            self.identity.set_rolled_back();
+        }
+        self.end(ended);
+    }
+
+    /// A stranger speaks, who may have joined behind the back of this member: the others know.
+    fn ask_who_it_is(&mut self) {
+        for member in self.others() {
+            if self.refusals.asked.insert(member) {
+                self.greet(member, true);
+            }
+        }
+    }
+
+    fn take_message(&mut self, from: NodeId, mut message: RaftMessage) -> Result<(), StepError> {
+        if let Some(why) = self.contradiction(&message) {
+            self.end(Ended::Consensus { why });
+            return Ok(());
+        }
+        let fitting = self.disk.fitting(&message.entries);
+        if fitting < message.entries.len() {
+            // The leader sends the others again, and there may be room then.
+            message.entries.truncate(fitting);
+            if fitting == 0 {
+                return Ok(());
+            }
+        }
+        let promise = self.consensus.promise(from, &message);
+        let result = self.consensus.step(from, message);
+        self.check_consensus();
+        if let Some(promise) = promise.filter(|_| !matches!(result, Err(Rejected::Misbehaving(_))))
+        {
+            self.identity.promised(from, promise);
+        }
+        match result {
+            // Late, or not for now: ordinary on a network.
+            Ok(()) | Err(Rejected::Ignored(_)) => Ok(()),
+            Err(error) => {
+                let why = error.to_string();
+                Err(StepError::Message { from, why })
+            }
+        }
+    }
+
+    /// Raft takes the members from the leader's word, and this member takes them from the snapshot
+    /// that it staged, now and after each restart: they must be the same.
+    fn contradiction(&self, message: &RaftMessage) -> Option<String> {
+        let meta = message.snapshot.as_ref().filter(|_| message.term >= self.consensus.term())?;
+        let incoming = self.transfers.incoming.as_ref().filter(|it| it.durable)?;
+        if (meta.index, meta.term) != (incoming.id.index, incoming.id.term) {
+            return None;
+        }
+        let (_, members) = incoming.staged.as_deref()?;
+        let own = members.meta(meta.index, meta.term);
+        let set = |ids: &[u64]| ids.iter().copied().collect::<BTreeSet<_>>();
+        let same =
+            set(&own.voters) == set(&meta.voters) && set(&own.learners) == set(&meta.learners);
+        (!same).then(|| {
+            let SnapshotMeta { index, voters, learners, .. } = meta;
+            format!(
+                "snapshot {index} names the members {:?} and {:?}, and its leader {voters:?} and \
+                 {learners:?} for the same place; remove this member and add a new id as a learner \
+                 with an empty directory",
+                own.voters, own.learners
+            )
+        })
+    }
+
+    fn take_body(&mut self, from: NodeId, body: Body) -> Result<(), StepError> {
+        match body {
+            Body::Forward(forward) => return self.take_forward(from, forward),
+            Body::SnapshotChunk(chunk) => return self.take_chunk(from, chunk),
+            Body::ChangeAsk(ask) => return self.take_change_ask(from, ask),
+            Body::ChangeRefused { context, why } => {
+                return self.take_change_refusal(from, context, why);
+            }
+            Body::TransferAsk { to, term, number } => {
+                if self.takes_forward(from, term, number) {
+                    // It is told by what follows, or by nothing.
+                    let _ = self.transfer_leader(to);
+                }
+            }
+            Body::ReadIndex { context } => {
+                if self.leadership.is_some() {
+                    self.reads.push_remote(from, context, MEMBERS_MAX);
+                }
+            }
+            Body::ReadIndexReply { context, index, term } => {
+                if term == self.consensus.term() {
+                    self.reads.confirm(context, term, index);
+                }
+            }
+            Body::SnapshotOffer { index, term } => {
+                self.take_offer(from, SnapshotId { index, term });
+            }
+            Body::SnapshotPull { index, term, offset } => {
+                let (id, tick) = (SnapshotId { index, term }, self.clock.tick);
+                let chunk_bytes = self.config.limits.snapshot_chunk_bytes;
+                if let Some(chunk) = self.transfers.pull(from, id, offset, chunk_bytes, tick) {
+                    self.send(from, Body::SnapshotChunk(chunk));
+                }
+            }
+            Body::SnapshotStaged { index, term, .. } => {
+                let message = self.consensus.snapshot_message(from, index, term);
+                let delivered = message.is_some();
+                if let Some(message) = message {
+                    self.send(from, Body::Raft(message));
+                } else if let Some(outgoing) = self.transfers.outgoing.get_mut(&from) {
+                    outgoing.awaited = false;
+                }
+                self.consensus.report_snapshot(from, delivered);
+            }
+            Body::Hello(_) | Body::Raft(_) | Body::Refused { .. } | Body::PeerProbe(_) => {}
+            body => self.take_state_body(from, body),
+        }
+        Ok(())
+    }
+
+    pub(in crate::node) fn refuse(
+        &mut self,
+        from: NodeId,
+        sender: Incarnation,
+        reason: Refusal,
+    ) -> StepError {
+        if self.refusals.told.insert(from) {
+            let known = self.identity.known(from);
+            // What an earlier frame lacks says nothing of the opening that is told.
+            let newer = known.is_some_and(|known| sender.boot.counter > known.boot.counter);
+            let known = known.map(|Incarnation { store, boot }| {
+                let store = self.membership.store(from).unwrap_or(store);
+                Pin { node: from, incarnation: Incarnation { store, boot } }
+            });
+            let promise = if newer { self.identity.promise(from) } else { Promise::default() };
+            self.send(from, Body::Refused { reason, known, promise });
+        }
+        let why = match reason {
+            Refusal::Wiped => "it has another store than the one that is pinned",
+            Refusal::RolledBack => "its store was put back from an older image",
+            Refusal::Removed => "it was removed from the cluster",
+            Refusal::NotAMember => "it is not a member",
+            Refusal::OtherBootstrap => "it was set up with other members, intervals or limits",
+        };
+        StepError::Refused { from, why }
+    }
+
+    /// Whether this member leads in that term, and gets this frame for the first time.
+    pub(in crate::node) fn takes_forward(&mut self, from: NodeId, term: u64, number: u64) -> bool {
+        let nonce = self.identity.pins.get(&from).map_or(0, |pin| pin.boot.nonce);
+        let leads = self.leadership.is_some() && term == self.consensus.term();
+        leads && self.following.replays.accept(term, from, nonce, number)
+    }
+
+    /// Takes commands for the next entry, if this member leads. They are checked here, because what
+    /// is in the log must be readable for every member. A frame is taken once, in its term alone
+    /// (docs/design/requests.md, "Frames of commands").
+    fn take_forward(&mut self, from: NodeId, forward: Forward) -> Result<(), StepError> {
+        let (bytes_max, entry_bytes_max) =
+            (self.config.limits.pending_bytes_max, self.config.limits.entry_bytes_max);
+        let Forward { commands, term, number } = forward;
+        if self.leadership.is_none() || term != self.consensus.term() {
+            return Ok(());
+        }
+        if self.waits_after_restore().is_some() {
+            // The sender does not know of the wait yet. It repeats the frame.
+            return Ok(());
+        }
+        let malformed = |why: String| StepError::Message { from, why };
+        let mut batch = Batch(commands.clone());
+        let mut keep_alives = Vec::new();
+        // Runs of commands, none longer than an entry unless one command is.
+        let mut parts: Vec<Bytes> = Vec::new();
+        let mut part = 0..0;
+        let mut at = 0;
+        while let Some(command) = batch.next_command() {
+            let end = commands.len() - batch.0.len();
+            match command {
+                Ok(
+                    Command::Expire { .. }
+                    | Command::ReapNode { .. }
+                    | Command::PinStore { .. }
+                    | Command::AwaitVoters { .. }
+                    | Command::CompareStates { .. },
+                ) => {
+                    return Err(malformed("only a leader makes this command".into()));
+                }
+                Ok(Command::KeepAlives(items)) => {
+                    keep_alives.extend(items);
+                    parts.push(commands.slice(std::mem::replace(&mut part, end..end)));
+                }
+                Ok(_) if end - part.start > entry_bytes_max => {
+                    parts.push(commands.slice(std::mem::replace(&mut part, at..end)));
+                }
+                Ok(_) => part.end = end,
+                // It would be void: the others that came with it are not.
+                Err(CommandError::Field(_)) => {
+                    parts.push(commands.slice(std::mem::replace(&mut part, end..end)));
+                }
+                Err(error) => return Err(malformed(error.to_string())),
+            }
+            at = end;
+        }
+        parts.push(commands.slice(part));
+        parts.retain(|part| !part.is_empty());
+        if parts.iter().any(|part| part.len() > COMMAND_BYTES_MAX) {
+            // In the log it would reach no follower, nor would anything after it.
+            return Err(malformed("a command is too long for a leader's frames".into()));
+        }
+        let bytes = parts.iter().map(Bytes::len).sum();
+        let has_room = |it: &Leadership| bytes == 0 || it.has_room(bytes, bytes_max);
+        // Past the bound the frame is as good as lost: its origin sends it again.
+        if !self.leadership.as_ref().is_some_and(has_room)
+            || !self.takes_forward(from, term, number)
+        {
+            return Ok(());
+        }
+        if let Some(leadership) = &mut self.leadership {
+            keep_alives.into_iter().for_each(|it| leadership.hold(it));
+            parts.into_iter().for_each(|part| leadership.push(part));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,124 @@
+//! Which release each member runs, and which rules are in force.
+//!
+//! What a release changes in the replicated state begins at one entry of the log, and only once
+//! every member can apply what follows. A cluster begins with the rules of the first release. Its
+//! leader raises them with its first entry, if all founders can; in a cluster that runs already,
+//! once all members have been able to for [`ConfigBuilder::upgrade_delay`](crate::ConfigBuilder),
+//! so that an upgrade can be taken back until then, or when an administrator says so.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{
+    id::{Lineage, NodeId},
+    node::{Node, SubmitError},
+    release::Release,
+};
+
+/// What the members have told of their releases, in this opening of ours.
+#[derive(Debug, Default)]
+pub(in crate::node) struct Releases {
+    told: BTreeMap<NodeId, Release>,
+    /// Set on the leader while all members can apply later rules than those in force.
+    ready: Option<Ready>,
+}
+
+/// A release whose rules all members can apply, waiting for the upgrade delay.
+#[derive(Clone, Copy, Debug)]
+struct Ready {
+    release: Release,
+    since_tick: u64,
+}
+
+/// What an upgrade of the cluster waits for; see [`Status::upgrade`](crate::node::Status::upgrade).
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Upgrade {
+    /// The release whose rules come into force.
+    pub to: Release,
+    /// The members that run an earlier one, or have not said what they run. None: the delay is not
+    /// over.
+    pub held_back_by: BTreeSet<NodeId>,
+}
+
+impl Releases {
+    pub(in crate::node) fn tell(&mut self, member: NodeId, release: Release) {
+        self.told.insert(member, release);
+    }
+
+    /// What a member has told.
+    pub(in crate::node) fn of(&self, member: NodeId) -> Option<Release> {
+        self.told.get(&member).copied()
+    }
+}
+
+impl Node {
+    /// What the cluster's rules can be raised to, and who keeps it from that.
+    pub(in crate::node) fn upgrade(&self) -> Option<Upgrade> {
+        let to = self.config.release;
+        if self.namespace.release() >= to {
+            return None;
+        }
+        Some(Upgrade { to, held_back_by: self.members_before(to) })
+    }
+
+    /// Returns the release of a member. Until it has sent a greeting, assumes the first release.
+    fn release_of(&self, member: NodeId) -> Release {
+        if member == self.config.id {
+            return self.config.release;
+        }
+        self.releases.of(member).unwrap_or(Release::FIRST)
+    }
+
+    /// Returns the members that are not known to run `release` or a later one.
+    fn members_before(&self, release: Release) -> BTreeSet<NodeId> {
+        let members = self.membership.members.keys().copied();
+        members.filter(|&member| self.release_of(member) < release).collect()
+    }
+
+    /// Returns the newest release whose rules this member and all others can apply.
+    fn common_release(&self) -> Release {
+        let releases = self.membership.members.keys().map(|&member| self.release_of(member));
+        releases.fold(self.config.release, Release::min)
+    }
+
+    /// Fails unless the rules of `needed` are in force.
+    pub(in crate::node) fn check_release(&self, needed: Release) -> Result<(), SubmitError> {
+        if self.namespace.release() >= needed {
+            return Ok(());
+        }
+        Err(SubmitError::NeedsRelease { needed, held_back_by: self.members_before(needed) })
+    }
+
+    /// The release whose rules can be put into force: this member's, if all run it.
+    pub(in crate::node) fn finishable(&self) -> Result<Release, SubmitError> {
+        let needed = self.config.release;
+        match self.upgrade() {
+            Some(Upgrade { held_back_by, .. }) if !held_back_by.is_empty() => {
+                Err(SubmitError::NeedsRelease { needed, held_back_by })
+            }
+            _ => Ok(needed),
+        }
+    }
+
+    /// On the leader, raises the rules to those of the oldest member's release when that is due.
+    ///
+    /// The target may be older than the leader's own release. Otherwise the rules in force in a
+    /// mixed cluster would depend on which member happens to lead.
+    pub(in crate::node) fn tick_releases(&mut self) {
+        let target = self.common_release();
+        let can_raise = target > self.namespace.release();
+        let Some(leadership) = self.leadership.as_mut().filter(|_| can_raise) else {
+            self.releases.ready = None;
+            return;
+        };
+        let tick = self.clock.tick;
+        // Each release gets the full delay, so that the upgrade to it can be rolled back.
+        let ready = self.releases.ready.filter(|ready| ready.release == target);
+        let ready = ready.unwrap_or(Ready { release: target, since_tick: tick });
+        self.releases.ready = Some(ready);
+        let is_new = self.namespace.lineage() == Lineage::NONE;
+        if is_new || tick - ready.since_tick >= self.config.upgrade_delay_ticks() {
+            leadership.raise(target);
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! The wait of a restored cluster for its voters (docs/design/identity.md, "Restored clusters").
+//!
+//! Each restore of a backup starts a separate cluster. At most one of them can gain a majority of
+//! the configured voters, so only that one may serve clients.
+
+use crate::{
+    mutant::Mutant,
+    node::{Node, reporting::waiting::Waiting},
+};
+
+impl Node {
+    /// Returns the wait for more voters, if this is a restored cluster that must not serve yet.
+    pub(in crate::node) fn waits_after_restore(&self) -> Option<Waiting> {
+        let required = self.required_voters()?;
+        let voters = self.membership.voters().len();
+        (voters < required).then_some(Waiting::RestoredVoters { voters, required })
+    }
+
+    /// On the leader, replicates the required number of voters, and later the end of the wait.
+    pub(in crate::node) fn tick_restore(&mut self) {
+        let Some(required) = self.required_voters() else { return };
+        let count = if self.waits_after_restore().is_some() { required } else { 0 };
+        let count = u32::try_from(count).unwrap_or(u32::MAX);
+        let is_logged = count > 0 && self.namespace.ancestry().awaited_voters == Some(count);
+        if let Some(leadership) = self.leadership.as_mut().filter(|_| !is_logged) {
+            leadership.await_voters(count);
+        }
+    }
+
+    /// Returns the number of voters that the cluster needs to enter service, if it is known and the
+    /// cluster is not in service.
+    ///
+    /// The configuration overrides the log, so that an operator can correct the number.
+    fn required_voters(&self) -> Option<usize> {
+        let logged = self.namespace.ancestry().awaited_voters?;
+        let required = match self.config.configured_voters {
+            0 => usize::try_from(logged).unwrap_or(usize::MAX),
+            configured => configured / 2 + 1,
+        };
+        (required > 0 && !Mutant::RestoredServesAlone.active()).then_some(required)
+    }
+}

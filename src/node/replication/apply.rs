@@ -1,0 +1,447 @@
+//! Applying committed entries, and answering from the apply.
+//!
+//! The order of the outputs is the order of the log; a transaction's events come before its reply.
+
+use std::{collections::BTreeSet, iter, time::Duration};
+
+use bytes::Bytes;
+
+use crate::{
+    command::{Command, CommandError, Entry, KeepAlive},
+    consensus::MembershipChange,
+    id::{LeaseId, Origin as OriginId, SessionId},
+    mutant::Mutant,
+    namespace::{Applied, SessionState},
+    node::{
+        Ended, Node,
+        requests::{pending::PlainCommand, reads::PendingRead},
+        verification::digests::EntryDigest,
+    },
+    op::{OpError, Outcome, Reply},
+    request::{Attachment, Caller, Detach, Output, ReadOp, ReadOutcome, RequestError, Unknown},
+    time::as_micros,
+    wire::{DigestReport, EntryKind, LogEntry},
+};
+
+impl Node {
+    pub(in crate::node) fn apply_all(&mut self, entries: Vec<LogEntry>) {
+        let Some(last) = entries.last().map(|entry| entry.index) else {
+            return;
+        };
+        // Most of what waits here is answered now: the answers shall not be moved as they grow.
+        self.drain.outputs.reserve(self.pending.len().min(ANSWERS_MAX));
+        for entry in entries {
+            let (index, bytes) = (entry.index, entry.data.len());
+            let covered = self.integrity.covers(index);
+            if entry.term > self.log.term && !covered {
+                self.log.term = entry.term;
+                self.pending.earlier_terms_ended(entry.term);
+            }
+            if Mutant::EntryAppliedTwice.active() && index == self.log.snapshot_index + 1 {
+                self.apply_entry(index, entry.data.clone());
+            }
+            let changes = match entry.kind {
+                EntryKind::Normal => self.apply_entry(index, entry.data),
+                EntryKind::Membership => {
+                    self.apply_change(&entry);
+                    false
+                }
+            };
+            if self.ended.is_some() {
+                return;
+            }
+            if !covered {
+                self.log.applied = index;
+                let at = EntryDigest::new(index, &self.namespace);
+                self.integrity.digests.push_entry(at, changes, self.clock.tick);
+            }
+            self.log.push(index, bytes);
+        }
+        self.consensus.applied(last);
+        self.compact_tail();
+        self.compare_digests();
+    }
+
+    /// Answers reads that the tree as it is now can answer.
+    pub(in crate::node) fn answer_reads(&mut self) {
+        if self.is_out() || self.reads.len() == 0 {
+            return;
+        }
+        loop {
+            let ready = self.reads.take_ready(self.log.applied, self.namespace.zxid());
+            if ready.is_empty() {
+                return;
+            }
+            let (mut view, zxid) = (self.namespace.view(), self.namespace.zxid());
+            let mut unblocked: Vec<SessionId> = Vec::new();
+            for waiting in ready {
+                unblocked.extend(waiting.session());
+                let who = match &waiting.read.caller {
+                    Caller::Plain(identities) => Ok(identities),
+                    Caller::Session(id) => self.namespace.identities(*id, waiting.position.epoch),
+                };
+                let result = who.and_then(|who| {
+                    view.show_to(who.clone());
+                    look(&view, waiting.session(), &waiting.read.op)
+                });
+                let (ticket, result) = (waiting.ticket, result.map_err(RequestError::Op));
+                self.drain.outputs.push(Output::Read { ticket, zxid, result });
+            }
+            unblocked.dedup();
+            unblocked.into_iter().for_each(|session| self.unblock(session));
+        }
+    }
+
+    /// Requests that are past their time, rounds that nobody answers, membership changes that were
+    /// lost with a leader.
+    pub(in crate::node) fn tick_waiting(&mut self) {
+        let zxid = self.namespace.zxid();
+        let give_up = u64::from(self.config.limits.request_ticks_max);
+        let election = u64::from(self.config.election_ticks);
+        let resend = (!self.is_leader()).then_some(election);
+        self.pending.tick(self.clock.tick, resend, give_up, zxid, &mut self.drain.outputs);
+        for waiting in self.reads.tick(self.clock.tick, election / 2 + 1, give_up) {
+            let (ticket, result) = (waiting.ticket, Err(RequestError::TimedOut));
+            self.drain.outputs.push(Output::Read { ticket, zxid, result });
+            waiting.session().into_iter().for_each(|session| self.unblock(session));
+        }
+        self.tick_change(election, give_up);
+        self.watches.tick(self.clock.tick, zxid, &mut self.drain.outputs);
+        self.pin_members();
+        if self.consensus.leader().is_some() {
+            self.following.led_tick = self.clock.tick;
+        }
+        if self.identity.is_recovering() && self.consensus.may_vote() {
+            self.identity.set_recovering(false);
+        }
+    }
+
+    /// A session has ended, or moved to another member: what waits for it here is over.
+    pub(in crate::node) fn detach(&mut self, session: SessionId, cause: Detach) {
+        let zxid = self.namespace.zxid();
+        let unknown = Unknown::SessionEnded;
+        let Some(epoch) = self.pending.detach(session, unknown, zxid, &mut self.drain.outputs)
+        else {
+            return;
+        };
+        self.watches.detach(session, &mut self.drain.outputs);
+        for PendingRead { ticket, .. } in self.reads.drain_session(session) {
+            let result = Err(RequestError::Op(OpError::SessionEnded { session }));
+            self.drain.outputs.push(Output::Read { ticket, zxid, result });
+        }
+        self.drain.outputs.push(Output::Detached { session, epoch, cause });
+    }
+
+    /// A lease of a session has ended; whoever holds it here is told.
+    pub(in crate::node) fn end_lease(&mut self, session: SessionId, lease: LeaseId) {
+        if let Some(epoch) = self.pending.end_lease(session, lease) {
+            self.drain.outputs.push(Output::LeaseEnded { session, epoch, lease });
+        }
+    }
+
+    /// The earliest moment of ending of a session or a lease, on this member's clock, if it was
+    /// opened, granted or renewed by what was asked for at `sent`.
+    pub(crate) fn until(&self, sent: Duration, ttl_us: u64) -> Duration {
+        let drift = u128::from(self.config.max_drift_ppm);
+        let safe_us = u128::from(ttl_us) * (1_000_000 - drift) / 1_000_000;
+        sent.saturating_add(Duration::from_micros(u64::try_from(safe_us).unwrap_or(0)))
+    }
+
+    /// Returns whether it does more than to ask for a comparison of states.
+    fn apply_entry(&mut self, index: u64, data: Bytes) -> bool {
+        if data.is_empty() {
+            // A new leader's own entry, or a membership change that raft has replaced.
+            return false;
+        }
+        let cannot_apply = |error: CommandError| Ended::Command {
+            index,
+            error,
+            needs: Entry::needs(data.clone()),
+        };
+        let entry = match Entry::decode(data.clone()) {
+            Ok(entry) => entry,
+            Err(error) => {
+                self.end(cannot_apply(error));
+                return false;
+            }
+        };
+        let covered = self.integrity.covers(index);
+        let Entry { commands: mut batch, mut advance_us, mut wall_ms, .. } = entry;
+        if Mutant::OwnClock.active() {
+            advance_us = as_micros(self.clock.now.mono).saturating_sub(self.namespace.clock_us());
+        } else if Mutant::OwnWallClock.active() {
+            wall_ms = self.clock.now.wall_ms;
+        }
+        if !covered {
+            self.namespace.begin_entry(advance_us, wall_ms);
+        }
+        let (mut changes, mut next) = (batch.0.is_empty(), Vec::new());
+        loop {
+            next.clear();
+            next.extend(iter::from_fn(|| batch.next_command()).take(COMMANDS_AHEAD));
+            if next.is_empty() {
+                return changes;
+            }
+            self.namespace.look_ahead(next.iter().flatten());
+            for command in &next {
+                match command {
+                    // Of a known kind, and no member may ever apply it: all go past it alike.
+                    Err(error @ CommandError::Field(_)) => {
+                        slog::warn!(
+                            self.config.logger,
+                            "a command has no effect on any member: report it as a bug";
+                            "index" => index, "why" => %error
+                        );
+                    }
+                    Err(error) => {
+                        self.end(cannot_apply(error.clone()));
+                        return false;
+                    }
+                    Ok(command) => changes |= self.take_command(command, covered),
+                }
+            }
+        }
+    }
+
+    /// Does what a command of an entry says; the state may have `covered` it. Returns whether it
+    /// does more than to ask for a comparison of states.
+    fn take_command(&mut self, command: &Command, covered: bool) -> bool {
+        if let (Command::ReapNode { .. }, Some(leadership)) = (command, &mut self.leadership) {
+            leadership.reaper.record_reap();
+        }
+        match *command {
+            Command::PinStore { node, store } => {
+                self.membership.pin(node, store);
+                if !covered {
+                    self.apply_command(command);
+                }
+                false
+            }
+            // The state holds what it did.
+            _ if covered => false,
+            Command::CompareStates { index, version, digest } => {
+                self.compare_states(DigestReport { index, version, digest });
+                false
+            }
+            _ => {
+                self.apply_command(command);
+                true
+            }
+        }
+    }
+
+    fn apply_command(&mut self, command: &Command) {
+        let before = self.namespace.zxid();
+        let applied = self.namespace.apply_telling(command, |changes, namespace| {
+            self.watches.fire(changes, namespace, &mut self.drain.outputs);
+            if let Some(leadership) = &mut self.leadership {
+                leadership.reaper.record_changes(changes);
+            }
+        });
+        let zxid = self.namespace.zxid();
+        if zxid != before {
+            self.integrity.digests.push_mark(zxid, self.namespace.mark());
+        }
+        match applied {
+            // Its client is at another member.
+            Applied::Sequenced { session, .. } if self.pending.session(session).is_none() => {}
+            Applied::Sequenced { session, epoch, seq, reply, ended } => {
+                self.answer_seq(session, epoch, seq, reply);
+                if ended {
+                    self.detach(session, Detach::Closed);
+                }
+            }
+            Applied::Plain { origin, reply: Reply { zxid, result } } => {
+                if let Some(PlainCommand { ticket, .. }) = self.take_plain(&origin) {
+                    let result = result.map(Some).map_err(RequestError::Op);
+                    self.drain.outputs.push(Output::Reply { ticket, zxid, result });
+                }
+            }
+            Applied::Session { origin, result, .. } => self.answer_session(&origin, result),
+            Applied::Administered { origin } => {
+                if let Some(PlainCommand { ticket, .. }) = self.take_plain(&origin) {
+                    self.drain.outputs.push(Output::Reply { ticket, zxid, result: Ok(None) });
+                }
+            }
+            Applied::KeepAlives { accepted, .. } => {
+                for keep_alive in accepted {
+                    if let Some((sent, ttl_us)) = self.pending.keep_alives.committed(&keep_alive) {
+                        let late = Mutant::PromiseFromArrival.active();
+                        let until =
+                            self.until(if late { self.clock.now.mono } else { sent }, ttl_us);
+                        let KeepAlive { session, lease, epoch, .. } = keep_alive;
+                        self.drain.outputs.push(match lease {
+                            None => Output::Renewed { session, epoch, until },
+                            Some(lease) => Output::LeaseRenewed { session, epoch, lease, until },
+                        });
+                    }
+                }
+            }
+            Applied::Expired { session, .. } => self.detach(session, Detach::Expired),
+            Applied::LeaseExpired { lease, session } => self.end_lease(session, lease),
+            _ => {}
+        }
+    }
+
+    fn answer_seq(&mut self, session: SessionId, epoch: u64, seq: u64, reply: Reply) {
+        match &reply.result {
+            // Nothing happened, and the number is not consumed: it is sent again, in order. A full
+            // window empties with the acknowledgements that keep-alives carry.
+            Err(OpError::Gap { .. }) => {
+                if self.pending.session(session).is_some_and(|it| it.epoch == epoch) {
+                    self.pending.gap(session);
+                }
+                return;
+            }
+            Err(OpError::Limit { limit, .. }) if limit.is_window() => return,
+            Err(OpError::Moved { .. }) => {
+                if self.pending.session(session).is_some_and(|it| it.epoch == epoch) {
+                    self.detach(session, Detach::Moved);
+                }
+                return;
+            }
+            Err(OpError::SessionEnded { .. }) => return self.detach(session, Detach::Expired),
+            _ => {}
+        }
+        if self.pending.installed_at.is_some()
+            && self.namespace.cached_reply(session, seq).is_some()
+        {
+            // It is answered from there, behind the events that come before it.
+            return;
+        }
+        revoked(&reply, |lease| self.end_lease(session, lease));
+        let (zxid, result) = (reply.zxid, reply.result.map_err(RequestError::Op));
+        let answer = self.pending.answer_seq(session, epoch, seq, zxid, result);
+        self.drain.outputs.extend(answer);
+        self.unblock(session);
+        if self.reads.has_ready() {
+            // Before the next command: a read sees nothing of what its session writes after it.
+            self.answer_reads();
+        }
+    }
+
+    fn answer_session(&mut self, origin: &OriginId, result: Result<SessionState, OpError>) {
+        if let Ok(state) = &result {
+            let older = self.pending.session(state.id).map(|it| it.epoch);
+            if older.is_some_and(|epoch| epoch < state.epoch) {
+                self.detach(state.id, Detach::Moved);
+            }
+        }
+        let plain = self.take_plain(origin);
+        let Some(PlainCommand { ticket, session: Some(asked), .. }) = plain else {
+            return;
+        };
+        let result = result.map_err(RequestError::Op).map(|state| {
+            if self.pending.session(state.id).is_none() {
+                let SessionState { id, epoch, ttl_us, last_seq, .. } = state;
+                self.pending.attach(id, epoch, ttl_us, last_seq);
+            }
+            let base_us = self.namespace.parameters().deadline_base(self.namespace.clock_us());
+            let fresh = base_us.saturating_add(state.ttl_us);
+            // A repeat of an opening renews nothing: it promises nothing.
+            let until = match state.deadline_us == fresh {
+                true => self.until(asked, state.ttl_us),
+                false => asked,
+            };
+            let ttl = Duration::from_micros(state.ttl_us);
+            let (session, epoch, last_seq) = (state.id, state.epoch, state.last_seq);
+            let lineage = self.namespace.lineage();
+            Attachment { session, epoch, ttl, until, last_seq, lineage }
+        });
+        self.drain.outputs.push(Output::Session { ticket, result });
+    }
+
+    /// The command outside any session that was submitted here, in this opening, if it still waits.
+    fn take_plain(&mut self, origin: &OriginId) -> Option<PlainCommand> {
+        let ours =
+            origin.node == self.config.id && origin.boot_nonce == self.identity.own.boot.nonce;
+        ours.then(|| self.pending.take_plain(origin.counter)).flatten()
+    }
+
+    pub(in crate::node) fn unblock(&mut self, session: SessionId) {
+        if self.reads.len() == 0 {
+            return;
+        }
+        let position = self.pending.session(session).map(|it| it.position());
+        self.reads.unblock(session, position.map_or(u64::MAX, |it| it.answered));
+    }
+
+    pub(in crate::node) fn apply_change(&mut self, entry: &LogEntry) {
+        let applied = match self.consensus.applied_change(entry) {
+            Ok(applied) => applied,
+            Err(error) => {
+                let why = error.to_string();
+                return self.end(Ended::Consensus { why });
+            }
+        };
+        applied.change.into_iter().for_each(|change| self.membership.apply(change));
+        if let Some(MembershipChange::Remove(id)) = applied.change {
+            self.identity.forget(&BTreeSet::from([id]));
+            self.integrity.digests.forget(id);
+            self.heard.forget(id);
+            self.drain.garbage.add(self.transfers.outgoing.remove(&id));
+            self.drain.garbage.add(self.transfers.states.remove(&id));
+        }
+        let pending = self.pending.change.as_ref();
+        if let Some(asked) = pending.filter(|it| it.was_sent_under(&applied.context)) {
+            self.end_change(match applied.change {
+                Some(_) => Ok(()),
+                None => Err(RequestError::Membership(self.membership.refusal(asked.change))),
+            });
+        }
+        // A member that learns of its own removal goes on: the others may need its vote until they
+        // know of it, too. Those that do refuse it, and that ends it.
+    }
+}
+
+/// The leases that a reply says were revoked.
+fn revoked(reply: &Reply, mut each: impl FnMut(LeaseId)) {
+    let outcomes = match &reply.result {
+        Ok(Outcome::Txn { results, .. }) => &results[..],
+        Ok(outcome) => std::slice::from_ref(outcome),
+        Err(_) => &[],
+    };
+    for outcome in outcomes {
+        if let Outcome::Revoked { lease, .. } = outcome {
+            each(*lease);
+        }
+    }
+}
+
+/// Reads the tree, as far as the view shows it.
+fn look(
+    view: &crate::node::View,
+    session: Option<SessionId>,
+    op: &ReadOp,
+) -> Result<ReadOutcome, OpError> {
+    Ok(match op {
+        ReadOp::Get(path) => {
+            let (data, stat) = view.read(path)?;
+            ReadOutcome::Node { data, stat }
+        }
+        ReadOp::Exists(path) => ReadOutcome::Exists(view.stat(path)?),
+        ReadOp::List(list) => ReadOutcome::Listed(view.list(list)?),
+        ReadOp::GetAcl(path) => {
+            let (acl, stat) = view.acl(path)?;
+            ReadOutcome::Acl { acl, stat }
+        }
+        ReadOp::Quota(path) => ReadOutcome::Quota(view.quota(path)?),
+        ReadOp::Lease(lease) => {
+            // Others' are none of its business.
+            let own = view.lease(*lease).filter(|stat| Some(stat.session) == session);
+            ReadOutcome::Lease(own.ok_or(OpError::NoLease { lease: *lease })?)
+        }
+        ReadOp::Owned { lease, after } => ReadOutcome::Owned(view.owned(*lease, after.as_ref())?),
+        ReadOp::Descendants { path, max } => {
+            let (nodes, more) = view.descendants(path, (*max).min(ReadOp::DESCENDANTS_MAX))?;
+            ReadOutcome::Descendants { nodes, more }
+        }
+        ReadOp::View => ReadOutcome::View(Box::new(view.clone())),
+        ReadOp::Barrier => ReadOutcome::Barrier,
+    })
+}
+
+/// Commands that are read before the first of them is applied.
+const COMMANDS_AHEAD: usize = 16;
+/// Answers that room is made for before they come.
+const ANSWERS_MAX: usize = 256;

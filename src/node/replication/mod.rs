@@ -1,0 +1,8 @@
+//! Proposing entries as the leader, and applying committed ones.
+
+pub(super) mod apply;
+pub(super) mod leader;
+pub(super) mod log;
+#[cfg(feature = "tcp")]
+pub(super) mod longest_ttl;
+pub(super) mod reaper;

@@ -1,0 +1,137 @@
+//! Whom this member follows, and what it sends there: commands, read rounds, and requests that only
+//! a leader can meet.
+
+use bytes::Bytes;
+
+use crate::{
+    command::{Command, KEEP_ALIVES_MAX},
+    id::NodeId,
+    node::{
+        Node, SubmitError,
+        replication::leader::{Leadership, fitting},
+        requests::{pending::outbox::Outbox, replay::ReplayWindows},
+    },
+    wire::{Body, Forward},
+};
+
+#[derive(Debug, Default)]
+pub(in crate::node) struct Following {
+    /// This very member, if it leads.
+    pub(in crate::node) leader: Option<NodeId>,
+    pub(in crate::node) term: u64,
+    /// When a leader was last known.
+    pub(in crate::node) led_tick: u64,
+    /// Of the last frame that a leader takes only once.
+    last_number: u64,
+    pub(in crate::node) replays: ReplayWindows,
+}
+
+impl Following {
+    /// Numbers a frame that a leader takes only once. Never used twice.
+    pub(in crate::node) fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+}
+
+impl Node {
+    /// Notices that the leader or the term has changed.
+    pub(in crate::node) fn follow_leader(&mut self) {
+        let (leader, term) = (self.consensus.leader(), self.consensus.term());
+        if (leader, term) == (self.following.leader, self.following.term) {
+            return;
+        }
+        (self.following.leader, self.following.term) = (leader, term);
+        self.reads.abandon_round();
+        self.leadership = None;
+        if leader == Some(self.config.id) {
+            self.leadership = Some(Leadership::begin(self.clock.tick));
+            self.tick_releases();
+            // They come before everything else.
+            self.pin_members();
+        } else {
+            self.reads.drop_remote();
+        }
+        if leader.is_some() {
+            self.pending.leader_changed();
+            #[cfg(feature = "metrics")]
+            self.counts.led(term);
+        }
+        let logger = &self.config.logger;
+        match leader.map(NodeId::as_u64) {
+            Some(leader) => slog::info!(logger, "following"; "leader" => leader, "term" => term),
+            None => slog::info!(logger, "no leader is known"; "term" => term),
+        }
+    }
+
+    /// Says it, once, when there has been no leader for long.
+    pub(in crate::node) fn tick_leaderless(&mut self) {
+        let patience = u64::from(self.config.election_ticks) * LEADERLESS_ELECTIONS;
+        if self.clock.tick - self.following.led_tick == patience && !self.is_out() {
+            let waiting = self.status().waiting.map(|it| it.to_string());
+            let why = waiting.unwrap_or_else(|| NO_LEADER.to_owned());
+            slog::warn!(self.config.logger, "no leader is known, so this member can write nothing";
+                "why" => why);
+        }
+    }
+
+    /// A follower's part: commands and read rounds go to the leader.
+    pub(in crate::node) fn follow(&mut self) {
+        let leader = match self.following.leader {
+            Some(leader) if leader != self.config.id => leader,
+            _ => return,
+        };
+        if self.pending.has_outbox() && self.waits_after_restore().is_none() {
+            let term = self.following.term;
+            for (number, commands) in self.pending.take_unheard(term) {
+                self.send_forward(leader, number, commands.concat().into());
+            }
+            let Outbox { commands, keep_alives, plain } = self.pending.take_outbox(term, true);
+            let (mut at, mut plain) = (0, &plain[..]);
+            while at < commands.len() {
+                let end = at + fitting(&commands[at..], self.config.limits.message_bytes_max);
+                let number = self.following.next_number();
+                self.send_forward(leader, number, commands[at..end].concat().into());
+                let (sent, later) = plain.split_at(plain.partition_point(|it| it.0 < end));
+                self.pending.sent_in(number, sent);
+                (at, plain) = (end, later);
+            }
+            for items in keep_alives.chunks(KEEP_ALIVES_MAX) {
+                let command = Command::KeepAlives(items.to_vec()).encode();
+                let number = self.following.next_number();
+                self.send_forward(leader, number, command);
+            }
+        }
+        if self.reads.wants_round() {
+            let nonce = self.identity.own.boot.nonce;
+            let context = self.reads.begin_round(nonce, self.consensus.term(), self.clock.tick);
+            self.send(leader, Body::ReadIndex { context });
+        }
+    }
+
+    /// Asks the leader to hand its leadership over.
+    pub(in crate::node) fn ask_for_transfer(&mut self, to: NodeId) -> Result<(), SubmitError> {
+        let leader = self.following.leader.ok_or(SubmitError::NoLeader)?;
+        self.drain.is_due = true;
+        let (term, number) = (self.following.term, self.following.next_number());
+        self.send(leader, Body::TransferAsk { to, term, number });
+        Ok(())
+    }
+
+    /// The leader has not heard of this opening yet, so it has refused what was sent to it.
+    pub(in crate::node) fn repeat_to_leader(&mut self) {
+        self.pending.doubt();
+        self.repeat_change();
+        self.reads.abandon_round();
+    }
+
+    fn send_forward(&mut self, leader: NodeId, number: u64, commands: Bytes) {
+        let term = self.following.term;
+        self.send(leader, Body::Forward(Forward { commands, term, number }));
+    }
+}
+
+/// Election timeouts without a leader after which that needs a person.
+const LEADERLESS_ELECTIONS: u64 = 20;
+const NO_LEADER: &str =
+    "the voters elect none: check that they reach each other in both directions";

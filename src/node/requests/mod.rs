@@ -1,0 +1,14 @@
+//! Requests of local clients, from submission to response.
+
+#[cfg(feature = "driver")]
+pub(super) mod endpoint;
+pub(super) mod following;
+#[cfg(feature = "driver")]
+pub(super) mod inquiry;
+pub(super) mod keep_alives;
+pub(super) mod pending;
+pub(super) mod rate;
+pub(super) mod reads;
+pub(super) mod replay;
+pub(super) mod submit;
+pub(super) mod watches;

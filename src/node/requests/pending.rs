@@ -1,0 +1,354 @@
+//! Commands that clients gave to this member, until its own apply answers them.
+//!
+//! Here is what waits, and who is answered when; [`outbox`] says what goes to the leader meanwhile.
+//! Everything is kept in the order of its ids, so that a run repeats.
+
+pub(in crate::node) mod outbox;
+mod session_queue;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use bytes::Bytes;
+
+use self::{
+    outbox::{CommandKey, Sent},
+    session_queue::SessionQueue,
+};
+use crate::{
+    config::{Config, Limits},
+    id::{LeaseId, SessionId, Zxid},
+    mutant::Mutant,
+    node::{cluster::changes::PendingChange, requests::keep_alives::KeepAlives},
+    op::{OpError, Outcome},
+    request::{Output, RequestError, Seq, SubmitError, Ticket, Unknown},
+};
+
+/// Commands that were submitted here and are not answered.
+#[derive(Debug, Default)]
+pub(crate) struct PendingCommands {
+    /// Of the sessions that are attached here.
+    sessions: BTreeMap<SessionId, SessionQueue>,
+    /// Invariant: exactly the sessions with commands that are pending.
+    waiting: BTreeSet<SessionId>,
+    /// Outside any session, by ticket.
+    plain: BTreeMap<u64, PlainCommand>,
+    /// The change of the membership.
+    pub(in crate::node) change: Option<PendingChange>,
+    /// Invariant: those of all commands in `sessions` and `plain`.
+    count: usize,
+    bytes: usize,
+    /// Sessions whose commands are to be sent again.
+    pub(in crate::node) resend: BTreeSet<SessionId>,
+    /// What is to go to the leader, in order.
+    outbox: Vec<CommandKey>,
+    /// Commands outside any session whose frames are to be repeated, by ticket.
+    unheard: BTreeSet<u64>,
+    pub(in crate::node) keep_alives: KeepAlives,
+    /// The last one that was given out.
+    last_ticket: u64,
+    /// A snapshot was installed: what was submitted up to this ticket is answered from it, as soon
+    /// as the watches have read on.
+    pub(in crate::node) installed_at: Option<u64>,
+    tick: u64,
+}
+
+/// A command outside any session.
+#[derive(Debug)]
+pub(crate) struct PlainCommand {
+    pub(crate) ticket: Ticket,
+    /// `None` for a transaction; else when the session was asked for: it may be sent again.
+    pub(crate) session: Option<Duration>,
+    command: Bytes,
+    sent: Option<Sent>,
+    tick: u64,
+}
+
+impl PendingCommands {
+    /// The ticket that [`take_ticket`](Self::take_ticket) gives out next.
+    pub(crate) fn next_ticket(&self) -> Ticket {
+        Ticket(self.last_ticket + 1)
+    }
+
+    pub(crate) fn take_ticket(&mut self) -> Ticket {
+        self.last_ticket += 1;
+        Ticket(self.last_ticket)
+    }
+
+    /// Whether half of what there is room for waits.
+    #[cfg(feature = "driver")]
+    pub(crate) fn is_crowded(&self, limits: &Limits) -> bool {
+        self.count > limits.pending_count_max / 2 || self.bytes > limits.pending_bytes_max / 2
+    }
+
+    pub(crate) fn check_room(&self, bytes: usize, limits: &Limits) -> Result<(), SubmitError> {
+        let (count_max, bytes_max) = (limits.pending_count_max, limits.pending_bytes_max);
+        refuse_if(self.count >= count_max, "pending_count_max", count_max)?;
+        refuse_if(self.bytes + bytes > bytes_max, "pending_bytes_max", bytes_max)
+    }
+
+    /// The session was given what it asked for.
+    pub(crate) fn charge(&mut self, session: SessionId, config: &Config) {
+        let Some(rate) = &config.session_rate else {
+            return;
+        };
+        if let Some(queue) = self.sessions.get_mut(&session) {
+            queue.bucket.take(rate, config, self.tick);
+        }
+    }
+
+    /// Keeps and sends a command that passed the checks.
+    pub(crate) fn push_seq(&mut self, ticket: Ticket, place: &Seq, command: Bytes) {
+        let &Seq { session, seq, .. } = place;
+        let Some(queue) = self.sessions.get_mut(&session) else {
+            return;
+        };
+        if !queue.is_waiting() {
+            self.waiting.insert(session);
+        }
+        self.count += 1;
+        self.bytes += command.len();
+        self.outbox.push(CommandKey::Session { session, seq });
+        queue.push(ticket, place, command, self.tick);
+    }
+
+    /// Exempts the newest command of a session from the request timeout.
+    #[cfg(feature = "driver")]
+    pub(crate) fn disable_timeout(&mut self, session: SessionId, ticket: Ticket) {
+        if let Some(queue) = self.sessions.get_mut(&session) {
+            queue.disable_timeout(ticket);
+        }
+    }
+
+    /// Keeps and sends a command outside any session; `session` is now if it asks for one.
+    pub(crate) fn push_plain(&mut self, ticket: Ticket, session: Option<Duration>, command: Bytes) {
+        self.count += 1;
+        self.bytes += command.len();
+        self.outbox.push(CommandKey::Plain { ticket: ticket.0 });
+        let (sent, tick) = (None, self.tick);
+        self.plain.insert(ticket.0, PlainCommand { ticket, session, command, sent, tick });
+    }
+
+    /// Numbers a keep-alive and sends it with the next ones.
+    pub(crate) fn keep_alive(
+        &mut self,
+        session: SessionId,
+        epoch: u64,
+        acked: u64,
+        now: Duration,
+    ) -> Result<(), SubmitError> {
+        let attached = self.sessions.get_mut(&session).filter(|it| it.epoch == epoch);
+        let queue = attached.ok_or(SubmitError::NotAttached { session, epoch })?;
+        queue.acknowledge(acked);
+        self.keep_alives.ask(session, None, queue.acked(), now);
+        Ok(())
+    }
+
+    /// As [`keep_alive`](Self::keep_alive), for a lease of a session that lives, with this time to
+    /// live.
+    pub(crate) fn keep_lease_alive(
+        &mut self,
+        session: SessionId,
+        epoch: u64,
+        lease: LeaseId,
+        ttl_us: u64,
+        now: Duration,
+    ) -> Result<(), SubmitError> {
+        if self.sessions.get(&session).is_none_or(|it| it.epoch != epoch) {
+            return Err(SubmitError::NotAttached { session, epoch });
+        }
+        self.keep_alives.begin(session, Some(lease), epoch, ttl_us);
+        self.keep_alives.ask(session, Some(lease), 0, now);
+        Ok(())
+    }
+
+    /// A lease has ended; gives the epoch if its session is attached here.
+    pub(crate) fn end_lease(&mut self, session: SessionId, lease: LeaseId) -> Option<u64> {
+        self.keep_alives.end_lease(session, lease);
+        self.sessions.get(&session).map(|it| it.epoch)
+    }
+
+    /// The leases for which keep-alives were asked here, with their sessions.
+    pub(crate) fn leases(&self) -> Vec<(SessionId, LeaseId)> {
+        let of =
+            |&session: &SessionId| self.keep_alives.leases_of(session).map(move |it| (session, it));
+        self.sessions.keys().flat_map(of).collect()
+    }
+
+    /// Sends again what was not answered for `resend_ticks`, and longer with each repeat; `None` at
+    /// a leader, which loses nothing of its own. Gives up what is past its time.
+    pub(crate) fn tick(
+        &mut self,
+        tick: u64,
+        resend_ticks: Option<u64>,
+        give_up_ticks: u64,
+        zxid: Zxid,
+        out: &mut Vec<Output>,
+    ) {
+        self.tick = tick;
+        if let Some(resend_ticks) = resend_ticks {
+            self.repeat_due(resend_ticks);
+        }
+        for session in &self.waiting {
+            let Some(queue) = self.sessions.get_mut(session) else {
+                continue;
+            };
+            for ticket in queue.give_up(tick, give_up_ticks) {
+                let result = Err(RequestError::Unknown(Unknown::TimedOut));
+                out.push(Output::Reply { ticket, zxid, result });
+            }
+        }
+        let late = self.plain.iter().filter(|(_, it)| tick - it.tick >= give_up_ticks);
+        let late: Vec<(u64, bool)> = late.map(|(&key, it)| (key, it.sent.is_some())).collect();
+        for (ticket, sent) in late {
+            let error = match sent {
+                true => RequestError::Unknown(Unknown::TimedOut),
+                false => RequestError::NoLeader,
+            };
+            self.fail_plain(ticket, error, zxid, out);
+        }
+    }
+
+    /// A session is attached here from now on.
+    pub(crate) fn attach(&mut self, session: SessionId, epoch: u64, ttl_us: u64, last_seq: u64) {
+        self.keep_alives.end_session(session);
+        self.keep_alives.begin(session, None, epoch, ttl_us);
+        self.sessions.insert(session, SessionQueue::new(epoch, last_seq));
+    }
+
+    /// The attachment is over; what it still waits for has an unknown outcome.
+    pub(crate) fn detach(
+        &mut self,
+        session: SessionId,
+        unknown: Unknown,
+        zxid: Zxid,
+        out: &mut Vec<Output>,
+    ) -> Option<u64> {
+        let queue = self.sessions.remove(&session)?;
+        self.keep_alives.end_session(session);
+        self.waiting.remove(&session);
+        let epoch = queue.epoch;
+        for pending in queue.into_commands() {
+            self.count -= 1;
+            self.bytes -= pending.command.len();
+            if let Some(ticket) = pending.ticket {
+                let result = Err(match Mutant::EndedNotDone.active() {
+                    true => RequestError::Op(OpError::SessionEnded { session }),
+                    false => RequestError::Unknown(unknown),
+                });
+                out.push(Output::Reply { ticket, zxid, result });
+            }
+        }
+        Some(epoch)
+    }
+
+    /// The apply of a session's command answers it. Numbers at or below it that are still pending
+    /// were answered before a snapshot was installed.
+    pub(crate) fn answer_seq(
+        &mut self,
+        session: SessionId,
+        epoch: u64,
+        seq: u64,
+        zxid: Zxid,
+        result: Result<Outcome, RequestError>,
+    ) -> Option<Output> {
+        let queue = self.sessions.get_mut(&session).filter(|it| it.epoch == epoch)?;
+        let pending = queue.answer(seq, self.tick)?;
+        if !queue.is_waiting() {
+            self.waiting.remove(&session);
+        }
+        self.count -= 1;
+        self.bytes -= pending.command.len();
+        Some(Output::Reply { ticket: pending.ticket?, zxid, result: result.map(Some) })
+    }
+
+    /// Takes the command outside any session that this apply answers.
+    pub(crate) fn take_plain(&mut self, ticket: u64) -> Option<PlainCommand> {
+        let plain = self.plain.remove(&ticket)?;
+        self.count -= 1;
+        self.bytes -= plain.command.len();
+        Some(plain)
+    }
+
+    /// The sessions that are attached here: their epochs, and the numbers of the commands that are
+    /// not answered.
+    pub(crate) fn unanswered(&self) -> Vec<(SessionId, u64, Vec<u64>)> {
+        let sessions = self.sessions.iter();
+        sessions.map(|(&session, it)| (session, it.epoch, it.unanswered())).collect()
+    }
+
+    /// A snapshot was installed, and all that was submitted before may lie inside it.
+    pub(crate) fn installed(&mut self) {
+        self.installed_at = Some(self.last_ticket);
+    }
+
+    /// The sessions were answered from the snapshot that was installed. Nobody knows whether it has
+    /// the other commands that were sent before.
+    pub(crate) fn answer_installed(&mut self, zxid: Zxid, out: &mut Vec<Output>) {
+        let Some(last) = self.installed_at.take() else {
+            return;
+        };
+        let sent = self.plain.range(..=last).filter(|(_, it)| it.sent.is_some());
+        let sent: Vec<(u64, bool)> = sent.map(|(&key, it)| (key, it.session.is_some())).collect();
+        for (ticket, is_session) in sent {
+            // Opening and attaching are repeated without harm (docs/design/sessions.md, "Opening
+            // and attaching").
+            if is_session || Mutant::PlainInstalledAgain.active() {
+                self.outbox.push(CommandKey::Plain { ticket });
+                continue;
+            }
+            let error = RequestError::Unknown(Unknown::SnapshotInstalled);
+            self.fail_plain(ticket, error, zxid, out);
+        }
+    }
+
+    /// The node has ended: nobody knows what becomes of what was sent.
+    pub(crate) fn fail_all(&mut self, zxid: Zxid, out: &mut Vec<Output>) {
+        for session in self.sessions.keys().copied().collect::<Vec<_>>() {
+            self.detach(session, Unknown::NodeEnded, zxid, out);
+        }
+        for ticket in self.plain.keys().copied().collect::<Vec<_>>() {
+            let error = RequestError::Unknown(Unknown::NodeEnded);
+            self.fail_plain(ticket, error, zxid, out);
+        }
+        *self = Self::default();
+    }
+
+    pub(crate) fn session(&self, session: SessionId) -> Option<&SessionQueue> {
+        self.sessions.get(&session)
+    }
+
+    /// As [`session`](Self::session), or the error that it is not attached here.
+    pub(crate) fn attached(&self, session: SessionId) -> Result<&SessionQueue, SubmitError> {
+        self.sessions.get(&session).ok_or(SubmitError::NotAttached { session, epoch: 0 })
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.count
+    }
+
+    fn fail_plain(&mut self, ticket: u64, error: RequestError, zxid: Zxid, out: &mut Vec<Output>) {
+        let Some(plain) = self.take_plain(ticket) else {
+            return;
+        };
+        let ticket = plain.ticket;
+        out.push(match plain.session {
+            Some(_) => Output::Session { ticket, result: Err(error) },
+            None => Output::Reply { ticket, zxid, result: Err(error) },
+        });
+    }
+}
+
+/// Refuses a request for which there is no room.
+pub(in crate::node) fn refuse_if(
+    is_full: bool,
+    what: &'static str,
+    max: usize,
+) -> Result<(), SubmitError> {
+    match is_full {
+        true => Err(SubmitError::Overloaded { what, max: max as u64 }),
+        false => Ok(()),
+    }
+}

@@ -1,0 +1,75 @@
+//! Detects repeated frames of commands (docs/design/requests.md, "Frames of commands").
+//!
+//! This state belongs to the Raft term, not to a `Leadership`: a leader whose state is replaced
+//! after a quarantine can go on in the same term.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{id::NodeId, mutant::Mutant};
+
+/// The frames that this member has accepted as the leader of one term.
+#[derive(Debug, Default)]
+pub(in crate::node) struct ReplayWindows {
+    term: u64,
+    windows: BTreeMap<NodeId, ReplayWindow>,
+}
+
+/// The frames that have arrived from one boot of a member.
+#[derive(Debug, Default)]
+struct ReplayWindow {
+    nonce: u64,
+    highest: u64,
+    /// The numbers below `highest` that were lost, sent to earlier leaders, or are still in flight.
+    missing: BTreeSet<u64>,
+}
+
+impl ReplayWindows {
+    /// Returns whether a frame arrives for the first time. One that is too old to tell counts as a
+    /// repeat, and its sender gets no response.
+    pub(in crate::node) fn accept(
+        &mut self,
+        term: u64,
+        from: NodeId,
+        nonce: u64,
+        number: u64,
+    ) -> bool {
+        if self.term != term {
+            *self = Self { term, windows: BTreeMap::new() };
+        }
+        let window = self.windows.entry(from).or_default();
+        if window.nonce != nonce {
+            *window = ReplayWindow { nonce, ..ReplayWindow::default() };
+        }
+        if let Some(ahead) = number.checked_sub(window.highest).filter(|ahead| *ahead > 0) {
+            window.missing.extend(number - (ahead - 1).min(MISSING_MAX)..number);
+            while window.missing.len() as u64 > MISSING_MAX {
+                window.missing.pop_first();
+            }
+            window.highest = number;
+            return true;
+        }
+        window.missing.remove(&number) || Mutant::FrameTakenAgain.active()
+    }
+}
+
+/// The most frames of one member that may arrive after later ones.
+const MISSING_MAX: u64 = 256;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rule_9_a_frame_is_taken_once_however_many_have_overtaken_it() {
+        let (mut windows, from) = (ReplayWindows::default(), NodeId::new(2).expect("not 0"));
+        let mut takes = |number| windows.accept(1, from, 1, number);
+        // The first ones went to an earlier leader, or are late.
+        assert!(takes(5) && !takes(5) && takes(3) && !takes(3));
+        assert!((7..5_000).all(&mut takes));
+        assert!(takes(6) && !takes(6) && !takes(4_999) && takes(4));
+        // Of many that are missing the newest are remembered.
+        assert!(takes(10_000) && !takes(2) && takes(9_999) && !takes(9_999) && !takes(5_001));
+        assert!(takes(u64::MAX) && takes(u64::MAX - 1) && !takes(9_998));
+        assert!(windows.accept(1, from, 2, 1), "another opening begins anew");
+    }
+}

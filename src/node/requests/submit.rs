@@ -1,0 +1,247 @@
+//! Taking commands for the cluster: what may be asked, and what goes into the log for it.
+
+use bytes::{Bytes, BytesMut};
+
+use crate::{
+    command::{Batch, Command},
+    config::Limits,
+    consensus::MembershipChange,
+    id::Origin as OriginId,
+    mutant::Mutant,
+    node::{Node, Request, Seq, SubmitError, Ticket},
+    op::{LimitName, Op, OpError, Txn},
+    path::Path,
+    release::Release,
+    request::{Output, RequestError},
+    time::as_micros,
+    wire::COMMAND_NAMES_MAX,
+};
+
+impl Node {
+    /// Takes a command for the cluster. Its answer comes out of [`ready`](Self::ready), under the
+    /// ticket, from this member's own apply: after it, a read here sees its effect.
+    ///
+    /// # Errors
+    ///
+    /// [`SubmitError`]: the request was not taken, did nothing and never will.
+    pub fn submit(&mut self, request: Request) -> Result<Ticket, SubmitError> {
+        self.check_running()?;
+        if request.is_client_work() {
+            self.check_no_conflict()?;
+        }
+        let ticket = self.pending.next_ticket();
+        match request {
+            Request::SessionTxn { seq, .. } | Request::CloseSession { seq }
+                if !(Mutant::LimitsFirst.active() && self.disk.usage.is_full)
+                    && self.answer_again(ticket, &seq) => {}
+            Request::SessionTxn { seq, txn } => {
+                self.check_txn(&txn)?;
+                self.submit_seq(ticket, seq, true, |numbered| Command::SessionTxn {
+                    session: numbered.session,
+                    epoch: numbered.epoch,
+                    seq: numbered.seq,
+                    acked: numbered.acked,
+                    txn,
+                })?;
+            }
+            Request::CloseSession { seq } => {
+                self.submit_seq(ticket, seq, false, |numbered| Command::CloseSession {
+                    session: numbered.session,
+                    epoch: numbered.epoch,
+                    seq: numbered.seq,
+                })?
+            }
+            Request::Txn { identities, txn } => {
+                self.check_txn(&txn)?;
+                let origin = self.origin_id(ticket);
+                self.submit_plain(ticket, false, &Command::PlainTxn { origin, identities, txn })?;
+            }
+            Request::OpenSession { .. } if self.disk.usage.is_full => {
+                return Err(SubmitError::DiskFull);
+            }
+            Request::OpenSession { secret, ttl, identities } => {
+                let (origin, secret) = (self.origin_id(ticket), secret.hash());
+                let ttl_us = as_micros(ttl);
+                let command = Command::OpenSession { origin, secret, ttl_us, identities };
+                self.submit_plain(ticket, true, &command)?;
+            }
+            Request::Attach { session, secret, epoch, identities } => {
+                let (origin, secret) = (self.origin_id(ticket), secret.hash());
+                let command = Command::AttachSession { origin, session, secret, epoch, identities };
+                self.submit_plain(ticket, true, &command)?;
+            }
+            Request::KeepAlive { session, epoch, acked } => {
+                self.pending.keep_alive(session, epoch, acked, self.clock.now.mono)?;
+            }
+            Request::KeepLeaseAlive { session, epoch, lease } => {
+                let granted = self.namespace.lease(lease).filter(|it| it.0 == session);
+                let (_, ttl_us) = granted.ok_or(SubmitError::NoLease { session, lease })?;
+                let now = self.clock.now.mono;
+                self.pending.keep_lease_alive(session, epoch, lease, ttl_us, now)?;
+            }
+            Request::AddLearner(id) => {
+                self.take_change(ticket, MembershipChange::AddLearner(id), false);
+            }
+            Request::Promote(id) => self.take_change(ticket, MembershipChange::Promote(id), false),
+            Request::Demote(id) => {
+                self.check_release(crate::node::cluster::changes::DEMOTION)?;
+                self.take_change(ticket, MembershipChange::Demote(id), false);
+            }
+            Request::Remove(id) => self.take_change(ticket, MembershipChange::Remove(id), false),
+            Request::ForceRemove(id) => {
+                self.take_change(ticket, MembershipChange::Remove(id), true);
+            }
+            Request::SetLimits(limits) => self.submit_limits(ticket, limits)?,
+            Request::FinishUpgrade => {
+                let release = self.finishable()?;
+                let origin = Some(self.origin_id(ticket));
+                self.submit_plain(ticket, false, &Command::RaiseRelease { origin, release })?;
+            }
+        }
+        self.drain.is_due = true;
+        Ok(self.pending.take_ticket())
+    }
+
+    /// A command that was answered before, maybe at another member, is answered from what the
+    /// session keeps, whatever holds for new ones here. Returns whether it was one.
+    fn answer_again(&mut self, ticket: Ticket, place: &Seq) -> bool {
+        let &Seq { session, epoch, seq, .. } = place;
+        let queue = self.pending.session(session).filter(|it| it.epoch == epoch);
+        if queue.is_none_or(|it| seq > it.position().answered) {
+            return false;
+        }
+        let (zxid, result) = match self.namespace.cached_reply(session, seq) {
+            Some(reply) => (reply.zxid, reply.result),
+            None => (self.namespace.zxid(), Err(OpError::AlreadyAcknowledged { seq })),
+        };
+        let result = result.map(Some).map_err(RequestError::Op);
+        self.drain.outputs.push(Output::Reply { ticket, zxid, result });
+        true
+    }
+
+    fn submit_limits(&mut self, ticket: Ticket, limits: Limits) -> Result<(), SubmitError> {
+        self.check_release(LIMITS_CHANGE)?;
+        let limits = self.config.parameters_with(limits)?;
+        let origin = self.origin_id(ticket);
+        self.submit_plain(ticket, false, &Command::SetLimits { origin, limits })
+    }
+
+    /// What is `limited` is held to the session's own bounds; closing it gives something back.
+    fn submit_seq(
+        &mut self,
+        ticket: Ticket,
+        seq: Seq,
+        limited: bool,
+        command: impl FnOnce(&Seq) -> Command,
+    ) -> Result<(), SubmitError> {
+        let Seq { session, epoch, .. } = seq;
+        let queue = self.pending.session(session).filter(|it| it.epoch == epoch);
+        let queue = queue.ok_or(SubmitError::NotAttached { session, epoch })?;
+        queue.check_seq(&seq, self.namespace.parameters().window_count_max)?;
+        if limited {
+            queue.check_rate(session, &self.config, self.clock.tick)?;
+        }
+        let command = encode(&command(&seq), &mut self.drain.block);
+        self.check_length(&command)?;
+        self.pending.check_room(command.len(), &self.config.limits)?;
+        if limited {
+            queue.check_room(command.len(), &self.config.limits)?;
+            self.pending.charge(session, &self.config);
+        }
+        self.pending.push_seq(ticket, &seq, command);
+        Ok(())
+    }
+
+    fn submit_plain(
+        &mut self,
+        ticket: Ticket,
+        session: bool,
+        command: &Command,
+    ) -> Result<(), SubmitError> {
+        let command = encode(command, &mut self.drain.block);
+        self.check_length(&command)?;
+        self.pending.check_room(command.len(), &self.config.limits)?;
+        let session = session.then_some(self.clock.now.mono);
+        self.pending.push_plain(ticket, session, command);
+        Ok(())
+    }
+
+    /// What is too long for good is not told to wait for room.
+    fn check_length(&self, command: &Bytes) -> Result<(), SubmitError> {
+        refuse_above(self.config.limits.pending_bytes_max, command.len())
+    }
+
+    fn check_txn(&self, txn: &Txn) -> Result<(), SubmitError> {
+        if self.disk.usage.is_full && txn.ops().any(grows) {
+            return Err(SubmitError::DiskFull);
+        }
+        for op in txn.ops() {
+            // What stands before a number may end in '/', and leaves room for the number.
+            if let Op::Create { path, mode, .. } = op {
+                match mode.is_sequential() {
+                    true => drop(Path::sequential_prefix(path.as_str())?),
+                    false => drop(Path::new(path.as_str())?),
+                }
+            }
+        }
+        if let Some(path) = txn.reserved_path() {
+            return Err(SubmitError::Reserved { path: path.to_owned() });
+        }
+        if let Some((limit, value, max)) = txn.excess(self.namespace.parameters()) {
+            return Err(SubmitError::Limit { limit, value, max });
+        }
+        // Before it is encoded: one long path may be named again and again.
+        refuse_above(COMMAND_NAMES_MAX, txn.bytes())?;
+        self.check_release(txn.min_release())
+    }
+
+    fn origin_id(&self, ticket: Ticket) -> OriginId {
+        let boot_nonce = self.identity.own.boot.nonce;
+        OriginId { node: self.config.id, boot_nonce, counter: ticket.0 }
+    }
+}
+
+/// The first release that can change the limits of a cluster.
+const LIMITS_CHANGE: Release = Release::V0_2;
+
+/// Returns whether an operation can add data, and so is refused while the disk is full.
+fn grows(op: &Op) -> bool {
+    match op {
+        Op::Create { .. } | Op::Set { .. } | Op::Put { .. } | Op::Grant { .. } => true,
+        Op::Delete { .. }
+        | Op::DeleteIfPresent { .. }
+        | Op::DeleteTree { .. }
+        | Op::Revoke { .. }
+        | Op::SetAcl { .. }
+        | Op::SetQuota { .. }
+        | Op::Check(_)
+        | Op::Get { .. }
+        | Op::GetAcl { .. }
+        | Op::Exists { .. }
+        | Op::List(_) => false,
+    }
+}
+
+fn refuse_above(max: usize, value: usize) -> Result<(), SubmitError> {
+    let (limit, is_above) = (LimitName::TxnBytes, value > max);
+    let (value, max) = (value as u64, max as u64);
+    if is_above { Err(SubmitError::Limit { limit, value, max }) } else { Ok(()) }
+}
+
+/// A command's bytes. What goes into the log must be readable for every member.
+fn encode(command: &Command, block: &mut BytesMut) -> Bytes {
+    if block.capacity() < BLOCK_BYTES / 8 {
+        *block = BytesMut::with_capacity(BLOCK_BYTES);
+    }
+    let bytes = command.encode_in(block);
+    if bytes.len() > BLOCK_BYTES {
+        // What is left of its memory would keep all of it.
+        *block = BytesMut::new();
+    }
+    let readable = || Batch(bytes.clone()).next_command().is_some_and(|read| read.is_ok());
+    debug_assert!(readable(), "what was checked can be read: {command:?}");
+    bytes
+}
+
+/// Commands that follow each other share so much memory: they are answered together, too.
+const BLOCK_BYTES: usize = 4 << 10;

@@ -1,0 +1,275 @@
+//! Draining a node: what leaves, what must be durable first, and what its token releases.
+
+use std::mem;
+
+use bytes::BytesMut;
+
+#[cfg(feature = "tcp")]
+use crate::id::NodeId;
+use crate::{
+    consensus::RaftWrite,
+    node::{
+        DiskError, Ended, Misuse, Node,
+        run_loop::{
+            disk::Effects,
+            ready::{Garbage, Message, Ready, SnapshotWrite, Token},
+        },
+    },
+    request::{Output, RequestError, Unknown},
+    wire::{Body, SnapshotMeta},
+};
+
+/// What the next drain gives out, beside a write.
+#[derive(Debug, Default)]
+pub(in crate::node) struct Drain {
+    pub(in crate::node) messages: Vec<Message>,
+    /// In apply order; the events of a transaction come before its reply.
+    pub(in crate::node) outputs: Vec<Output>,
+    pub(in crate::node) garbage: Garbage,
+    /// Room for the bytes of the next commands.
+    pub(in crate::node) block: BytesMut,
+    /// Whether an input came since the last drain ended: the next tick waits for another one.
+    pub(in crate::node) is_due: bool,
+}
+
+impl Node {
+    /// Takes what the node has to say, or `None` when it is drained.
+    ///
+    /// Returns `None` while the node [is blocked](Self::is_blocked). A drain is bounded: see
+    /// [`has_more`](Self::has_more).
+    pub fn ready(&mut self) -> Option<Ready> {
+        self.ready_ahead(None)
+    }
+
+    /// The same for a caller whose writes do not block it. New entries and messages may go to
+    /// `ahead` before committed ones are applied, so that disks and peers work meanwhile.
+    pub(crate) fn ready_ahead(&mut self, ahead: Option<&mut dyn FnMut(Ready)>) -> Option<Ready> {
+        if self.disk.is_token_dropped() {
+            self.disk.forget_writes();
+            self.end(Ended::TokenDropped);
+        }
+        if self.is_blocked() {
+            return None;
+        }
+        let tick = self.clock.tick;
+        if let Some(write) = self.disk.hand_out(tick) {
+            return Some(Ready { write: Some(write), ..Ready::default() });
+        }
+        if !self.is_out() {
+            self.answer_from_snapshot();
+            self.follow_leader();
+            self.ask_to_compare();
+            self.ask_for_change();
+            self.lead();
+            self.follow();
+        }
+        let writes_out = self.disk.writes_out();
+        let raft = self.drain_consensus(ahead);
+        let went_ahead = self.disk.writes_out() > writes_out;
+        self.answer_reads();
+        if !self.is_out() {
+            self.watches.catch_up(&self.namespace, &mut self.drain.outputs);
+        }
+        self.collect_write(raft);
+        let outputs = mem::take(&mut self.drain.outputs);
+        // What is answered was durable before: it does not wait for the next fsync.
+        let write = if outputs.is_empty() { self.disk.hand_out(tick) } else { None };
+        // An opening is counted before it speaks.
+        let speaks = self.identity.speaks();
+        let messages = if speaks { mem::take(&mut self.drain.messages) } else { Vec::new() };
+        let garbage = mem::take(&mut self.drain.garbage);
+        let quiet =
+            messages.is_empty() && write.is_none() && outputs.is_empty() && garbage.is_empty();
+        if quiet && !went_ahead && !self.may_answer_from_snapshot() {
+            self.drain.is_due = false;
+            self.watches.caught_up = 0;
+            return None;
+        }
+        Some(Ready { messages, write, outputs, garbage })
+    }
+
+    /// Says that the write of `token` is durable, and with it all that came out before. Returns the
+    /// messages that may leave only now.
+    ///
+    /// # Errors
+    ///
+    /// [`Misuse::ForeignToken`] when the token is not that of the oldest write that is out. If it
+    /// is that of a later one, the node has ended as if it had been dropped.
+    pub fn persisted(&mut self, token: Token) -> Result<Vec<Message>, Misuse> {
+        let effects = self.disk.redeem(token)?;
+        if effects.raft && self.ended.is_none() {
+            let acknowledged = self.consensus.persisted();
+            if !self.is_quarantined() {
+                for (to, message) in acknowledged {
+                    self.send(to, Body::Raft(message));
+                }
+            }
+            self.check_consensus();
+        }
+        if effects.local_record {
+            self.identity.persisted();
+        }
+        if effects.staged {
+            self.staged();
+        }
+        if let Some(meta) = effects.install {
+            self.install(&meta);
+        }
+        self.drain.is_due = true;
+        Ok(mem::take(&mut self.drain.messages))
+    }
+
+    /// Says that the write of `token` failed. The node ends: it votes no more and acknowledges
+    /// nothing, and every pending request is answered `Unknown`. Tokens of later writes are void.
+    pub fn failed(&mut self, token: Token, why: impl Into<DiskError>) {
+        if self.disk.redeem(token).is_ok() {
+            self.disk.forget_writes();
+            self.end_with_disk(why.into());
+        }
+        self.drain.is_due = true;
+    }
+
+    /// Says that the disk failed while no write was out: what was durable is so no more, or work
+    /// for the log met an error. The node ends as after [`failed`](Self::failed).
+    pub fn disk_failed(&mut self, why: impl Into<DiskError>) {
+        self.disk.held = None;
+        self.end_with_disk(why.into());
+        self.drain.is_due = true;
+    }
+
+    fn end_with_disk(&mut self, DiskError { fault, why }: DiskError) {
+        self.end(Ended::DiskFailed { fault, why });
+    }
+
+    /// Another cluster has taken the place of that of this member.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn succeeded(&mut self, id: NodeId) {
+        // It may have been meant for the node before this one.
+        if id == self.config.id {
+            self.end(Ended::Succeeded);
+        }
+    }
+
+    /// The node ends here: what waits is answered, and nothing leaves any more.
+    pub(in crate::node) fn end(&mut self, ended: Ended) {
+        if self.ended.is_some() {
+            return;
+        }
+        slog::error!(self.config.logger, "this member has ended"; "why" => %ended);
+        let only_refused = matches!(ended, Ended::TokenDropped | Ended::DiskFailed { .. });
+        if only_refused {
+            self.drain.messages.clear();
+        }
+        self.change_ended(&ended);
+        self.ended = Some(ended);
+        self.leadership = None;
+        let zxid = self.namespace.zxid();
+        self.pending.fail_all(zxid, &mut self.drain.outputs);
+        for waiting in self.reads.drain_all() {
+            let result = Err(RequestError::Unknown(Unknown::NodeEnded));
+            self.drain.outputs.push(Output::Read { ticket: waiting.ticket, zxid, result });
+        }
+        self.watches.end_all(&mut self.drain.outputs);
+    }
+
+    /// Ends the node if consensus has.
+    pub(in crate::node) fn check_consensus(&mut self) {
+        if let Some(ended) = self.consensus.ended() {
+            let why = ended.to_string();
+            self.end(Ended::Consensus { why });
+        }
+    }
+
+    /// Whether inputs are refused, and nothing comes out, until a write is durable.
+    ///
+    /// Entries of the log, and bytes of a snapshot of its own, are written behind the node's back,
+    /// up to a number of writes; it waits for all others (a term, a vote, a snapshot that comes or
+    /// counts, its own record), and for a disk that has taken an election timeout for one: whoever
+    /// has such a disk should not lead.
+    pub fn is_blocked(&self) -> bool {
+        self.disk.is_blocked(self.clock.tick)
+    }
+
+    /// Whether there is more to be drained though [`ready`](Self::ready) has returned `None`: a
+    /// drain lets watches that lag read on within a bound. Tick if it is time, and drain again at
+    /// once.
+    pub fn has_more(&self) -> bool {
+        !self.is_out() && !self.is_blocked() && self.watches.wants_catch_up()
+    }
+
+    /// Drains consensus once: sends, applies, and returns what raft wants to be durable.
+    fn drain_consensus(&mut self, ahead: Option<&mut dyn FnMut(Ready)>) -> Option<RaftWrite> {
+        if self.is_out() || !self.identity.takes_part() {
+            return None;
+        }
+        let Some(mut batch) = self.consensus.drain() else {
+            self.check_consensus();
+            return None;
+        };
+        for (to, message) in batch.messages {
+            self.send(to, Body::Raft(message));
+        }
+        for (to, meta) in batch.snapshots_needed {
+            self.offer_snapshot(to, &meta);
+        }
+        if let Some(ahead) = ahead.filter(|_| !batch.committed.is_empty() && self.may_go_ahead()) {
+            self.collect_write(batch.write.take_if(|it| !it.barrier && it.install.is_none()));
+            let messages = mem::take(&mut self.drain.messages);
+            ahead(Ready {
+                messages,
+                write: self.disk.hand_out(self.clock.tick),
+                ..Ready::default()
+            });
+        }
+        self.apply_all(batch.committed);
+        for (context, index) in batch.reads {
+            let term = self.consensus.term();
+            for (node, context) in self.reads.confirm(context, term, index) {
+                self.send(node, Body::ReadIndexReply { context, index, term });
+            }
+        }
+        self.check_consensus();
+        batch.write
+    }
+
+    /// Whether a write would have nothing but raft's part, and one more does not block the node.
+    fn may_go_ahead(&self) -> bool {
+        self.identity.speaks()
+            && !self.identity.has_record()
+            && self.disk.next.is_empty()
+            && self.disk.has_room()
+    }
+
+    /// Puts together what must be durable.
+    fn collect_write(&mut self, raft: Option<RaftWrite>) {
+        if matches!(self.ended, Some(Ended::TokenDropped | Ended::DiskFailed { .. })) {
+            return;
+        }
+        let mut write = mem::take(&mut self.disk.next);
+        let whole = |step: &SnapshotWrite| matches!(step, SnapshotWrite::Finish { .. });
+        let staged = self.transfers.incoming.is_some() && write.snapshot.iter().any(whole);
+        let record = self.identity.take_record();
+        let local_record = record.is_some();
+        write.local = record.or(write.local);
+        let writes_local = self.transfers.local.is_some() && !write.snapshot.is_empty();
+        let own_snapshot = writes_local && write.only_stages();
+        let barrier = !(write.is_empty() || own_snapshot);
+        let (raft_waits, install) = (raft.is_some(), None);
+        let mut effects =
+            Effects { barrier, own_snapshot, raft: raft_waits, local_record, staged, install };
+        if let Some(raft) = raft {
+            effects.barrier |= raft.barrier || raft.install.is_some();
+            let bytes = raft.entries.iter().map(|entry| entry.data.len());
+            self.log.grown_bytes = self.log.grown_bytes.saturating_add(bytes.sum());
+            write.entries = raft.entries;
+            write.hard_state = raft.hard_state.or(write.hard_state);
+            if let Some(&SnapshotMeta { index, term, .. }) = raft.install.as_ref() {
+                write.snapshot.push(SnapshotWrite::Install { index, term, reset_log: true });
+            }
+            effects.install = raft.install;
+        }
+        if effects.raft || !write.is_empty() {
+            self.disk.held = Some((write, effects));
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! Which ticks of an idle node need not come on time (docs/design/run-loop.md, "Idle members").
+
+use crate::{node::Node, time::as_micros};
+
+impl Node {
+    /// How many of the next ticks do nothing that anybody waits for.
+    ///
+    /// Never the first one after a new entry. That entry may have renewed a lease, whose deadline
+    /// has room for only one tick of the time before it.
+    pub(crate) fn idle_ticks(&self) -> u32 {
+        let last_index = self.consensus.last_index();
+        let is_idle = last_index == self.clock.last_index
+            && last_index == self.consensus.applied_index()
+            && self.pending.len() + self.reads.len() + self.disk.writes_out() == 0
+            && self.transfers.is_empty()
+            && self.identity.takes_part()
+            && !self.is_out();
+        if is_idle { self.consensus.idle_ticks().min(self.ticks_before_renewal()) } else { 0 }
+    }
+
+    fn ticks_before_renewal(&self) -> u32 {
+        let leadership = self.leadership.as_ref().filter(|_| self.namespace.has_deadlines());
+        let Some(leadership) = leadership else { return u32::MAX };
+        if leadership.reaper.is_active() {
+            return 0;
+        }
+        let renewal_us = self.namespace.parameters().renewal_us;
+        let left_us = renewal_us.saturating_sub(leadership.since_renewal_us + 1);
+        u32::try_from(left_us / as_micros(self.config.tick_interval)).unwrap_or(u32::MAX)
+    }
+}

@@ -1,0 +1,345 @@
+//! Opening a node over what its log gives back.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use thiserror::Error;
+
+use crate::{
+    config::{Backup, Config},
+    consensus::{Consensus, Options, RestoredLog},
+    id::Incarnation,
+    namespace::{Decoder, Namespace, RestoreKind},
+    node::{
+        Node,
+        cluster::{
+            configured::ConfiguredPeers,
+            founding::CallsHeard,
+            full_disks::FullDisks,
+            heard::Heard,
+            identity::{Identity, LocalRecordError},
+            membership::Membership,
+            peers::Refusals,
+            releases::Releases,
+        },
+        replication::log::AppliedLog,
+        requests::{
+            following::Following, pending::PendingCommands, reads::Reads, watches::Watches,
+        },
+        run_loop::{
+            clock::Clock,
+            disk::Disk,
+            drain::Drain,
+            ready::{Restored, RestoredSnapshot, SnapshotWrite, Write},
+        },
+        snapshot::transfer::{Local, SnapshotId, Source, Transfers, decode},
+        verification::{
+            digests::{Digests, EntryDigest},
+            integrity::Integrity,
+        },
+    },
+    time::Now,
+    wire::{HardState, SnapshotMeta},
+};
+
+/// Why a node does not open. The log is untouched.
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+#[non_exhaustive]
+pub enum OpenError {
+    /// The member's own record cannot be used.
+    #[error(transparent)]
+    Local(#[from] LocalRecordError),
+    /// The snapshot cannot be decoded.
+    #[error(
+        "snapshot {index} cannot be used: {why}; if its data directory is beyond repair, remove \
+         this member and add a new id as a learner"
+    )]
+    Snapshot {
+        /// The last entry that it covers.
+        index: u64,
+        /// What is wrong with it.
+        why: String,
+    },
+    /// The backup cannot be used.
+    #[error("the backup cannot be used: {why}")]
+    Backup {
+        /// What is wrong with it.
+        why: String,
+    },
+    /// The log holds entries or votes but no snapshot that they stand on.
+    #[error(
+        "the log has entries or votes but no snapshot to stand on; put the lost files back, or \
+             remove this member and add a new id as a learner"
+    )]
+    NoSnapshot,
+    /// The member is set up with other intervals than those of its cluster.
+    #[error(transparent)]
+    OtherParameters(crate::config::OtherParameters),
+    /// What the log gives back contradicts itself.
+    #[error("the log cannot be used: {why}")]
+    Log {
+        /// What is wrong with it.
+        why: String,
+    },
+}
+
+impl Node {
+    /// Opens a member over what its log gives back; a new store founds the cluster or joins it, as
+    /// `config` says. Drain the node before its first tick.
+    ///
+    /// # Errors
+    ///
+    /// [`OpenError`] says what cannot be used, and what to do.
+    pub fn open(mut config: Config, mut restored: Restored) -> Result<Self, OpenError> {
+        let own = Incarnation { store: restored.store, boot: restored.boot };
+        let (backup, was_used) = (config.backup.take(), restored.local.is_some());
+        let of_backup = backup.as_ref().map(|backup| backup.crc);
+        let begin = |founders| {
+            let namespace = match backup.as_ref().filter(|_| !was_used) {
+                Some(backup) => read_backup(&config, backup)?,
+                None => Namespace::new(config.parameters()),
+            };
+            Ok::<_, OpenError>(Founding::new(&config, founders, namespace))
+        };
+        let founding = config.founders.as_ref().map(begin).transpose()?;
+        let bootstrap = founding.as_ref().map_or(0, |it| it.crc);
+        let founders = config.founders.clone();
+        let at_once = config.found_at_once;
+        let mut identity = Identity::new(config.id, own, bootstrap, of_backup, founders, at_once);
+        if let Some(record) = restored.local.clone() {
+            identity.restore(record)?;
+        }
+        if config.founders.is_none() {
+            ignore_unused_bootstrap(&mut restored);
+        }
+        if restored.tail_cut {
+            identity.set_tail_cut();
+        }
+        let accepts = config.accept_cut_tail && identity.is_recovering();
+        let raised = accepts.then(|| accept_cut_tail(&config, &mut identity, &mut restored));
+        let is_new = restored.snapshot.is_none();
+        if is_new && (!restored.entries.is_empty() || (was_used && founding.is_some())) {
+            return Err(OpenError::NoSnapshot);
+        }
+        let (namespace, membership, next_write) =
+            begin_with(&config, &restored, founding, &mut identity)?;
+        let hard_state = raised.flatten().or(next_write.hard_state);
+        let next_write = Write { hard_state, ..next_write };
+        identity.forget(&membership.removed);
+        let snapshot = match (&restored.snapshot, &config.founders) {
+            (Some(it), _) => SnapshotId { index: it.index, term: it.term },
+            (None, Some(_)) => FOUNDING,
+            (None, None) => SnapshotId { index: 0, term: 0 },
+        };
+        let state = (namespace, membership, snapshot);
+        Self::assemble(config, restored, identity, state, next_write)
+    }
+
+    fn assemble(
+        config: Config,
+        restored: Restored,
+        mut identity: Identity,
+        (namespace, membership, snapshot): (Namespace, Membership, SnapshotId),
+        next_write: Write,
+    ) -> Result<Self, OpenError> {
+        let hard_state = restored.hard_state.or(next_write.hard_state).unwrap_or_default();
+        let after = restored.entries.iter().filter(|entry| entry.index > snapshot.index);
+        let log_bytes = after.map(|entry| entry.data.len()).sum();
+        let meta = match snapshot.index {
+            0 => SnapshotMeta::default(),
+            index => membership.meta(index, snapshot.term),
+        };
+        let log = RestoredLog {
+            hard_state,
+            snapshot: meta,
+            entries: restored.entries,
+            may_vote: !identity.is_recovering(),
+        };
+        let consensus = Consensus::open(options(&config), log)
+            .map_err(|error| OpenError::Log { why: error.to_string() })?;
+        identity.set_start(consensus.term(), consensus.vote(), consensus.last_index());
+        let mut digests = Digests::default();
+        digests.restart(EntryDigest::new(snapshot.index, &namespace));
+        let snapshot_bytes = restored.snapshot.as_ref().map_or(0, RestoredSnapshot::bytes);
+        let owner = (config.id, identity.own.boot);
+        Ok(Self {
+            clock: Clock { now: Now { mono: Duration::ZERO, wall_ms: 0 }, tick: 0, last_index: 0 },
+            disk: Disk::new(owner, config.election_ticks, next_write),
+            drain: Drain { is_due: true, ..Drain::default() },
+            refusals: Refusals::default(),
+            heard: Heard::default(),
+            founding: CallsHeard::new(&config),
+            configured: ConfiguredPeers::default(),
+            releases: Releases::default(),
+            full_disks: FullDisks::default(),
+            peers: BTreeMap::new(),
+            consensus,
+            following: Following::default(),
+            leadership: None,
+            membership,
+            namespace,
+            log: AppliedLog::new(snapshot.index, snapshot_bytes, log_bytes),
+            transfers: Transfers::default(),
+            integrity: Integrity::new(digests, identity.diverged_at()),
+            pending: PendingCommands::default(),
+            reads: Reads::default(),
+            watches: Watches::default(),
+            #[cfg(feature = "metrics")]
+            counts: crate::node::reporting::counts::Counts::default(),
+            ended: None,
+            identity,
+            config,
+        })
+    }
+}
+
+/// The state that a member begins with: that of its snapshot, or of a cluster that it founds.
+fn begin_with(
+    config: &Config,
+    restored: &Restored,
+    founding: Option<Founding>,
+    identity: &mut Identity,
+) -> Result<(Namespace, Membership, Write), OpenError> {
+    let Some(snapshot) = &restored.snapshot else {
+        let Some(Founding { namespace, membership, write, .. }) = founding else {
+            let namespace = Namespace::new(config.parameters());
+            return Ok((namespace, Membership::default(), Write::default()));
+        };
+        return Ok((namespace, membership, write));
+    };
+    let state = restore(Decoder::new(config.cluster), snapshot.chunks.iter().cloned());
+    let index = snapshot.index;
+    let (namespace, membership) = state.map_err(|why| OpenError::Snapshot { index, why })?;
+    if let Some(other) = namespace.parameters().other_interval(&config.parameters()) {
+        return Err(OpenError::OtherParameters(other));
+    }
+    let is_new = restored.entries.is_empty() && !identity.takes_part();
+    let unfounded = founding.filter(|_| is_new);
+    let Some(present) = unfounded.filter(|it| !it.is_stored(identity, &namespace, &membership))
+    else {
+        return Ok((namespace, membership, Write::default()));
+    };
+    // Nothing binds it yet: it follows its present set-up.
+    let begins = if identity.is_of_backup() { namespace } else { present.namespace };
+    let founders = config.founders.iter().flatten().copied().collect();
+    let founding = Founding::new(config, &founders, begins);
+    identity.set_bootstrap(founding.crc);
+    Ok((founding.namespace, founding.membership, founding.write))
+}
+
+/// Hides the bootstrap snapshot that remains after [`Restored::abandon_bootstrap`].
+///
+/// Every bootstrap snapshot has the same index and term, so Raft would take it for that of the
+/// leader. It stays on disk until the leader's snapshot replaces it.
+fn ignore_unused_bootstrap(restored: &mut Restored) {
+    let is_bootstrap = restored.snapshot.as_ref().is_some_and(|it| it.index == FOUNDING.index);
+    if is_bootstrap && restored.entries.is_empty() {
+        restored.snapshot = None;
+        restored.hard_state = restored.hard_state.map(|it| HardState::new(it.term, it.vote, 0));
+    }
+}
+
+/// The operator has decided: the member votes again without what was cut. It may have voted in the
+/// batch that is gone, so it leaves the terms of that time behind. Returns what is to be durable.
+fn accept_cut_tail(
+    config: &Config,
+    identity: &mut Identity,
+    restored: &mut Restored,
+) -> Option<HardState> {
+    slog::warn!(
+        config.logger,
+        "a damaged tail was cut off the log, and this member votes all the same, as it is told to: \
+         what it acknowledged last may be lost; take `accept_cut_tail` out again"
+    );
+    identity.set_recovering(false);
+    // Where no term is left consensus refuses the hard state, as it comes from the disk.
+    let raised = |it: HardState| HardState::new(it.term.saturating_add(TERMS_LEFT), 0, it.commit);
+    restored.hard_state = restored.hard_state.map(raised);
+    restored.hard_state
+}
+
+/// What a founder begins with, alike on every one.
+struct Founding {
+    namespace: Namespace,
+    membership: Membership,
+    /// The bootstrap snapshot.
+    write: Write,
+    /// Its checksum.
+    crc: u32,
+}
+
+impl Founding {
+    /// Whether a store has begun with the same. The limits of a backup are its own.
+    fn is_stored(
+        &self,
+        identity: &Identity,
+        namespace: &Namespace,
+        membership: &Membership,
+    ) -> bool {
+        let limits = namespace.parameters().difference(self.namespace.parameters());
+        *membership == self.membership && (limits.is_none() || identity.is_of_backup())
+    }
+
+    fn new(config: &Config, founders: &BTreeSet<crate::NodeId>, namespace: Namespace) -> Self {
+        let membership = Membership::founding(founders);
+        let (frozen, cluster) = (namespace.freeze(), config.cluster);
+        let source = Source { frozen, cluster, membership: membership.clone() };
+        let SnapshotId { index, term } = FOUNDING;
+        let mut local = Local::new(FOUNDING, 0, &source, 1 << 20);
+        let mut snapshot = Vec::new();
+        while !local.write(1, 1 << 20, &mut snapshot) {}
+        let crc = match snapshot.last() {
+            Some(SnapshotWrite::Finish { crc, .. }) => *crc,
+            _ => 0,
+        };
+        snapshot.push(SnapshotWrite::Install { index, term, reset_log: true });
+        let hard_state = Some(HardState::new(term, 0, index));
+        let write = Write { snapshot, hard_state, ..Write::default() };
+        Self { namespace, membership, write, crc }
+    }
+}
+
+/// The state that a cluster begins with which is founded from a backup.
+fn read_backup(config: &Config, backup: &Backup) -> Result<Namespace, OpenError> {
+    let of_backup = |why: String| OpenError::Backup { why };
+    let chunks = backup.chunks.iter().cloned();
+    let (namespace, _) = restore(Decoder::of_backup(), chunks).map_err(of_backup)?;
+    let kind = if config.is_rescue { RestoreKind::Rescue } else { RestoreKind::Backup };
+    match namespace.parameters().other_interval(&config.parameters()) {
+        Some(other) => Err(OpenError::OtherParameters(other)),
+        None => namespace.into_restored(kind).map_err(|why| of_backup(why.into())),
+    }
+}
+
+fn restore(
+    mut decoder: Decoder,
+    chunks: impl Iterator<Item = bytes::Bytes>,
+) -> Result<(Namespace, Membership), String> {
+    for chunk in chunks {
+        decoder.feed(chunk).map_err(|error| error.to_string())?;
+    }
+    decode(decoder)
+}
+
+fn options(config: &Config) -> Options {
+    Options {
+        id: config.id,
+        seed: config.seed,
+        election_ticks: config.election_ticks,
+        heartbeat_ticks: config.heartbeat_ticks,
+        message_bytes_max: config.limits.message_bytes_max,
+        inflight_max: config.limits.inflight_max,
+        uncommitted_bytes_max: config.limits.uncommitted_bytes_max,
+        committed_bytes_max: COMMITTED_BYTES_MAX,
+        logger: config.logger.clone(),
+    }
+}
+
+/// Where the bootstrap snapshot stands: raft wants an index and a term that are not 0.
+const FOUNDING: SnapshotId = SnapshotId { index: 1, term: 1 };
+/// Terms that a member leaves behind which may have forgotten a vote.
+const TERMS_LEFT: u64 = 1_000;
+/// Bytes of committed entries that one drain applies.
+const COMMITTED_BYTES_MAX: usize = 4 << 20;

@@ -1,0 +1,330 @@
+//! States that differ: they are compared, and a bad one is replaced (docs/design/divergence.md,
+//! "Quarantine").
+//!
+//! A member whose state is not that of most voters is in quarantine: its consensus stands still, as
+//! if the process had been stopped, so it gives no vote and acknowledges nothing; it answers
+//! nothing and serves no snapshot. Its log is what it was, and raft ignores a snapshot of what a
+//! log has. So the state alone is replaced: by that of a peer, after an entry that this member may
+//! not have in its log yet, once most voters have said that theirs was the same there. Entries up
+//! to it then change the members only. Until a snapshot of the new state is durable, the member's
+//! own record says that the one on the disk is not to be used.
+
+use std::{collections::BTreeSet, mem};
+
+use crate::{
+    id::NodeId,
+    mutant::Mutant,
+    namespace::Digest,
+    node::{
+        Ended, Node, StepError,
+        snapshot::transfer::{Incoming, Outgoing, Received, SnapshotId, take_if},
+        verification::{
+            digests::{EntryDigest, Minority},
+            integrity::{Phase, Quarantine, Replaced, Staged},
+        },
+    },
+    wire::{Body, Chunk, DigestReport},
+};
+
+impl Node {
+    /// Whether this member's state differs from that of most voters: it neither votes nor answers
+    /// before it has taken over the state of another member.
+    pub fn is_quarantined(&self) -> bool {
+        self.integrity.quarantine.is_some()
+    }
+
+    /// A leader asks for a comparison when it is time: nothing if nothing has changed.
+    pub(in crate::node) fn ask_to_compare(&mut self) {
+        let patience = u64::from(self.config.election_ticks) * COMPARE_ELECTIONS;
+        let entries_max = self.config.limits.compare_entries_max;
+        let digests = &self.integrity.digests;
+        let due = digests.is_due(entries_max, self.clock.tick, patience);
+        if !due || self.membership.members.len() < 2 || !self.consensus.committed_in_term() {
+            return;
+        }
+        if let (Some(leadership), Some(last)) = (&mut self.leadership, digests.last()) {
+            let EntryDigest { index, digest, .. } = last;
+            let report = DigestReport { index, version: Digest::VERSION, digest };
+            leadership.compare(digests.compared, report);
+        }
+    }
+
+    /// The log asks for a comparison: every other member is sent this one's digest.
+    pub(in crate::node) fn compare_states(&mut self, report: DigestReport) {
+        let (own, voters) = (self.config.id, self.membership.voters());
+        let digests = &mut self.integrity.digests;
+        let Some(digest) = digests.open_point(report.index, own, voters, self.clock.tick) else {
+            return;
+        };
+        if report.version == Digest::VERSION && report.digest != digest {
+            slog::info!(
+                self.config.logger, "the digest differs from that of the leader of that time";
+                "index" => report.index, "own" => digest, "other" => report.digest
+            );
+        }
+        for to in self.others() {
+            self.report_digest(to, report.index, digest);
+        }
+    }
+
+    /// Looks at what is known of the others' states, and answers who waited for this member's.
+    pub(in crate::node) fn compare_digests(&mut self) {
+        // A snapshot that raft has taken replaces the state anyway.
+        if self.is_out() || self.consensus.installs() || Mutant::DigestNotCompared.active() {
+            return;
+        }
+        for (to, index, digest) in self.integrity.digests.take_answers() {
+            self.report_digest(to, index, digest);
+        }
+        let patience = u64::from(self.config.election_ticks) * UNRESOLVED_ELECTIONS;
+        let digests = &mut self.integrity.digests;
+        let was_unresolved = digests.unresolved.is_some();
+        if let Some(minority) = digests.compare(self.clock.tick, patience) {
+            return self.quarantine(&minority);
+        }
+        if let Some((index, _)) = digests.unresolved.as_ref().filter(|_| !was_unresolved) {
+            slog::error!(
+                self.config.logger,
+                "the states of the voters differ, and most have none in common: start those that \
+                 are down, or else restart all, one at a time";
+                "index" => index
+            );
+        }
+    }
+
+    /// Asks again for what seems to be lost, and lets go what nobody pulls.
+    pub(in crate::node) fn tick_divergence(&mut self) {
+        let (tick, election) = (self.clock.tick, u64::from(self.config.election_ticks));
+        if self.is_out() {
+            let quarantine = self.integrity.quarantine.as_mut();
+            match quarantine.and_then(|it| it.asks_again(tick, election)) {
+                Some(true) => self.ask(true),
+                Some(false) => self.ask_next(),
+                None => {}
+            }
+            return;
+        }
+        for (to, index) in self.integrity.digests.silent(self.config.id, tick, election) {
+            self.send(to, Body::DigestAsk { index });
+        }
+        self.compare_digests();
+        let stalled = u64::from(self.config.limits.transfer_ticks_max);
+        let over = take_if(&mut self.transfers.states, |it| it.stalls(tick, stalled));
+        self.drain.garbage.add(over);
+    }
+
+    /// What a peer says of states, to a node whose own is good.
+    pub(in crate::node) fn take_state_body(&mut self, from: NodeId, body: Body) {
+        let digests = &mut self.integrity.digests;
+        match body {
+            Body::DigestReport(report) if report.version == Digest::VERSION => {
+                digests.take_report(from, report.index, report.digest);
+                self.compare_digests();
+            }
+            Body::DigestAsk { index } => match digests.after(index) {
+                Some(digest) => self.report_digest(from, index, digest),
+                None if index > self.log.applied => digests.ask_later(from, index),
+                None => {}
+            },
+            Body::MarksAsk { after } => {
+                let items = digests.marks_after(after);
+                self.send(from, Body::Marks { after, items });
+            }
+            Body::StateAsk { index } => self.offer_state(from, index),
+            _ => {}
+        }
+    }
+
+    /// What a peer says to a node in quarantine: nothing but what mends its state counts.
+    pub(in crate::node) fn take_in_quarantine(
+        &mut self,
+        from: NodeId,
+        body: Body,
+    ) -> Result<(), StepError> {
+        let Some(quarantine) = &mut self.integrity.quarantine else {
+            return Ok(());
+        };
+        let asked = quarantine.peer == Some(from);
+        match (&quarantine.phase, body) {
+            (Phase::Search(searched), Body::Marks { after, items })
+                if asked && *searched == after =>
+            {
+                quarantine.search(&self.integrity.digests, &items);
+                self.ask(false);
+            }
+            (Phase::Ask, Body::StateOffer { index, term })
+                if asked && index >= self.log.applied =>
+            {
+                let (id, cluster) = (SnapshotId { index, term }, self.config.cluster);
+                let incoming = Incoming::new(from, id, cluster, self.clock.tick);
+                quarantine.phase = Phase::Fetch(Box::new(incoming));
+                quarantine.votes.clear();
+                self.ask_digests(index);
+                self.ask(false);
+            }
+            (_, Body::DigestReport(report))
+                if report.version == Digest::VERSION
+                    && quarantine.index() == Some(report.index) =>
+            {
+                quarantine.votes.insert(from, report.digest);
+                self.verify();
+            }
+            (_, Body::SnapshotChunk(chunk)) if asked => return self.take_state_chunk(from, chunk),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn report_digest(&mut self, to: NodeId, index: u64, digest: u64) {
+        let version = Digest::VERSION;
+        self.send(to, Body::DigestReport(DigestReport { index, version, digest }));
+    }
+
+    fn ask_digests(&mut self, index: u64) {
+        for to in self.known_members() {
+            self.send(to, Body::DigestAsk { index });
+        }
+    }
+
+    /// Whom a member in quarantine may ask: the members that its state knows may all be gone, and
+    /// others may have joined since.
+    fn known_members(&self) -> BTreeSet<NodeId> {
+        let staged = self.integrity.quarantine.as_ref().and_then(|it| match &it.phase {
+            Phase::Verify(staged) => Some(staged.voters.iter().copied()),
+            _ => None,
+        });
+        let mut all: BTreeSet<NodeId> =
+            self.identity.pins.keys().copied().chain(self.others()).collect();
+        all.extend(staged.into_iter().flatten());
+        all.remove(&self.config.id);
+        all
+    }
+
+    /// This member's state is bad. From here on its consensus stands still.
+    fn quarantine(&mut self, minority: &Minority) {
+        slog::error!(
+            self.config.logger,
+            "the state differs from that of most voters, and is being replaced: test the memory of \
+             this machine";
+            "index" => minority.index, "own" => minority.own, "majority" => minority.digest
+        );
+        self.identity.set_diverged_at(minority.index);
+        self.leadership = None;
+        self.reads.abandon_round();
+        self.reads.drop_remote();
+        self.drain.messages.clear();
+        self.drop_staging();
+        self.drain.garbage.add(Some(mem::take(&mut self.transfers)));
+        self.integrity.quarantine = Some(Quarantine::found(minority, self.config.id));
+        self.ask(false);
+    }
+
+    /// Asks for what is needed next to replace the state.
+    fn ask(&mut self, is_repeat: bool) {
+        let Some(quarantine) = &mut self.integrity.quarantine else {
+            return;
+        };
+        let question = quarantine.ask(self.log.applied, self.clock.tick, is_repeat);
+        match (question, quarantine.peer) {
+            (Body::DigestAsk { index }, _) => self.ask_digests(index),
+            (question, Some(peer)) => self.send(peer, question),
+            _ => {}
+        }
+    }
+
+    /// Begins anew with the next member.
+    fn ask_next(&mut self) {
+        let all = self.known_members();
+        if let Some(quarantine) = &mut self.integrity.quarantine {
+            let next = all.iter().copied().find(|&id| quarantine.peer < Some(id));
+            quarantine.peer = next.or(all.first().copied());
+            let old = mem::replace(&mut quarantine.phase, Phase::Ask);
+            self.drain.garbage.add(Some(old));
+            self.ask(false);
+        }
+    }
+
+    /// Holds this member's state for a member whose own is bad.
+    fn offer_state(&mut self, to: NodeId, from_index: u64) {
+        let index = self.log.applied;
+        let Some(term) = self.consensus.term_at(index) else {
+            return;
+        };
+        if index < from_index || self.consensus.applied_index() < index {
+            return;
+        }
+        let id = SnapshotId { index, term };
+        if self.transfers.states.get(&to).is_none_or(|it| it.id != id) {
+            let chunk_bytes = self.config.limits.snapshot_chunk_bytes;
+            let outgoing = Outgoing::new(id, self.source(), chunk_bytes, self.clock.tick);
+            self.drain.garbage.add(self.transfers.states.insert(to, outgoing));
+        }
+        self.send(to, Body::StateOffer { index, term });
+    }
+
+    fn take_state_chunk(&mut self, from: NodeId, chunk: Chunk) -> Result<(), StepError> {
+        let Some(quarantine) = &mut self.integrity.quarantine else {
+            return Ok(());
+        };
+        let Phase::Fetch(incoming) = &mut quarantine.phase else {
+            return Ok(());
+        };
+        match incoming.receive(chunk, self.clock.tick) {
+            Received::Stale => {}
+            Received::More(_) => self.ask(false),
+            Received::Finished(_) => {
+                let index = incoming.id.index;
+                if let Some((namespace, membership)) = incoming.staged.take().map(|it| *it) {
+                    quarantine.stage(index, namespace, &membership);
+                    // It may name voters that were not asked before.
+                    self.ask(false);
+                    self.verify();
+                }
+            }
+            Received::Corrupt(why) => {
+                self.ask_next();
+                return Err(StepError::Message { from, why: format!("its state is bad: {why}") });
+            }
+        }
+        Ok(())
+    }
+
+    /// If most voters have the state that was received, this member takes it over.
+    fn verify(&mut self) {
+        match self.integrity.quarantine.as_ref().and_then(Quarantine::verdict) {
+            Some(true) => self.replace_state(),
+            Some(false) => self.ask_next(),
+            None => {}
+        }
+    }
+
+    fn replace_state(&mut self) {
+        let Some(Quarantine { mismatch, phase: Phase::Verify(staged), .. }) =
+            self.integrity.quarantine.take()
+        else {
+            return;
+        };
+        let Staged { index, namespace, .. } = *staged;
+        if let Some(other) = namespace.parameters().other_interval(&self.config.parameters()) {
+            return self.end(Ended::OtherParameters(other));
+        }
+        slog::info!(
+            self.config.logger, "the state was replaced by that of another member";
+            "index" => index, "first_bad" => ?mismatch.first_bad
+        );
+        let before = self.namespace.zxid().min(namespace.zxid());
+        self.integrity.replaced = Some(Replaced { mismatch, index });
+        self.switch_state(index, namespace);
+        // A snapshot is due as soon as the log has come here.
+        self.log.demand_snapshot(self.config.limits.snapshot_log_bytes);
+        self.go_on_after_switch(before);
+        // Who led, and was not missed, leads on with what a new leader begins with.
+        (self.following.leader, self.following.term) = (None, 0);
+    }
+}
+
+/// Election timeouts after a change by which the states are compared at the latest.
+const COMPARE_ELECTIONS: u64 = 20;
+/// Election timeouts after which states that differ, and no majority, are said to be unresolved
+/// though voters have not told theirs.
+const UNRESOLVED_ELECTIONS: u64 = 2;
