@@ -133,6 +133,7 @@ impl Handshakes {
     /// Advances handshakes and accepts connections for a bounded time, and returns the connections
     /// that have been authenticated.
     pub(super) fn turn(&mut self, home: &Home, now: Duration) -> Vec<Authenticated> {
+        let steps_min = if home.options.has_certificates() { 1 } else { STEPS_MIN };
         for steps in 1.. {
             // Started handshakes come first, so that they finish before their deadlines under load.
             match self.ready.pop_front() {
@@ -140,7 +141,7 @@ impl Handshakes {
                 None if now >= self.next_accept(&home.options) => self.accept(home, now),
                 None => break,
             }
-            if steps >= STEPS_MIN && home.clock.now().saturating_sub(now) >= TURN_MAX {
+            if steps >= steps_min && home.clock.now().saturating_sub(now) >= TURN_MAX {
                 break;
             }
         }
@@ -365,9 +366,9 @@ const MEMBER_HANDSHAKES_MAX: usize = 2 * crate::config::MEMBERS_MAX;
 /// after it is accepted.
 const GRACE: Duration = Duration::from_millis(20);
 /// The time after which a turn ends, so that a burst of handshakes does not delay heartbeats.
-const TURN_MAX: Duration = Duration::from_millis(10);
-/// The steps that a turn takes regardless of the time. On an overloaded machine, a time limit alone
-/// would leave so few that connections time out in the backlog.
+const TURN_MAX: Duration = Duration::from_millis(5);
+/// The steps that a turn takes regardless of the time, unless TLS makes them expensive. On an
+/// overloaded machine, the time limit alone would let connections time out in the backlog.
 const STEPS_MIN: usize = 128;
 /// The pause after `accept` has failed for lack of resources.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);

@@ -119,6 +119,13 @@ impl TcpOptions {
         }
     }
 
+    pub(super) fn has_certificates(&self) -> bool {
+        #[cfg(feature = "tls-no-provider")]
+        return self.certificates.is_some();
+        #[cfg(not(feature = "tls-no-provider"))]
+        false
+    }
+
     /// Returns the secrets with which the sender of `hello` may authenticate.
     pub(super) fn secrets_for(&self, hello: &Hello) -> impl Iterator<Item = &ClusterSecret> {
         let of_clients = if hello.serves { &[] } else { &self.client_secrets[..] };
