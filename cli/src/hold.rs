@@ -74,10 +74,14 @@ impl Lock {
             return Err(Ended::not_held(format!("{} was not had in time", self.path)));
         };
         let over = self.run.hold(&client, guard.token().as_u64(), || guard.state(), &stop)?;
-        close(session);
         match over {
-            Over::Itself(status) => Ok(exit_code(status)),
+            Over::Itself(status) => {
+                close(session);
+                Ok(exit_code(status))
+            }
             Over::Lost => {
+                // The cluster is probably unreachable. If it is not, the exit waits for the close.
+                drop(session.close());
                 Err(Ended::not_held(format!("{} is lost, and the command ended", self.path)))
             }
         }

@@ -355,7 +355,7 @@ fn empty_servers_join_the_one_with_the_restored_backup() {
     ensemble.wait_for(1, &["status"], "accepts no writes until it has 2 voters");
     ensemble.wait_for(1, &["status"], "the voters (1) differ from the configured ones (1, 2, 3)");
     [2, 3].into_iter().for_each(|id| ensemble.start(id));
-    ensemble.wait_for(3, &["status"], "3, of which 3 vote");
+    ensemble.wait_for(1, &["status"], "3, of which 3 vote");
     // A later write makes the commit of the last promotion durable.
     ensemble.wait_for(3, &["set", "/shape", "round"], "");
     ensemble.stop();

@@ -211,6 +211,7 @@ fn a_restored_cluster_waits_only_once() {
     // This makes the commit of the removal durable.
     new.write(id(1), create("/before")).expect("it is in service");
     new.kill(id(2));
+    new.outputs.clear();
     new.restart(id(1));
     new.elect();
     assert_eq!(waiting(&new, 1), None);
@@ -227,6 +228,7 @@ fn rescues_and_clusters_in_service_do_not_wait() {
     let mut used = restore_alone(&backup, 12, 1, |_, config| config);
     used.write(id(1), create("/before")).expect("no voters are configured");
     used.configure = |_, config| config.configured_voters(3);
+    used.outputs.clear();
     used.restart(id(1));
     used.elect();
     used.write(id(1), create("/after")).expect("it is in service");
