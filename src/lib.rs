@@ -1,9 +1,8 @@
-//! A ZooKeeper inside your application.
+//! ZooKeeper-style coordination, embedded in your application.
 //!
-//! `quorate` puts coordination into a service itself: a small tree of znodes that a majority of the
-//! service's instances agrees on (Raft), with sessions that end when their owner does, watches that
-//! resume without a gap, leader election, and locks with fencing tokens. One dependency, no server
-//! beside the service, no async runtime.
+//! `quorate` replicates a small tree of znodes across the instances of a service with Raft. It
+//! provides sessions and leases, gap-free watches, leader election, and locks with fencing tokens.
+//! It needs no separate server and no particular async runtime.
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -12,7 +11,7 @@
 //!
 //! #[tokio::main]
 //! async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//!     // The same on every instance, in every start.
+//!     // Use the same options on every instance.
 //!     let member = quorate::Member::builder("orders")
 //!         .data("data")
 //!         .listen("0.0.0.0:7001")
@@ -21,9 +20,9 @@
 //!
 //!     // Runs on one instance at a time.
 //!     tokio::spawn(member.lead("/leader", |term| poll_the_queue(term)));
-//!     // Shows the others that this one is there; comes back by itself after a lost session.
+//!     // Lists this instance for service discovery, and does so again after a lost session.
 //!     let _here = member.register("/instances", "10.0.0.1:8000").await?;
-//!     // The newest value, always at hand.
+//!     // Keeps a local copy of a value up to date.
 //!     let price = member.follow("/config/price").await?;
 //!     loop {
 //!         println!("the price is {:?}", price.changed().await?);
@@ -38,102 +37,70 @@
 //! }
 //! ```
 //!
-//! [`Member`] has the rest of what a service needs. Without a runtime, `.wait()` takes the place of
-//! `.await`.
+//! Without an async runtime, call `.wait()` instead of `.await`. The [manual] covers concepts,
+//! deployment and operations.
 //!
-//! # The layers
+//! # Entry points
 //!
-//! - [`member`]: an instance that finds the others, founds the cluster or joins it, and mends it.
-//! - [`service`]: what an instance of a service does: lead, register, follow a setting. What most
-//!   applications use; a [`Member`] has its methods.
-//! - [`client`]: handles for threads and for futures, of which the former is made: sessions,
-//!   watches, locks, transactions.
-//! - [`driver`]: one turn of the run loop over a node, a log and a transport; a thread around it.
-//! - [`tcp`]: a transport on standard sockets. [`driver::Transport`] is the seam for another.
-//! - [`wal`]: the durable log and snapshot files, behind the seam [`wal::Fs`].
-//! - [`recipes`]: election and lock as state machines without IO, over the layouts of the ZooKeeper
-//!   world.
-//! - `zookeeper` (a feature): ZooKeeper's client protocol, for clients that exist already.
-//! - `sim` (a feature): a simulated cluster with the application on it, for tests.
-//! - [`node`]: the sans-IO core. It owns no thread, clock, socket, file or random source, and all
-//!   of the above stands on its public run loop: an application can drive it by hand.
+//! | to | use |
+//! |---|---|
+//! | make each instance of a service a cluster member | [`Member`] |
+//! | use a cluster from a process that is not a member | [`Client::connect`] |
+//! | assign ids and addresses yourself, or bring your own transport | [`driver`], with [`tcp`] or a [`Transport`](driver::Transport) |
+//! | drive the sans-IO core from your own loop, with your own storage | the tick-and-ready API in [`node`] |
+//! | serve existing ZooKeeper clients | the `zookeeper` module, or the `quorate serve` command |
+//! | test an application under simulated faults | the `sim` module |
 //!
-//! A [`Member`] is made of these. An application that gives out ids and addresses itself puts them
-//! together in its own way:
+//! Except with [`node`], applications use three handles. [`Service`] has high-level operations such
+//! as `lead`, `with_lock` and `follow`. [`Session`] has exactly-once writes, ephemeral znodes and
+//! leases. [`Client`] has reads, watches, transactions and administration.
 //!
-//! ```no_run
-//! use std::time::Duration;
-//! use quorate::{ClusterId, Config, NodeId, driver::{Driver, Host, Inbox}, tcp::TcpTransport};
+//! # Guarantees
 //!
-//! let ids = [1, 2, 3].map(|id| NodeId::new(id).expect("not 0"));
-//! let cluster = ClusterId::named("orders");
-//! let inbox = Inbox::new();
-//! let network = TcpTransport::bind(ids[0], cluster, "10.0.0.1:7001", inbox.clone())?;
-//! network.connect(ids[1], "10.0.0.2:7001")?;
-//! network.connect(ids[2], "10.0.0.3:7001")?;
-//! let config = Config::founding(cluster, ids[0], ids).build()?;
-//! let node = Driver::spawn(Host::open(config, "data".as_ref(), network, inbox)?)?;
+//! These hold as long as disks keep the data that they have synced, and members fail only by
+//! crashing. Progress needs a quorum of the voters.
 //!
-//! let session = node.client().open_session(Duration::from_secs(10)).wait()?;
-//! let lock = session.lock(&"/locks/report".parse()?).wait()?;
-//! println!("held, fenced by token {}", lock.token());
-//! # Ok::<(), Box<dyn std::error::Error>>(())
-//! ```
+//! - An acknowledged write is on the disks of a quorum, and is never lost or applied twice. A
+//!   session's commands are applied exactly once and in order, also across leader changes.
+//! - All members go through the same states. Each read selects its [`Consistency`]; a linearizable
+//!   read is confirmed by a quorum.
+//! - A watch reports each change once and in order, with the changes of one transaction together,
+//!   and before any response that reflects them. It can resume on any member. If the history is no
+//!   longer available, it ends with [`Compacted`](node::WatchEnd::Compacted) and never skips events.
+//! - A session does not expire before its TTL has passed since its last acknowledged keep-alive was
+//!   sent, provided that clocks drift by less than
+//!   [`max_drift_ppm`](ConfigBuilder::max_drift_ppm). An outage expires no session. Expiry can be
+//!   late by one renewal interval and a tick, by another interval for each leader change, and by the
+//!   length of any outage.
+//! - Each lock and leadership has a fencing token, which increases from holder to holder. A write
+//!   that is guarded by it ([`Check::Czxid`]) is applied only while the lock is still held.
+//! - ACLs, with ZooKeeper's permissions, apply to reads, watches and writes. Quotas limit subtrees.
+//! - Errors are typed, and [`Error::outcome_unknown`] reports whether a request may have been
+//!   applied. A member that cannot continue safely stops with a cause and a remedy
+//!   ([`Ended`](node::Ended)).
 //!
-//! docs/members.md tells how such members are added, replaced and stopped.
+//! # Limitations
 //!
-//! # The run loop
-//!
-//! **Feed inputs, then drain [`Node::ready`](node::Node::ready) until it is empty; tick only a
-//! drained node. What must be durable first comes out of
-//! [`Node::persisted`](node::Node::persisted), and only there.** The token that says so can be
-//! neither copied nor skipped. `examples/embed.rs` is such a loop, in 150 lines.
-//!
-//! # What it promises
-//!
-//! While a majority of the voters lives, disks keep what they synced, and members fail by crashing:
-//!
-//! - An acknowledged write is on the disks of a majority, and is never lost or done twice. A
-//!   session's commands apply exactly once and in order, over any loss or change of leader.
-//! - Every replica goes through the same states. [`Consistency`](node::Consistency) says on each
-//!   read how fresh the answer must be; a linearizable one asks a majority.
-//! - A watch tells each change once, in order, a transaction's changes together, before any reply
-//!   that shows them. It resumes on any member; what is too old ends it with
-//!   [`Compacted`](node::WatchEnd::Compacted), never with a silent gap.
-//! - No session ends before its time to live has passed since the newest acknowledged keep-alive
-//!   was sent, as long as clocks drift by less than
-//!   [`max_drift_ppm`](ConfigBuilder::max_drift_ppm); an outage ends none. A session may expire
-//!   late: by one renewal interval plus a tick, one more interval for each change of leader, and
-//!   the length of any outage.
-//! - Each ownership has a token, the zxid that created its node, and tokens grow. A write guarded
-//!   by one ([`Check::Czxid`]) takes effect only while it is still the owner's.
-//! - Lists of rights, as ZooKeeper has them, hold for reads, watches and writes; quotas bound
-//!   subtrees.
-//! - What goes wrong is a typed error: [`outcome_unknown`](client::Error::outcome_unknown) tells
-//!   whether the request may have taken effect. A member that cannot go on safely ends with a cause
-//!   and a remedy, see [`Ended`](node::Ended).
-//!
-//! # What it is not
-//!
-//! A database: the tree lives in memory, on every member. Byzantine fault tolerance: members trust
-//! each other. Encrypted by itself: connections are plain until they have certificates (feature
-//! `tls`); without, run it where the network is trusted.
+//! The whole tree is in memory on every member, so this is not a general-purpose database. Members
+//! trust each other; Byzantine faults are not tolerated. Connections are unencrypted unless you
+//! configure certificates (feature `tls`).
 //!
 //! # Cargo features
 //!
 //! | feature | adds | default |
 //! |---|---|---|
-//! | `wal` | the durable log | yes |
-//! | `driver` | hosts, threads, client handles | yes |
-//! | `tcp` | the TCP transport | yes |
-//! | `tls` | certificates for members and for ZooKeeper's clients | no |
+//! | `wal` | the write-ahead log and snapshot files | yes |
+//! | `driver` | the run loop, its threads, and the handles | yes |
+//! | `tcp` | the TCP transport, `Member` and remote clients | yes |
+//! | `tls` | TLS for members and clients | no |
 //! | `tls-no-provider` | the same, without enabling a crypto provider in `rustls` | no |
 //! | `zookeeper` | the ZooKeeper client protocol, and a listener for its clients | no |
-//! | `metrics` | numbers of each member, through the facade of that name | no |
-//! | `tracing` | the log as events of `tracing`, where no logger is given | no |
+//! | `metrics` | metrics through the `metrics` facade | no |
+//! | `tracing` | log records as `tracing` events, unless a logger is set | no |
 //! | `sim` | the deterministic simulator, for tests | no |
 //!
-//! Without any, the sans-IO [`node`] and the [`recipes`] remain.
+//! Without any feature, the crate has the sans-IO [`node`] and the [`recipes`].
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 #[cfg(feature = "driver")]
 pub mod client;
@@ -146,6 +113,8 @@ pub mod driver;
 #[doc(hidden)]
 pub mod fuzz;
 mod id;
+#[cfg(any(doc, doctest))]
+pub mod manual;
 #[cfg(feature = "tcp")]
 pub mod member;
 #[doc(hidden)]
@@ -180,35 +149,18 @@ mod wire;
 #[cfg(feature = "zookeeper")]
 pub mod zookeeper;
 
-/// The programs of the README and of the manual, as tests.
-#[cfg(doctest)]
-mod manual {
-    #[doc = include_str!("../README.md")]
-    pub struct Readme;
-    #[doc = include_str!("../docs/members.md")]
-    pub struct Members;
-    #[doc = include_str!("../docs/service.md")]
-    pub struct AService;
-    #[doc = include_str!("../docs/clients.md")]
-    pub struct Clients;
-    #[cfg(feature = "tls-no-provider")]
-    #[doc = include_str!("../docs/securing.md")]
-    pub struct Securing;
-    #[cfg(feature = "zookeeper")]
-    #[doc = include_str!("../docs/sharing.md")]
-    pub struct Sharing;
-    #[cfg(feature = "sim")]
-    #[doc = include_str!("../docs/testing.md")]
-    pub struct Testing;
-}
+#[doc(no_inline)]
+pub use bytes::Bytes;
+#[doc(no_inline)]
+pub use slog::Logger;
 
-pub use command::CommandError;
+#[cfg(feature = "driver")]
+#[doc(inline)]
+pub use client::{Client, Error, Session};
 #[cfg(feature = "tracing")]
 pub use config::tracing_logger;
 pub use config::{Config, ConfigBuilder, ConfigError, Limits};
-pub use id::{
-    Boot, ClusterId, Incarnation, LeaseId, Lineage, NodeId, Secret, SessionId, StoreId, Zxid,
-};
+pub use id::{ClusterId, LeaseId, Lineage, NodeId, Secret, SessionId, Zxid};
 #[cfg(feature = "tcp")]
 pub use member::Member;
 #[doc(hidden)]
@@ -222,5 +174,15 @@ pub use op::{
 };
 pub use path::{Path, PathError, PathPrefix};
 pub use release::Release;
+pub use request::Consistency;
+#[cfg(feature = "driver")]
+#[doc(inline)]
+pub use service::Service;
 pub use time::Now;
-pub use wire::{EntryKind, FrameError, HardState, LogEntry};
+// These are documented in `node`.
+#[doc(hidden)]
+pub use {
+    command::CommandError,
+    id::{Boot, Incarnation, StoreId},
+    wire::{EntryKind, FrameError, HardState, LogEntry},
+};

@@ -122,6 +122,12 @@ impl NodeGone {
     }
 }
 
+impl From<crate::path::PathError> for Error {
+    fn from(error: crate::path::PathError) -> Self {
+        Self::Submit(error.into())
+    }
+}
+
 impl Error {
     /// Whether the request did nothing and may simply be asked again with the same handle, perhaps
     /// after a while. A node that is gone answers `false`: ask at another one.

@@ -32,6 +32,7 @@ pub(crate) mod recipe;
 pub(crate) mod session;
 pub(crate) mod shutdown;
 pub(crate) mod states;
+pub(crate) mod streams;
 pub(crate) mod tasks;
 pub(crate) mod tenure;
 pub(crate) mod timers;

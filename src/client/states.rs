@@ -109,6 +109,8 @@ impl States {
     }
 }
 
+super::streams::impl_stream!(States, LeaseState, poll_next);
+
 impl Iterator for States {
     type Item = LeaseState;
 

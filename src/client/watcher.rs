@@ -182,9 +182,16 @@ impl Observation {
 
     /// Waits for the next leadership, without a timeout. Returns `None` after an error.
     pub fn next_async(&mut self) -> impl Future<Output = Option<Result<Leadership, Error>>> + '_ {
-        std::future::poll_fn(|cx| self.cell.poll_take(cx))
+        std::future::poll_fn(|cx| self.poll_next(cx))
+    }
+
+    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Leadership, Error>>> {
+        self.cell.poll_take(cx)
     }
 }
+
+super::streams::impl_stream!(Watcher, Result<Changes, Error>, poll_next);
+super::streams::impl_stream!(Observation, Result<Leadership, Error>, poll_next);
 
 impl Iterator for Observation {
     type Item = Result<Leadership, Error>;

@@ -589,10 +589,11 @@ impl Consensus {
     /// Catching up with the leader of that term proves nothing: it may still count an
     /// acknowledgement of the lost entries, even towards entries that it commits later. A leader of
     /// a later term starts counting afresh. Waiting for an election to happen by itself would
-    /// silently leave the cluster one voter short.
+    /// silently leave the cluster one voter short. A learner does the same: it may have been a
+    /// voter, and could otherwise never resume.
     fn leave_opening_term(&mut self) {
         let same_term = self.term() == self.opened.0;
-        if same_term && self.has_caught_up() && self.raw.raft.promotable() {
+        if same_term && self.has_caught_up() {
             self.call("leave_opening_term", |raw| {
                 let term = raw.raft.term + 1;
                 raw.raft.become_follower(term, raft::INVALID_ID);

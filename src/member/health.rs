@@ -2,16 +2,19 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
+use thiserror::Error;
+
 use super::{Member, reserved::ReservedZnodes};
 use crate::{
     client::{Completion, Error},
     id::NodeId,
-    node::{Consistency, Status},
+    node::{Consistency, Status, Waiting},
     op::{Check, CreateMode, Guard, Lifetime, Op, Relation, Txn, reserved},
     path::Path,
 };
 
-/// The liveness and readiness of an instance. Each `Err` holds the reason.
+/// The liveness and readiness of an instance. Each `Err` holds the reason as text;
+/// [`check_alive`](Self::check_alive) and [`check_ready`](Self::check_ready) return it as an error type.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Health {
@@ -22,6 +25,72 @@ pub struct Health {
     /// Problems that need an operator but do not affect the probes, such as another cluster with
     /// the same name, or voters that differ from the founders. Each is also logged.
     pub warnings: Vec<String>,
+    cause: Option<Unhealthy>,
+}
+
+/// The reason why an instance is not alive or not ready.
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+#[non_exhaustive]
+pub enum Unhealthy {
+    /// The node did not respond within a second.
+    #[error("the node is unresponsive")]
+    Unresponsive,
+    /// The instance has stopped, for this reason.
+    #[error("{0}")]
+    Stopped(String),
+    /// The instance cannot serve yet, for example because it has not joined or has no quorum.
+    #[error("{message}")]
+    Waiting {
+        /// The condition that it waits for.
+        cause: Waiting,
+        /// The same as [`Member::waiting`].
+        message: String,
+    },
+    /// An election is in progress.
+    #[error("no leader is known: an election usually takes about a second")]
+    NoLeader,
+    /// The instance has too many committed entries left to apply.
+    #[error("the instance is catching up, and is {entries} entries behind")]
+    Lagging {
+        /// The number of those entries.
+        entries: u64,
+    },
+    /// The instance hears the leader, but cannot send requests to it.
+    #[error("cannot connect to the leader, member {leader}: check DNS and outgoing connections")]
+    LeaderUnreachable {
+        /// The leader.
+        leader: NodeId,
+    },
+}
+
+impl Health {
+    fn new(cause: Option<Unhealthy>, warnings: Vec<String>) -> Self {
+        let mut health = Self { alive: Ok(()), ready: Ok(()), warnings, cause };
+        health.alive = health.check_alive().map_err(|it| it.to_string());
+        health.ready = health.check_ready().map_err(|it| it.to_string());
+        health
+    }
+
+    /// Returns [`alive`](Self::alive) with a typed cause.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Unhealthy::Unresponsive`] or [`Unhealthy::Stopped`].
+    pub fn check_alive(&self) -> Result<(), Unhealthy> {
+        match self.cause {
+            Some(Unhealthy::Unresponsive | Unhealthy::Stopped(_)) => self.check_ready(),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns [`ready`](Self::ready) with a typed cause.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the instance should not receive requests.
+    pub fn check_ready(&self) -> Result<(), Unhealthy> {
+        self.cause.clone().map_or(Ok(()), Err)
+    }
 }
 
 impl Member {
@@ -35,18 +104,13 @@ impl Member {
     /// # }
     /// ```
     pub fn health(&self) -> Health {
-        let warnings = self.controller.lock().report().warnings.clone();
-        let status = match self.status() {
-            Ok(status) => status,
-            Err(reason) => {
-                return Health { alive: Err(reason.clone()), ready: Err(reason), warnings };
+        let ready = self.status().and_then(|status| self.readiness(&status).map(|()| status.id));
+        if let Ok(id) = ready {
+            if !self.is_back.swap(true, Ordering::Relaxed) {
+                self.release_permission(id);
             }
-        };
-        let ready = self.readiness(&status);
-        if ready.is_ok() && !self.is_back.swap(true, Ordering::Relaxed) {
-            self.release_permission(status.id);
         }
-        Health { alive: Ok(()), ready, warnings }
+        Health::new(ready.err(), self.controller.lock().report().warnings.clone())
     }
 
     /// Checks that the cluster keeps its quorum without this instance. For a pre-stop probe.
@@ -59,7 +123,7 @@ impl Member {
     ///
     /// Returns the reason why the instance should not stop yet. Retry later.
     pub fn may_stop(&self) -> Result<(), String> {
-        let status = self.status()?;
+        let status = self.status().map_err(|it| it.to_string())?;
         if !status.members.get(&status.id).is_some_and(|it| it.voter) {
             return Ok(());
         }
@@ -68,32 +132,27 @@ impl Member {
         self.check_quorum_without_self(&status).inspect_err(|_| self.release_permission(status.id))
     }
 
-    fn status(&self) -> Result<Status, String> {
-        let result =
-            self.client.status().wait_timeout(TIMEOUT).ok_or("the node is unresponsive")?;
-        result.map_err(|error| self.waiting().unwrap_or_else(|| error.to_string()))
+    fn status(&self) -> Result<Status, Unhealthy> {
+        let result = self.client.status().wait_timeout(TIMEOUT).ok_or(Unhealthy::Unresponsive)?;
+        result.map_err(|error| {
+            Unhealthy::Stopped(self.waiting().unwrap_or_else(|| error.to_string()))
+        })
     }
 
-    fn readiness(&self, status: &Status) -> Result<(), String> {
-        if let Some(waiting) = &status.waiting {
-            return Err(self.waiting().unwrap_or_else(|| waiting.to_string()));
+    fn readiness(&self, status: &Status) -> Result<(), Unhealthy> {
+        let outsider = Some(Waiting::Admission).filter(|_| !status.belongs);
+        if let Some(cause) = status.waiting.clone().or(outsider) {
+            let message = self.waiting().unwrap_or_else(|| cause.to_string());
+            return Err(Unhealthy::Waiting { cause, message });
         }
-        if !status.belongs {
-            return Err("the instance is not a member yet".to_owned());
-        }
-        if status.leader.is_none() {
-            return Err("no leader is known: an election usually takes about a second".to_owned());
-        }
-        let behind = status.commit.saturating_sub(status.applied);
-        if behind > LAG_MAX {
-            return Err(format!("the instance is catching up, and is {behind} entries behind"));
+        let leader = status.leader.ok_or(Unhealthy::NoLeader)?;
+        let entries = status.commit.saturating_sub(status.applied);
+        if entries > LAG_MAX {
+            return Err(Unhealthy::Lagging { entries });
         }
         let peers = self.transport.status().peers;
-        let is_connected = |id: NodeId| peers.iter().any(|it| it.peer == id && it.connected);
-        if status.leader.is_some_and(|id| id != status.id && !is_connected(id)) {
-            return Err(self
-                .waiting()
-                .unwrap_or_else(|| "cannot connect to the leader".to_owned()));
+        if leader != status.id && !peers.iter().any(|it| it.peer == leader && it.connected) {
+            return Err(Unhealthy::LeaderUnreachable { leader });
         }
         Ok(())
     }

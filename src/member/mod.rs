@@ -56,7 +56,12 @@ use parking_lot::Mutex;
 
 pub(crate) use self::controller::Controller;
 use self::runtime::Signal;
-pub use self::{builder::Builder, error::MemberError, health::Health, rescue::RescueError};
+pub use self::{
+    builder::Builder,
+    error::MemberError,
+    health::{Health, Unhealthy},
+    rescue::RescueError,
+};
 #[cfg(feature = "sim")]
 pub(crate) use self::{
     controller::{Links, TransportAction},

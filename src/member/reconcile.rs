@@ -94,7 +94,8 @@ impl<'a> Membership<'a> {
         let voters = self.voters().count();
         let mut candidates = self.candidates().filter(|it| !self.duplicates_voter(it));
         let first = candidates.next().filter(|_| voters < self.founders)?;
-        // An even number of voters tolerates no more failures than one fewer, so they come in pairs.
+        // An even number of voters tolerates no more failures than one fewer, so add them in
+        // pairs.
         let is_useful = voters % 2 == 0
             || candidates.next().is_some()
             || voters + 1 == self.founders

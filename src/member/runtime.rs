@@ -108,7 +108,8 @@ impl Runtime {
                 TransportAction::Probe(address, request) => self.transport.ask(address, request),
                 TransportAction::Dial(id, address) => {
                     if let Err(error) = self.transport.relocate(id, &address) {
-                        warn!(self.instance.logger, "cannot dial a member"; "peer" => %id, "why" => %error);
+                        warn!(self.instance.logger, "cannot dial a member";
+                            "peer" => %id, "why" => %error);
                     }
                 }
                 TransportAction::Disconnect(id) => self.transport.disconnect(id),

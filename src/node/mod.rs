@@ -41,12 +41,15 @@ mod tests;
 use std::collections::BTreeMap;
 
 pub use crate::{
+    command::CommandError,
     config::OtherParameters,
+    id::{Boot, Incarnation, StoreId},
     request::{
         Armed, Attachment, Caller, Consistency, Detach, MembershipError, Misuse, Output, Read,
         ReadOp, ReadOutcome, Request, RequestError, Seq, SubmitError, Ticket, Unknown, Watch,
         WatchEnd, WatchId,
     },
+    wire::{EntryKind, FrameError, HardState, LogEntry},
 };
 pub use cluster::configured::Conflict;
 pub use cluster::identity::LocalRecordError;

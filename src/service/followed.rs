@@ -8,6 +8,7 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
+    task::{Context, Poll},
     time::Duration,
 };
 
@@ -24,6 +25,8 @@ use crate::{
         Client, Completion, Error,
         call::Call,
         followed::{FollowedCell, Freshness, Scope},
+        notify::Subscription,
+        streams::impl_stream,
     },
     path::Path,
 };
@@ -59,6 +62,8 @@ pub struct Followed<T> {
     seen: AtomicU64,
     /// Whether the iterator has returned an error.
     ended: bool,
+    /// The task that polls this handle as a stream.
+    subscription: Subscription,
 }
 
 /// The state that the clones of a handle share.
@@ -172,7 +177,14 @@ impl<T> Followed<T> {
         client.shared().followed.lock().insert(cell.id, Arc::clone(&cell));
         client.mailbox().nudge();
         let source = Source { cell, client: client.clone(), znodes: Mutex::default() };
-        Self { source: Arc::new(source), select, seen: AtomicU64::new(0), ended: false }
+        let subscription = Subscription::default();
+        Self {
+            source: Arc::new(source),
+            select,
+            seen: AtomicU64::new(0),
+            ended: false,
+            subscription,
+        }
     }
 
     /// Returns the newest value without waiting, and without marking it as seen.
@@ -202,12 +214,7 @@ impl<T> Followed<T> {
     /// Fails with [`Error::Closed`] once the member has stopped.
     pub fn changed(&self) -> impl Future<Output = Result<T, Error>> + '_ {
         let seen = self.seen.load(Ordering::Acquire);
-        let cell = &self.source.cell;
-        cell.changed.wait_for(move || {
-            // Read first, so that the last change is reported before the end.
-            let ended = cell.ended();
-            if cell.version() > seen { Some(Ok(self.get())) } else { ended.map(Err) }
-        })
+        self.source.cell.changed.wait_for(move || self.newer_than(seen))
     }
 
     /// Blocks for at most `timeout` until [`changed`](Self::changed) completes. Returns `None` on
@@ -218,6 +225,27 @@ impl<T> Followed<T> {
     /// Panics in a simulation (`sim`) if it would block. Use a zero timeout there.
     pub fn next_timeout(&mut self, timeout: Duration) -> Option<Result<T, Error>> {
         self.next_within(Some(timeout))
+    }
+
+    /// Returns the value if it is newer than version `seen`, or the error that has ended it.
+    fn newer_than(&self, seen: u64) -> Option<Result<T, Error>> {
+        let cell = &self.source.cell;
+        // Read first, so that the last change is reported before the end.
+        let ended = cell.ended();
+        if cell.version() > seen { Some(Ok(self.get())) } else { ended.map(Err) }
+    }
+
+    fn poll_change(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<T, Error>>> {
+        if self.ended {
+            return Poll::Ready(None);
+        }
+        self.subscription.reset(cx.waker());
+        self.subscription.add(&self.source.cell.changed);
+        let Some(next) = self.newer_than(self.seen.load(Ordering::Acquire)) else {
+            return Poll::Pending;
+        };
+        self.ended = next.is_err();
+        Poll::Ready(Some(next))
     }
 
     fn next_within(&mut self, timeout: Option<Duration>) -> Option<Result<T, Error>> {
@@ -260,9 +288,13 @@ impl<T> Followed<T> {
 impl<T> Clone for Followed<T> {
     fn clone(&self) -> Self {
         let seen = AtomicU64::new(self.seen.load(Ordering::Acquire));
-        Self { source: Arc::clone(&self.source), select: self.select, seen, ended: self.ended }
+        let source = Arc::clone(&self.source);
+        let subscription = Subscription::default();
+        Self { source, select: self.select, seen, ended: self.ended, subscription }
     }
 }
+
+impl_stream!(Followed<T>, Result<T, Error>, poll_change);
 
 impl<T> Iterator for Followed<T> {
     type Item = Result<T, Error>;

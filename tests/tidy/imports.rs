@@ -19,7 +19,7 @@ const ROWS: [&[&str]; 14] = [
     &["service", "tcp", "zookeeper"],
     &["member"],
     &["sim"],
-    &["fuzz"],
+    &["fuzz", "manual"],
 ];
 
 /// What a module must not know although its row would allow it.

@@ -361,3 +361,41 @@ fn members_write_their_znodes_whatever_clients_do() {
     until("it may stop", || all[0].may_stop().ok());
     assert!(all[1].may_stop().is_err_and(|it| it.contains("has permission")));
 }
+
+#[test]
+fn health_has_typed_causes() {
+    let at: [String; 2] = addresses();
+    let world = World::new(&at);
+    let first = world.start("1", &at[0]);
+    let health = first.health();
+    assert!(matches!(health.check_ready(), Err(Unhealthy::Waiting { .. })), "{health:?}");
+    assert_eq!(health.ready, health.check_ready().map_err(|it| it.to_string()));
+    assert_eq!(health.check_alive(), Ok(()));
+    first.stop().expect("it runs");
+    assert!(matches!(first.health().check_alive(), Err(Unhealthy::Stopped(_))));
+}
+
+#[test]
+fn followed_values_watches_and_states_are_streams() -> Result<(), crate::Error> {
+    fn next<S: futures_core::Stream + Unpin>(member: &Member, stream: &mut S) -> Option<S::Item> {
+        let next = std::future::poll_fn(|cx| std::pin::Pin::new(&mut *stream).poll_next(cx));
+        member.client().block_on(Some(Duration::from_secs(60)), next).expect("it is woken")
+    }
+    let world = World::new(&["127.0.0.1:0".to_owned()]);
+    let member = world.start("data", "127.0.0.1:0");
+    let mut value = member.follow("/a").wait()?.into_stream();
+    let filter = crate::Filter::Node("/a".parse()?);
+    let mut watcher = member.client().watch(filter, None).wait()?;
+    let session = member.client().open_session(Duration::from_secs(60)).wait()?;
+    let mut states = session.states();
+    assert_eq!(next(&member, &mut value), Some(Ok(None)));
+    assert!(matches!(next(&member, &mut states), Some(crate::client::LeaseState::Held { .. })));
+
+    drop(member.put("/a", "1"));
+    assert_eq!(next(&member, &mut value), Some(Ok(Some("1".into()))));
+    assert_eq!(next(&member, &mut watcher).transpose()?.map(|it| it.events.len()), Some(1));
+    member.stop().expect("it runs");
+    assert!(matches!(next(&member, &mut value), Some(Err(_))));
+    assert_eq!(next(&member, &mut value), None);
+    Ok(())
+}

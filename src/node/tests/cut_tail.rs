@@ -98,3 +98,21 @@ fn s5_no_term_is_left_behind_where_there_is_none_after_it() {
     let refused = Node::open(cluster.config(id(1)), restored).map(drop);
     assert!(matches!(refused, Err(OpenError::Log { .. })), "{refused:?}");
 }
+
+#[test]
+fn a_learner_with_a_cut_tail_resumes_once_it_has_caught_up() {
+    let mut cluster = Cluster::elected(1);
+    cluster.join(2);
+    cluster.change(id(1), Request::AddLearner(id(2))).expect("added");
+    cluster.run(20);
+    for n in 0..3 {
+        cluster.write(id(1), create(&format!("/n{n}"))).expect("written");
+    }
+    cluster.run(2);
+    cut(&mut cluster, id(2));
+    cluster.start(id(2));
+    assert_eq!(waiting(&cluster, id(2)), Some(Waiting::CatchUp));
+    cluster.run(100);
+    assert_eq!(waiting(&cluster, id(2)), None);
+    assert!(cluster.exists(id(2), "/n2"));
+}

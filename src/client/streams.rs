@@ -1,0 +1,37 @@
+//! The `Stream` implementations of the handles.
+
+/// Implements `Stream` for a type that is also a blocking `Iterator`.
+///
+/// The two traits share method names such as `next` and `map`, so a call would be ambiguous while
+/// `StreamExt` is in scope. `into_stream` selects the one, and an inherent `next` the other.
+macro_rules! impl_stream {
+    ($name:ident $(<$generic:ident>)?, $item:ty, $poll:ident) => {
+        impl$(<$generic>)? futures_core::Stream for $name$(<$generic>)? {
+            type Item = $item;
+
+            fn poll_next(
+                self: std::pin::Pin<&mut Self>,
+                cx: &mut std::task::Context<'_>,
+            ) -> std::task::Poll<Option<$item>> {
+                Self::$poll(self.get_mut(), cx)
+            }
+        }
+
+        impl$(<$generic>)? $name$(<$generic>)? {
+            /// Returns this handle as a [`Stream`](futures_core::Stream) that is not also an
+            /// [`Iterator`], so that the methods of `StreamExt` are unambiguous.
+            pub fn into_stream(self) -> impl futures_core::Stream<Item = $item> + Send + Unpin {
+                self
+            }
+
+            /// Blocks until the next item, as [`Iterator::next`] does. In async code, use
+            /// [`into_stream`](Self::into_stream).
+            #[expect(clippy::should_implement_trait, reason = "it selects one of two traits")]
+            pub fn next(&mut self) -> Option<$item> {
+                Iterator::next(self)
+            }
+        }
+    };
+}
+
+pub(crate) use impl_stream;
