@@ -106,7 +106,7 @@ impl Discovery<'_> {
             ));
         }
         let mut silent = founders.iter().filter(|it| self.responder(it).is_none()).peekable();
-        if silent.peek().is_some() && !Mutant::FoundsEarly.active() {
+        if silent.peek().is_some() {
             return Err(format!(
                 "waiting for the founders {}: start the ones that are down, and check that all \
                  founders can reach each other",

@@ -48,6 +48,9 @@ impl Run {
         // A write that only the lost disks have may disappear.
         let safe_until = self.world.now - Duration::from_millis(500);
         lost.iter().for_each(|at| self.wipe(*at));
+        if self.rng.below(2) == 0 {
+            lost.iter().for_each(|at| self.shut_down(*at));
+        }
         self.world.checks.voters = 0;
         self.world.checks.histories_allowed += 1;
         let mut names: BTreeSet<_> =
@@ -79,12 +82,14 @@ impl Run {
             outcomes.push((*at, self.request_rescue(*at, &others)?));
         }
         if survivors.len() > 1 {
-            // Survivors that have set their stores aside must wait for the new cluster.
+            // A survivor that has set its store aside must wait for the new cluster, even after
+            // a restart.
             self.wait("a survivor sets its store aside", |world| {
                 survivors.iter().find(|at| world.machines[**at].node().is_none())
             })?;
             self.world.network.isolate(rescuer, self.world.machines.len());
-            self.world.run_for(Duration::from_secs(8))?;
+            (0..self.world.machines.len()).filter(|at| *at != rescuer).for_each(|at| self.crash(at));
+            self.world.run_for(Duration::from_secs(12))?;
         }
         Ok(())
     }
