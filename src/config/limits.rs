@@ -1,4 +1,4 @@
-//! The bounds of what a member holds, and the settings that a cluster agrees on: one table.
+//! The table of resource limits, and of the settings on which a cluster must agree.
 
 use std::time::Duration;
 
@@ -23,11 +23,11 @@ macro_rules! settings {
             $(=> $number:literal $parameter:ident)?;
         )*
     ) => {
-        /// The bounds of what a member holds. All finite, all with a default.
+        /// Resource limits of a member. Every limit is finite and has a default.
         ///
-        /// Those marked *replicated* are the cluster's: they must be the same on every founder, and
-        /// [`Client::set_limits`](crate::client::Client::set_limits) changes them later. The others
-        /// are local.
+        /// Limits marked *replicated* apply to the whole cluster. They must be the same on every
+        /// founder, and can be changed later with
+        /// [`Client::set_limits`](crate::client::Client::set_limits). The others are local.
         #[derive(Clone, PartialEq, Eq, Debug)]
         #[non_exhaustive]
         pub struct Limits {
@@ -51,7 +51,7 @@ macro_rules! settings {
             }
         }
 
-        /// What every replica must agree on: part of the bootstrap snapshot.
+        /// The settings on which all members must agree. They are part of the bootstrap snapshot.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         pub(crate) struct Parameters {
             $(pub(crate) $interval_us: u64,)*
@@ -73,12 +73,12 @@ macro_rules! settings {
                 }
             }
 
-            /// These limits with the intervals of a cluster, which never change.
+            /// Returns these limits combined with the intervals of `cluster`, which never change.
             pub(crate) fn with_intervals_of(self, cluster: &Self) -> Self {
                 Self { $($interval_us: cluster.$interval_us,)* ..self }
             }
 
-            /// The larger ones.
+            /// Returns the field-wise maximum.
             pub(super) fn max(self, other: &Self) -> Self {
                 Self {
                     $($interval_us: self.$interval_us.max(other.$interval_us),)*
@@ -86,7 +86,7 @@ macro_rules! settings {
                 }
             }
 
-            /// The limits in force at a member with these ones of its own.
+            /// Returns the replicated limits combined with the local limits in `own`.
             pub(crate) fn limits(&self, own: &Limits) -> Limits {
                 Limits { $($($limit: limit!($type, self.$parameter),)?)* ..own.clone() }
             }
@@ -98,7 +98,7 @@ macro_rules! settings {
                 }
             }
 
-            /// What each is called, and its value, in the order of their numbers in the record.
+            /// Returns the name and value of each setting, ordered by protobuf field number.
             pub(super) fn settings(&self) -> [(&'static str, u64); PARAMETERS] {
                 let mut settings = [("", 0); PARAMETERS];
                 $(
@@ -116,7 +116,7 @@ macro_rules! settings {
     };
 }
 
-/// A limit as a number; a duration in the unit that its range or its record has.
+/// Converts a limit to a number. `$in_unit` converts durations.
 macro_rules! number {
     ($in_unit:ident, Duration, $value:expr) => {
         $in_unit($value)
@@ -126,7 +126,7 @@ macro_rules! number {
     };
 }
 
-/// A limit from its number in a record.
+/// Converts a number in a record to a limit.
 macro_rules! limit {
     (Duration, $number:expr) => {
         Duration::from_micros($number)
@@ -139,7 +139,7 @@ macro_rules! limit {
     };
 }
 
-/// What errors call a limit: a duration with the unit of its value.
+/// Returns the name of a limit in error messages, with the unit if it is a duration.
 macro_rules! name {
     ($in_unit:literal, Duration, $name:literal) => {
         concat!($name, $in_unit)
@@ -149,9 +149,9 @@ macro_rules! name {
     };
 }
 
-// A limit has a type and a default, a name in errors, and a range. A replicated one is also a field
-// of `ParametersRecord` (proto/quorate.proto): behind `=>` stand its number and name there. Stores
-// that are older than a field have 0 for it, and their digest is the same as without the field.
+// Each limit has a type, a default, a name for error messages, and a range. A replicated limit is
+// also a field of `ParametersRecord` (proto/quorate.proto), whose number and name follow `=>`.
+// Stores that predate a field have 0 for it, which leaves their digest unchanged.
 settings! {
     intervals(config) {
         config.tick_interval, "tick interval" => 1 tick_us;
@@ -159,55 +159,64 @@ settings! {
         config.renewal_interval, "renewal interval" => 3 renewal_us;
     }
     limits(limits, renewal_ms):
-    /// Bytes of one node's data (*replicated*). Default: 1,048,575, as ZooKeeper's
-    /// `jute.maxbuffer`.
+    /// Maximum size of a znode's data, in bytes (*replicated*). Default: 1,048,575, the same as
+    /// ZooKeeper's `jute.maxbuffer`.
     payload_bytes_max: usize = 1_048_575, "payload bytes", 1..=SIZE_MAX => 6 payload_bytes_max;
-    /// The shortest session or lease (*replicated*). Default: 2 s.
+    /// Minimum TTL of a session or lease (*replicated*). Default: 2 s.
     session_ttl_min: Duration = Duration::from_secs(2), "shortest session",
         2 * renewal_ms..=as_millis(limits.session_ttl_max) => 4 ttl_us_min;
-    /// The longest session or lease (*replicated*). Default: 1 h.
+    /// Maximum TTL of a session or lease (*replicated*). Default: 1 h.
     session_ttl_max: Duration = Duration::from_secs(3600), "longest session", 1..=1 << 40
         => 5 ttl_us_max;
-    /// Sessions of the cluster (*replicated*). Default: 1,000,000.
+    /// Maximum number of sessions in the cluster (*replicated*). Default: 1,000,000.
     sessions_max: usize = 1_000_000, "sessions", 1..=1 << 32 => 11 sessions_max;
-    /// Leases of one session, beside its own (*replicated*). Default: 128.
+    /// Maximum number of leases per session, excluding the session's own lease (*replicated*).
+    /// Default: 128.
     session_leases_max: usize = 128, "leases of a session", 0..=1 << 16 => 15 session_leases_max;
-    /// Leases of all sessions, beside their own (*replicated*). Default: 1,000,000.
+    /// Maximum number of leases in the cluster, excluding the sessions' own leases (*replicated*).
+    /// Default: 1,000,000.
     leases_max: usize = 1_000_000, "leases", 0..=1 << 32 => 16 leases_max;
-    /// Ephemeral nodes of one session, those of its leases included (*replicated*): all of them go
-    /// in one step when the session ends, during which a member does nothing else:
-    /// 10,000 take 10 to 40 ms. Default: 100,000.
+    /// Maximum number of ephemeral znodes per session, including those of its leases
+    /// (*replicated*). Default: 100,000.
+    ///
+    /// At the end of the session, they are all deleted in one step that blocks the member. Deleting
+    /// 10,000 takes 10 to 40 ms.
     ephemerals_max: usize = 100_000, "ephemeral nodes of a session", 1..=1 << 20
         => 17 ephemerals_max;
-    /// Nodes of the whole tree (*replicated*). Default: 16,777,216.
+    /// Maximum number of znodes in the tree (*replicated*). Default: 16,777,216.
     nodes_max: usize = 1 << 24, "nodes of the tree", 1..=1 << 32 => 18 nodes_max;
-    /// Replies of a session that its client has not acknowledged (*replicated*). Default: 8,192.
+    /// Maximum number of unacknowledged responses per session (*replicated*). Default: 8,192.
     window_count_max: usize = 8_192, "window count", 1..=1 << 20 => 7 window_count_max;
-    /// Bytes of such replies (*replicated*). Default: 4 MiB.
+    /// Maximum size of the unacknowledged responses per session, in bytes (*replicated*). Default:
+    /// 4 MiB.
     window_bytes_max: usize = 4 << 20, "window bytes",
         window_bytes_min(limits)..=WINDOW_BYTES_MAX => 8 window_bytes_max;
-    /// Changes that a watch can resume over (*replicated*). Default: 100,000.
+    /// Maximum number of changes retained for resuming watches (*replicated*). Default: 100,000.
     history_count_max: usize = 100_000, "history count", 1..=1 << 32 => 9 history_count_max;
-    /// Bytes of such changes (*replicated*). Default: 16 MiB.
+    /// Maximum size of the retained changes, in bytes (*replicated*). Default: 16 MiB.
     history_bytes_max: usize = 16 << 20, "history bytes", 1 << 10..=1 << 40 => 10 history_bytes_max;
-    /// Operations of one transaction, both branches together (*replicated*). Default: 65,536, the
-    /// most that may be: the bytes of a transaction, and of its results, bound it before.
+    /// Maximum number of operations in both branches of a transaction together (*replicated*).
+    /// Default: 65,536, which is the highest allowed value. The size limits of a transaction and
+    /// its results are reached first.
     txn_ops_max: usize = 1 << 16, "operations of a transaction", 1..=TXN_OPS_MAX
         => 12 txn_ops_max;
     /// Total number of znodes that one transaction may remove as subtrees, count for a new quota,
     /// or create as the missing parents of a put (*replicated*). Default: 10,000.
     subtree_nodes_max: usize = 10_000, "nodes of a subtree", 1..=1 << 20 => 13 subtree_nodes_max;
-    /// Whether hard quotas only warn, as those of a ZooKeeper without `enforceQuota` do
-    /// (*replicated*). Default: false, they refuse.
+    /// Whether exceeding a hard quota only causes a warning, as in ZooKeeper without `enforceQuota`
+    /// (*replicated*). Default: false, which rejects the write.
     quotas_only_warn: bool = false, "quotas that only warn", 0..=1 => 19 quotas_only_warn;
-    /// How long a container lives after its last child has gone (*replicated*). Default: 60 s.
+    /// Time for which a container is kept after its last child is deleted (*replicated*). Default:
+    /// 60 s.
     container_grace: Duration = Duration::from_secs(60), "grace of a container", 0..=1 << 40
         => 14 container_grace_us;
-    /// Sessions and leases past their deadline that a leader ends in one renewal interval, the
-    /// earliest deadline first; fewer if they own more than
-    /// [`ephemerals_max`](Self::ephemerals_max) nodes, but at least one. When very many are due at
-    /// once, one is late by an interval for each so many before it, and for each
-    /// `ephemerals_max / 2` nodes that those own. Default: 1,000.
+    /// Maximum number of sessions and leases that the leader expires per renewal interval, earliest
+    /// deadline first. Default: 1,000.
+    ///
+    /// The leader expires fewer, but at least one, if they own more than
+    /// [`ephemerals_max`](Self::ephemerals_max) znodes. In a backlog, an expiry is delayed by one
+    /// interval for every `expiries_max` expiries ahead of it, and for every `ephemerals_max / 2`
+    /// znodes that those own.
     expiries_max: usize = 1_000, "expiries", 1..=1 << 16;
     /// Base size of a batch in which the leader removes empty containers and expired TTL znodes.
     ///
@@ -215,50 +224,55 @@ settings! {
     /// number of containers and TTL znodes created since the previous one, so this is the number of
     /// znodes by which a backlog shrinks per batch, at any rate of creation. Default: 1,000.
     reaps_max: usize = 1_000, "reaped nodes", 1..=1 << 16;
-    /// Requests that wait for an answer, writes and reads each. Default: 65,536.
+    /// Maximum number of requests in flight, counted separately for writes and reads. Default:
+    /// 65,536.
     pending_count_max: usize = 65_536, "pending count", 1..=1 << 32;
-    /// Bytes of writes that wait for an answer. Default: 64 MiB.
+    /// Maximum size of the writes in flight, in bytes. Default: 64 MiB.
     pending_bytes_max: usize = 64 << 20, "pending bytes", pending_bytes_min(limits)..=1 << 40;
-    /// Requests of one session that wait for an answer at one member, writes and reads each.
-    /// Default: 8,192.
+    /// Maximum number of requests in flight per session on one member, counted separately for
+    /// writes and reads. Default: 8,192.
     session_pending_count_max: usize = 8_192, "pending count of a session", 1..=1 << 32;
-    /// Bytes of writes of one session that wait for an answer, unless one write is larger.
+    /// Maximum size of the writes in flight per session, in bytes. A single write may be larger.
     /// Default: 16 MiB.
     session_pending_bytes_max: usize = 16 << 20, "pending bytes of a session", 1 << 10..=1 << 40;
-    /// Watches of one node. Default: 1,000,000.
+    /// Maximum number of watches on one member. Default: 1,000,000.
     watches_max: usize = 1_000_000, "watches", 1..=1 << 32;
-    /// Bytes of commands in one log entry, unless one command is larger. Default: 1 MiB.
+    /// Maximum size of the commands in one log entry, in bytes. A single command may be larger.
+    /// Default: 1 MiB.
     entry_bytes_max: usize = 1 << 20, "entry bytes", 1 << 10..=SIZE_MAX;
-    /// Bytes of log entries that are proposed and not committed. Default: 32 MiB.
+    /// Maximum size of the proposed but uncommitted log entries, in bytes. Default: 32 MiB.
     uncommitted_bytes_max: usize = 32 << 20, "uncommitted bytes", 1 << 10..=1 << 40;
-    /// Bytes of entries in one message to a follower, unless one entry is larger. Default: 1 MiB.
+    /// Maximum size of the entries in one message to a follower, in bytes. A single entry may be
+    /// larger. Default: 1 MiB.
     message_bytes_max: usize = 1 << 20, "message bytes", 1 << 10..=SIZE_MAX;
-    /// Messages to a follower that wait for its answer. Default: 64.
+    /// Maximum number of unacknowledged messages per follower. Default: 64.
     inflight_max: usize = 64, "in-flight messages", 1..=1 << 16;
-    /// Bytes of the log's tail in memory, from which followers are served. Default: 64 MiB.
+    /// Maximum size of the in-memory log tail from which followers are served, in bytes. Default:
+    /// 64 MiB.
     log_tail_bytes_max: usize = 64 << 20, "log tail bytes", 1 << 10..=1 << 40;
-    /// Bytes of log after which a snapshot is written; more, if the last snapshot was larger: as
-    /// many as that one. A member that opens applies about so much again. Default: 128 MiB.
+    /// Log growth, in bytes, that triggers a snapshot. If the last snapshot was larger, its size is
+    /// used instead. A restarting member replays up to about this much. Default: 128 MiB.
     snapshot_log_bytes: usize = 128 << 20, "snapshot log bytes", 1 << 10..=1 << 40;
-    /// Bytes of one chunk of a snapshot. Default: 64 KiB.
+    /// Size of a snapshot chunk, in bytes. Default: 64 KiB.
     snapshot_chunk_bytes: usize = 64 << 10, "snapshot chunk bytes", 1 << 9..=4 << 20;
-    /// Ticks that a request may wait before it ends `Unknown` or timed out. Default: 200 (10 s).
+    /// Request timeout, in ticks. After it, a request fails as `Unknown` or timed out. Default: 200
+    /// (10 s).
     request_ticks_max: u32 = 200, "request ticks", 1..=1 << 31;
-    /// Ticks that a snapshot transfer may make no progress. Default: 200.
+    /// Maximum number of ticks for which a snapshot transfer may make no progress. Default: 200.
     transfer_ticks_max: u32 = 200, "transfer ticks", 1..=1 << 31;
-    /// Entries after which the leader has the members compare their states. It does so earlier
-    /// after 16,384 transactions, and when 20 election timeouts have passed since a change.
-    /// Default: 1,024.
+    /// Maximum number of log entries between state comparisons. The leader also starts a comparison
+    /// after 16,384 transactions, or 20 election timeouts after a change. Default: 1,024.
     compare_entries_max: usize = 1_024, "entries between comparisons", 1..=1 << 12;
 }
 
-/// The largest node can be read in a transaction, whose reply takes half of a window.
+/// Returns the smallest window in which a transaction can read the largest znode. A response may
+/// use half of the window.
 fn window_bytes_min(limits: &Limits) -> u64 {
     2 * (limits.payload_bytes_max as u64 + OP_OVERHEAD_BYTES)
 }
 
-/// The largest node can be written, or it would be refused for ever as if there were no room just
-/// now.
+/// Returns the smallest limit that admits a write of the largest znode. Below it, that write would
+/// always be rejected as a temporary overload.
 fn pending_bytes_min(limits: &Limits) -> u64 {
     limits.payload_bytes_max as u64 + 8 * OP_OVERHEAD_BYTES
 }

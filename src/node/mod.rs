@@ -1,31 +1,31 @@
-//! The sans-IO node: consensus and namespace, composed.
+//! The sans-IO core of a member, which combines Raft with the replicated tree.
 //!
-//! **Feed inputs, then drain [`Node::ready`] until it is empty; tick only a drained node. What must
-//! be durable first comes out of [`Node::persisted`], and only there.**
+//! **Feed inputs, then drain [`Node::ready`] until it is empty. Tick only a drained node. Messages
+//! that depend on a durable write are returned only by [`Node::persisted`].**
 //!
 //! ```text
 //! loop {
 //!     inputs:   node.tick(now) | node.step(from, bytes) | node.submit(request) | ..
 //!     while let Some(ready) = node.ready() {
-//!         send     ready.messages               // may leave at once
+//!         send     ready.messages               // may be sent immediately
 //!         if let Some((write, token)) = ready.write {
-//!             persist  write                    // one fsync; else: node.failed(token, why)
-//!             send     node.persisted(token)    // votes and acks: they do not exist earlier
+//!             persist  write                    // one fsync; on error: node.failed(token, why)
+//!             send     node.persisted(token)    // votes and acks that needed the write
 //!         }
-//!         deliver  ready.outputs                // replies and watch events, in apply order
+//!         deliver  ready.outputs                // responses and watch events, in apply order
 //!     }
 //! }
 //! ```
 //!
-//! A drain is bounded: if the node [has more](Node::has_more), the loop goes on at once, with the
-//! tick if it is due.
+//! Each drain does a bounded amount of work. If [`Node::has_more`] returns `true`, run the next
+//! iteration immediately, including the tick if it is due.
 //!
-//! The writes may also be persisted by another thread, in order, while the loop goes on: whoever
-//! does that hands the tokens back in the same order, and feeds the node only while it is not
-//! [blocked](Node::is_blocked). A driver that persists at once never meets that.
+//! Another thread may persist the writes, in order, while the loop continues. In that case, return
+//! the tokens in the same order, and feed the node only while it is not
+//! [blocked](Node::is_blocked). A driver that persists synchronously never finds the node blocked.
 //!
-//! The node owns no clock, thread, socket, file, random source or lock. It never panics on what
-//! comes from a peer, a client or a disk: it ends in a typed state instead, see [`Ended`].
+//! The node owns no clock, thread, socket, file, random source or lock. It never panics on input
+//! from a peer, a client or a disk. After a fatal error it stops, and [`Ended`] gives the cause.
 
 mod cluster;
 mod replication;
@@ -100,20 +100,21 @@ use crate::{
     wire::{Body, Frame},
 };
 
-/// One member of the cluster.
+/// The sans-IO state machine of one cluster member.
 ///
-/// Its methods are of four kinds: *feed* (`tick`, `step`, `unreachable`), *command* (`submit`,
-/// `read`, `watch`, ..), *drain* (`ready`, `persisted`, `failed`), and getters that take `&self`.
-/// The module's documentation has the run loop.
+/// Its methods fall into four groups: inputs (`tick`, `step`, `unreachable`), requests (`submit`,
+/// `read`, `watch` and others), outputs (`ready`, `persisted`, `failed`), and getters that take
+/// `&self`. The [module documentation](crate::node) shows the run loop.
 #[derive(Debug)]
+#[doc(alias("RawNode"))]
 pub struct Node {
     config: Config,
     clock: Clock,
     disk: Disk,
-    /// As the driver has said.
+    /// Connection states, as reported by the driver.
     peers: BTreeMap<NodeId, Peer>,
     drain: Drain,
-    /// Who this member is, and whom it listens to.
+    /// The identity of this member's store, and the pinned stores of its peers.
     identity: Identity,
     refusals: Refusals,
     heard: Heard,
@@ -123,14 +124,14 @@ pub struct Node {
     full_disks: FullDisks,
     consensus: Consensus,
     following: Following,
-    /// While this member leads.
+    /// `Some` while this member is the leader.
     leadership: Option<Leadership>,
-    /// The members, as of the last entry that was applied.
+    /// The membership as of the last applied entry.
     membership: Membership,
     /// The replicated state.
     namespace: Namespace,
     log: AppliedLog,
-    /// Snapshots that are on their way.
+    /// Snapshots that are being written, sent or received.
     transfers: Transfers,
     integrity: Integrity,
     pending: PendingCommands,
@@ -142,13 +143,13 @@ pub struct Node {
 }
 
 impl Node {
-    /// Tells the node what time it is: call it once per tick interval, on a drained node.
+    /// Advances the node's clock. Call this once per tick interval, on a drained node.
     ///
-    /// A driver that was held up calls it once and does not make up for the ticks it missed.
+    /// A driver that was delayed calls this once, and does not replay the missed ticks.
     ///
     /// # Errors
     ///
-    /// [`Misuse`] when the node is blocked or not drained; nothing happens then.
+    /// Returns [`Misuse`] if the node is blocked or not drained. The tick then has no effect.
     pub fn tick(&mut self, now: Now) -> Result<(), Misuse> {
         self.disk.look(now.mono, self.clock.tick);
         self.check_no_write()?;
@@ -184,7 +185,7 @@ impl Node {
         Ok(())
     }
 
-    /// Says that a peer cannot be reached; a hint that saves messages.
+    /// Reports that a peer is unreachable. This is only a hint, which avoids needless messages.
     pub fn unreachable(&mut self, peer: NodeId) {
         if self.check_no_write().is_ok() && !self.is_out() {
             self.drain.is_due = true;
@@ -192,16 +193,19 @@ impl Node {
         }
     }
 
-    /// Whether half of what may wait does: who can wait himself is to leave the rest to others.
+    /// Returns `true` if half of the capacity for pending requests is in use. Callers that can
+    /// queue their requests should leave the rest to those that cannot.
     #[cfg(feature = "driver")]
     pub(crate) fn is_crowded(&self) -> bool {
         let limits = &self.config.limits;
         self.reads.len() > limits.pending_count_max / 2 || self.pending.is_crowded(limits)
     }
 
-    /// Says what the disk holds. As long as it is nearly full, [`submit`](Self::submit) refuses new
-    /// sessions and what grows the tree, so that the log has room for what makes room; and if this
-    /// member leads, it hands over to one that has room.
+    /// Reports the disk usage.
+    ///
+    /// While the disk is nearly full, [`submit`](Self::submit) rejects new sessions and writes that
+    /// grow the tree, which leaves log space for writes that shrink it. A leader also transfers its
+    /// leadership to a voter that has free space.
     pub fn set_disk(&mut self, disk: DiskUse) {
         let was_out_of_space = self.disk.is_out_of_space();
         self.disk.usage = disk;
@@ -210,16 +214,16 @@ impl Node {
         }
     }
 
-    /// Says how the transport reaches the other members, for [`status`](Self::status).
+    /// Reports the transport's connections to the other members, for [`status`](Self::status).
     pub fn set_peers(&mut self, peers: BTreeMap<NodeId, Peer>) {
         self.peers = peers;
     }
 
-    /// Takes a read. Its answer comes out of [`ready`](Self::ready), under the ticket.
+    /// Submits a read. [`ready`](Self::ready) returns its response under the returned ticket.
     ///
     /// # Errors
     ///
-    /// [`SubmitError`]: the read was not taken.
+    /// Returns a [`SubmitError`] if the read was not accepted.
     pub fn read(&mut self, read: Read) -> Result<Ticket, SubmitError> {
         self.check_running()?;
         self.check_no_conflict()?;
@@ -244,16 +248,18 @@ impl Node {
         Ok(ticket)
     }
 
-    /// Arms a watch and shows the tree at the same moment, so that nothing falls between the two.
-    /// Neither shows more than the caller may read.
+    /// Registers a watch and atomically returns a view of the tree, so that no change is missed
+    /// between the two. Both are restricted to the znodes that the caller may read.
     ///
     /// # Errors
     ///
-    /// [`SubmitError::Compacted`] when the watch is to resume from before the history, or from
-    /// another one ([`Watch::lineage`]);
-    /// [`SubmitError::Behind`] when it is to resume from what this node has not applied yet;
-    /// [`SubmitError::NotAttached`] when its session is not attached here;
-    /// [`SubmitError::Overloaded`] past the number of watches; [`SubmitError::RateLimited`].
+    /// Returns [`SubmitError::Compacted`] if the watch resumes from before the retained history or
+    /// from another lineage ([`Watch::lineage`]), and [`SubmitError::Behind`] if it resumes from a
+    /// zxid that this node has not applied yet.
+    ///
+    /// Returns [`SubmitError::NotAttached`] if the session is not attached to this node,
+    /// [`SubmitError::Overloaded`] if the limit on watches is reached, and
+    /// [`SubmitError::RateLimited`] if the session exceeds its rate limit.
     pub fn watch(&mut self, watch: Watch) -> Result<Armed, SubmitError> {
         self.check_running()?;
         let who = self.who(&watch.caller)?;
@@ -286,31 +292,33 @@ impl Node {
         Ok(Armed { id, view })
     }
 
-    /// Lets a watch hand out `events` more.
+    /// Allows a watch to deliver `events` more events.
     pub fn credit(&mut self, watch: WatchId, events: u32) {
         self.drain.is_due = true;
         self.watches.credit(watch, events);
     }
 
-    /// Asks a watch to say by [`Output::Progress`] how far it has come, once it has caught up and
-    /// has credit for it.
+    /// Requests an [`Output::Progress`] from a watch. It is delivered once the watch has caught up
+    /// and has credit.
     pub fn progress(&mut self, watch: WatchId) {
         self.drain.is_due = true;
         self.watches.ask_progress(watch, self.namespace.zxid(), &mut self.drain.outputs);
     }
 
-    /// Ends a watch; nothing of it comes out any more.
+    /// Cancels a watch. It produces no further output.
     pub fn unwatch(&mut self, watch: WatchId) {
         self.watches.remove(watch);
     }
 
-    /// Begins to hand the leadership to another voter, as far as it has caught up. There is nothing
-    /// to hand over to itself. A node that does not lead asks the leader, and does not hear what
-    /// becomes of it.
+    /// Starts a leadership transfer to the voter `to`, which takes over once it has caught up.
+    ///
+    /// A transfer from the leader to itself has no effect. A follower forwards the request to the
+    /// leader, and is not notified of the outcome.
     ///
     /// # Errors
     ///
-    /// [`SubmitError::NoLeader`], or [`SubmitError::Membership`] when `to` is no voter.
+    /// Returns [`SubmitError::NoLeader`] if no leader is known, or [`SubmitError::Membership`] if
+    /// `to` is not a voter.
     pub fn transfer_leader(&mut self, to: NodeId) -> Result<(), SubmitError> {
         self.check_running()?;
         self.check_no_write()?;
@@ -328,8 +336,8 @@ impl Node {
         moved.map_err(|_| SubmitError::Membership(MembershipError::UnderWay))
     }
 
-    /// A leader that is to end hands its leadership to a voter that keeps up, once; returns whether
-    /// it still leads, and there is one.
+    /// Starts a single leadership transfer to an up-to-date voter before shutdown. Returns `true`
+    /// if this member is still the leader and has such a successor.
     #[cfg(feature = "driver")]
     pub(crate) fn hand_over(&mut self) -> bool {
         if !self.is_leader() || self.check_running().is_err() {
@@ -351,7 +359,7 @@ impl Node {
         heir.is_some_and(|heir| self.transfer_leader(heir).is_ok())
     }
 
-    /// Campaigns now instead of waiting for the election timeout, if this node may.
+    /// Starts an election without waiting for the election timeout, if this node is eligible.
     pub fn campaign(&mut self) {
         if self.check_no_write().is_ok() && !self.is_out() && self.identity.takes_part() {
             self.drain.is_due = true;
@@ -359,11 +367,11 @@ impl Node {
         }
     }
 
-    /// The tree as this node has applied it, frozen; made in O(1), readable on any thread. In
-    /// [quarantine](Self::is_quarantined) it is the bad one.
+    /// Returns an immutable view of the applied tree. It is created in O(1) and can be read on any
+    /// thread. In [quarantine](Self::is_quarantined), it shows the diverged state.
     ///
-    /// It is the embedding application's own, and sees everything. For somebody else there is
-    /// [`view_of`](Self::view_of).
+    /// The view bypasses ACLs, because it is meant for the embedding application. Use
+    /// [`view_of`](Self::view_of) for other callers.
     pub fn view(&self) -> View {
         self.namespace.view()
     }
@@ -374,72 +382,73 @@ impl Node {
         &self.namespace
     }
 
-    /// The same, as somebody may see it: what they may not read is refused.
+    /// Returns a [view](Self::view) that enforces ACLs for `caller`.
     ///
     /// # Errors
     ///
-    /// [`SubmitError::NotAttached`] when the session is not attached here.
+    /// Returns [`SubmitError::NotAttached`] if the session is not attached to this node.
     pub fn view_of(&self, caller: &Caller) -> Result<View, SubmitError> {
         self.check_running()?;
         Ok(self.view().seen_by(self.who(caller)?))
     }
 
-    /// The tree as it is here, and at every zxid that is retained.
+    /// Returns the applied tree together with its state at every retained zxid.
     pub fn past(&self) -> Past {
         self.namespace.past()
     }
 
-    /// The same, as somebody may see it: what they might not read then, or may not read now, is
-    /// refused.
+    /// Returns the [history](Self::past) with ACLs enforced for `caller`. A read must be permitted
+    /// both at the requested zxid and now.
     ///
     /// # Errors
     ///
-    /// [`SubmitError::NotAttached`] when the session is not attached here.
+    /// Returns [`SubmitError::NotAttached`] if the session is not attached to this node.
     pub fn past_of(&self, caller: &Caller) -> Result<Past, SubmitError> {
         self.check_running()?;
         Ok(self.past().seen_by(self.who(caller)?))
     }
 
-    /// The whole state as this node has applied it, frozen in O(1), to be compared with others' or
-    /// kept as a backup.
+    /// Returns a snapshot of the whole applied state in O(1), for use as a backup or for comparison
+    /// with other members.
+    #[doc(alias("snapshot", "backup"))]
     pub fn image(&self) -> Image {
         Image::new(self.log.applied, self.source())
     }
 
-    /// The last transaction that this node has applied.
+    /// Returns the zxid of the last applied transaction.
     pub fn zxid(&self) -> Zxid {
         self.namespace.zxid()
     }
 
-    /// The epoch of a session's attachment in force, as this node has applied it: the next one must
-    /// be greater.
+    /// Returns the epoch of a session's current attachment, according to the applied state. The
+    /// next attachment must use a greater epoch.
     pub fn session_epoch(&self, session: SessionId) -> Option<u64> {
         self.namespace.session(session).map(|it| it.epoch)
     }
 
-    /// Why the node has ended, if it has.
+    /// Returns the reason why the node has stopped, or `None` if it is running.
     pub fn ended(&self) -> Option<&Ended> {
         self.ended.as_ref()
     }
 
-    /// Whether this node leads.
+    /// Returns `true` if this node is the leader.
     pub fn is_leader(&self) -> bool {
         self.leadership.is_some() && self.ended.is_none()
     }
 
-    /// Who that is, as this node has applied it.
+    /// Returns the identities of `caller`, according to the applied state.
     fn who(&self, caller: &Caller) -> Result<Identities, SubmitError> {
         let session = match caller {
             Caller::Plain(identities) => return Ok(identities.clone()),
             Caller::Session(session) => *session,
         };
         let epoch = self.pending.attached(session)?.epoch;
-        // After a snapshot was installed another attachment may be in force.
+        // An installed snapshot may contain a newer attachment.
         let who = self.namespace.identities(session, epoch).cloned();
         who.map_err(|_| SubmitError::NotAttached { session, epoch })
     }
 
-    /// Consensus takes nothing while a write waits to be handed out.
+    /// Fails while the node is blocked or holds back a write, because Raft accepts no input then.
     fn check_no_write(&self) -> Result<(), Misuse> {
         self.disk.check(self.clock.tick)?;
         match self.disk.held.is_some() {
@@ -457,7 +466,7 @@ impl Node {
         }
     }
 
-    /// Whether the node has no part in anything: it has ended, or its state is not to be used.
+    /// Returns `true` if the node has stopped or is quarantined.
     fn is_out(&self) -> bool {
         self.ended.is_some() || self.is_quarantined()
     }

@@ -1,10 +1,10 @@
-//! Changes of the membership, asked for at any member.
+//! Membership changes, which can be requested on any member.
 //!
-//! The leader alone proposes them: another member sends it what it is asked for, and is answered by
-//! its own apply, or by the leader's refusal. A change goes to a leader in one frame, which that
-//! takes once, and to another one only when it is certain that the first never proposes it, as a
-//! plain command (docs/design/requests.md, "Commands outside a session"). A change that is already in
-//! effect is refused.
+//! Only the leader proposes a change. Any other member forwards the request, and responds when it
+//! applies the entry or receives the leader's rejection. As with a plain command, the leader
+//! deduplicates the frame, and the change is sent to another leader only once it is certain that
+//! the first will never propose it (docs/design/requests.md, "Commands outside a session"). A
+//! change that is already in effect is rejected.
 
 use std::collections::BTreeSet;
 
@@ -18,27 +18,27 @@ use crate::{
     wire::{Body, ChangeAsk, ChangeRefusal, Promise, Refusal},
 };
 
-/// A change of the membership that was asked for here, and waits for its apply.
+/// A membership change that was requested on this member and has not been applied yet.
 #[derive(Debug)]
 pub(in crate::node) struct PendingChange {
     pub(in crate::node) ticket: Ticket,
     pub(in crate::node) change: MembershipChange,
-    /// Also if the voters that are heard are no majority afterwards.
+    /// Whether to proceed even if the responsive voters are not a quorum afterwards.
     pub(in crate::node) force: bool,
-    /// When it was asked for.
+    /// The tick at which the change was requested.
     pub(in crate::node) tick: u64,
-    /// Where it went; `None` while no leader has it.
+    /// `None` while no leader has the change.
     pub(in crate::node) sent: Option<Sent>,
-    /// Not before this tick does it go to a leader.
+    /// The earliest tick at which to send the change.
     pub(in crate::node) due: u64,
 }
 
-/// A change that a leader has got.
+/// An attempt to send a change to a leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::node) struct Sent {
-    /// The leader's term: it proposes it in no other.
+    /// The leader's term. The change is proposed in this term or not at all.
     pub(in crate::node) term: u64,
-    /// Comes back with the entry, or with the refusal; never used twice.
+    /// A unique id, which is returned in the entry or the rejection.
     pub(in crate::node) context: [u8; 16],
 }
 
@@ -47,10 +47,10 @@ impl Sent {
         Self { term, context: (u128::from(number) << 64 | u128::from(nonce)).to_le_bytes() }
     }
 
-    /// Of the frame, which the leader takes once.
+    /// Returns the frame number, which the leader uses for deduplication.
     fn number(&self) -> u64 {
         let high = u128::from_le_bytes(self.context) >> 64;
-        u64::try_from(high).expect("64 bits are left")
+        u64::try_from(high).expect("a u128 shifted right by 64 fits in a u64")
     }
 }
 
@@ -61,8 +61,8 @@ impl PendingChange {
 }
 
 impl Node {
-    /// Takes a change of the membership. All that becomes of it is told under the ticket, alike at
-    /// every member.
+    /// Accepts a membership change. On leaders and followers alike, every outcome is reported under
+    /// `ticket`.
     pub(in crate::node) fn take_change(
         &mut self,
         ticket: Ticket,
@@ -78,7 +78,7 @@ impl Node {
         self.pending.change = Some(PendingChange { ticket, change, force, tick, sent: None, due });
     }
 
-    /// Brings what waits to the leader, if one is known.
+    /// Sends the pending change to the leader, if one is known.
     pub(in crate::node) fn ask_for_change(&mut self) {
         let (Some(leader), term) = (self.following.leader, self.following.term) else {
             return;
@@ -101,8 +101,8 @@ impl Node {
         }
     }
 
-    /// Takes a change that another member was asked for. Like a frame of commands, it is taken
-    /// once, in its term alone.
+    /// Handles a change forwarded by another member. Like a frame of commands, it is accepted at
+    /// most once, and only in its term.
     pub(in crate::node) fn take_change_ask(
         &mut self,
         from: NodeId,
@@ -115,7 +115,7 @@ impl Node {
         let read = MembershipChange::decode(change)
             .and_then(|(change, context)| Some((change, <[u8; 16]>::try_from(&context[..]).ok()?)));
         let Some((change, context)) = read else {
-            let why = "it asks for no change of the membership".into();
+            let why = "malformed membership change request".into();
             return Err(StepError::Message { from, why });
         };
         if let Err(why) = self.propose_change(change, force, Bytes::copy_from_slice(&context)) {
@@ -126,7 +126,7 @@ impl Node {
         Ok(())
     }
 
-    /// Takes the leader's refusal of a change that was asked for here.
+    /// Handles the leader's rejection of a change that was requested on this member.
     pub(in crate::node) fn take_change_refusal(
         &mut self,
         from: NodeId,
@@ -135,15 +135,15 @@ impl Node {
     ) -> Result<(), StepError> {
         let read = why.map(|why| of_refusal(why).ok_or(())).transpose();
         let Ok(why) = read else {
-            let why = "it refuses a change of the membership for no known reason".into();
+            let why = "membership change was rejected with an unknown reason code".into();
             return Err(StepError::Message { from, why });
         };
         self.change_refused(context, why);
         Ok(())
     }
 
-    /// The leader of this term may not have got the change: it goes there once more, in the frame
-    /// that it takes once.
+    /// Resends the change to the leader of the same term, in case it was lost. The frame number is
+    /// reused, so that the leader can deduplicate it.
     pub(in crate::node) fn repeat_change(&mut self) {
         let (term, leader) = (self.following.term, self.following.leader);
         let Some(leader) = leader.filter(|&leader| leader != self.config.id) else {
@@ -160,7 +160,7 @@ impl Node {
         }
     }
 
-    /// Repeats what was not answered for a while; gives it up when it is past its time.
+    /// Resends the pending change every `repeat` ticks, and fails it after `give_up` ticks.
     pub(in crate::node) fn tick_change(&mut self, repeat: u64, give_up: u64) {
         let waited = self.pending.change.as_ref().map_or(0, |it| self.clock.tick - it.tick);
         if waited > 0 && waited % repeat == 0 {
@@ -178,8 +178,8 @@ impl Node {
         }
     }
 
-    /// The node has ended. Of its own removal it may hear by that alone: the others listen to it no
-    /// more, and need not tell it of the entry.
+    /// Completes the pending change when the node stops. A member that removes itself may learn of
+    /// its success only this way, because peers reject it and need not send it the entry.
     pub(in crate::node) fn change_ended(&mut self, ended: &Ended) {
         let (own, removed) = (self.config.id, matches!(ended, Ended::Removed { .. }));
         let is_done = |it: &PendingChange| removed && it.change == MembershipChange::Remove(own);
@@ -190,7 +190,7 @@ impl Node {
         });
     }
 
-    /// Answers the change that waits, if one does.
+    /// Completes the pending change, if any.
     pub(in crate::node) fn end_change(&mut self, result: Result<(), RequestError>) {
         if let Some(PendingChange { ticket, .. }) = self.pending.change.take() {
             let (zxid, result) = (self.namespace.zxid(), result.map(|()| None));
@@ -207,8 +207,8 @@ impl Node {
         }
     }
 
-    /// Puts a change into the log, if this member leads and the change is possible; `None` if it is
-    /// only too early.
+    /// Proposes a change if this member is the leader and the change is valid. `Err(None)` means
+    /// that the caller should retry later.
     fn propose_change(
         &mut self,
         change: MembershipChange,
@@ -220,9 +220,9 @@ impl Node {
         }
         let refused = |why| Err(Some(RequestError::Membership(why)));
         match change {
-            // What was applied here is all that there is: else another change is under way.
+            // The applied membership is current, unless another change is in progress.
             MembershipChange::AddLearner(id) if self.membership.removed.contains(&id) => {
-                // It may have been removed before it had heard of anybody whom it could ask.
+                // Notify the member: it may have been removed before it knew of any peer.
                 let (known, promise) = (None, Promise::default());
                 self.send(id, Body::Refused { reason: Refusal::Removed, known, promise });
                 return refused(MembershipError::IdReused(id));
@@ -236,11 +236,11 @@ impl Node {
                 if self.membership.members.contains_key(&id)
                     && self.membership.store(id).is_none() =>
             {
-                // Nobody has heard of its store yet, so it cannot have caught up.
+                // Its store is not known yet, so it cannot have caught up.
                 let behind = self.consensus.last_index();
                 return refused(MembershipError::NotCaughtUp { node: id, behind });
             }
-            // Once in an election timeout raft forgets who is active, until the next heartbeat.
+            // Raft resets `active` once per election timeout, until the next heartbeat.
             MembershipChange::Promote(id)
                 if self.keeps_up(id)
                     && self.consensus.progress(id).is_some_and(|it| !it.active) =>
@@ -252,7 +252,7 @@ impl Node {
         self.consensus.check_change(change).map_err(refusal)?;
         if let Some(silent) = self.lost_majority(change).filter(|_| !force) {
             self.heard.roll_call = None;
-            // Whoever has only begun to lead may not have heard all that are there.
+            // A new leader may not have heard from every live member yet.
             let has_begun = self.leadership.as_ref().is_some_and(|it| {
                 self.clock.tick - it.since_tick <= u64::from(self.config.election_ticks)
             });
@@ -265,7 +265,7 @@ impl Node {
     }
 }
 
-/// Why consensus refuses a change; `None` if it is only too early.
+/// Converts a Raft rejection to a request error, or to `None` if the change should be retried.
 fn refusal(error: ChangeError) -> Option<RequestError> {
     Some(RequestError::Membership(match error {
         ChangeError::Propose(_) => return None,
@@ -281,8 +281,8 @@ fn refusal(error: ChangeError) -> Option<RequestError> {
     }))
 }
 
-/// What the leader tells of a refusal. Release 0.1 knows no silent voters, and is told that the
-/// last voter stays.
+/// Encodes a rejection for the wire. Release 0.1 does not know `NoMajorityLeft`, and receives
+/// `LastVoter` instead.
 fn to_refusal(why: RequestError, names_silent: bool) -> ChangeRefusal {
     let (reason, node, number) = match why {
         RequestError::NoMajorityLeft { silent } if names_silent => {
@@ -305,7 +305,7 @@ fn of_refusal(refusal: ChangeRefusal) -> Option<RequestError> {
 /// The first release that can demote a voter.
 pub(in crate::node) const DEMOTION: Release = Release::V0_3;
 const NO_MAJORITY_LEFT: u32 = 10;
-/// The first release that knows that reason.
+/// The first release that understands `NO_MAJORITY_LEFT`.
 const NAMES_SILENT: Release = Release::V0_2;
 
 #[cfg(test)]

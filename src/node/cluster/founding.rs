@@ -1,8 +1,9 @@
-//! Whether a cluster lives already that an empty member belongs to (docs/design/identity.md,
+//! Detection of an existing cluster to which an empty member belongs (docs/design/identity.md,
 //! "Founding alone").
 //!
-//! Who is to found a cluster alone has nobody to ask. If it had founded one before and lost its
-//! disk, the others miss it, and call. So it listens first, and founds only if nobody does.
+//! A sole founder has no peers to ask. If it bootstrapped a cluster earlier and then lost its disk,
+//! the other members of that cluster keep contacting it. It therefore listens first, and bootstraps
+//! only if there is no such contact.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -13,24 +14,24 @@ use crate::{
     wire::{Body, Frame, Hello, Refusal},
 };
 
-/// What is heard of other clusters with the name of this one.
+/// The record of contacts from other clusters with the same name.
 #[derive(Debug)]
 pub(in crate::node) struct CallsHeard {
-    /// How long a call keeps this member from founding.
+    /// The number of ticks by which a contact delays the bootstrap.
     ticks: u64,
-    /// Not before this tick does it found.
+    /// The earliest tick at which to bootstrap.
     due_tick: u64,
     caller: Option<Caller>,
-    /// Members of other clusters that take this one for theirs.
+    /// Members of other clusters that treat this member as their peer.
     pub(in crate::node) strangers: BTreeSet<NodeId>,
 }
 
-/// Who takes this member for one of its cluster's, while this one has none.
+/// A process that treats this member as its peer before this member has bootstrapped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Caller {
-    /// Its cluster lives.
+    /// A member of an existing cluster.
     Member(NodeId),
-    /// It founds one, too, with other founders.
+    /// A founder with a different list of founders.
     Founder(NodeId),
 }
 
@@ -43,7 +44,7 @@ impl CallsHeard {
 }
 
 impl Node {
-    /// Founds if nobody has called for long enough.
+    /// Allows the bootstrap once the listening period has passed without a contact.
     pub(in crate::node) fn tick_founding(&mut self) {
         if self.identity.listens() && self.clock.tick >= self.founding.due_tick {
             self.founding.caller = None;
@@ -54,7 +55,7 @@ impl Node {
         }
     }
 
-    /// What this member waits for because somebody may call, or has.
+    /// Returns the reason for the wait while this member listens for an existing cluster.
     pub(in crate::node) fn waits_for_call(&self) -> Option<Waiting> {
         self.identity.listens().then_some(match self.founding.caller {
             None => Waiting::Calls,
@@ -63,8 +64,8 @@ impl Node {
         })
     }
 
-    /// Looks at a frame of somebody who takes this member for one of its cluster's, which it is
-    /// not. `Err` if nothing more is to come of it.
+    /// Checks whether a frame comes from another cluster that treats this member as its peer.
+    /// Returns `Err` if the frame must not be processed further.
     pub(in crate::node) fn take_call(&mut self, frame: &Frame) -> Result<(), StepError> {
         let from = frame.from;
         let hello = match &frame.body {
@@ -82,9 +83,10 @@ impl Node {
         if self.identity.is_founder(from) {
             let pinned = self.identity.pinned_store(from);
             let is_other = pinned.is_some_and(|it| it != frame.incarnation.store);
-            // One disk was lost, or the same id was started twice: who came first stays.
+            // A disk was lost, or the id was started twice. The first store wins while it is
+            // active.
             return match is_other && self.hears(from) {
-                true => Err(StepError::Refused { from, why: "another store speaks under its id" }),
+                true => Err(StepError::Refused { from, why: "another store is using its id" }),
                 false => Ok(()),
             };
         }
@@ -97,19 +99,20 @@ impl Node {
         self.founding.due_tick = self.clock.tick + self.founding.ticks;
         self.identity.listen(true);
         if let Some(why) = self.waits_for_call().filter(|_| is_new) {
-            slog::warn!(self.config.logger, "no cluster is founded yet";
+            slog::warn!(self.config.logger, "bootstrap is delayed";
                 "peer" => from.as_u64(), "why" => %why);
         }
         if !founds && self.refusals.asked.insert(from) {
-            // It may say as whom it knows this member.
+            // The response may name the store that the peer has recorded for this member.
             self.greet(from, true);
         }
         Err(self.refuse(from, frame.incarnation, Refusal::NotAMember))
     }
 
-    /// Two clusters have one name, and both know this member's id. One of them is a mistake: the
-    /// one that this member began alone, with nobody else in it, after the other one had known it.
-    /// In any other case nobody can tell, and each goes on.
+    /// Handles a second cluster that has the same name and also contains this member's id.
+    ///
+    /// This member stops if it bootstrapped its cluster alone, is still the only voter, and the
+    /// other cluster is older. Otherwise neither is known to be the wrong one, and both continue.
     fn meet_other_cluster(&mut self, from: NodeId, hello: &Hello, known: StoreId) {
         let alone = self.identity.founded_alone()
             && self.membership.voters().iter().all(|it| *it == self.config.id);
@@ -119,9 +122,9 @@ impl Node {
             return self.end_wiped(known);
         }
         if self.founding.strangers.len() < MEMBERS_MAX && self.founding.strangers.insert(from) {
-            slog::warn!(self.config.logger, "another cluster has the name of this one, and reaches \
-                this member as one of its own: it is refused; give one of them another name, or \
-                their members other addresses"; "peer" => from.as_u64(), "knows" => %known);
+            slog::warn!(self.config.logger, "rejected a member of another cluster with the same \
+                name that treats this member as its peer: rename one of the clusters, or give \
+                their members distinct addresses"; "peer" => from.as_u64(), "knows" => %known);
         }
     }
 
@@ -130,15 +133,16 @@ impl Node {
         self.end(Ended::Wiped { id, known, own });
     }
 
-    /// Since when this member is one, if it has not heard that one for long: whoever answers there
-    /// may have lost its disk.
+    /// Returns the time at which this member joined the cluster if `member` has long been
+    /// unresponsive, and otherwise 0. The process at that address may have lost its disk.
     pub(in crate::node) fn missed_since_ms(&self, member: NodeId) -> u64 {
         let ticks = u64::from(self.config.election_ticks) * MISSED_ELECTIONS;
         let heard = self.heard.within(member, self.clock.tick, ticks) || self.clock.tick <= ticks;
         if heard { 0 } else { self.identity.member_since_ms() }
     }
 
-    /// Whom to call because they are silent. Followers do not hear each other: their leader calls.
+    /// Returns the unresponsive members to contact. Followers exchange no messages, so this is left
+    /// to the leader if there is one.
     pub(in crate::node) fn missed(&self) -> Vec<NodeId> {
         let calls = self.leadership.is_some() || self.following.leader.is_none();
         let members = self.membership.members.keys().copied().filter(|_| calls);
@@ -146,8 +150,7 @@ impl Node {
     }
 }
 
-/// How long a member listens that is to found a cluster alone. Who misses a member dials it every
-/// 3 s or sooner.
+/// The listening period of a sole founder. Peers redial a missing member at least every 3 s.
 const LISTEN: Duration = Duration::from_secs(5);
-/// Election timeouts without a word after which a member is missed.
+/// The number of election timeouts without a frame after which a member counts as missing.
 const MISSED_ELECTIONS: u64 = 3;

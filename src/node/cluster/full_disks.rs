@@ -1,5 +1,5 @@
-//! Members whose disks are full: each tells the others, and one that leads hands over to one that
-//! has room.
+//! Tracking of full disks. Each member announces when its disk is full, and a leader with a full
+//! disk transfers its leadership to a voter with free space.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,12 +8,12 @@ use crate::{
     node::{Node, Role},
 };
 
-/// What the members have told of their disks.
+/// The disk states that members have announced.
 #[derive(Debug, Default)]
 pub(in crate::node) struct FullDisks {
-    /// When each last said that it has no room.
+    /// The tick at which each peer last reported a full disk.
     told: BTreeMap<NodeId, u64>,
-    /// What this member told last.
+    /// The state that this member last announced.
     own: bool,
 }
 
@@ -27,8 +27,8 @@ impl FullDisks {
 }
 
 impl Node {
-    /// The members that have no room for more, as far as this one knows. One that was not heard of
-    /// for a while may have room again.
+    /// Returns the members whose disks are known to be full. Old reports are ignored, because the
+    /// member may have freed space since.
     pub(in crate::node) fn full_disks(&self) -> BTreeSet<NodeId> {
         let (tick, valid) = (self.clock.tick, u64::from(self.config.election_ticks) * VALID);
         let told = self.full_disks.told.iter().filter(|(_, at)| tick - **at <= valid);
@@ -43,9 +43,9 @@ impl Node {
         if is_due && !self.disk.is_out_of_space() {
             slog::warn!(
                 self.config.logger,
-                "the disk has taken an election timeout for one write: check whether it is busy, \
-                 or the process is out of file descriptors or memory; this member pauses until \
-                 the write is done, and the others may elect another leader"
+                "a disk write has taken an election timeout: check whether the disk is busy, or \
+                 the process is out of file descriptors or memory; this member pauses until the \
+                 write completes, and the other members may elect a new leader"
             );
         }
     }
@@ -59,7 +59,7 @@ impl Node {
         }
     }
 
-    /// Tells the others when this member's disk is full, again and again, and when it is no more.
+    /// Announces a full disk periodically, and announces once that it has free space again.
     pub(in crate::node) fn tick_disks(&mut self) {
         let is_full = self.disk.usage.is_full;
         let news = std::mem::replace(&mut self.full_disks.own, is_full) != is_full;
@@ -70,10 +70,10 @@ impl Node {
         match is_full {
             true if news => slog::warn!(
                 self.config.logger,
-                "the disk is nearly full: free space; until then this member refuses what makes \
-                 the tree grow"
+                "the disk is nearly full: free space; until then, this member rejects writes that \
+                 grow the tree"
             ),
-            false => slog::info!(self.config.logger, "the disk has room again"),
+            false => slog::info!(self.config.logger, "the disk has free space again"),
             true => {}
         }
         for member in self.others() {
@@ -84,7 +84,7 @@ impl Node {
         }
     }
 
-    /// A leader without room could only refuse.
+    /// Transfers the leadership, because a leader with a full disk would have to reject writes.
     fn yield_leadership(&mut self) {
         if self.role() != Role::Leader {
             return;
@@ -94,13 +94,13 @@ impl Node {
         let has_room = self.synced().into_iter().filter(|id| votes(id) && !full.contains(id));
         let matched = |id: &NodeId| self.consensus.progress(*id).map_or(0, |it| it.matched);
         if let Some(to) = has_room.max_by_key(matched) {
-            slog::info!(self.config.logger, "handing over to a member that has room";
+            slog::info!(self.config.logger, "transferring leadership to a member with free space";
                 "peer" => to.as_u64());
-            // If nothing comes of it, it is tried again.
+            // A failed transfer is retried after an election timeout.
             let _ = self.transfer_leader(to);
         }
     }
 }
 
-/// For so many election timeouts the word of a member counts.
+/// The number of election timeouts for which a report of a full disk is valid.
 const VALID: u64 = 4;

@@ -1,7 +1,7 @@
-//! Whom this member has heard, and lately enough to count on.
+//! Tracking of which peers are responsive.
 //!
-//! A leader answers for the next step of its cluster: a change of the members that leaves no
-//! majority of voters which are heard and keep up would stop it, maybe for good.
+//! The leader uses this to check membership changes. A change that leaves no quorum of responsive,
+//! up-to-date voters would halt the cluster, possibly permanently.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,16 +12,16 @@ use crate::{
     node::{Node, cluster::membership::Membership},
 };
 
-/// The tick at which each member was last heard.
+/// The tick of the last accepted frame from each peer.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Heard {
     last: BTreeMap<NodeId, u64>,
-    /// Since when a change of the voters waits for them to be heard.
+    /// The tick since which a change of the voters has been waiting for their responses.
     pub(in crate::node) roll_call: Option<u64>,
 }
 
 impl Heard {
-    /// A frame of this member was taken.
+    /// Records that a frame from `member` was accepted.
     pub(in crate::node) fn note(&mut self, member: NodeId, tick: u64) {
         self.last.insert(member, tick);
     }
@@ -30,32 +30,32 @@ impl Heard {
         self.last.remove(&member);
     }
 
-    /// Whether it was heard within so many ticks.
+    /// Returns `true` if a frame from `member` was accepted within the last `ticks` ticks.
     pub(in crate::node) fn within(&self, member: NodeId, tick: u64, ticks: u64) -> bool {
         self.last.get(&member).is_some_and(|last| tick - last <= ticks)
     }
 }
 
 impl Node {
-    /// Whether a member was heard within an election timeout; this one always is.
+    /// Returns `true` if `member` is this member or has sent a frame within an election timeout.
     pub(in crate::node) fn hears(&self, member: NodeId) -> bool {
         let ticks = u64::from(self.config.election_ticks);
         member == self.config.id || self.heard.within(member, self.clock.tick, ticks)
     }
 
-    /// The voters that are not heard.
+    /// Returns the unresponsive voters.
     pub(in crate::node) fn silent(&self, membership: &Membership) -> BTreeSet<NodeId> {
         membership.voters().into_iter().filter(|id| !self.hears(*id)).collect()
     }
 
-    /// Whether this leader can count on a member for the next entry. One that is heard may lack
-    /// much of the log.
+    /// Returns `true` if the leader can expect `member` to acknowledge the next entry. A responsive
+    /// member may still lag far behind.
     pub(in crate::node) fn keeps_up(&self, member: NodeId) -> bool {
         let lags = !self.consensus.keeps_up(member) && !Mutant::LaggingCounted.active();
         member == self.config.id || self.hears(member) && !lags
     }
 
-    /// The voters that this leader cannot count on, if the others are no majority after the change.
+    /// Returns the unresponsive or lagging voters, if the others are not a quorum after `change`.
     pub(in crate::node) fn lost_majority(
         &self,
         change: MembershipChange,
@@ -69,8 +69,8 @@ impl Node {
         stops.then_some(missing)
     }
 
-    /// Whether a majority of the voters after a change was heard since this leader was asked for
-    /// one. Until then a member that has just stopped looks like one that lives.
+    /// Returns `true` if a quorum of the voters after `change` has responded since the change was
+    /// requested. Without this check, a member that has just crashed would count as responsive.
     pub(in crate::node) fn has_called_roll(&mut self, change: MembershipChange) -> bool {
         let (mut after, tick) = (self.membership.clone(), self.clock.tick);
         after.apply(change);
@@ -78,7 +78,7 @@ impl Node {
         if voters == self.membership.voters() || Mutant::MajorityUnchecked.active() {
             return true;
         }
-        // Who still waits for a change asks again with each tick.
+        // A pending change is retried on every tick, so an older check has been abandoned.
         let is_open = |since: &u64| tick - since <= 2 * u64::from(self.config.election_ticks);
         let since = self.heard.roll_call.filter(is_open).unwrap_or(tick);
         let has_answered = |id: &NodeId| self.heard.last.get(id).is_some_and(|last| *last > since);

@@ -1,10 +1,13 @@
-//! Who a member is, and whom it listens to (docs/design/identity.md).
+//! Verification of the identity of members and their stores (docs/design/identity.md).
 //!
-//! A store is pinned durably by its peers, together with its newest opening. Another store under a
-//! known member is a wiped disk. An opening that does not come after those that are known, or that
-//! lacks what an earlier one has promised, is a disk that was rolled back: it says both in its
-//! greeting, and until then nobody listens to it. Founders take no part in consensus before each
-//! has seen that all of them have durably pinned each other.
+//! Each member durably records (pins) the store and latest boot of every peer. A different store
+//! under a known member id indicates a wiped disk. A boot indicates a rolled-back disk if it does
+//! not descend from the known boots, or lacks a term, vote or entry that an earlier boot has
+//! confirmed (a [`Promise`]). The `Hello` message carries the data for both checks, so peers ignore
+//! a new boot until they receive it.
+//!
+//! A founder does not participate in Raft until it has seen that all founders have durably pinned
+//! each other.
 
 mod founding;
 
@@ -24,115 +27,118 @@ use crate::{
     wire::{Hello, Opening, Openings, Pin, Promise, Refusal},
 };
 
-/// What a member knows of its own store and of those of its peers.
+/// A member's knowledge of its own store and of the stores of its peers.
 #[derive(Debug)]
 pub(crate) struct Identity {
     id: NodeId,
     pub(crate) own: Incarnation,
-    /// What this opening starts from.
+    /// The durable state at the start of this boot.
     opening: Opening,
     /// CRC32C of the bootstrap snapshot; founders must agree on it.
     bootstrap: u32,
-    /// CRC32C of the backup that it was made from.
+    /// CRC32C of the backup from which the store was created.
     backup: Option<u32>,
     /// The founding members, while this member is a founder.
     founders: Option<BTreeSet<NodeId>>,
     founded: bool,
-    /// Nothing is founded yet, whoever agrees: a cluster may live that this member belongs to.
+    /// Whether the bootstrap is suspended, even if all founders agree, because this member may
+    /// belong to an existing cluster.
     listens: bool,
-    /// Stores that lost their places among the founders before the cluster was founded: none of
-    /// them is ever taken again, for it may have been founded with others.
+    /// Founders' stores that were replaced before the bootstrap completed. They are never accepted
+    /// again, because they may have completed a bootstrap with other stores.
     replaced: BTreeSet<StoreId>,
-    /// Founders that do not list this one.
+    /// Founders that do not list this member as a founder.
     unlisted_by: BTreeSet<NodeId>,
-    /// Since when the store belongs to its cluster, in ms since 1970; 0 if that is not known, and
-    /// `None` before it does.
+    /// The time at which the store joined its cluster, in ms since the Unix epoch. 0 if the time is
+    /// unknown, and `None` if it has not joined yet.
     member_since_ms: Option<u64>,
-    /// The newest opening of each member that has spoken and is not known to be removed, this one
-    /// included.
+    /// The latest incarnation of this member, and of each peer that has sent a frame and is not
+    /// known to be removed.
     pub(crate) pins: BTreeMap<NodeId, Incarnation>,
-    /// Newer ones that others have told of.
+    /// Newer incarnations that other peers have reported.
     reported: BTreeMap<NodeId, Incarnation>,
-    /// Whom members have told of that this member's log does not know yet.
+    /// Members that peers have reported, but that are not in this member's log yet.
     introduced: BTreeMap<NodeId, StoreId>,
-    /// What each member was heard to have on its disk, in this opening of ours.
+    /// The durable state that each peer has confirmed during this boot.
     promises: BTreeMap<NodeId, Promise>,
-    /// What of `pins` is on the disk.
+    /// The last persisted value of `pins`.
     durable: BTreeMap<NodeId, Incarnation>,
-    /// Founders that have told of the stores that are pinned here.
+    /// Founders that have reported the same stores as those pinned here.
     agreeing: BTreeSet<NodeId>,
-    /// Those of them that had heard the same from this one.
+    /// The agreeing founders that have also seen this member's agreement.
     confirmed: BTreeSet<NodeId>,
     other_bootstrap: Option<NodeId>,
-    /// Who has said hello to this opening.
+    /// Peers that have sent a `Hello` to this boot.
     greeted: BTreeSet<NodeId>,
     recovering: bool,
-    /// The entry after which the state was found to be bad, until a good one is durable; or 0.
+    /// The index at which the state was found to have diverged, until a replacement is durable.
+    /// Otherwise 0.
     diverged_at: u64,
     rolled_back: bool,
-    /// The store is that of a second cluster, which this member founded alone beside the first.
+    /// Whether this member has bootstrapped a second cluster alone, although the first exists.
     second: bool,
     changed: bool,
 }
 
-/// Why a restored local record is refused.
+/// The reason why the local record in a store is rejected.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum LocalRecordError {
-    /// The bytes are no local record of this release.
+    /// The record is corrupt, or has a version that this release does not support.
     #[error(
-        "the member's own record is damaged or of version {version}, which needs another release"
+        "the member's local record is damaged, or its version {version} requires another release"
     )]
     Malformed {
-        /// The version that it claims.
+        /// The version stated in the record.
         version: u32,
     },
-    /// The store has begun to found a cluster with other members, intervals or limits.
+    /// The store has started a bootstrap with different members, intervals or limits.
     #[error(
-        "the store has begun to found a cluster with other members, intervals or replicated limits \
-         (bootstrap {stored:08x}, now {configured:08x}); start with those that it has begun with"
+        "the store has started a bootstrap with different members, intervals or replicated limits \
+         (stored checksum {stored:08x}, configured {configured:08x}); use the original settings"
     )]
     OtherBootstrap {
-        /// As it has begun.
+        /// The checksum of the stored bootstrap snapshot.
         stored: u32,
-        /// As it is set up now.
+        /// The checksum that results from the current configuration.
         configured: u32,
     },
-    /// The store was founded empty, or from another backup.
+    /// A backup is configured, but the store was bootstrapped without one or from a different one.
     #[error(
-        "the store was founded {}, and is now to be founded from another backup \
-         ({configured:08x}): start with an empty directory, or without the backup",
-        stored.map_or("empty".into(), |stored| format!("from the backup {stored:08x}"))
+        "cannot restore backup {configured:08x}: the store was already bootstrapped {}; start with \
+         an empty data directory, or without the backup",
+        stored.map_or("without a backup".into(), |stored| format!("from backup {stored:08x}"))
     )]
     OtherBackup {
-        /// CRC32C of what it was founded from.
+        /// The CRC32C of the backup from which the store was bootstrapped, if any.
         stored: Option<u32>,
-        /// CRC32C of what it is to be founded from now.
+        /// The CRC32C of the configured backup.
         configured: u32,
     },
-    /// Peers have found that the store lacks what it once had.
+    /// Peers have detected that the store was rolled back to an older copy.
     #[error(
-        "the store was put back from an older image, as its peers have found; remove this member \
-         and add a new id as a learner with an empty directory"
+        "peers have detected that the store was rolled back to an older copy; the member must \
+         rejoin with an empty data directory (unless you use `Member`, remove it and add a new id \
+         as a learner)"
     )]
     RolledBack,
-    /// The member has founded a second cluster after it had lost its disk.
+    /// The member bootstrapped a second cluster after it had lost its disk.
     #[error(
-        "the store belongs to a second cluster, which this member founded beside the one that it \
-         had belonged to; remove this member there, and add a new id as a learner with an empty \
-         directory"
+        "the store belongs to a second cluster, which this member bootstrapped while its original \
+         cluster still existed; rejoin the original with an empty data directory (unless you use \
+         `Member`, remove this member there and add a new id as a learner)"
     )]
     SecondCluster,
-    /// A founder remains one for ever, and so does a member that joined.
+    /// A founder's store was opened with a joining configuration, or the reverse.
     #[error(
-        "the store {}; start with the kind of configuration that it was made with",
+        "the store {}; use the kind of configuration with which it was created",
         match founder {
-            true => "founded the cluster, and the configuration says that it joins one",
-            false => "joined a cluster, and the configuration says that it founds one",
+            true => "belongs to a founder, but the member is configured to join a cluster",
+            false => "belongs to a member that joined, but the member is configured as a founder",
         }
     )]
     OtherKind {
-        /// Whether the store is that of a founder.
+        /// Whether the store belongs to a founder.
         founder: bool,
     },
 }
@@ -176,7 +182,7 @@ impl Identity {
         }
     }
 
-    /// Takes up what an earlier opening has written.
+    /// Loads the local record of an earlier boot.
     pub(crate) fn restore(&mut self, record: Bytes) -> Result<(), LocalRecordError> {
         let malformed = |version| LocalRecordError::Malformed { version };
         let record = proto::LocalRecord::decode(record).map_err(|_| malformed(0))?;
@@ -190,8 +196,8 @@ impl Identity {
             return Err(LocalRecordError::OtherBackup { stored: record.backup, configured });
         }
         if record.founder {
-            // What a later release would make of the same set-up may have other bytes, and a backup
-            // need not be there any more.
+            // Use the stored checksums: a later release may encode the same configuration
+            // differently, and the backup may no longer be available.
             (self.bootstrap, self.backup) = (record.bootstrap, record.backup);
         }
         if record.rolled_back {
@@ -203,7 +209,8 @@ impl Identity {
         let replaced = record.replaced.chunks(16).map(|it| it.try_into().map(StoreId::from_bytes));
         self.replaced =
             replaced.collect::<Result<_, _>>().map_err(|_| malformed(record.version))?;
-        // A founder of 0.1.0 did not write it down, and today is not when its cluster began.
+        // Founders of 0.1.0 did not record the time. Mark it as unknown, so that it is not set to
+        // the current time.
         let since_ms = record.member_since_ms;
         self.member_since_ms =
             (since_ms > 0 || (record.founder && record.founded)).then_some(since_ms);
@@ -225,25 +232,26 @@ impl Identity {
         self.backup.is_some()
     }
 
-    /// A tail was cut off the log, and with it maybe an earlier form of the record.
+    /// Records that the log's tail was truncated, possibly with a version of the local record.
     pub(crate) fn set_tail_cut(&mut self) {
         self.set_recovering(true);
         self.opening.before.since = self.own.boot.counter;
     }
 
-    /// With what on the disk this opening starts.
+    /// Records the Raft state with which this boot starts.
     pub(crate) fn set_start(&mut self, term: u64, vote: u64, last_index: u64) {
         let recovering = self.recovering;
         let before = std::mem::take(&mut self.opening.before);
         self.opening = Opening { before, term, vote, last_index, recovering };
     }
 
-    /// Members were removed: nobody hears of their ids again.
+    /// Discards the state of removed members, whose ids are never reused.
     pub(crate) fn forget(&mut self, removed: &BTreeSet<NodeId>) {
         let known = self.pins.len();
         self.pins.retain(|id, _| *id == self.id || !removed.contains(id));
         self.changed |= self.pins.len() != known;
-        // One that was removed itself speaks on: the others may need its word to learn of it.
+        // A removed member keeps sending, because peers may need its messages to learn of the
+        // removal.
         self.durable.retain(|id, _| *id == self.id || !removed.contains(id));
         self.reported.retain(|id, _| !removed.contains(id));
         self.introduced.retain(|id, _| !removed.contains(id));
@@ -256,7 +264,7 @@ impl Identity {
         self.recovering = recovering;
     }
 
-    /// Notes durably that neither the state nor the snapshot here is to be used; 0: that they are.
+    /// Records durably that the local state and snapshot must not be used. 0 clears the mark.
     pub(crate) fn set_diverged_at(&mut self, index: u64) {
         self.changed |= self.diverged_at != index;
         self.diverged_at = index;
@@ -266,11 +274,12 @@ impl Identity {
         self.diverged_at
     }
 
-    /// The record to write, if it has changed since the last call.
+    /// Returns the local record to persist, if it has changed since the last call.
     pub(crate) fn take_record(&mut self) -> Option<Bytes> {
         if !std::mem::take(&mut self.changed) {
             return None;
         }
+        debug_assert!(!(self.founded && self.listens), "listening ends with the bootstrap");
         let mut pins = BytesMut::new();
         for pin in pins_of(&self.pins) {
             put_delimited(&mut pins, &pin.to_record());
@@ -294,7 +303,7 @@ impl Identity {
         Some(record.encode_to_vec().into())
     }
 
-    /// The last record is on the disk.
+    /// Notes that the last record is durable.
     pub(crate) fn persisted(&mut self) {
         if !self.changed {
             self.durable.clone_from(&self.pins);
@@ -302,14 +311,14 @@ impl Identity {
         self.conclude();
     }
 
-    /// Whether nothing may come of a frame before a greeting of that opening of its sender.
+    /// Returns `true` if the sender is a new boot, whose frames are ignored until its `Hello`.
     pub(crate) fn awaits_greeting(&self, from: NodeId, sender: Incarnation) -> bool {
         let known = self.pins.get(&from).filter(|known| known.store == sender.store);
         known.is_some_and(|known| sender.boot.counter > known.boot.counter)
     }
 
-    /// Checks who sent a frame, by its greeting if it is one. `Ok` pins the sender's store or its
-    /// newer opening.
+    /// Verifies the sender of a frame, using `hello` if the frame is one. On success, pins the
+    /// sender's store or its newer boot.
     pub(crate) fn admit(
         &mut self,
         from: NodeId,
@@ -342,11 +351,11 @@ impl Identity {
                 self.judge(from, sender, hello)?;
             }
         } else {
-            // A joiner knows nobody yet, and learns the stores with its first snapshot.
+            // A joining member knows no peers yet, and learns their stores from its first snapshot.
             let joins = membership.members.is_empty();
             let expected = joins || membership.members.contains_key(&from);
-            // Its leader may have joined since its log ends: then a member has told of it, or the
-            // stranger's own log has this very store among the members.
+            // The leader may have joined after the end of this member's log. Accept an unknown peer
+            // if a member has reported it, or if its log lists this store as a member.
             let introduced = self.introduced.get(&from) == Some(&sender.store);
             let knows_us = hello.is_some_and(|it| it.receiver == Some(self.own.store));
             if !expected && !introduced && !knows_us {
@@ -358,10 +367,10 @@ impl Identity {
         Ok(())
     }
 
-    /// Whether a newer opening comes after those that are known, with all that they have promised.
+    /// Checks that a new boot descends from all known boots, and has kept their promises.
     fn judge(&mut self, from: NodeId, sender: Incarnation, hello: &Hello) -> Result<(), Refusal> {
         if hello.opening.recovering {
-            // It knows that it lacks something, and does not vote until it has it again.
+            // The peer knows that it has lost data, and does not vote until it has caught up.
             self.promises.remove(&from);
             return Ok(());
         }
@@ -374,7 +383,7 @@ impl Identity {
         if whole { Ok(()) } else { Err(Refusal::RolledBack) }
     }
 
-    /// A frame of a member says that so much is on its disk.
+    /// Records the durable state that a peer's frame confirms.
     pub(crate) fn promised(&mut self, from: NodeId, told: Promise) {
         let promise = self.promises.entry(from).or_default();
         if told.term > promise.term {
@@ -389,8 +398,8 @@ impl Identity {
         self.promises.get(&of).copied().unwrap_or_default()
     }
 
-    /// Takes a peer's word for what it has pinned: newer openings of others, and its confirmation
-    /// of the founding.
+    /// Processes the pins in a peer's `Hello`: newer boots of other members, and its confirmation
+    /// of the bootstrap.
     pub(crate) fn hello(&mut self, from: NodeId, hello: &Hello) -> Result<(), Refusal> {
         self.greeted.insert(from);
         for pin in hello.pins.iter().filter(|pin| pin.node != self.id) {
@@ -406,8 +415,8 @@ impl Identity {
         self.hear_founder(from, hello)
     }
 
-    /// What it means for this member that a peer has pinned it so: an opening of its store that
-    /// this one does not come after.
+    /// Returns a reason to stop if the peer has pinned a boot of this store from which the current
+    /// boot does not descend.
     pub(crate) fn told(&self, hello: &Hello) -> Option<Ended> {
         let known = hello.pins.iter().find(|pin| pin.node == self.id)?;
         let same = known.incarnation.store == self.own.store;
@@ -415,7 +424,7 @@ impl Identity {
         same.then(|| self.refused(Refusal::RolledBack, Some(*known), promise)).flatten()
     }
 
-    /// What a peer's refusal means for this member.
+    /// Returns a reason to stop if a peer's rejection applies to this boot.
     pub(crate) fn refused(
         &self,
         reason: Refusal,
@@ -431,7 +440,7 @@ impl Identity {
             (Refusal::Wiped, Some(known)) if known.store != store => {
                 Some(Ended::Wiped { id, known: known.store, own: store })
             }
-            // A frame of an earlier opening that came late is refused by the same words.
+            // A delayed frame from an earlier boot causes the same rejection, so verify it.
             (Refusal::RolledBack, Some(known))
                 if known.store == store && !self.opening.recovering =>
             {
@@ -447,41 +456,41 @@ impl Identity {
         }
     }
 
-    /// Whether this opening of a member is pinned on the disk.
+    /// Returns `true` if the given incarnation of a member is durably pinned.
     #[cfg(any(test, feature = "sim"))]
     pub(crate) fn has_pinned(&self, id: NodeId, opening: Incarnation) -> bool {
         self.durable.get(&id) == Some(&opening)
     }
 
-    /// What of the pins is on the disk.
+    /// Returns the durable pins.
     #[cfg(feature = "sim")]
     pub(crate) fn durable(&self) -> impl Iterator<Item = (NodeId, Incarnation)> + '_ {
         self.durable.iter().map(|(id, opening)| (*id, *opening))
     }
 
-    /// Remembers that this store is that of a second cluster, and to be used no more.
+    /// Marks the store as unusable because it belongs to a second cluster.
     pub(crate) fn set_second(&mut self) {
         self.changed |= !self.second;
         self.second = true;
     }
 
-    /// Remembers that this store is to be used no more.
+    /// Marks the store as unusable because it was rolled back.
     pub(crate) fn set_rolled_back(&mut self) {
         self.changed |= !self.rolled_back;
         self.rolled_back = true;
     }
 
-    /// Whether this opening is counted on the disk: it says nothing before.
+    /// Returns `true` once this boot is recorded durably. No message may be sent before that.
     pub(crate) fn speaks(&self) -> bool {
         self.durable.contains_key(&self.id)
     }
 
-    /// Whether this member may campaign, vote and acknowledge.
+    /// Returns `true` if this member may campaign, vote and acknowledge entries.
     pub(crate) fn takes_part(&self) -> bool {
         self.founded || Mutant::FounderHurries.active()
     }
 
-    /// Whether the member's own record is to be written.
+    /// Returns `true` if the local record needs to be written.
     pub(crate) fn has_record(&self) -> bool {
         self.changed
     }
@@ -490,7 +499,7 @@ impl Identity {
         self.recovering
     }
 
-    /// The newest opening of a member that was heard of.
+    /// Returns the latest known incarnation of a member, whether pinned or reported.
     pub(crate) fn known(&self, id: NodeId) -> Option<Incarnation> {
         let pin = self.pins.get(&id)?;
         let is_newer =
@@ -498,7 +507,7 @@ impl Identity {
         self.reported.get(&id).filter(is_newer).or(Some(pin)).copied()
     }
 
-    /// What this member has durably pinned, for its peers.
+    /// Returns a `Hello` with this member's durable pins.
     pub(crate) fn greeting(&self, reply: bool) -> Hello {
         Hello {
             bootstrap: self.bootstrap,
@@ -515,7 +524,7 @@ impl Identity {
         }
     }
 
-    /// Members that have not answered a greeting of this opening.
+    /// Returns the members that have not answered this boot's `Hello`.
     pub(crate) fn ungreeted(&self, membership: &Membership) -> Vec<NodeId> {
         let others = membership.members.keys().copied().filter(|&id| id != self.id);
         others.filter(|id| !self.greeted.contains(id)).collect()
@@ -531,5 +540,6 @@ fn pins_of(pins: &BTreeMap<NodeId, Incarnation>) -> impl Iterator<Item = Pin> {
 }
 
 const RECORD_VERSION: u32 = 1;
-/// Strangers that members have told of; a member whose log lags knows of the rest later.
+/// The maximum number of unknown members that peers can introduce. A lagging member learns of the
+/// rest later.
 const INTRODUCED_MAX: usize = 64;

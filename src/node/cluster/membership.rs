@@ -1,5 +1,5 @@
-//! Who belongs to the cluster, as the replicated log says: voters, learners, their stores, and the
-//! ids that are never used again.
+//! The replicated membership: voters, learners, their stores, and the ids of removed members, which
+//! are never reused.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +25,7 @@ pub(crate) struct Membership {
 }
 
 impl Membership {
-    /// The founders, all voters, their stores not known yet.
+    /// Creates the initial membership, in which all founders are voters with unknown stores.
     pub(crate) fn founding(founders: &BTreeSet<NodeId>) -> Self {
         let members = founders.iter().map(|&id| (id, MemberEntry::new(true, None))).collect();
         Self { members, removed: BTreeSet::new() }
@@ -49,7 +49,7 @@ impl Membership {
         }
     }
 
-    /// Why a change was not possible here.
+    /// Returns the error for a change that is invalid in this membership.
     pub(crate) fn refusal(&self, change: MembershipChange) -> MembershipError {
         match change {
             MembershipChange::AddLearner(id) if self.removed.contains(&id) => {
@@ -74,7 +74,7 @@ impl Membership {
         }
     }
 
-    /// Records a member's store, once: a known store never changes.
+    /// Records a member's store. A store that is already known never changes.
     pub(crate) fn pin(&mut self, id: NodeId, store: StoreId) {
         if let Some(member) = self.members.get_mut(&id) {
             member.store.get_or_insert(store);
@@ -89,7 +89,7 @@ impl Membership {
         self.members.iter().filter(|(_, member)| member.voter).map(|(&id, _)| id).collect()
     }
 
-    /// Where a snapshot with these members stands.
+    /// Returns the metadata of a snapshot with this membership.
     pub(crate) fn meta(&self, index: u64, term: u64) -> SnapshotMeta {
         let ids = |voter: bool| {
             let of_kind = self.members.iter().filter(move |(_, member)| member.voter == voter);
@@ -111,7 +111,7 @@ impl Membership {
         (members.freeze(), removed.into())
     }
 
-    /// Reads what a snapshot says; `None` if it says something that cannot be.
+    /// Decodes the membership of a snapshot. Returns `None` if it is invalid.
     pub(crate) fn decode(mut members: Bytes, removed: &Bytes) -> Option<Self> {
         let mut this = Self::default();
         while members.has_remaining() {

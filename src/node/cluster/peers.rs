@@ -1,4 +1,4 @@
-//! What comes from other members: checked in full, then handed to the part that it is for.
+//! Validation and dispatch of frames from peers.
 
 use std::collections::BTreeSet;
 
@@ -17,69 +17,75 @@ use crate::{
     },
 };
 
-/// Why a frame was not taken. Nothing of it had an effect.
+/// The reason why [`Node::step`] rejected a frame. The frame had no effect.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum StepError {
-    /// The bytes are no frame of this release.
+    /// The bytes are not a valid frame for this release.
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// The frame is not from the member that the transport names, or not for this one.
-    #[error("the frame goes from {from} to {to}; it came from {peer} to {here}")]
+    /// The frame's sender differs from the one that the transport reports, or the frame is
+    /// addressed to another member.
+    #[error(
+        "frame is addressed from member {from} to member {to}, but member {here} received it from \
+         member {peer}"
+    )]
     Address {
-        /// As the frame says.
+        /// The sender named in the frame.
         from: NodeId,
-        /// As the frame says.
+        /// The recipient named in the frame.
         to: NodeId,
-        /// As the transport says.
+        /// The sender reported by the transport.
         peer: NodeId,
-        /// This member.
+        /// The id of this member.
         here: NodeId,
     },
     /// The frame belongs to another cluster.
     #[error("the frame belongs to another cluster")]
     OtherCluster,
-    /// The sender is not who the cluster knows under its id.
-    #[error("node {from} is refused: {why}")]
+    /// The sender failed the identity check for its member id.
+    #[error("rejected member {from}: {why}")]
     Refused {
         /// The sender.
         from: NodeId,
-        /// Why.
+        /// The reason for the rejection.
         why: &'static str,
     },
-    /// The message cannot be, or comes at a wrong time.
-    #[error("a message from node {from} is refused: {why}")]
+    /// The message is invalid, or is not allowed in the current state.
+    #[error("rejected a message from member {from}: {why}")]
     Message {
         /// The sender.
         from: NodeId,
-        /// Why.
+        /// The reason for the rejection.
         why: String,
     },
-    /// The run loop was not kept to.
+    /// The caller violated the contract of the run loop.
     #[error(transparent)]
     Misuse(#[from] Misuse),
-    /// The node has ended.
+    /// The node has stopped.
     #[error("the node has ended: {0}")]
     Ended(Ended),
 }
 
-/// What came of frames that were refused. A peer is answered once a tick, however much it sends.
+/// Bookkeeping for rejected frames. Each peer gets at most one response of each kind per tick.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Refusals {
     pub(in crate::node) frames: u64,
-    /// Who was told since the last tick that it is refused.
+    /// Peers that were sent a rejection since the last tick.
     pub(in crate::node) told: BTreeSet<NodeId>,
-    /// Who was asked for a greeting since the last tick.
+    /// Peers that were asked for a `Hello` since the last tick.
     pub(in crate::node) asked: BTreeSet<NodeId>,
 }
 
 impl Node {
-    /// Takes a frame from another member. A frame that cannot be used is refused and counted; it
-    /// has no effect, and the caller needs to do no more than to log it.
+    /// Processes a frame from another member.
+    ///
+    /// An invalid frame is rejected and counted, and has no other effect. The caller only needs to
+    /// log the error.
     ///
     /// # Errors
     ///
-    /// [`StepError`] says why the frame was not taken.
+    /// Returns a [`StepError`] if the frame was rejected.
     pub fn step(&mut self, from: NodeId, bytes: Bytes) -> Result<(), StepError> {
         self.check_no_write()?;
         if let Some(ended) = &self.ended {
@@ -95,7 +101,7 @@ impl Node {
 
     fn take_frame(&mut self, peer: NodeId, bytes: &Bytes) -> Result<(), StepError> {
         let here = self.config.id;
-        // The sender's limits may be other than this member's.
+        // Use the protocol maximum, because the sender's limits may differ from this member's.
         let frame = Frame::decode(bytes, FRAME_BYTES_MAX)?;
         if frame.cluster != self.config.cluster {
             return Err(StepError::OtherCluster);
@@ -125,11 +131,11 @@ impl Node {
         let hello = match &frame.body {
             Body::Hello(hello) => Some(hello),
             _ if self.identity.awaits_greeting(from, frame.incarnation) => {
-                // It has something to say first, and that was lost or comes later.
+                // The `Hello` of this boot was lost or delayed, so request it.
                 if self.refusals.asked.insert(from) {
                     self.greet(from, true);
                 }
-                let why = "its new opening has not said hello";
+                let why = "it has restarted and has not sent its hello message yet";
                 return Err(StepError::Refused { from, why });
             }
             _ => None,
@@ -144,13 +150,13 @@ impl Node {
         }
         self.heard.note(from, self.clock.tick);
         if newer {
-            // What was sent to its last opening may be lost with it.
+            // Messages sent to its previous boot may have been lost.
             self.consensus.unreachable(from);
             self.integrity.digests.forget(from);
         }
         match frame.body {
             Body::Hello(hello) => self.take_hello(from, &hello),
-            // Before the founding is over this member does not even listen to consensus.
+            // Raft traffic is ignored until the bootstrap has completed.
             _ if !self.identity.takes_part() => Ok(()),
             body if self.is_quarantined() => self.take_in_quarantine(from, body),
             Body::Raft(message) => self.take_message(from, message),
@@ -181,7 +187,7 @@ impl Node {
         Ok(())
     }
 
-    /// Says who this member is, and as whom its log knows the other one.
+    /// Sends a `Hello` with this member's identity and the store that its log records for `to`.
     pub(in crate::node) fn greet(&mut self, to: NodeId, reply: bool) {
         let receiver = self.membership.store(to);
         let release = self.config.release;
@@ -192,9 +198,11 @@ impl Node {
         self.send(to, Body::Hello(hello));
     }
 
-    /// Greets the founders that have not confirmed the founding; later, every member that has not
-    /// heard of this opening, so that an older image of this store is refused by all of them, and
-    /// those that are silent: they may have lost their disks, and found another cluster.
+    /// Sends periodic `Hello` messages.
+    ///
+    /// During the bootstrap, they go to the other founders. Afterwards they go to members that have
+    /// not seen this boot, so that all of them reject an older copy of this store. They also go to
+    /// unresponsive members, which may have lost their disks and could bootstrap another cluster.
     pub(in crate::node) fn tick_greetings(&mut self) {
         let founding = !self.identity.takes_part();
         let every = match founding {
@@ -214,7 +222,7 @@ impl Node {
         }
     }
 
-    /// A peer has found that this store is an older image: it is never used again.
+    /// Stops the node. If the cause is a rollback, marks the store as permanently unusable.
     fn end_rolled_back(&mut self, ended: Ended) {
         if matches!(ended, Ended::RolledBack { .. } | Ended::Forgot { .. }) {
             self.identity.set_rolled_back();
@@ -222,7 +230,8 @@ impl Node {
         self.end(ended);
     }
 
-    /// A stranger speaks, who may have joined behind the back of this member: the others know.
+    /// Requests the pins of all peers after a frame from an unknown sender, which may have joined
+    /// while this member was away.
     fn ask_who_it_is(&mut self) {
         for member in self.others() {
             if self.refusals.asked.insert(member) {
@@ -238,7 +247,7 @@ impl Node {
         }
         let fitting = self.disk.fitting(&message.entries);
         if fitting < message.entries.len() {
-            // The leader sends the others again, and there may be room then.
+            // The leader resends the remaining entries, and there may be space by then.
             message.entries.truncate(fitting);
             if fitting == 0 {
                 return Ok(());
@@ -252,7 +261,7 @@ impl Node {
             self.identity.promised(from, promise);
         }
         match result {
-            // Late, or not for now: ordinary on a network.
+            // Late or premature messages are normal on a network.
             Ok(()) | Err(Rejected::Ignored(_)) => Ok(()),
             Err(error) => {
                 let why = error.to_string();
@@ -261,8 +270,9 @@ impl Node {
         }
     }
 
-    /// Raft takes the members from the leader's word, and this member takes them from the snapshot
-    /// that it staged, now and after each restart: they must be the same.
+    /// Returns an error message if the membership in a snapshot message differs from that in the
+    /// staged snapshot. Raft uses the former, while this member uses the latter, also after a
+    /// restart.
     fn contradiction(&self, message: &RaftMessage) -> Option<String> {
         let meta = message.snapshot.as_ref().filter(|_| message.term >= self.consensus.term())?;
         let incoming = self.transfers.incoming.as_ref().filter(|it| it.durable)?;
@@ -277,9 +287,9 @@ impl Node {
         (!same).then(|| {
             let SnapshotMeta { index, voters, learners, .. } = meta;
             format!(
-                "snapshot {index} names the members {:?} and {:?}, and its leader {voters:?} and \
-                 {learners:?} for the same place; remove this member and add a new id as a learner \
-                 with an empty directory",
+                "snapshot {index} lists the members as voters {:?} and learners {:?}, but the \
+                 leader reports {voters:?} and {learners:?}; this member must rejoin with an empty \
+                 data directory (unless you use `Member`, remove it and add a new id as a learner)",
                 own.voters, own.learners
             )
         })
@@ -295,7 +305,8 @@ impl Node {
             }
             Body::TransferAsk { to, term, number } => {
                 if self.takes_forward(from, term, number) {
-                    // It is told by what follows, or by nothing.
+                    // There is no response. The requester sees the new leader if the transfer
+                    // succeeds.
                     let _ = self.transfer_leader(to);
                 }
             }
@@ -343,7 +354,8 @@ impl Node {
     ) -> StepError {
         if self.refusals.told.insert(from) {
             let known = self.identity.known(from);
-            // What an earlier frame lacks says nothing of the opening that is told.
+            // Send the promise only to a new boot. A delayed frame proves nothing about the boot
+            // that receives the rejection.
             let newer = known.is_some_and(|known| sender.boot.counter > known.boot.counter);
             let known = known.map(|Incarnation { store, boot }| {
                 let store = self.membership.store(from).unwrap_or(store);
@@ -353,25 +365,27 @@ impl Node {
             self.send(from, Body::Refused { reason, known, promise });
         }
         let why = match reason {
-            Refusal::Wiped => "it has another store than the one that is pinned",
-            Refusal::RolledBack => "its store was put back from an older image",
+            Refusal::Wiped => "its store differs from the one recorded for its id",
+            Refusal::RolledBack => "its store was rolled back to an older copy",
             Refusal::Removed => "it was removed from the cluster",
             Refusal::NotAMember => "it is not a member",
-            Refusal::OtherBootstrap => "it was set up with other members, intervals or limits",
+            Refusal::OtherBootstrap => {
+                "it is configured with different members, intervals or limits"
+            }
         };
         StepError::Refused { from, why }
     }
 
-    /// Whether this member leads in that term, and gets this frame for the first time.
+    /// Returns `true` if this member is the leader of `term` and the frame is not a duplicate.
     pub(in crate::node) fn takes_forward(&mut self, from: NodeId, term: u64, number: u64) -> bool {
         let nonce = self.identity.pins.get(&from).map_or(0, |pin| pin.boot.nonce);
         let leads = self.leadership.is_some() && term == self.consensus.term();
         leads && self.following.replays.accept(term, from, nonce, number)
     }
 
-    /// Takes commands for the next entry, if this member leads. They are checked here, because what
-    /// is in the log must be readable for every member. A frame is taken once, in its term alone
-    /// (docs/design/requests.md, "Frames of commands").
+    /// On the leader, queues forwarded commands for the next entry. They are validated here,
+    /// because every member must be able to decode the log. A frame is accepted at most once, and
+    /// only in its term (docs/design/requests.md, "Frames of commands").
     fn take_forward(&mut self, from: NodeId, forward: Forward) -> Result<(), StepError> {
         let (bytes_max, entry_bytes_max) =
             (self.config.limits.pending_bytes_max, self.config.limits.entry_bytes_max);
@@ -386,7 +400,7 @@ impl Node {
         let malformed = |why: String| StepError::Message { from, why };
         let mut batch = Batch(commands.clone());
         let mut keep_alives = Vec::new();
-        // Runs of commands, none longer than an entry unless one command is.
+        // Runs of commands. Each fits in an entry, unless it is a single larger command.
         let mut parts: Vec<Bytes> = Vec::new();
         let mut part = 0..0;
         let mut at = 0;
@@ -400,7 +414,7 @@ impl Node {
                     | Command::AwaitVoters { .. }
                     | Command::CompareStates { .. },
                 ) => {
-                    return Err(malformed("only a leader makes this command".into()));
+                    return Err(malformed("only the leader may create this command".into()));
                 }
                 Ok(Command::KeepAlives(items)) => {
                     keep_alives.extend(items);
@@ -410,7 +424,7 @@ impl Node {
                     parts.push(commands.slice(std::mem::replace(&mut part, at..end)));
                 }
                 Ok(_) => part.end = end,
-                // It would be void: the others that came with it are not.
+                // Skip this command, which would have no effect, but keep the others.
                 Err(CommandError::Field(_)) => {
                     parts.push(commands.slice(std::mem::replace(&mut part, end..end)));
                 }
@@ -421,12 +435,12 @@ impl Node {
         parts.push(commands.slice(part));
         parts.retain(|part| !part.is_empty());
         if parts.iter().any(|part| part.len() > COMMAND_BYTES_MAX) {
-            // In the log it would reach no follower, nor would anything after it.
-            return Err(malformed("a command is too long for a leader's frames".into()));
+            // Such an entry could not be replicated, and would block all later entries.
+            return Err(malformed("a command is too large to be replicated".into()));
         }
         let bytes = parts.iter().map(Bytes::len).sum();
         let has_room = |it: &Leadership| bytes == 0 || it.has_room(bytes, bytes_max);
-        // Past the bound the frame is as good as lost: its origin sends it again.
+        // If the queue is full, drop the frame. Its sender retransmits it.
         if !self.leadership.as_ref().is_some_and(has_room)
             || !self.takes_forward(from, term, number)
         {

@@ -1,10 +1,11 @@
-//! Which release each member runs, and which rules are in force.
+//! Tracking of the release that each member runs, and activation of a release's rules.
 //!
-//! What a release changes in the replicated state begins at one entry of the log, and only once
-//! every member can apply what follows. A cluster begins with the rules of the first release. Its
-//! leader raises them with its first entry, if all founders can; in a cluster that runs already,
-//! once all members have been able to for [`ConfigBuilder::upgrade_delay`](crate::ConfigBuilder),
-//! so that an upgrade can be taken back until then, or when an administrator says so.
+//! A release's changes to the replicated state take effect at one log entry, and only once every
+//! member supports them. A cluster starts with the rules of the first release. If all founders
+//! support newer rules, the leader activates them with its first entry. In a running cluster, it
+//! activates them at an administrator's request, or once all members have supported them for
+//! [`ConfigBuilder::upgrade_delay`](crate::ConfigBuilder). The upgrade can be rolled back until
+//! then.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +15,7 @@ use crate::{
     release::Release,
 };
 
-/// What the members have told of their releases, in this opening of ours.
+/// The releases that peers have announced during this boot.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Releases {
     told: BTreeMap<NodeId, Release>,
@@ -29,14 +30,14 @@ struct Ready {
     since_tick: u64,
 }
 
-/// What an upgrade of the cluster waits for; see [`Status::upgrade`](crate::node::Status::upgrade).
+/// A pending upgrade of the cluster. See [`Status::upgrade`](crate::node::Status::upgrade).
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Upgrade {
-    /// The release whose rules come into force.
+    /// The release whose rules will take effect.
     pub to: Release,
-    /// The members that run an earlier one, or have not said what they run. None: the delay is not
-    /// over.
+    /// The members that run an earlier release or have not announced theirs. If this is empty, the
+    /// upgrade is waiting only for the upgrade delay.
     pub held_back_by: BTreeSet<NodeId>,
 }
 
@@ -45,14 +46,14 @@ impl Releases {
         self.told.insert(member, release);
     }
 
-    /// What a member has told.
+    /// Returns the release that `member` has announced.
     pub(in crate::node) fn of(&self, member: NodeId) -> Option<Release> {
         self.told.get(&member).copied()
     }
 }
 
 impl Node {
-    /// What the cluster's rules can be raised to, and who keeps it from that.
+    /// Returns the pending upgrade to this member's release, if any.
     pub(in crate::node) fn upgrade(&self) -> Option<Upgrade> {
         let to = self.config.release;
         if self.namespace.release() >= to {
@@ -61,7 +62,7 @@ impl Node {
         Some(Upgrade { to, held_back_by: self.members_before(to) })
     }
 
-    /// Returns the release of a member. Until it has sent a greeting, assumes the first release.
+    /// Returns the release of a member. Until it has sent a `Hello`, assumes the first release.
     fn release_of(&self, member: NodeId) -> Release {
         if member == self.config.id {
             return self.config.release;
@@ -89,7 +90,8 @@ impl Node {
         Err(SubmitError::NeedsRelease { needed, held_back_by: self.members_before(needed) })
     }
 
-    /// The release whose rules can be put into force: this member's, if all run it.
+    /// Returns this member's release if its rules can be activated, which requires all members to
+    /// run it.
     pub(in crate::node) fn finishable(&self) -> Result<Release, SubmitError> {
         let needed = self.config.release;
         match self.upgrade() {

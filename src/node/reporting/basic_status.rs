@@ -1,5 +1,5 @@
-//! What the simulator looks at after each turn, cheap, because it does so very often; and the
-//! faults that it has inside of a node.
+//! Hooks for the simulator: a status that is cheap enough to check after every turn, and fault
+//! injection inside a node.
 
 use bytes::Bytes;
 
@@ -10,18 +10,18 @@ use crate::{
     wire::{Body, RaftMessage},
 };
 
-/// Where a node stands.
+/// The Raft state and progress of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct BasicStatus {
     pub(crate) term: u64,
-    /// For whom in this term; 0 for nobody.
+    /// The vote in this term, or 0 if there is none.
     pub(crate) vote: u64,
     pub(crate) leads: bool,
     pub(crate) commit: u64,
     pub(crate) applied: u64,
     pub(crate) last_index: u64,
     pub(crate) zxid: u64,
-    /// Of the openings of stores that it has pinned on its disk; changes with them.
+    /// A checksum of the durably pinned incarnations, for detecting changes.
     pub(crate) pins: u64,
 }
 
@@ -39,44 +39,44 @@ impl Node {
         }
     }
 
-    /// Whether it is a member of a cluster that was founded.
+    /// Returns `true` if this node is a member of a bootstrapped cluster.
     #[cfg(feature = "tcp")]
     pub(crate) fn belongs(&self) -> bool {
         self.identity.takes_part() && self.membership.members.contains_key(&self.config.id)
     }
 
-    /// The openings of stores that it has pinned on its disk, its own among them.
+    /// Returns the durably pinned incarnations, including this member's own.
     pub(crate) fn pins(&self) -> impl Iterator<Item = (NodeId, Incarnation)> + '_ {
         self.identity.durable()
     }
 
-    /// The digest of everything that is replicated, after what was applied.
+    /// Returns the digest of the applied replicated state.
     pub(crate) fn digest(&self) -> u64 {
         self.namespace.digest().value
     }
 
-    /// Term and checksum of an entry, if it is in memory.
+    /// Returns the term and checksum of an entry, if it is in memory.
     pub(crate) fn entry(&self, index: u64) -> Option<(u64, u32)> {
         self.consensus.entry(index)
     }
 
-    /// Whether this member has durably pinned the present opening of that one.
+    /// Returns `true` if this member has durably pinned the current incarnation of `other`.
     pub(crate) fn has_pinned(&self, other: &Self) -> bool {
         self.identity.has_pinned(other.config.id, other.identity.own)
     }
 
-    /// A frame in this member's name that no node sends: a heartbeat of term 0.
+    /// Forges a frame from this member that no correct node sends: a heartbeat of term 0.
     pub(crate) fn forge(&self, to: NodeId, commit: u64) -> Bytes {
         let message = RaftMessage { kind: HEARTBEAT, commit, ..RaftMessage::default() };
         self.frame(to, Body::Raft(message)).bytes
     }
 
-    /// A bit of the state flips.
+    /// Flips a bit of the in-memory state.
     pub(crate) fn rot_memory(&mut self) {
         self.namespace.corrupt_time();
     }
 
-    /// The term of an entry, as far back as the one before the first in memory.
+    /// Returns the term of an entry that is in memory or directly precedes the first such entry.
     pub(crate) fn entry_term(&self, index: u64) -> Option<u64> {
         self.consensus.term_at(index)
     }

@@ -1,4 +1,4 @@
-//! What a node counts of itself, for a driver that publishes it.
+//! Counters that the driver publishes as metrics.
 
 use std::collections::BTreeMap;
 
@@ -9,16 +9,16 @@ use crate::{
 
 #[derive(Debug)]
 pub(crate) struct Counts {
-    /// Terms whose leader this member has heard of.
+    /// The number of terms in which this member has seen a leader.
     pub(crate) elections: u64,
-    /// The last of them.
+    /// The latest such term.
     led_term: u64,
-    /// Requests that were not taken, by reason.
+    /// The number of rejected requests, by reason.
     pub(crate) refused: BTreeMap<&'static str, u64>,
 }
 
 impl Counts {
-    /// Somebody leads in this term.
+    /// Records that `term` has a leader.
     pub(in crate::node) fn led(&mut self, term: u64) {
         if term > self.led_term {
             self.led_term = term;
@@ -34,8 +34,8 @@ impl Counts {
 }
 
 impl Default for Counts {
-    /// All reasons are there from the start: a series that begins with 1 looks as if nothing had
-    /// happened.
+    /// Starts every reason at 0, because rate queries miss the first increment of a series that
+    /// starts at 1.
     fn default() -> Self {
         let refused = REASONS.iter().map(|reason| (*reason, 0)).collect();
         Self { elections: 0, led_term: 0, refused }
@@ -47,22 +47,20 @@ impl Node {
         &self.counts
     }
 
-    /// Up to where the log is committed, as far as this member knows.
+    /// Returns the commit index known to this member.
     pub(crate) fn committed_index(&self) -> u64 {
         self.consensus.commit()
     }
 
-    /// The last entry of its log.
     pub(crate) fn last_index(&self) -> u64 {
         self.consensus.last_index()
     }
 
-    /// The last entry that it has applied.
     pub(crate) fn applied_index(&self) -> u64 {
         self.log.applied
     }
 
-    /// How many entries each other member has not acknowledged to this one, if it leads.
+    /// On the leader, returns the number of entries that each peer has not acknowledged.
     pub(crate) fn lags(&self) -> BTreeMap<NodeId, u64> {
         let last = self.consensus.last_index();
         let matched = |id| self.consensus.progress(id).map_or(last, |it| it.matched);
@@ -70,7 +68,7 @@ impl Node {
     }
 }
 
-/// In a word, why a request was not taken; `None` if it is going to be asked again.
+/// Returns the metric label for a rejection, or `None` if the request will be retried.
 fn reason(error: &SubmitError) -> Option<&'static str> {
     Some(match error {
         SubmitError::Behind { .. } => return None,

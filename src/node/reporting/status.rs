@@ -1,4 +1,4 @@
-//! What a node tells of itself, and how it ends.
+//! The status of a node, and the reasons why it can stop.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,31 +12,31 @@ use crate::{
     release::Release,
 };
 
-/// What a node knows of itself and its cluster.
+/// The state of a member and its cluster, as known to that member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Status {
-    /// This member.
+    /// The id of this member.
     pub id: NodeId,
-    /// This opening of its store.
+    /// The member's store and its current boot.
     pub incarnation: Incarnation,
-    /// What it does.
+    /// The member's Raft role.
     pub role: Role,
-    /// The latest term that it has seen.
+    /// The current Raft term.
     pub term: u64,
     /// The leader, if one is known.
     pub leader: Option<NodeId>,
-    /// The highest index that it knows to be committed.
+    /// The highest log index known to be committed.
     pub commit: u64,
-    /// The highest index that it has applied.
+    /// The highest applied log index.
     pub applied: u64,
-    /// The last index of its log.
+    /// The index of the last log entry.
     pub last_index: u64,
-    /// The term of the entry there.
+    /// The term of the last log entry.
     pub last_term: u64,
-    /// The last transaction that it has applied.
+    /// The zxid of the last applied transaction.
     pub zxid: Zxid,
-    /// Of which history its zxids are.
+    /// The history to which the zxids belong.
     pub lineage: Lineage,
     /// The lineages that this cluster continues through restores and rescues, newest first. At most
     /// 64 are kept. Restores and rescues by releases before 0.3 are not recorded.
@@ -44,114 +44,116 @@ pub struct Status {
     /// The voters according to this member's configuration, which may differ from `members`. See
     /// [`configured_members`](crate::ConfigBuilder::configured_members).
     pub configured: BTreeSet<NodeId>,
-    /// The configured members that are not in the cluster, and have reported to this one that they
-    /// are empty and wait to be added. Only the leader asks them.
+    /// The configured members that are not in the cluster, and have reported that they are empty
+    /// and waiting to be added. Only the leader probes them.
     pub applicants: BTreeSet<NodeId>,
     /// The members as of `applied`.
     pub members: BTreeMap<NodeId, MemberEntry>,
-    /// How it reaches the others, as its transport says; empty where that says nothing.
+    /// The connections to the other members. Empty if the transport does not report them.
     pub peers: BTreeMap<NodeId, Peer>,
-    /// Whether it is one of them: the cluster was founded, and this member has its state.
+    /// Whether this member belongs to a bootstrapped cluster and has its state.
     pub belongs: bool,
-    /// What it waits for before it takes part, if anything.
+    /// The condition that keeps this member from participating, if any.
     pub waiting: Option<Waiting>,
-    /// Members of another cluster with this one's name that reach this member as one of their own.
-    /// They are refused: give one of the clusters another name, or the members their own addresses.
+    /// Members of another cluster with the same name that contact this member as their peer. They
+    /// are rejected. Rename one of the clusters, or give their members distinct addresses.
     pub strangers: BTreeSet<NodeId>,
-    /// Why it has ended, if it has.
+    /// The reason why the node has stopped, if it has.
     pub ended: Option<Ended>,
-    /// What the last comparison of states that did not end well said, if that still matters.
+    /// The result of the last failed state comparison, if it is still relevant.
     pub divergence: Option<Divergence>,
-    /// Frames from peers that were refused.
+    /// The number of rejected frames from peers.
     pub refused_frames: u64,
-    /// Messages of consensus that were not taken, by reason; late ones are ordinary.
+    /// The number of rejected Raft messages, by reason. Late messages are normal.
     pub rejected_messages: BTreeMap<String, u64>,
-    /// Requests that wait for an answer.
+    /// The number of requests in flight.
     pub pending: usize,
-    /// Watches.
+    /// The number of watches on this member.
     pub watches: usize,
-    /// Sessions of the cluster.
+    /// The number of sessions in the cluster.
     pub sessions: usize,
-    /// Nodes of the tree, the root included.
+    /// The number of znodes, including the root.
     pub znodes: usize,
-    /// Nodes of the tree that are owned by sessions and leases.
+    /// The number of znodes owned by sessions and leases.
     pub ephemerals: u64,
-    /// Bytes of the paths and the data of all nodes.
+    /// The total size of the paths and data of all znodes, in bytes.
     pub tree_bytes: u64,
-    /// What the state comes to; members that have applied the same entries have the same one.
+    /// A hash of the replicated state. It is equal on members that have applied the same entries.
     pub digest: u64,
-    /// Of a leader, the other members that keep up: heard within an election timeout, and lacking
-    /// the newest entries at most.
+    /// On the leader, the peers that are in sync: they have responded within an election timeout,
+    /// and lack at most the newest entries.
     pub synced: BTreeSet<NodeId>,
-    /// What the member's disk holds, as the driver has said.
+    /// The disk usage, as reported by the driver.
     pub disk: DiskUse,
-    /// The members whose disks are full, as far as this one has heard; with itself.
+    /// The members whose disks are known to be full, which may include this one.
     pub full_disks: BTreeSet<NodeId>,
-    /// The limits that are in force here: the cluster's, and this member's own.
+    /// The limits in effect: the cluster's replicated limits and this member's local ones.
     pub limits: Limits,
-    /// The release whose rules are in force in the replicated state.
+    /// The release whose rules apply to the replicated state.
     pub release: Release,
-    /// Whether this member runs a later release, and what keeps its rules from coming into force.
+    /// The pending upgrade, if this member runs a later release than `release`.
     pub upgrade: Option<Upgrade>,
 }
 
-/// The way from a member to another one.
+/// The state of the connection to another member.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Peer {
-    /// Where it is, as `host:port`.
+    /// The peer's address, as `host:port`.
     pub address: String,
-    /// Whether it answers there at present, as far as is known.
+    /// Whether the peer is currently known to be reachable at that address.
     pub connected: bool,
 }
 
 impl Peer {
-    /// A peer at an address.
+    /// Creates a `Peer` from its address and connection state.
     pub fn new(address: String, connected: bool) -> Self {
         Self { address, connected }
     }
 }
 
-/// What a member has on its disk.
+/// The disk usage of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
+#[doc(alias("DiskUsage"))]
 pub struct DiskUse {
-    /// Bytes of the log's segments.
+    /// The size of the log segments, in bytes.
     pub log_bytes: u64,
-    /// Bytes of the snapshots.
+    /// The size of the snapshots, in bytes.
     pub snapshot_bytes: u64,
-    /// There is hardly space for more: what makes the state grow is refused.
+    /// Whether the disk is nearly full, so that requests that grow the state are rejected.
     pub is_full: bool,
-    /// What the log can still take on a full disk; `None` if it can grow. While a write is waiting
-    /// for space, this is `Some(0)`.
+    /// The number of bytes that the log can still accept on a full disk, or `None` if it can grow.
+    /// While a write is waiting for space, this is `Some(0)`.
     pub log_room_bytes: Option<u64>,
-    /// What the disk has left for this member, if that is known.
+    /// The free disk space available to this member, in bytes, if known.
     pub free_bytes: Option<u64>,
 }
 
-/// What a member does in the current term.
+/// The Raft role of a member in the current term.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 #[non_exhaustive]
 pub enum Role {
     /// Follows a leader, or waits for one.
     Follower,
-    /// Asks whether it could win an election.
+    /// Runs a pre-vote to find out whether it could win an election.
     PreCandidate,
-    /// Campaigns.
+    /// Requests votes in an election.
     Candidate,
-    /// Leads.
+    /// Leads the cluster.
     Leader,
-    /// Follows without a vote.
+    /// Replicates the log but does not vote. ZooKeeper calls this an observer.
+    #[doc(alias("Observer"))]
     Learner,
 }
 
-/// A member as the replicated log knows it.
+/// A member's entry in the replicated membership.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct MemberEntry {
-    /// Whether it votes; otherwise it is a learner.
+    /// Whether the member is a voter. Otherwise it is a learner.
     pub voter: bool,
-    /// Its store, once it is known.
+    /// The id of the member's store, once it is known.
     pub store: Option<StoreId>,
 }
 
@@ -161,58 +163,63 @@ impl MemberEntry {
     }
 }
 
-/// States that differ where they must not: a memory that went bad, or a bug.
+/// A difference between the states of members that have applied the same entries, caused by faulty
+/// memory or a bug.
 ///
-/// The log is what it was; the state that was made from it is not. What was answered from a bad
-/// state before it was found stays answered.
+/// The log is intact, but the state derived from it is not. Responses that were served from the
+/// diverged state before its detection cannot be retracted.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Divergence {
-    /// The voters' states differ, and no majority has one and the same: nobody is picked, and
-    /// nobody stops. If voters are down, start them. Otherwise stop the members one at a time and
-    /// start them again, so that each makes its state anew from its snapshot and its log; if they
-    /// still differ, restore a backup, and look for broken memory or report a bug.
+    /// The voters' states differ, and no majority agrees on one. No state is chosen, and no member
+    /// stops.
+    ///
+    /// If voters are down, start them. Otherwise restart the members one at a time, so that each
+    /// rebuilds its state from its snapshot and log. If the states still differ, restore a backup,
+    /// and check for faulty memory or report a bug.
     Unresolved {
-        /// The entry after which they were compared.
+        /// The log index at which the states were compared.
         index: u64,
-        /// What each voter's state came to, of those that have told.
+        /// The state digest of each voter that has reported one.
         digests: BTreeMap<NodeId, u64>,
     },
-    /// Most voters have one and the same state, and this member another: it takes over theirs. If
-    /// that goes on for long, start the voters that are down. Check the memory of this machine.
+    /// This member's state differs from that of a majority of the voters, and is being replaced
+    /// with theirs. If this takes long, start the voters that are down. Check the memory of this
+    /// machine.
     Quarantined(Mismatch),
-    /// This member has taken over the state of another one, and takes part again. Check the memory
-    /// of this machine.
+    /// This member has replaced its state with that of another member, and participates again.
+    /// Check the memory of this machine.
     Replaced {
-        /// What had been wrong.
+        /// The mismatch that caused the replacement.
         mismatch: Mismatch,
-        /// The entry after which the state was taken over.
+        /// The log index of the replacement state.
         index: u64,
     },
 }
 
-/// Where a state began to differ from that of most voters.
+/// The point at which a member's state diverged from that of a majority of the voters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Mismatch {
-    /// The entry after which the states were compared.
+    /// The log index at which the states were compared.
     pub index: u64,
-    /// The last transaction after which they were the same, if it is known.
+    /// The last transaction after which the states were equal, if known.
     pub last_good: Option<Zxid>,
-    /// The first transaction after which they are known to have differed: the very first, if it
-    /// follows on `last_good`. `None` while it is looked for, and if the node was restarted since.
+    /// The earliest transaction after which the states are known to differ. If it directly follows
+    /// `last_good`, the divergence began there. `None` while the search is in progress, or if the
+    /// node has restarted since.
     pub first_bad: Option<Zxid>,
 }
 
-/// What is wrong with a disk.
+/// The kind of a disk error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 #[non_exhaustive]
 pub enum DiskFault {
-    /// It refused an operation: what is on it is not known.
+    /// An operation failed, so the contents of the disk are unknown.
     Failed,
-    /// It has no space left.
+    /// The disk has no space left.
     Full,
-    /// What was durable has changed or is gone.
+    /// Previously durable data is corrupt or missing.
     Damaged,
 }
 
@@ -221,132 +228,141 @@ impl DiskFault {
         match self {
             Self::Failed => "the disk failed",
             Self::Full => "the disk is full",
-            Self::Damaged => "what was durable is damaged",
+            Self::Damaged => "stored data is damaged",
         }
     }
 
     fn remedy(self) -> &'static str {
         match self {
-            Self::Failed => "mend it and start the process again on the same data",
-            Self::Full => "free space and start the process again on the same data",
+            Self::Failed => "repair the disk and restart the process on the same data",
+            Self::Full => "free disk space and restart the process on the same data",
             Self::Damaged => {
-                "keep the directory for analysis, and let the member join again with an empty one, \
+                "keep the data directory for analysis; the member must rejoin with an empty one, \
                  under a new id"
             }
         }
     }
 }
 
-/// Why a write did not become durable, or what was durable is so no more.
+/// An error that made a write fail, or that affects previously durable data.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[error("{why}")]
 pub struct DiskError {
-    /// Of what kind.
+    /// The kind of error.
     pub fault: DiskFault,
-    /// What happened, and where.
+    /// A description of the error and its location.
     pub why: String,
 }
 
 impl<T: Into<String>> From<T> for DiskError {
-    /// A failure that says no more than these words.
+    /// Creates a [`DiskFault::Failed`] error with the given description.
     fn from(why: T) -> Self {
         Self { fault: DiskFault::Failed, why: why.into() }
     }
 }
 
-/// Why a node has ended: it votes no more, acknowledges nothing and answers nothing.
+/// The reason why a node has stopped permanently. A stopped node does not vote, acknowledge entries
+/// or serve requests.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
+#[doc(alias("Stopped", "Fatal"))]
 pub enum Ended {
-    /// A write or fsync failed, or what was durable is so no more.
+    /// A write or fsync failed, or previously durable data was lost.
     #[error("{}: {why}; {}", fault.what(), fault.remedy())]
     DiskFailed {
-        /// Of what kind the first error was.
+        /// The kind of the first error.
         fault: DiskFault,
-        /// The first error.
+        /// A description of the first error.
         why: String,
     },
-    /// A token was dropped: what is on the disk is not known.
+    /// A [`Token`](crate::node::Token) was dropped, so the contents of the disk are unknown.
     #[error(
-        "a write's token was dropped, so nobody knows what is on the disk; start the process again"
+        "a write token was dropped, so the contents of the disk are unknown; restart the process"
     )]
     TokenDropped,
-    /// The peers know this member by another store: its data was lost or exchanged.
+    /// Peers have recorded a different store for this member: its data was lost or swapped.
     #[error(
-        "node {id} is known by store {known}, not {own}. If another process runs as node {id}, \
-         too, start this one under an id of its own. Otherwise its data directory was wiped or \
-         exchanged: put the old one back, or remove node {id} and add a new id as a learner"
+        "member {id} has store {own}, but its peers expect store {known}. If another process also \
+         runs as member {id}, give this one its own id. Otherwise the data directory was wiped or \
+         swapped: restore the original one, or rejoin with an empty one (unless you use `Member`, \
+         remove member {id} and add a new id as a learner)"
     )]
     Wiped {
-        /// This member.
+        /// The id of this member.
         id: NodeId,
-        /// The store that the peers have pinned.
+        /// The store that the peers have recorded.
         known: StoreId,
-        /// The store that it has.
+        /// The store that this member has opened.
         own: StoreId,
     },
-    /// The peers have seen an opening of this store that it does not know: it was put back from an
-    /// older image.
+    /// Peers have seen a boot of this store that the store has no record of: it was rolled back to
+    /// an older copy.
     #[error(
-        "store {store} was seen at boot {}, which boot {} does not come after. If another process \
-         runs as node {id} on a copy of this directory, start this one under an id of its own, \
-         with an empty directory. Otherwise the store was rolled back to an older image: remove \
-         node {id} and add a new id as a learner with an empty directory",
+        "peers have seen store {store} at boot {}, which is not a predecessor of the current boot \
+         {}. If another process runs as member {id} on a copy of this data directory, give this \
+         one its own id and an empty directory. Otherwise the store was rolled back to an older \
+         copy, and the member must rejoin with an empty directory (unless you use `Member`, remove \
+         member {id} and add a new id as a learner)",
         known.counter, own.counter
     )]
     RolledBack {
-        /// This member.
+        /// The id of this member.
         id: NodeId,
-        /// Its store.
+        /// The id of its store.
         store: StoreId,
-        /// The newest opening that a peer has seen.
+        /// The latest boot that a peer has seen.
         known: Boot,
-        /// This opening.
+        /// The current boot.
         own: Boot,
     },
-    /// A peer has been told of what this opening has not got: the store was put back from an image
-    /// that was taken since it was last opened.
+    /// The store lacks a term, vote or entry that it has confirmed to a peer: it was rolled back to
+    /// a copy taken after its previous boot.
     #[error(
-        "store {store} has promised a vote or entry {index} of term {term} and opens without it: \
-         it was rolled back to an older image; remove node {id} and add a new id as a learner with \
-         an empty directory"
+        "store {store} has lost a vote or acknowledged entry {index} of term {term}: it was rolled \
+         back to an older copy; the member must rejoin with an empty data directory (unless you \
+         use `Member`, remove member {id} and add a new id as a learner)"
     )]
     Forgot {
-        /// This member.
+        /// The id of this member.
         id: NodeId,
-        /// Its store.
+        /// The id of its store.
         store: StoreId,
-        /// The last term in which it has promised something.
+        /// The latest term that the member has confirmed to the peer.
         term: u64,
-        /// The last entry that it has acknowledged in that term, or 0.
+        /// The index of the last entry that it has acknowledged in that term, or 0.
         index: u64,
     },
-    /// The cluster removed this member; its id is never used again.
-    #[error("node {id} was removed from the cluster; to return, join as a learner under a new id")]
+    /// This member was removed from the cluster. Its id is never reused.
+    #[error(
+        "member {id} was removed from the cluster; it can rejoin only as a learner under a new id"
+    )]
     Removed {
-        /// This member.
+        /// The id of this member.
         id: NodeId,
     },
-    /// A majority was called lost for good, and another cluster has begun with what was left.
-    #[error("another cluster has taken the place of this one, of which a majority was called lost")]
+    /// A majority of the voters was declared permanently lost, and a rescue has started a new
+    /// cluster from the remaining data.
+    #[error(
+        "another cluster has replaced this one after a majority of its voters was declared lost"
+    )]
     Succeeded,
-    /// The member joined with other intervals than those of the cluster.
+    /// This member is configured with different intervals than the cluster that it joined.
     #[error(transparent)]
     OtherParameters(crate::config::OtherParameters),
-    /// The log holds what this release does not know.
+    /// The log contains an entry that this release cannot apply.
     #[error("log entry {index} cannot be applied: {error}{}", start_with(*needs))]
     Command {
-        /// Where it stands.
+        /// The index of the entry.
         index: u64,
-        /// What is wrong with it.
+        /// The reason why it cannot be applied.
         error: CommandError,
         /// The first release that can apply it, if the entry names it.
         needs: Option<Release>,
     },
-    /// The log or what a leader says of it contradicts what was committed here.
+    /// The log or a message from the leader contradicts the committed state of this member.
     #[error("{why}")]
     Consensus {
-        /// What happened, and the remedy.
+        /// A description of the error and its remedy.
         why: String,
     },
 }
@@ -358,7 +374,7 @@ fn start_with(needs: Option<Release>) -> String {
 }
 
 impl Node {
-    /// What the node knows of itself and its cluster.
+    /// Returns the status of this member and its cluster.
     pub fn status(&self) -> Status {
         let waiting = match self.identity.waiting() {
             _ if self.disk_hangs() && self.disk.is_out_of_space() => Some(Waiting::DiskFull),
@@ -424,7 +440,7 @@ impl Node {
         self.conflict().map(Waiting::Conflict).or_else(|| self.waits_after_restore())
     }
 
-    /// The voters that are silent, if there is no leader for want of them.
+    /// Returns the unresponsive voters, if their absence prevents an election.
     fn waits_for_voters(&self) -> Option<Waiting> {
         let patience = u64::from(self.config.election_ticks) * 2;
         let leaderless = self.clock.tick.saturating_sub(self.following.led_tick) >= patience;
@@ -458,7 +474,7 @@ impl Node {
         }
     }
 
-    /// Whether there is no leader to catch up with, and maybe cannot be.
+    /// Returns `true` if there is no leader to catch up with, and possibly none can be elected.
     fn is_stuck(&self) -> bool {
         let mut voters = self.membership.members.iter().filter(|(_, member)| member.voter);
         let alone = voters.all(|(&id, _)| id == self.config.id);
@@ -467,5 +483,6 @@ impl Node {
     }
 }
 
-/// Election timeouts without a leader after which a node without its tail says that it is stuck.
+/// The number of election timeouts without a leader after which a member with a truncated log
+/// reports [`Waiting::CutTail`].
 const LEADERLESS_ELECTIONS: u64 = 10;

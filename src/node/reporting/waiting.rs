@@ -1,46 +1,50 @@
-//! What a member waits for, and for whom, in words for whoever runs it.
+//! Conditions that keep a member from participating, with messages for operators.
 
 use std::fmt;
 
 use crate::{id::NodeId, node::Conflict, request::listed};
 
-/// What a node waits for before it takes part. Its text names who is waited for, and the remedy.
+/// A condition that keeps a member from participating in its cluster.
+///
+/// The `Display` output names the members involved and the remedy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Waiting {
-    /// The member has not found its cluster yet, nor all who are to found it: this text says whom
-    /// it waits for, and the remedy.
+    /// The member has discovered neither its cluster nor all of the founders. The text names the
+    /// missing members and the remedy.
     Cluster(String),
     /// These founders have not yet confirmed every founder's store.
     Founders(Vec<NodeId>),
-    /// This founder was set up with other members, intervals or limits.
+    /// The given founder is configured with different members, intervals or limits.
     OtherBootstrap(NodeId),
-    /// These founders do not list this one among theirs.
+    /// These founders do not list this member as a founder.
     Unlisted(Vec<NodeId>),
-    /// It is to found a cluster alone, and listens first for members of one that lives already: see
-    /// [`found_at_once`](crate::ConfigBuilder::found_at_once).
+    /// This member is the only founder, and listens for members of an existing cluster before it
+    /// bootstraps. See [`found_at_once`](crate::ConfigBuilder::found_at_once).
     Calls,
-    /// It is to found a cluster, and this member of another one takes it for one of its own.
+    /// This founder does not bootstrap, because the given member of an existing cluster treats it
+    /// as a peer.
     LivingCluster(NodeId),
-    /// There is no leader, and without these voters, which are silent, the others are no majority.
+    /// There is no leader, and no quorum without these unresponsive voters.
     Voters(Vec<NodeId>),
-    /// A damaged tail was cut off the log: the node votes once it has caught up with the leader.
+    /// A damaged tail was truncated from the log. The member votes again once it has caught up with
+    /// the leader.
     CatchUp,
-    /// A damaged tail was cut off the log, and there is nobody to catch up with: this is the only
-    /// voter, or there has been no leader for ten election timeouts. Start the members that are
-    /// down. If no leader can be elected then, because too many voters are in this state, see
+    /// A damaged tail was truncated from the log, and there is no leader to catch up with: this is
+    /// the only voter, or there has been no leader for ten election timeouts. Start the members
+    /// that are down. If too many voters are in this state to elect a leader, see
     /// [`accept_cut_tail`](crate::ConfigBuilder::accept_cut_tail).
     CutTail,
-    /// The disk has been at one write for more than an election timeout. The node pauses until that
-    /// is done, and the others may elect another leader.
+    /// A disk write has taken longer than an election timeout. The node pauses until it completes,
+    /// and the other members may elect a new leader.
     Disk,
-    /// A leader must add this node as a learner.
+    /// The leader must add this member as a learner.
     Admission,
-    /// It was added, and this leader sends it the tree.
+    /// This member has been added, and is waiting for a snapshot from the given leader.
     Tree(NodeId),
-    /// Its state differs from that of most voters: it neither votes nor answers before it has taken
-    /// over the state of another member, which needs most voters to be up. See
-    /// [`Status::divergence`](crate::node::Status::divergence).
+    /// This member's state differs from that of most voters. It neither votes nor serves requests
+    /// until it has received the state of another member, which requires a majority of the voters
+    /// to be up. See [`Status::divergence`](crate::node::Status::divergence).
     GoodState,
     /// The cluster was restored from a backup, and accepts no writes or sessions until it has a
     /// majority of the [configured voters](crate::ConfigBuilder::configured_voters).
@@ -57,7 +61,7 @@ pub enum Waiting {
     /// This member is the only voter, and refuses clients because a configured peer has another
     /// history under the same cluster name.
     Conflict(Conflict),
-    /// What another member waits for, in its own words.
+    /// The condition that another member has reported, as text.
     Told(String),
     /// A write to the log is waiting for disk space. The node pauses until space is freed, and the
     /// others may elect another leader.
@@ -70,60 +74,63 @@ impl fmt::Display for Waiting {
             Self::Cluster(why) | Self::Told(why) => f.write_str(why),
             Self::Founders(ids) => write!(
                 f,
-                "waiting for {} to found the cluster: start what is down, and check that all \
-                 founders reach each other and accept each other's secret or certificates",
+                "waiting for {} to bootstrap the cluster: start any founders that are down, and \
+                 check that all founders can reach each other and accept each other's secret or \
+                 certificates",
                 listed(ids)
             ),
             Self::OtherBootstrap(id) => write!(
                 f,
-                "member {id} is set up with other founders, intervals or limits: start all \
-                 founders with the same ones"
+                "member {id} is configured with other founders, intervals or limits: all founders \
+                 must use the same settings"
             ),
             Self::Unlisted(ids) => write!(
                 f,
-                "this member is no founder for {}: start all founders with the same list, or, if \
-                 their cluster runs already, let this member join it, with an empty directory",
+                "this member is not listed as a founder by {}: start all founders with the same \
+                 list or, if their cluster is already running, join it with an empty data \
+                 directory",
                 listed(ids)
             ),
             Self::Calls => f.write_str(
-                "listening for some seconds for a cluster that this member may belong to, before \
-                 it founds one alone",
+                "listening for an existing cluster for a few seconds before bootstrapping a new \
+                 one as its only founder",
             ),
             Self::LivingCluster(id) => write!(
                 f,
-                "member {id} of a cluster that runs already takes this one for a member: nothing \
-                 is founded; let this member join that cluster, with an empty directory"
+                "not bootstrapping, because member {id} of an existing cluster treats this member \
+                 as its peer: join that cluster with an empty data directory"
             ),
             Self::Voters(ids) => write!(
                 f,
-                "no leader can be elected without {}: start what is down, and check that the \
-                 members reach each other and accept each other's secret or certificates",
+                "no leader can be elected without {}: start any members that are down, and check \
+                 that the members can reach each other and accept each other's secret or \
+                 certificates",
                 listed(ids)
             ),
             Self::CatchUp => f.write_str(
-                "a damaged tail was cut off the log: this member votes once it has caught up with \
-                 the leader",
+                "a damaged tail was truncated from the log: this member will vote again once it \
+                 has caught up with the leader",
             ),
             Self::Disk => f.write_str(
-                "the disk has been at one write for more than an election timeout: see what it \
-                 waits for; this member goes on by itself",
+                "a disk write has taken longer than an election timeout: check the disk; this \
+                 member resumes automatically when the write completes",
             ),
             Self::DiskFull => f.write_str(
                 "the disk is full and the log cannot grow: free space; this member pauses until \
                  then, and resumes by itself",
             ),
             Self::CutTail => f.write_str(
-                "a damaged tail was cut off the log, and there is no leader to catch up with: \
-                 start the members that are down, or see `accept_cut_tail`",
+                "a damaged tail was truncated from the log, and there is no leader to catch up \
+                 with: start the members that are down, or see `accept_cut_tail`",
             ),
             Self::Admission => f.write_str(
-                "waiting to be added to the cluster: ask one of its members to add this one as a \
-                 learner, and tell each of them its address",
+                "waiting to be added to the cluster: add this member as a learner, and give its \
+                 address to every existing member",
             ),
             Self::Tree(leader) => write!(
                 f,
-                "waiting for the tree from member {leader}: if that goes on, tell that member this \
-                 one's address, and check that it can be reached there"
+                "waiting for a snapshot from member {leader}: if this persists, check that member \
+                 {leader} has this member's address and can reach it"
             ),
             Self::RestoredVoters { voters, required } => write!(
                 f,

@@ -1,4 +1,4 @@
-//! The node's clock, which only its driver moves.
+//! The node's clock, which only the driver advances.
 
 use std::time::Duration;
 
@@ -6,17 +6,17 @@ use crate::time::{Now, as_micros};
 
 #[derive(Debug)]
 pub(in crate::node) struct Clock {
-    /// As the driver said last. Invariant: `mono` never goes back.
+    /// The time that the driver last reported. Invariant: `mono` never decreases.
     pub(in crate::node) now: Now,
-    /// How many ticks there were: what waits, waits for a number of them.
+    /// The number of ticks so far. Timeouts are measured in ticks.
     pub(in crate::node) tick: u64,
-    /// Where the log ended at the last of them.
+    /// The last log index at the latest tick.
     pub(in crate::node) last_index: u64,
 }
 
 impl Clock {
-    /// Returns the microseconds that have passed, at most one tick interval: ticks that the driver
-    /// missed are not made up for.
+    /// Advances by one tick, and returns the elapsed microseconds. The result is capped at one tick
+    /// interval, because missed ticks are not replayed.
     pub(in crate::node) fn advance(&mut self, now: Now, tick_interval: Duration) -> u64 {
         let passed = now.mono.saturating_sub(self.now.mono);
         self.now = Now { mono: now.mono.max(self.now.mono), wall_ms: now.wall_ms };

@@ -1,7 +1,8 @@
-//! The member's disk: what is written next, which writes are out, and how much there is on it.
+//! The node's view of its disk: the next write, the writes in flight, and the disk usage.
 //!
-//! Writes become durable in the order in which they went out, and a token for each says so. The
-//! member waits for a barrier, for the oldest of too many writes, and for one that takes too long.
+//! Writes become durable in the order in which they were issued, and each is confirmed with a
+//! token. The node is blocked by a barrier, by too many writes in flight, and by a write that takes
+//! too long.
 
 use std::{
     collections::VecDeque,
@@ -24,23 +25,23 @@ use crate::{
 
 #[derive(Debug)]
 pub(in crate::node) struct Disk {
-    /// What the next write carries besides raft's part.
+    /// The contents of the next write, apart from the Raft state.
     pub(in crate::node) next: Write,
-    /// As the driver has said.
+    /// As reported by the driver.
     pub(in crate::node) usage: DiskUse,
-    /// Before that tick no snapshot is staged: there was no room for the last one.
+    /// The earliest tick at which to stage a snapshot, after the last one ran out of space.
     pub(in crate::node) stages_at: u64,
-    /// The member and its opening: only their tokens count.
+    /// The member and boot whose tokens are valid.
     owner: (NodeId, Boot),
-    /// How long a write may take.
+    /// The number of ticks after which a write in flight blocks the node.
     write_ticks_max: u64,
-    /// Invariant: oldest first, and a barrier only at the end.
+    /// The writes in flight. Invariant: oldest first, and only the last one can be a barrier.
     out: VecDeque<WriteOut>,
-    /// Goes out at the next drain: the outputs before it do not wait for it.
+    /// A write held back until the next `Ready`, so that earlier outputs do not wait for it.
     pub(in crate::node) held: Option<(Write, Effects)>,
     last_number: u64,
     token_dropped: Arc<AtomicBool>,
-    /// While the member waits for a write: when that was first seen, and last.
+    /// While the node is blocked, the times at which this was first and last observed.
     stands: Option<(Duration, Duration)>,
 }
 
@@ -48,22 +49,22 @@ pub(in crate::node) struct Disk {
 struct WriteOut {
     number: u64,
     tick: u64,
-    /// Of its entries.
+    /// The size of its entries.
     bytes: usize,
     effects: Effects,
 }
 
-/// What a write means for the node, before and once it is durable.
+/// The effects of a write on the node, while it is in flight and once it is durable.
 #[derive(Debug)]
 pub(in crate::node) struct Effects {
-    /// Nothing is taken until it is durable.
+    /// The node accepts no input until the write is durable.
     pub(in crate::node) barrier: bool,
-    /// It adds to the snapshot that this member writes for itself: nothing waits for that.
+    /// The write extends this member's own snapshot, which does not block the node.
     pub(in crate::node) own_snapshot: bool,
-    /// Consensus waits for it.
+    /// Raft must be notified once the write is durable.
     pub(in crate::node) raft: bool,
     pub(in crate::node) local_record: bool,
-    /// The snapshot that is being received is whole with it.
+    /// The write completes the incoming snapshot.
     pub(in crate::node) staged: bool,
     pub(in crate::node) install: Option<SnapshotMeta>,
 }
@@ -84,20 +85,25 @@ impl Disk {
         }
     }
 
-    /// Notes whether the member waits at this moment: its own time stands still then.
+    /// Records whether the node is blocked at `now`. The node's own clock stops while it is
+    /// blocked.
     pub(in crate::node) fn look(&mut self, now: Duration, tick: u64) {
         let first = self.stands.map_or(now, |(first, _)| first);
         self.stands = self.is_blocked(tick).then_some((first, now));
     }
 
-    /// For how long the member has waited for one write.
+    /// Returns the time for which the node has been blocked by one write.
     pub(in crate::node) fn stands_for(&self) -> Duration {
         self.stands.map_or(Duration::ZERO, |(first, last)| last.saturating_sub(first))
     }
 
-    /// Gives out the write that is held, if there is one, with its token.
+    /// Issues the held write, if any, with its token.
     pub(in crate::node) fn hand_out(&mut self, tick: u64) -> Option<(Write, Token)> {
         let (write, effects) = self.held.take()?;
+        debug_assert!(
+            self.out.back().is_none_or(|last| last.number == self.last_number && last.tick <= tick),
+            "writes in flight are ordered oldest first"
+        );
         self.last_number += 1;
         let number = self.last_number;
         let bytes = write.entries.iter().map(|entry| entry.data.len()).sum();
@@ -106,12 +112,12 @@ impl Disk {
         Some((write, Token::new(node, boot, number, self.token_dropped.clone())))
     }
 
-    /// Takes a token back. Returns what its write means for the node.
+    /// Consumes a token, and returns the effects of its write.
     pub(in crate::node) fn redeem(&mut self, token: Token) -> Result<Effects, Misuse> {
         let ours = (token.node, token.boot) == self.owner;
         let is_its = |out: &WriteOut| ours && out.number == token.number;
         if self.out.iter().skip(1).any(is_its) {
-            // Whether the writes before it are durable is not known: it is dropped.
+            // Earlier writes may not be durable, so the token is dropped, which stops the node.
             return Err(Misuse::ForeignToken);
         }
         let matches = self.out.front().is_some_and(is_its);
@@ -123,12 +129,12 @@ impl Disk {
         oldest.map(|out| out.effects).ok_or(Misuse::ForeignToken)
     }
 
-    /// The disk has failed, or nobody knows what is on it: the writes that are out are void.
+    /// Discards the writes in flight, after a disk failure or a dropped token.
     pub(in crate::node) fn forget_writes(&mut self) {
         self.out.clear();
     }
 
-    /// Whether inputs may be taken now.
+    /// Fails if the node cannot accept input now.
     pub(in crate::node) fn check(&self, tick: u64) -> Result<(), Misuse> {
         if self.is_token_dropped() {
             return Err(Misuse::TokenDropped);
@@ -153,24 +159,26 @@ impl Disk {
         self.usage.log_room_bytes == Some(0)
     }
 
-    /// Whether a leader may propose: past this, commands gather for a larger entry.
+    /// Returns `true` if the leader may propose. Otherwise commands are batched into a larger
+    /// entry.
     pub(in crate::node) fn has_room(&self) -> bool {
         self.out.len() < PROPOSALS_AHEAD
     }
 
-    /// How many bytes of entries the log can take. On a full disk it keeps the rest of its room for
-    /// terms and votes: a write that does not fit would hold up everything.
+    /// Returns the number of entry bytes that the log can accept. On a full disk, the remaining
+    /// space is reserved for terms and votes, because a write that does not fit would block the
+    /// node.
     pub(in crate::node) fn room_for_entries(&self) -> usize {
         let Some(room) = self.usage.log_room_bytes else {
             return usize::MAX;
         };
         let out: usize = self.out.iter().map(|out| out.bytes).sum();
-        // Short entries take a sector each.
+        // Halved, because even a short entry occupies a whole sector.
         let room = room.saturating_sub(KEPT_LOG_BYTES) / 2;
         usize::try_from(room).unwrap_or(usize::MAX).saturating_sub(out)
     }
 
-    /// How many of these entries, from the first one on, the log can take.
+    /// Returns the length of the longest prefix of `entries` that fits in the log.
     pub(in crate::node) fn fitting(&self, entries: &[LogEntry]) -> usize {
         let mut room = Some(self.room_for_entries());
         let fits = |entry: &&LogEntry| {
@@ -180,7 +188,7 @@ impl Disk {
         entries.iter().take_while(fits).count()
     }
 
-    /// Whether a snapshot of about so many bytes may be staged.
+    /// Returns `true` if a snapshot of about `bytes` bytes may be staged.
     pub(in crate::node) fn may_stage(&self, bytes: usize, tick: u64) -> bool {
         tick >= self.stages_at && self.usage.free_bytes.is_none_or(|free| free > bytes as u64)
     }
@@ -193,15 +201,15 @@ impl Disk {
         self.out.iter().any(|out| out.effects.own_snapshot)
     }
 
-    /// For how long the oldest write has been out.
+    /// Returns the number of ticks for which the oldest write has been in flight.
     pub(in crate::node) fn waited(&self, tick: u64) -> u64 {
         self.out.front().map_or(0, |out| tick - out.tick)
     }
 }
 
-/// What stays free in the log on a full disk.
+/// The log space reserved for terms and votes on a full disk.
 const KEPT_LOG_BYTES: u64 = 16 << 10;
-/// Writes that are out at once. A leader holds its commands back long before that.
+/// The maximum number of writes in flight. A leader stops proposing long before it is reached.
 const WRITES_OUT_MAX: usize = 64;
-/// Writes that are out while a leader still proposes.
+/// The number of writes in flight at which a leader stops proposing.
 const PROPOSALS_AHEAD: usize = 2;

@@ -1,4 +1,4 @@
-//! Draining a node: what leaves, what must be durable first, and what its token releases.
+//! Draining a node: outgoing messages, writes, and the handling of their completion.
 
 use std::mem;
 
@@ -19,30 +19,31 @@ use crate::{
     wire::{Body, SnapshotMeta},
 };
 
-/// What the next drain gives out, beside a write.
+/// The contents of the next [`Ready`], apart from its write.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Drain {
     pub(in crate::node) messages: Vec<Message>,
-    /// In apply order; the events of a transaction come before its reply.
+    /// In apply order. The events of a transaction precede its response.
     pub(in crate::node) outputs: Vec<Output>,
     pub(in crate::node) garbage: Garbage,
-    /// Room for the bytes of the next commands.
+    /// A buffer for encoding commands.
     pub(in crate::node) block: BytesMut,
-    /// Whether an input came since the last drain ended: the next tick waits for another one.
+    /// Whether there has been input since the last drain. If so, the next tick requires a drain.
     pub(in crate::node) is_due: bool,
 }
 
 impl Node {
-    /// Takes what the node has to say, or `None` when it is drained.
+    /// Returns the next batch of work, or `None` if the node is drained.
     ///
-    /// Returns `None` while the node [is blocked](Self::is_blocked). A drain is bounded: see
-    /// [`has_more`](Self::has_more).
+    /// Also returns `None` while the node [is blocked](Self::is_blocked). Each drain does a bounded
+    /// amount of work; see [`has_more`](Self::has_more).
     pub fn ready(&mut self) -> Option<Ready> {
         self.ready_ahead(None)
     }
 
-    /// The same for a caller whose writes do not block it. New entries and messages may go to
-    /// `ahead` before committed ones are applied, so that disks and peers work meanwhile.
+    /// Like [`ready`](Self::ready), for a caller that persists asynchronously. New entries and
+    /// messages may be passed to `ahead` before committed entries are applied, so that the disk and
+    /// the peers work in parallel.
     pub(crate) fn ready_ahead(&mut self, ahead: Option<&mut dyn FnMut(Ready)>) -> Option<Ready> {
         if self.disk.is_token_dropped() {
             self.disk.forget_writes();
@@ -72,9 +73,9 @@ impl Node {
         }
         self.collect_write(raft);
         let outputs = mem::take(&mut self.drain.outputs);
-        // What is answered was durable before: it does not wait for the next fsync.
+        // Outputs depend only on durable state, so they need not wait for the next fsync.
         let write = if outputs.is_empty() { self.disk.hand_out(tick) } else { None };
-        // An opening is counted before it speaks.
+        // A boot must be recorded durably before it sends any message.
         let speaks = self.identity.speaks();
         let messages = if speaks { mem::take(&mut self.drain.messages) } else { Vec::new() };
         let garbage = mem::take(&mut self.drain.garbage);
@@ -88,13 +89,13 @@ impl Node {
         Some(Ready { messages, write, outputs, garbage })
     }
 
-    /// Says that the write of `token` is durable, and with it all that came out before. Returns the
-    /// messages that may leave only now.
+    /// Confirms that the write of `token` and all earlier writes are durable. Returns the messages
+    /// that were waiting for it.
     ///
     /// # Errors
     ///
-    /// [`Misuse::ForeignToken`] when the token is not that of the oldest write that is out. If it
-    /// is that of a later one, the node has ended as if it had been dropped.
+    /// Returns [`Misuse::ForeignToken`] if the token does not belong to the oldest write in flight.
+    /// If it belongs to a later write, the node stops as if the token had been dropped.
     pub fn persisted(&mut self, token: Token) -> Result<Vec<Message>, Misuse> {
         let effects = self.disk.redeem(token)?;
         if effects.raft && self.ended.is_none() {
@@ -119,8 +120,10 @@ impl Node {
         Ok(mem::take(&mut self.drain.messages))
     }
 
-    /// Says that the write of `token` failed. The node ends: it votes no more and acknowledges
-    /// nothing, and every pending request is answered `Unknown`. Tokens of later writes are void.
+    /// Reports that the write of `token` failed.
+    ///
+    /// The node stops: it no longer votes or acknowledges entries, and every pending request fails
+    /// with `Unknown`. The tokens of later writes become invalid.
     pub fn failed(&mut self, token: Token, why: impl Into<DiskError>) {
         if self.disk.redeem(token).is_ok() {
             self.disk.forget_writes();
@@ -129,8 +132,8 @@ impl Node {
         self.drain.is_due = true;
     }
 
-    /// Says that the disk failed while no write was out: what was durable is so no more, or work
-    /// for the log met an error. The node ends as after [`failed`](Self::failed).
+    /// Reports a disk error while no write is in flight, such as the loss of durable data or a
+    /// failed maintenance task. The node stops, as after [`failed`](Self::failed).
     pub fn disk_failed(&mut self, why: impl Into<DiskError>) {
         self.disk.held = None;
         self.end_with_disk(why.into());
@@ -141,21 +144,21 @@ impl Node {
         self.end(Ended::DiskFailed { fault, why });
     }
 
-    /// Another cluster has taken the place of that of this member.
+    /// Stops the node because a rescued cluster has replaced its cluster.
     #[cfg(feature = "tcp")]
     pub(crate) fn succeeded(&mut self, id: NodeId) {
-        // It may have been meant for the node before this one.
+        // The call may have been meant for a previous node with another id.
         if id == self.config.id {
             self.end(Ended::Succeeded);
         }
     }
 
-    /// The node ends here: what waits is answered, and nothing leaves any more.
+    /// Stops the node permanently, and fails all pending requests and watches.
     pub(in crate::node) fn end(&mut self, ended: Ended) {
         if self.ended.is_some() {
             return;
         }
-        slog::error!(self.config.logger, "this member has ended"; "why" => %ended);
+        slog::error!(self.config.logger, "this member has stopped"; "why" => %ended);
         let only_refused = matches!(ended, Ended::TokenDropped | Ended::DiskFailed { .. });
         if only_refused {
             self.drain.messages.clear();
@@ -172,7 +175,7 @@ impl Node {
         self.watches.end_all(&mut self.drain.outputs);
     }
 
-    /// Ends the node if consensus has.
+    /// Stops the node if Raft has had a fatal error.
     pub(in crate::node) fn check_consensus(&mut self) {
         if let Some(ended) = self.consensus.ended() {
             let why = ended.to_string();
@@ -180,24 +183,28 @@ impl Node {
         }
     }
 
-    /// Whether inputs are refused, and nothing comes out, until a write is durable.
+    /// Returns `true` if the node accepts no input and produces no output until a write is durable.
     ///
-    /// Entries of the log, and bytes of a snapshot of its own, are written behind the node's back,
-    /// up to a number of writes; it waits for all others (a term, a vote, a snapshot that comes or
-    /// counts, its own record), and for a disk that has taken an election timeout for one: whoever
-    /// has such a disk should not lead.
+    /// A limited number of writes may be in flight without blocking the node, if they contain only
+    /// log entries or bytes of its own snapshot. Any other write blocks it: a term, a vote, a
+    /// received snapshot, the installation of a snapshot, or the local record.
+    ///
+    /// A write that has taken an election timeout also blocks the node, because a member with such
+    /// a slow disk should not be the leader.
     pub fn is_blocked(&self) -> bool {
         self.disk.is_blocked(self.clock.tick)
     }
 
-    /// Whether there is more to be drained though [`ready`](Self::ready) has returned `None`: a
-    /// drain lets watches that lag read on within a bound. Tick if it is time, and drain again at
-    /// once.
+    /// Returns `true` if work remains although [`ready`](Self::ready) has returned `None`.
+    ///
+    /// Each drain advances lagging watches by a bounded amount. Tick if a tick is due, and drain
+    /// again immediately.
     pub fn has_more(&self) -> bool {
         !self.is_out() && !self.is_blocked() && self.watches.wants_catch_up()
     }
 
-    /// Drains consensus once: sends, applies, and returns what raft wants to be durable.
+    /// Processes one Raft batch: queues its messages, applies its committed entries, and returns
+    /// the state to persist.
     fn drain_consensus(&mut self, ahead: Option<&mut dyn FnMut(Ready)>) -> Option<RaftWrite> {
         if self.is_out() || !self.identity.takes_part() {
             return None;
@@ -232,7 +239,7 @@ impl Node {
         batch.write
     }
 
-    /// Whether a write would have nothing but raft's part, and one more does not block the node.
+    /// Returns `true` if the next write would contain only Raft state and would not block the node.
     fn may_go_ahead(&self) -> bool {
         self.identity.speaks()
             && !self.identity.has_record()
@@ -240,7 +247,7 @@ impl Node {
             && self.disk.has_room()
     }
 
-    /// Puts together what must be durable.
+    /// Assembles the next write.
     fn collect_write(&mut self, raft: Option<RaftWrite>) {
         if matches!(self.ended, Some(Ended::TokenDropped | Ended::DiskFailed { .. })) {
             return;

@@ -1,12 +1,12 @@
-//! Which ticks of an idle node need not come on time (docs/design/run-loop.md, "Idle members").
+//! Deferral of the ticks of an idle node (docs/design/run-loop.md, "Idle members").
 
 use crate::{node::Node, time::as_micros};
 
 impl Node {
-    /// How many of the next ticks do nothing that anybody waits for.
+    /// Returns the number of upcoming ticks that can be deferred without delaying any work.
     ///
-    /// Never the first one after a new entry. That entry may have renewed a lease, whose deadline
-    /// has room for only one tick of the time before it.
+    /// The first tick after a new entry is never deferred. That entry may have renewed a lease,
+    /// whose deadline allows for only one tick of clock lag.
     pub(crate) fn idle_ticks(&self) -> u32 {
         let last_index = self.consensus.last_index();
         let is_idle = last_index == self.clock.last_index

@@ -1,4 +1,4 @@
-//! Opening a node over what its log gives back.
+//! Construction of a node from the state that its log has recovered.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -44,54 +44,58 @@ use crate::{
     wire::{HardState, SnapshotMeta},
 };
 
-/// Why a node does not open. The log is untouched.
+/// An error returned by [`Node::open`]. The log has not been modified.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// The member's own record cannot be used.
+    /// The member's local record cannot be used.
     #[error(transparent)]
     Local(#[from] LocalRecordError),
     /// The snapshot cannot be decoded.
     #[error(
-        "snapshot {index} cannot be used: {why}; if its data directory is beyond repair, remove \
-         this member and add a new id as a learner"
+        "snapshot {index} cannot be used: {why}; if the data directory cannot be repaired, the \
+         member must rejoin with an empty one (unless you use `Member`, remove it and add a new id \
+         as a learner)"
     )]
     Snapshot {
-        /// The last entry that it covers.
+        /// The index of the last entry that the snapshot covers.
         index: u64,
-        /// What is wrong with it.
+        /// A description of the problem.
         why: String,
     },
     /// The backup cannot be used.
     #[error("the backup cannot be used: {why}")]
     Backup {
-        /// What is wrong with it.
+        /// A description of the problem.
         why: String,
     },
-    /// The log holds entries or votes but no snapshot that they stand on.
+    /// The log contains entries or votes, but its base snapshot is missing.
     #[error(
-        "the log has entries or votes but no snapshot to stand on; put the lost files back, or \
-             remove this member and add a new id as a learner"
+        "the log has entries or votes but no snapshot; restore the missing files, or rejoin with \
+         an empty data directory (unless you use `Member`, remove this member and add a new id as \
+         a learner)"
     )]
     NoSnapshot,
-    /// The member is set up with other intervals than those of its cluster.
+    /// The member is configured with different intervals than its cluster.
     #[error(transparent)]
     OtherParameters(crate::config::OtherParameters),
-    /// What the log gives back contradicts itself.
+    /// The recovered log is inconsistent.
     #[error("the log cannot be used: {why}")]
     Log {
-        /// What is wrong with it.
+        /// A description of the problem.
         why: String,
     },
 }
 
 impl Node {
-    /// Opens a member over what its log gives back; a new store founds the cluster or joins it, as
-    /// `config` says. Drain the node before its first tick.
+    /// Creates a node from the state that its log has recovered.
+    ///
+    /// With a new store, the node bootstraps or joins a cluster, depending on `config`. Drain the
+    /// node before its first tick.
     ///
     /// # Errors
     ///
-    /// [`OpenError`] says what cannot be used, and what to do.
+    /// Returns an [`OpenError`] if the store or the backup is unusable or does not match `config`.
     pub fn open(mut config: Config, mut restored: Restored) -> Result<Self, OpenError> {
         let own = Incarnation { store: restored.store, boot: restored.boot };
         let (backup, was_used) = (config.backup.take(), restored.local.is_some());
@@ -195,7 +199,7 @@ impl Node {
     }
 }
 
-/// The state that a member begins with: that of its snapshot, or of a cluster that it founds.
+/// Returns a member's initial state, from its snapshot or from the bootstrap of a new cluster.
 fn begin_with(
     config: &Config,
     restored: &Restored,
@@ -221,7 +225,7 @@ fn begin_with(
     else {
         return Ok((namespace, membership, Write::default()));
     };
-    // Nothing binds it yet: it follows its present set-up.
+    // The bootstrap has not completed, so the current configuration replaces the stored one.
     let begins = if identity.is_of_backup() { namespace } else { present.namespace };
     let founders = config.founders.iter().flatten().copied().collect();
     let founding = Founding::new(config, &founders, begins);
@@ -231,7 +235,7 @@ fn begin_with(
 
 /// Hides the bootstrap snapshot that remains after [`Restored::abandon_bootstrap`].
 ///
-/// Every bootstrap snapshot has the same index and term, so Raft would take it for that of the
+/// Every bootstrap snapshot has the same index and term, so Raft would mistake it for that of the
 /// leader. It stays on disk until the leader's snapshot replaces it.
 fn ignore_unused_bootstrap(restored: &mut Restored) {
     let is_bootstrap = restored.snapshot.as_ref().is_some_and(|it| it.index == FOUNDING.index);
@@ -241,8 +245,8 @@ fn ignore_unused_bootstrap(restored: &mut Restored) {
     }
 }
 
-/// The operator has decided: the member votes again without what was cut. It may have voted in the
-/// batch that is gone, so it leaves the terms of that time behind. Returns what is to be durable.
+/// Lets the member vote without its truncated tail, at the operator's request. The lost batch may
+/// have contained a vote, so the term is advanced past it. Returns the hard state to persist.
 fn accept_cut_tail(
     config: &Config,
     identity: &mut Identity,
@@ -250,28 +254,30 @@ fn accept_cut_tail(
 ) -> Option<HardState> {
     slog::warn!(
         config.logger,
-        "a damaged tail was cut off the log, and this member votes all the same, as it is told to: \
-         what it acknowledged last may be lost; take `accept_cut_tail` out again"
+        "a damaged tail was truncated from the log, but this member votes because \
+         `accept_cut_tail` is set: its last acknowledged writes may be lost; unset the option \
+         before the next start"
     );
     identity.set_recovering(false);
-    // Where no term is left consensus refuses the hard state, as it comes from the disk.
+    // If the term saturates, `Consensus::open` rejects the hard state like any invalid stored one.
     let raised = |it: HardState| HardState::new(it.term.saturating_add(TERMS_LEFT), 0, it.commit);
     restored.hard_state = restored.hard_state.map(raised);
     restored.hard_state
 }
 
-/// What a founder begins with, alike on every one.
+/// The initial state of a cluster, which is identical on every founder.
 struct Founding {
     namespace: Namespace,
     membership: Membership,
     /// The bootstrap snapshot.
     write: Write,
-    /// Its checksum.
+    /// The checksum of the bootstrap snapshot.
     crc: u32,
 }
 
 impl Founding {
-    /// Whether a store has begun with the same. The limits of a backup are its own.
+    /// Returns `true` if the stored initial state matches this one. Limits are not compared if they
+    /// come from a backup.
     fn is_stored(
         &self,
         identity: &Identity,
@@ -301,7 +307,7 @@ impl Founding {
     }
 }
 
-/// The state that a cluster begins with which is founded from a backup.
+/// Returns the initial state of a cluster that is restored from `backup`.
 fn read_backup(config: &Config, backup: &Backup) -> Result<Namespace, OpenError> {
     let of_backup = |why: String| OpenError::Backup { why };
     let chunks = backup.chunks.iter().cloned();
@@ -337,9 +343,9 @@ fn options(config: &Config) -> Options {
     }
 }
 
-/// Where the bootstrap snapshot stands: raft wants an index and a term that are not 0.
+/// The position of the bootstrap snapshot. Raft requires a non-zero index and term.
 const FOUNDING: SnapshotId = SnapshotId { index: 1, term: 1 };
-/// Terms that a member leaves behind which may have forgotten a vote.
+/// The number of terms that a member skips if it may have lost a vote.
 const TERMS_LEFT: u64 = 1_000;
-/// Bytes of committed entries that one drain applies.
+/// The maximum size of the committed entries that one drain applies.
 const COMMITTED_BYTES_MAX: usize = 4 << 20;

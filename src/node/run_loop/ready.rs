@@ -1,4 +1,4 @@
-//! What a node hands out: messages, writes with their token, and outputs.
+//! The output of a node: messages, writes with their tokens, responses and watch events.
 
 use std::{
     fmt,
@@ -17,32 +17,36 @@ use crate::{
     wire::{HardState, LogEntry, Pin},
 };
 
-/// One drain of a node. Send, persist, send what [`persisted`] returns, deliver: in this order.
+/// A batch of work returned by a node.
 ///
-/// It has a write or outputs, not both: an answer never waits for the fsync of what comes after it.
+/// Process it in this order: send the messages, persist the write, send the messages that
+/// [`persisted`] returns, and deliver the outputs.
+///
+/// A batch contains a write or outputs, never both, so that a response does not wait for the fsync
+/// of a later write.
 ///
 /// [`persisted`]: crate::node::Node::persisted
 #[derive(Debug, Default)]
 #[non_exhaustive]
 #[must_use = "a drained Ready that is dropped loses its outputs and poisons the node"]
 pub struct Ready {
-    /// May leave at once.
+    /// Messages that may be sent immediately.
     pub messages: Vec<Message>,
-    /// What must be durable before the token is handed back, and that token.
+    /// A write, and the token to return once it is durable.
     pub write: Option<(Write, Token)>,
-    /// Replies and watch events, in apply order.
+    /// Responses and watch events, in apply order.
     pub outputs: Vec<Output>,
-    /// State that is no longer needed and may be dear to drop: drop it on another thread.
+    /// Obsolete state that may be expensive to drop. Drop it on another thread.
     pub garbage: Garbage,
 }
 
-/// Bytes for another member; the transport needs to know no more.
+/// A message for another member. Its contents are opaque to the transport.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Message {
-    /// The receiver.
+    /// The recipient.
     pub to: NodeId,
-    /// The frame.
+    /// The encoded frame.
     pub bytes: Bytes,
 }
 
@@ -58,17 +62,18 @@ impl fmt::Debug for Message {
     }
 }
 
-/// What a node must find again after a crash. Persist the parts in the order of the fields.
+/// State that must survive a crash. Persist the parts in the order of the fields.
 ///
-/// All of it is durable, or (after a crash) a prefix of it; a part that is torn is not there.
+/// After a crash, either all parts or a prefix of them must be durable. A torn part must be treated
+/// as absent.
 #[derive(Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Write {
-    /// Steps of the one snapshot that is being staged, in order.
+    /// Operations on the staged snapshot, in order. At most one snapshot is staged at a time.
     pub snapshot: Vec<SnapshotWrite>,
-    /// Replaces the member's own record; opaque to the log.
+    /// Replaces the member's local record, which is opaque to the log.
     pub local: Option<Bytes>,
-    /// Appended; whatever stands at the first one's index and after it is replaced.
+    /// Entries to append. They replace all existing entries from the first one's index onwards.
     pub entries: Vec<LogEntry>,
     /// Replaces the hard state.
     pub hard_state: Option<HardState>,
@@ -81,16 +86,19 @@ impl Write {
         *self == Self::default()
     }
 
-    /// Whether it does no more to a snapshot than to add bytes to one that nothing refers to yet.
+    /// Returns `true` if, apart from entries and hard state, the write only adds bytes to a
+    /// snapshot that is not in use yet.
     pub(crate) fn only_stages(&self) -> bool {
         let stages =
             |it: &_| matches!(it, SnapshotWrite::Begin { .. } | SnapshotWrite::Chunk { .. });
         self.local.is_none() && self.compact_to.is_none() && self.snapshot.iter().all(stages)
     }
 
-    /// Whether [`append`](Self::append) may add `next`: both are entries that follow each other,
-    /// and maybe a hard state, and they are not too much for one write. Before them there may be
-    /// bytes that are staged.
+    /// Returns `true` if [`append`](Self::append) may merge `next` into this write.
+    ///
+    /// Both writes must consist of entries and an optional hard state, the entries must be
+    /// consecutive, and their total size must fit in one write. This write may also stage snapshot
+    /// bytes.
     pub fn takes(&self, next: &Self) -> bool {
         let plain = |it: &Self| it.only_stages() && !it.entries.is_empty();
         let bytes = |it: &Self| it.entries.iter().map(|entry| entry.data.len()).sum::<usize>();
@@ -105,15 +113,15 @@ impl Write {
             && bytes(self) + bytes(next) <= APPEND_BYTES_MAX
     }
 
-    /// Adds the write that came out next, so that both become durable with one fsync; hand both
-    /// tokens back then, in order. Only for what [`takes`](Self::takes) allows.
+    /// Merges the next write into this one, so that they share an fsync. Afterwards, return both
+    /// tokens in order. Call this only if [`takes`](Self::takes) returns `true`.
     pub fn append(&mut self, next: Self) {
         self.entries.extend(next.entries);
         self.hard_state = next.hard_state.or(self.hard_state);
     }
 }
 
-/// Bytes of the entries that several writes may have together.
+/// The maximum size of the entries in a merged write.
 const APPEND_BYTES_MAX: usize = 16 << 20;
 
 impl fmt::Debug for Write {
@@ -133,38 +141,38 @@ impl fmt::Debug for Write {
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SnapshotWrite {
-    /// Starts a staging area; whatever was staged before is dropped.
+    /// Starts staging a snapshot, and discards any previously staged one.
     Begin {
-        /// The last entry that the snapshot covers.
+        /// The index of the last entry that the snapshot covers.
         index: u64,
-        /// Its term.
+        /// The term of that entry.
         term: u64,
     },
-    /// The next bytes of the snapshot.
+    /// Appends bytes to the staged snapshot.
     Chunk {
-        /// Where they start; always the end of what was staged.
+        /// The offset of the bytes, which always equals the length staged so far.
         offset: u64,
-        /// The bytes.
+        /// The bytes to append.
         bytes: Bytes,
     },
-    /// All bytes are staged; from here on the staged snapshot survives a crash.
+    /// Completes the staged snapshot. From now on, it must survive a crash.
     Finish {
-        /// How many there are.
+        /// The total length, in bytes.
         length: u64,
-        /// CRC32C of all of them.
+        /// The CRC32C of the whole snapshot.
         crc: u32,
     },
     /// Atomically makes the finished snapshot the current one.
     Install {
-        /// The last entry that it covers.
+        /// The index of the last entry that the snapshot covers.
         index: u64,
-        /// Its term.
+        /// The term of that entry.
         term: u64,
-        /// Whether the whole log is dropped: the snapshot came from a leader, and the log goes on
-        /// after it. Otherwise the log stays, until `compact_to` says so.
+        /// Whether to discard the whole log, because the snapshot came from a leader and the log
+        /// continues after it. Otherwise entries are kept until `compact_to` releases them.
         reset_log: bool,
     },
-    /// Drops what was staged.
+    /// Discards the staged snapshot.
     Discard,
 }
 
@@ -182,30 +190,31 @@ impl fmt::Debug for SnapshotWrite {
     }
 }
 
-/// What a log gives back when it is opened.
+/// The state that a log recovers when it is opened.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
+#[doc(alias("Recovered"))]
 pub struct Restored {
-    /// The store's id, drawn when it was made.
+    /// The store's id, generated randomly when the store was created.
     pub store: StoreId,
-    /// This opening, durable before the node speaks.
+    /// The current boot. It must be durable before the node sends any message.
     pub boot: Boot,
     /// The last hard state, or `None` in a new store.
     pub hard_state: Option<HardState>,
-    /// The last of [`Write::local`].
+    /// The last value of [`Write::local`].
     pub local: Option<Bytes>,
     /// The current snapshot, or `None` in a new store.
     pub snapshot: Option<RestoredSnapshot>,
-    /// The entries, without a gap, none of them after a gap; those at or below the snapshot's index
+    /// The consecutive log entries, up to the first gap. Entries at or below the snapshot's index
     /// may be missing.
     pub entries: Vec<LogEntry>,
-    /// Whether a damaged last record was cut off that may have been acknowledged: the node must
-    /// not vote until it has caught up.
+    /// Whether a damaged last record, which may have been acknowledged, was truncated. If so, the
+    /// node must not vote until it has caught up.
     pub tail_cut: bool,
 }
 
 impl Restored {
-    /// A new store that holds nothing.
+    /// Creates the state of a new, empty store.
     pub fn new(store: StoreId, boot: Boot) -> Self {
         Self {
             store,
@@ -232,7 +241,8 @@ impl Restored {
     pub fn abandon_bootstrap(&mut self) {
         let Some(mut record) = self.record().filter(|it| it.founder && !it.founded) else { return };
         let Ok(pins) = Pin::decode_all(record.pins.clone()) else { return };
-        // Peers may know this store's earlier openings, but their stores may have been replaced.
+        // Keep only this store's pin: peers may know its earlier boots, but their stores may have
+        // been replaced.
         let mut own_pin = Vec::new();
         for pin in pins.into_iter().filter(|pin| pin.incarnation.store == self.store) {
             put_delimited(&mut own_pin, &pin.to_record());
@@ -249,12 +259,12 @@ impl Restored {
 
 #[cfg(feature = "tcp")]
 impl Restored {
-    /// Whether a founder's store was opened here, if one was opened at all.
+    /// Returns whether this is a founder's store, or `None` if no node has used it yet.
     pub(crate) fn is_founders(&self) -> Option<bool> {
         self.record().map(|it| it.founder)
     }
 
-    /// Whether the member has something of a cluster: else nothing is lost with the store.
+    /// Returns `true` if the store holds cluster state. Otherwise it can be discarded without loss.
     pub(crate) fn has_state(&self) -> bool {
         match self.record() {
             Some(record) if record.founder => record.founded,
@@ -263,20 +273,21 @@ impl Restored {
     }
 }
 
-/// A snapshot as it was staged.
+/// A snapshot read back from a store.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RestoredSnapshot {
-    /// The last entry that it covers.
+    /// The index of the last entry that the snapshot covers.
     pub index: u64,
-    /// Its term.
+    /// The term of that entry.
     pub term: u64,
-    /// Its bytes, in order, cut anywhere; their checksum was verified.
+    /// The snapshot's bytes, in order, split at arbitrary offsets. Their checksum has been
+    /// verified.
     pub chunks: Vec<Bytes>,
 }
 
 impl RestoredSnapshot {
-    /// A snapshot with these parts.
+    /// Creates a snapshot from its position and chunks.
     pub fn new(index: u64, term: u64, chunks: Vec<Bytes>) -> Self {
         Self { index, term, chunks }
     }
@@ -292,10 +303,10 @@ impl fmt::Debug for RestoredSnapshot {
     }
 }
 
-/// The right to say that a [`Write`] is durable, once.
+/// A single-use handle for confirming that a [`Write`] is durable.
 ///
-/// It cannot be made, copied or kept: a token that is dropped poisons its node, because nobody
-/// knows any more what is on the disk.
+/// Only a node can create a token. It cannot be cloned, and must be returned. Dropping it stops the
+/// node, because the contents of the disk are then unknown.
 #[must_use = "a dropped token poisons the node"]
 pub struct Token {
     pub(crate) node: NodeId,
@@ -329,7 +340,7 @@ impl fmt::Debug for Token {
     }
 }
 
-/// Old state, to be dropped where it delays nobody.
+/// Obsolete state, to be dropped on a thread where that does not delay the run loop.
 #[derive(Default)]
 #[must_use = "dropping it here may take long; hand it to another thread"]
 pub struct Garbage {
@@ -337,12 +348,11 @@ pub struct Garbage {
 }
 
 impl Garbage {
-    /// Whether there is nothing to drop.
+    /// Returns `true` if there is nothing to drop.
     pub fn is_empty(&self) -> bool {
         self.items.is_empty()
     }
 
-    /// Keeps old state for whoever drains the node, if there is any.
     pub(crate) fn add<T: std::any::Any + Send>(&mut self, old: Option<T>) {
         self.items.extend(old.map(|old| Box::new(old) as Box<dyn std::any::Any + Send>));
     }

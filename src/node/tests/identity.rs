@@ -74,7 +74,7 @@ fn rule_1_h4_a_founder_wiped_in_the_middle_of_the_first_election_is_refused() {
         );
         assert_eq!(status.term, 1, "it never votes again");
         let remedy = status.ended.expect("ended").to_string();
-        assert!(remedy.contains("remove node 2"), "{remedy}");
+        assert!(remedy.contains("remove member 2"), "{remedy}");
         // Whoever took part before goes on without it.
         if voted.is_some_and(|(term, _)| term > 1) {
             cluster.kill(wiped);

@@ -188,7 +188,7 @@ fn a_disk_that_lies_is_found_out() {
             .expect("possible");
         let held = cluster.run_for(Duration::from_secs(30));
         let why = cluster.is_dead(cluster.victims()[0]).unwrap_or_default();
-        let told = why.contains("older image") || why.contains("is corrupt");
+        let told = why.contains("older copy") || why.contains("is corrupt");
         found_out += u64::from(held.is_err() || told);
     }
     assert!(found_out >= seeds * 8 / 10, "{found_out}");

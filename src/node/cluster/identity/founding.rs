@@ -1,14 +1,17 @@
-//! How founders come to be members, and what keeps them from it.
+//! The bootstrap protocol between founders.
 //!
-//! Each founder pins every other's store durably, and tells each whether that one has told it the
-//! same. Who has heard both of all is founded, and never changes its mind; until then nothing
-//! binds. So a founder that loses its disk before that gets another try, while the store that it
-//! had never does: it may have been founded with the others as they were. Two clusters that both
-//! got a majority would need a store that took part in both.
+//! Each founder durably pins the stores of all others. It reports its pins to each of them, and
+//! whether that founder has reported the same pins. A founder that has received both from all
+//! others completes the bootstrap, irrevocably. Until then it is not committed to anything.
 //!
-//! The second word is for an id that was started twice. Two founders may take its stores for one
-//! another in opposite order, and what each had said before may come late: without that word both
-//! would be founded, each with another store. With it, each would have changed before the other.
+//! A founder that loses its disk before that point can therefore retry with a new store. Its old
+//! store is never accepted again, because it may have completed the bootstrap with the earlier set
+//! of stores. Two clusters could both gain a quorum only if one store took part in both.
+//!
+//! The confirmation protects against an id that was started twice. Two founders may see its two
+//! stores in opposite order, and their earlier messages may be delayed. Without the confirmation,
+//! both would complete the bootstrap, each with a different store. With it, each would have had to
+//! switch stores before the other, which is impossible.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +24,7 @@ use crate::{
 };
 
 impl Identity {
-    /// A founder with another store than it had: it lost its disk before the cluster was founded.
+    /// Accepts the new store of a founder that lost its disk before the bootstrap completed.
     pub(super) fn replace(
         &mut self,
         from: NodeId,
@@ -36,14 +39,14 @@ impl Identity {
         self.replaced.extend(self.pins.insert(from, sender).map(|known| known.store));
         self.reported.remove(&from);
         self.promises.remove(&from);
-        // What they have told is another set of stores.
+        // Earlier agreements refer to a different set of stores.
         self.agreeing.clear();
         self.confirmed.clear();
         self.changed = true;
         Ok(())
     }
 
-    /// Takes a founder's word for what it has pinned.
+    /// Processes the pins in a founder's `Hello`.
     pub(super) fn hear_founder(&mut self, from: NodeId, hello: &Hello) -> Result<(), Refusal> {
         self.unlisted_by.remove(&from);
         let Some(founders) = self.founders.as_ref() else {
@@ -70,7 +73,7 @@ impl Identity {
         });
         if agrees {
             self.agreeing.insert(from);
-            // Release 0.1 does not say it, and never takes one store for another.
+            // Release 0.1 sends no confirmation, but it never replaces a pinned store.
             if hello.agrees || hello.release == Release::FIRST {
                 self.confirmed.insert(from);
             }
@@ -79,14 +82,14 @@ impl Identity {
         Ok(())
     }
 
-    /// Whether a founder has told of the very stores that this one tells of.
+    /// Returns `true` if `founder` has reported the same stores as this member reports.
     pub(crate) fn agrees(&self, founder: NodeId) -> bool {
         !self.changed && self.agreeing.contains(&founder)
     }
 
-    /// A founder is founded, which it became because every store had pinned every other one: so the
-    /// cluster is that of the stores that it names. Others may have gone since, and will never
-    /// confirm anything.
+    /// Adopts the pins of a founder that has completed the bootstrap. All of those stores have
+    /// pinned each other, so they define the cluster. Waiting for the other founders could block
+    /// forever, because they may have left since.
     fn take_over(&mut self, told: &BTreeMap<NodeId, Incarnation>) {
         for (&id, &told) in told.iter().filter(|it| *it.0 != self.id) {
             let known = self.pins.get(&id).filter(|it| it.store == told.store);
@@ -97,7 +100,7 @@ impl Identity {
         self.found();
     }
 
-    /// Founds if every founder has durably pinned every store.
+    /// Completes the bootstrap if every founder has durably pinned every store.
     pub(super) fn conclude(&mut self) {
         let Some(founders) = self.founders.as_ref().filter(|_| !self.founded && !self.listens)
         else {
@@ -119,18 +122,19 @@ impl Identity {
         self.unlisted_by.clear();
     }
 
-    /// Whether it founds nothing yet, whoever agrees.
+    /// Returns `true` if the bootstrap is suspended, even if all founders agree.
     pub(crate) fn listens(&self) -> bool {
         self.listens
     }
 
-    /// A cluster may live that this member belongs to, or does not: then it may found.
+    /// Suspends or resumes the bootstrap, depending on whether this member may belong to an
+    /// existing cluster.
     pub(crate) fn listen(&mut self, listens: bool) {
         self.listens = listens && !self.founded;
         self.conclude();
     }
 
-    /// A founder was set up anew before the cluster was founded, with what has this checksum.
+    /// Sets the new checksum after a founder was reconfigured before the bootstrap completed.
     pub(crate) fn set_bootstrap(&mut self, bootstrap: u32) {
         self.bootstrap = bootstrap;
         let founders = self.founders.iter().flatten().copied().collect::<BTreeSet<_>>();
@@ -141,36 +145,35 @@ impl Identity {
         self.founders.as_ref().is_some_and(|founders| founders.contains(&id))
     }
 
-    /// Whether this member began its cluster alone.
+    /// Returns `true` if this member bootstrapped its cluster as the only founder.
     pub(crate) fn founded_alone(&self) -> bool {
         self.founded && self.founders.as_ref().is_some_and(|founders| founders.len() == 1)
     }
 
-    /// A member does not know this one.
+    /// Records that the founder `from` does not list this member.
     pub(crate) fn set_unlisted_by(&mut self, from: NodeId) {
         if !self.founded && self.is_founder(from) {
             self.unlisted_by.insert(from);
         }
     }
 
-    /// Since when the store belongs to its cluster; 0 if that is not known.
+    /// Returns the time at which the store joined its cluster, or 0 if it is unknown.
     pub(crate) fn member_since_ms(&self) -> u64 {
         self.member_since_ms.unwrap_or(0)
     }
 
-    /// Remembers since when the store belongs to its cluster, once.
+    /// Records the time at which the store joined its cluster, unless it is already set.
     pub(crate) fn set_member_since_ms(&mut self, wall_ms: u64) {
         if self.member_since_ms.is_none() && wall_ms > 0 {
             (self.member_since_ms, self.changed) = (Some(wall_ms), true);
         }
     }
 
-    /// The store that is pinned for a member.
     pub(crate) fn pinned_store(&self, id: NodeId) -> Option<StoreId> {
         self.pins.get(&id).map(|pin| pin.store)
     }
 
-    /// The founders to greet while founding goes on.
+    /// Returns the other founders while the bootstrap is in progress.
     pub(crate) fn unconfirmed(&self) -> Vec<NodeId> {
         match &self.founders {
             Some(founders) if !self.founded => {
@@ -196,5 +199,5 @@ impl Identity {
     }
 }
 
-/// Stores that are remembered: a founder whose disk is lost again and again ends there.
+/// The maximum number of replaced stores. Beyond it, a founder with a new store is rejected.
 const REPLACED_MAX: usize = 1_024;
