@@ -76,9 +76,9 @@ use crate::{
     namespace::{Namespace, Past, View},
     node::{
         cluster::configured::ConfiguredPeers,
-        cluster::founding::CallsHeard,
+        cluster::founding::ClusterDetector,
         cluster::full_disks::FullDisks,
-        cluster::heard::Heard,
+        cluster::heard::PeerActivity,
         cluster::identity::Identity,
         cluster::membership::Membership,
         cluster::peers::Refusals,
@@ -117,8 +117,8 @@ pub struct Node {
     /// The identity of this member's store, and the pinned stores of its peers.
     identity: Identity,
     refusals: Refusals,
-    heard: Heard,
-    founding: CallsHeard,
+    heard: PeerActivity,
+    founding: ClusterDetector,
     configured: ConfiguredPeers,
     releases: Releases,
     full_disks: FullDisks,
@@ -151,7 +151,7 @@ impl Node {
     ///
     /// Returns [`Misuse`] if the node is blocked or not drained. The tick then has no effect.
     pub fn tick(&mut self, now: Now) -> Result<(), Misuse> {
-        self.disk.look(now.mono, self.clock.tick);
+        self.disk.update_blocked(now.mono, self.clock.tick);
         self.check_no_write()?;
         if self.drain.is_due {
             return Err(Misuse::NotDrained);
@@ -177,7 +177,7 @@ impl Node {
         self.tick_divergence();
         self.tick_transfers();
         self.tick_founding();
-        self.tick_greetings();
+        self.tick_hellos();
         self.tick_configured();
         self.tick_releases();
         self.tick_restore();

@@ -79,7 +79,7 @@ impl Node {
     }
 
     /// Sends the pending change to the leader, if one is known.
-    pub(in crate::node) fn ask_for_change(&mut self) {
+    pub(in crate::node) fn send_pending_change(&mut self) {
         let (Some(leader), term) = (self.following.leader, self.following.term) else {
             return;
         };
@@ -103,7 +103,7 @@ impl Node {
 
     /// Handles a change forwarded by another member. Like a frame of commands, it is accepted at
     /// most once, and only in its term.
-    pub(in crate::node) fn take_change_ask(
+    pub(in crate::node) fn handle_change_request(
         &mut self,
         from: NodeId,
         ask: ChangeAsk,
@@ -127,13 +127,13 @@ impl Node {
     }
 
     /// Handles the leader's rejection of a change that was requested on this member.
-    pub(in crate::node) fn take_change_refusal(
+    pub(in crate::node) fn handle_change_refusal(
         &mut self,
         from: NodeId,
         context: [u8; 16],
         why: Option<ChangeRefusal>,
     ) -> Result<(), StepError> {
-        let read = why.map(|why| of_refusal(why).ok_or(())).transpose();
+        let read = why.map(|why| from_refusal(why).ok_or(())).transpose();
         let Ok(why) = read else {
             let why = "membership change was rejected with an unknown reason code".into();
             return Err(StepError::Message { from, why });
@@ -251,14 +251,14 @@ impl Node {
         }
         self.consensus.check_change(change).map_err(refusal)?;
         if let Some(silent) = self.lost_majority(change).filter(|_| !force) {
-            self.heard.roll_call = None;
+            self.heard.quorum_check_since = None;
             // A new leader may not have heard from every live member yet.
             let has_begun = self.leadership.as_ref().is_some_and(|it| {
                 self.clock.tick - it.since_tick <= u64::from(self.config.election_ticks)
             });
             return Err((!has_begun).then_some(RequestError::NoMajorityLeft { silent }));
         }
-        if !force && !self.has_called_roll(change) {
+        if !force && !self.has_confirmed_quorum(change) {
             return Err(None);
         }
         self.consensus.propose_change(change, context).map_err(refusal)
@@ -294,7 +294,7 @@ fn to_refusal(why: RequestError, names_silent: bool) -> ChangeRefusal {
     ChangeRefusal { reason, node, number, silent: BTreeSet::new() }
 }
 
-fn of_refusal(refusal: ChangeRefusal) -> Option<RequestError> {
+fn from_refusal(refusal: ChangeRefusal) -> Option<RequestError> {
     let ChangeRefusal { reason, node, number, silent } = refusal;
     if reason == NO_MAJORITY_LEFT {
         return Some(RequestError::NoMajorityLeft { silent });
@@ -330,13 +330,13 @@ mod tests {
         let no_majority = RequestError::NoMajorityLeft { silent: BTreeSet::from([id]) };
         let errors = membership.map(RequestError::Membership);
         for error in errors.into_iter().chain([no_majority.clone()]) {
-            assert_eq!(of_refusal(to_refusal(error.clone(), true)), Some(error));
+            assert_eq!(from_refusal(to_refusal(error.clone(), true)), Some(error));
         }
         let last = RequestError::Membership(MembershipError::LastVoter);
-        assert_eq!(of_refusal(to_refusal(no_majority, false)), Some(last), "to release 0.1");
+        assert_eq!(from_refusal(to_refusal(no_majority, false)), Some(last), "to release 0.1");
         let silent = BTreeSet::new();
         let unknown = ChangeRefusal { reason: 12, node: 7, number: 0, silent: silent.clone() };
-        assert_eq!(of_refusal(unknown), None);
-        assert_eq!(of_refusal(ChangeRefusal { reason: 2, node: 0, number: 0, silent }), None);
+        assert_eq!(from_refusal(unknown), None);
+        assert_eq!(from_refusal(ChangeRefusal { reason: 2, node: 0, number: 0, silent }), None);
     }
 }

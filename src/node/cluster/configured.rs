@@ -73,7 +73,7 @@ impl Node {
     }
 
     /// Answers a probe, and records the sender's history if it is a configured member.
-    pub(in crate::node) fn take_probe(&mut self, from: NodeId, probe: PeerProbe) {
+    pub(in crate::node) fn handle_probe(&mut self, from: NodeId, probe: PeerProbe) {
         if !probe.is_response {
             self.send_probe(from, true);
         }

@@ -16,30 +16,30 @@ use crate::{
 
 /// The record of contacts from other clusters with the same name.
 #[derive(Debug)]
-pub(in crate::node) struct CallsHeard {
+pub(in crate::node) struct ClusterDetector {
     /// The number of ticks by which a contact delays the bootstrap.
     ticks: u64,
     /// The earliest tick at which to bootstrap.
     due_tick: u64,
-    caller: Option<Caller>,
+    contact: Option<Contact>,
     /// Members of other clusters that treat this member as their peer.
     pub(in crate::node) strangers: BTreeSet<NodeId>,
 }
 
 /// A process that treats this member as its peer before this member has bootstrapped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Caller {
+enum Contact {
     /// A member of an existing cluster.
     Member(NodeId),
     /// A founder with a different list of founders.
     Founder(NodeId),
 }
 
-impl CallsHeard {
+impl ClusterDetector {
     pub(in crate::node) fn new(config: &Config) -> Self {
-        let ticks = LISTEN.as_nanos().div_ceil(config.tick_interval.as_nanos());
+        let ticks = LISTEN_PERIOD.as_nanos().div_ceil(config.tick_interval.as_nanos());
         let ticks = u64::try_from(ticks).unwrap_or(u64::MAX).max(config.election_ticks.into());
-        Self { ticks, due_tick: ticks, caller: None, strangers: BTreeSet::new() }
+        Self { ticks, due_tick: ticks, contact: None, strangers: BTreeSet::new() }
     }
 }
 
@@ -47,7 +47,7 @@ impl Node {
     /// Allows the bootstrap once the listening period has passed without a contact.
     pub(in crate::node) fn tick_founding(&mut self) {
         if self.identity.listens() && self.clock.tick >= self.founding.due_tick {
-            self.founding.caller = None;
+            self.founding.contact = None;
             self.identity.listen(false);
         }
         if self.identity.takes_part() && self.membership.members.contains_key(&self.config.id) {
@@ -56,17 +56,20 @@ impl Node {
     }
 
     /// Returns the reason for the wait while this member listens for an existing cluster.
-    pub(in crate::node) fn waits_for_call(&self) -> Option<Waiting> {
-        self.identity.listens().then_some(match self.founding.caller {
+    pub(in crate::node) fn waits_for_existing_cluster(&self) -> Option<Waiting> {
+        self.identity.listens().then_some(match self.founding.contact {
             None => Waiting::Calls,
-            Some(Caller::Member(id)) => Waiting::LivingCluster(id),
-            Some(Caller::Founder(id)) => Waiting::OtherBootstrap(id),
+            Some(Contact::Member(id)) => Waiting::LivingCluster(id),
+            Some(Contact::Founder(id)) => Waiting::OtherBootstrap(id),
         })
     }
 
     /// Checks whether a frame comes from another cluster that treats this member as its peer.
     /// Returns `Err` if the frame must not be processed further.
-    pub(in crate::node) fn take_call(&mut self, frame: &Frame) -> Result<(), StepError> {
+    pub(in crate::node) fn check_foreign_cluster(
+        &mut self,
+        frame: &Frame,
+    ) -> Result<(), StepError> {
         let from = frame.from;
         let hello = match &frame.body {
             Body::Hello(hello) => Some(hello),
@@ -76,7 +79,7 @@ impl Node {
         if self.identity.takes_part() {
             let is_member = !self.membership.members.is_empty();
             if let (Some(hello), Some(known)) = (hello.filter(|_| is_member), known) {
-                self.meet_other_cluster(from, hello, known);
+                self.handle_duplicate_cluster(from, hello, known);
             }
             return Ok(());
         }
@@ -94,11 +97,11 @@ impl Node {
             self.end_wiped(known);
         }
         let founds = hello.is_some_and(|it| it.founder && !it.founded);
-        let caller = if founds { Caller::Founder(from) } else { Caller::Member(from) };
-        let is_new = self.founding.caller.replace(caller) != Some(caller);
+        let contact = if founds { Contact::Founder(from) } else { Contact::Member(from) };
+        let is_new = self.founding.contact.replace(contact) != Some(contact);
         self.founding.due_tick = self.clock.tick + self.founding.ticks;
         self.identity.listen(true);
-        if let Some(why) = self.waits_for_call().filter(|_| is_new) {
+        if let Some(why) = self.waits_for_existing_cluster().filter(|_| is_new) {
             slog::warn!(self.config.logger, "bootstrap is delayed";
                 "peer" => from.as_u64(), "why" => %why);
         }
@@ -113,7 +116,7 @@ impl Node {
     ///
     /// This member stops if it bootstrapped its cluster alone, is still the only voter, and the
     /// other cluster is older. Otherwise neither is known to be the wrong one, and both continue.
-    fn meet_other_cluster(&mut self, from: NodeId, hello: &Hello, known: StoreId) {
+    fn handle_duplicate_cluster(&mut self, from: NodeId, hello: &Hello, known: StoreId) {
         let alone = self.identity.founded_alone()
             && self.membership.voters().iter().all(|it| *it == self.config.id);
         let (since, theirs) = (self.identity.member_since_ms(), hello.member_since_ms);
@@ -151,6 +154,6 @@ impl Node {
 }
 
 /// The listening period of a sole founder. Peers redial a missing member at least every 3 s.
-const LISTEN: Duration = Duration::from_secs(5);
+const LISTEN_PERIOD: Duration = Duration::from_secs(5);
 /// The number of election timeouts without a frame after which a member counts as missing.
 const MISSED_ELECTIONS: u64 = 3;

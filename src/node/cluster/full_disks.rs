@@ -30,7 +30,8 @@ impl Node {
     /// Returns the members whose disks are known to be full. Old reports are ignored, because the
     /// member may have freed space since.
     pub(in crate::node) fn full_disks(&self) -> BTreeSet<NodeId> {
-        let (tick, valid) = (self.clock.tick, u64::from(self.config.election_ticks) * VALID);
+        let (tick, valid) =
+            (self.clock.tick, u64::from(self.config.election_ticks) * REPORT_VALID_ELECTIONS);
         let told = self.full_disks.told.iter().filter(|(_, at)| tick - **at <= valid);
         let own = self.disk.usage.is_full.then_some(self.config.id);
         told.map(|(member, _)| *member).chain(own).collect()
@@ -55,7 +56,7 @@ impl Node {
     pub(crate) fn blocked_error(&self) -> crate::node::SubmitError {
         match self.disk.is_out_of_space() {
             true => crate::node::SubmitError::DiskFull,
-            false => crate::node::SubmitError::DiskHangs { waited: self.disk.stands_for() },
+            false => crate::node::SubmitError::DiskHangs { waited: self.disk.blocked_for() },
         }
     }
 
@@ -103,4 +104,4 @@ impl Node {
 }
 
 /// The number of election timeouts for which a report of a full disk is valid.
-const VALID: u64 = 4;
+const REPORT_VALID_ELECTIONS: u64 = 4;

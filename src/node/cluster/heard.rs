@@ -14,13 +14,13 @@ use crate::{
 
 /// The tick of the last accepted frame from each peer.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Heard {
+pub(in crate::node) struct PeerActivity {
     last: BTreeMap<NodeId, u64>,
     /// The tick since which a change of the voters has been waiting for their responses.
-    pub(in crate::node) roll_call: Option<u64>,
+    pub(in crate::node) quorum_check_since: Option<u64>,
 }
 
-impl Heard {
+impl PeerActivity {
     /// Records that a frame from `member` was accepted.
     pub(in crate::node) fn note(&mut self, member: NodeId, tick: u64) {
         self.last.insert(member, tick);
@@ -71,7 +71,7 @@ impl Node {
 
     /// Returns `true` if a quorum of the voters after `change` has responded since the change was
     /// requested. Without this check, a member that has just crashed would count as responsive.
-    pub(in crate::node) fn has_called_roll(&mut self, change: MembershipChange) -> bool {
+    pub(in crate::node) fn has_confirmed_quorum(&mut self, change: MembershipChange) -> bool {
         let (mut after, tick) = (self.membership.clone(), self.clock.tick);
         after.apply(change);
         let voters = after.voters();
@@ -80,12 +80,12 @@ impl Node {
         }
         // A pending change is retried on every tick, so an older check has been abandoned.
         let is_open = |since: &u64| tick - since <= 2 * u64::from(self.config.election_ticks);
-        let since = self.heard.roll_call.filter(is_open).unwrap_or(tick);
+        let since = self.heard.quorum_check_since.filter(is_open).unwrap_or(tick);
         let has_answered = |id: &NodeId| self.heard.last.get(id).is_some_and(|last| *last > since);
         let lives =
             |id: &&NodeId| **id == self.config.id || has_answered(id) && self.keeps_up(**id);
         let is_over = voters.iter().filter(lives).count() * 2 > voters.len();
-        self.heard.roll_call = (!is_over).then_some(since);
+        self.heard.quorum_check_since = (!is_over).then_some(since);
         is_over
     }
 }

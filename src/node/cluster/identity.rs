@@ -308,11 +308,11 @@ impl Identity {
         if !self.changed {
             self.durable.clone_from(&self.pins);
         }
-        self.conclude();
+        self.try_complete_bootstrap();
     }
 
     /// Returns `true` if the sender is a new boot, whose frames are ignored until its `Hello`.
-    pub(crate) fn awaits_greeting(&self, from: NodeId, sender: Incarnation) -> bool {
+    pub(crate) fn requires_hello(&self, from: NodeId, sender: Incarnation) -> bool {
         let known = self.pins.get(&from).filter(|known| known.store == sender.store);
         known.is_some_and(|known| sender.boot.counter > known.boot.counter)
     }
@@ -348,7 +348,7 @@ impl Identity {
                 return Ok(());
             }
             if let Some(hello) = hello.filter(|_| known.store == sender.store) {
-                self.judge(from, sender, hello)?;
+                self.check_new_boot(from, sender, hello)?;
             }
         } else {
             // A joining member knows no peers yet, and learns their stores from its first snapshot.
@@ -368,7 +368,12 @@ impl Identity {
     }
 
     /// Checks that a new boot descends from all known boots, and has kept their promises.
-    fn judge(&mut self, from: NodeId, sender: Incarnation, hello: &Hello) -> Result<(), Refusal> {
+    fn check_new_boot(
+        &mut self,
+        from: NodeId,
+        sender: Incarnation,
+        hello: &Hello,
+    ) -> Result<(), Refusal> {
         if hello.opening.recovering {
             // The peer knows that it has lost data, and does not vote until it has caught up.
             self.promises.remove(&from);
@@ -412,7 +417,7 @@ impl Identity {
                 self.introduced.insert(pin.node, told.store);
             }
         }
-        self.hear_founder(from, hello)
+        self.handle_founder_hello(from, hello)
     }
 
     /// Returns a reason to stop if the peer has pinned a boot of this store from which the current
@@ -481,7 +486,7 @@ impl Identity {
     }
 
     /// Returns `true` once this boot is recorded durably. No message may be sent before that.
-    pub(crate) fn speaks(&self) -> bool {
+    pub(crate) fn may_send(&self) -> bool {
         self.durable.contains_key(&self.id)
     }
 
@@ -525,7 +530,7 @@ impl Identity {
     }
 
     /// Returns the members that have not answered this boot's `Hello`.
-    pub(crate) fn ungreeted(&self, membership: &Membership) -> Vec<NodeId> {
+    pub(crate) fn awaiting_hello(&self, membership: &Membership) -> Vec<NodeId> {
         let others = membership.members.keys().copied().filter(|&id| id != self.id);
         others.filter(|id| !self.greeted.contains(id)).collect()
     }

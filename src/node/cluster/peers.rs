@@ -91,7 +91,7 @@ impl Node {
         if let Some(ended) = &self.ended {
             return Err(StepError::Ended(ended.clone()));
         }
-        let result = self.take_frame(from, &bytes);
+        let result = self.handle_frame(from, &bytes);
         self.drain.is_due = true;
         if result.is_err() {
             self.refusals.frames += 1;
@@ -99,7 +99,7 @@ impl Node {
         result
     }
 
-    fn take_frame(&mut self, peer: NodeId, bytes: &Bytes) -> Result<(), StepError> {
+    fn handle_frame(&mut self, peer: NodeId, bytes: &Bytes) -> Result<(), StepError> {
         let here = self.config.id;
         // Use the protocol maximum, because the sender's limits may differ from this member's.
         let frame = Frame::decode(bytes, FRAME_BYTES_MAX)?;
@@ -112,7 +112,7 @@ impl Node {
         }
         if let Body::PeerProbe(probe) = frame.body {
             // The sender need not be a member, so its store is neither checked nor pinned.
-            self.take_probe(from, probe);
+            self.handle_probe(from, probe);
             return Ok(());
         }
         if let Body::Refused { reason, known, promise } = frame.body {
@@ -127,10 +127,10 @@ impl Node {
             }
             return Ok(());
         }
-        self.take_call(&frame)?;
+        self.check_foreign_cluster(&frame)?;
         let hello = match &frame.body {
             Body::Hello(hello) => Some(hello),
-            _ if self.identity.awaits_greeting(from, frame.incarnation) => {
+            _ if self.identity.requires_hello(from, frame.incarnation) => {
                 // The `Hello` of this boot was lost or delayed, so request it.
                 if self.refusals.asked.insert(from) {
                     self.greet(from, true);
@@ -144,7 +144,7 @@ impl Node {
         let admitted = self.identity.admit(from, frame.incarnation, &self.membership, hello);
         if let Err(reason) = admitted {
             if reason == Refusal::NotAMember && self.consensus.leader().is_none() {
-                self.ask_who_it_is();
+                self.request_pins();
             }
             return Err(self.refuse(from, frame.incarnation, reason));
         }
@@ -155,16 +155,16 @@ impl Node {
             self.integrity.digests.forget(from);
         }
         match frame.body {
-            Body::Hello(hello) => self.take_hello(from, &hello),
+            Body::Hello(hello) => self.handle_hello(from, &hello),
             // Raft traffic is ignored until the bootstrap has completed.
             _ if !self.identity.takes_part() => Ok(()),
             body if self.is_quarantined() => self.take_in_quarantine(from, body),
-            Body::Raft(message) => self.take_message(from, message),
-            body => self.take_body(from, body),
+            Body::Raft(message) => self.handle_raft_message(from, message),
+            body => self.handle_body(from, body),
         }
     }
 
-    fn take_hello(&mut self, from: NodeId, hello: &Hello) -> Result<(), StepError> {
+    fn handle_hello(&mut self, from: NodeId, hello: &Hello) -> Result<(), StepError> {
         if let Some(ended) = self.identity.told(hello) {
             self.end_rolled_back(ended);
             return Ok(());
@@ -203,7 +203,7 @@ impl Node {
     /// During the bootstrap, they go to the other founders. Afterwards they go to members that have
     /// not seen this boot, so that all of them reject an older copy of this store. They also go to
     /// unresponsive members, which may have lost their disks and could bootstrap another cluster.
-    pub(in crate::node) fn tick_greetings(&mut self) {
+    pub(in crate::node) fn tick_hellos(&mut self) {
         let founding = !self.identity.takes_part();
         let every = match founding {
             true => self.config.heartbeat_ticks,
@@ -214,7 +214,7 @@ impl Node {
         }
         let greeted = match founding {
             true => self.identity.unconfirmed(),
-            false => self.identity.ungreeted(&self.membership),
+            false => self.identity.awaiting_hello(&self.membership),
         };
         let missed = if founding { Vec::new() } else { self.missed() };
         for member in greeted.into_iter().chain(missed).collect::<BTreeSet<_>>() {
@@ -232,7 +232,7 @@ impl Node {
 
     /// Requests the pins of all peers after a frame from an unknown sender, which may have joined
     /// while this member was away.
-    fn ask_who_it_is(&mut self) {
+    fn request_pins(&mut self) {
         for member in self.others() {
             if self.refusals.asked.insert(member) {
                 self.greet(member, true);
@@ -240,7 +240,11 @@ impl Node {
         }
     }
 
-    fn take_message(&mut self, from: NodeId, mut message: RaftMessage) -> Result<(), StepError> {
+    fn handle_raft_message(
+        &mut self,
+        from: NodeId,
+        mut message: RaftMessage,
+    ) -> Result<(), StepError> {
         if let Some(why) = self.contradiction(&message) {
             self.end(Ended::Consensus { why });
             return Ok(());
@@ -295,13 +299,13 @@ impl Node {
         })
     }
 
-    fn take_body(&mut self, from: NodeId, body: Body) -> Result<(), StepError> {
+    fn handle_body(&mut self, from: NodeId, body: Body) -> Result<(), StepError> {
         match body {
-            Body::Forward(forward) => return self.take_forward(from, forward),
+            Body::Forward(forward) => return self.handle_forward(from, forward),
             Body::SnapshotChunk(chunk) => return self.take_chunk(from, chunk),
-            Body::ChangeAsk(ask) => return self.take_change_ask(from, ask),
+            Body::ChangeAsk(ask) => return self.handle_change_request(from, ask),
             Body::ChangeRefused { context, why } => {
-                return self.take_change_refusal(from, context, why);
+                return self.handle_change_refusal(from, context, why);
             }
             Body::TransferAsk { to, term, number } => {
                 if self.takes_forward(from, term, number) {
@@ -386,7 +390,7 @@ impl Node {
     /// On the leader, queues forwarded commands for the next entry. They are validated here,
     /// because every member must be able to decode the log. A frame is accepted at most once, and
     /// only in its term (docs/design/requests.md, "Frames of commands").
-    fn take_forward(&mut self, from: NodeId, forward: Forward) -> Result<(), StepError> {
+    fn handle_forward(&mut self, from: NodeId, forward: Forward) -> Result<(), StepError> {
         let (bytes_max, entry_bytes_max) =
             (self.config.limits.pending_bytes_max, self.config.limits.entry_bytes_max);
         let Forward { commands, term, number } = forward;

@@ -386,7 +386,7 @@ impl Node {
             Some(Waiting::CatchUp) if self.is_stuck() => Some(Waiting::CutTail),
             waiting => self
                 .waits_to_join_restored()
-                .or_else(|| self.waits_for_call())
+                .or_else(|| self.waits_for_existing_cluster())
                 .or(waiting)
                 .or_else(|| self.waits_for_voters())
                 .or_else(|| self.waits_to_serve()),
@@ -457,8 +457,8 @@ impl Node {
 
     fn disk_hangs(&self) -> bool {
         let ticks = u64::from(self.config.election_ticks);
-        let stands = self.disk.stands_for() >= self.config.election_timeout();
-        stands || self.disk.waited(self.clock.tick) >= ticks
+        let is_stalled = self.disk.blocked_for() >= self.config.election_timeout();
+        is_stalled || self.disk.waited(self.clock.tick) >= ticks
     }
 
     pub(in crate::node) fn role(&self) -> Role {

@@ -36,17 +36,17 @@ pub(in crate::node) struct Disk {
     /// The number of ticks after which a write in flight blocks the node.
     write_ticks_max: u64,
     /// The writes in flight. Invariant: oldest first, and only the last one can be a barrier.
-    out: VecDeque<WriteOut>,
+    out: VecDeque<InFlightWrite>,
     /// A write held back until the next `Ready`, so that earlier outputs do not wait for it.
     pub(in crate::node) held: Option<(Write, Effects)>,
     last_number: u64,
     token_dropped: Arc<AtomicBool>,
     /// While the node is blocked, the times at which this was first and last observed.
-    stands: Option<(Duration, Duration)>,
+    blocked: Option<(Duration, Duration)>,
 }
 
 #[derive(Debug)]
-struct WriteOut {
+struct InFlightWrite {
     number: u64,
     tick: u64,
     /// The size of its entries.
@@ -81,20 +81,20 @@ impl Disk {
             held: None,
             last_number: 0,
             token_dropped: Arc::new(AtomicBool::new(false)),
-            stands: None,
+            blocked: None,
         }
     }
 
     /// Records whether the node is blocked at `now`. The node's own clock stops while it is
     /// blocked.
-    pub(in crate::node) fn look(&mut self, now: Duration, tick: u64) {
-        let first = self.stands.map_or(now, |(first, _)| first);
-        self.stands = self.is_blocked(tick).then_some((first, now));
+    pub(in crate::node) fn update_blocked(&mut self, now: Duration, tick: u64) {
+        let first = self.blocked.map_or(now, |(first, _)| first);
+        self.blocked = self.is_blocked(tick).then_some((first, now));
     }
 
     /// Returns the time for which the node has been blocked by one write.
-    pub(in crate::node) fn stands_for(&self) -> Duration {
-        self.stands.map_or(Duration::ZERO, |(first, last)| last.saturating_sub(first))
+    pub(in crate::node) fn blocked_for(&self) -> Duration {
+        self.blocked.map_or(Duration::ZERO, |(first, last)| last.saturating_sub(first))
     }
 
     /// Issues the held write, if any, with its token.
@@ -107,7 +107,7 @@ impl Disk {
         self.last_number += 1;
         let number = self.last_number;
         let bytes = write.entries.iter().map(|entry| entry.data.len()).sum();
-        self.out.push_back(WriteOut { number, tick, bytes, effects });
+        self.out.push_back(InFlightWrite { number, tick, bytes, effects });
         let (node, boot) = self.owner;
         Some((write, Token::new(node, boot, number, self.token_dropped.clone())))
     }
@@ -115,7 +115,7 @@ impl Disk {
     /// Consumes a token, and returns the effects of its write.
     pub(in crate::node) fn redeem(&mut self, token: Token) -> Result<Effects, Misuse> {
         let ours = (token.node, token.boot) == self.owner;
-        let is_its = |out: &WriteOut| ours && out.number == token.number;
+        let is_its = |out: &InFlightWrite| ours && out.number == token.number;
         if self.out.iter().skip(1).any(is_its) {
             // Earlier writes may not be durable, so the token is dropped, which stops the node.
             return Err(Misuse::ForeignToken);
@@ -125,7 +125,7 @@ impl Disk {
             token.spend();
         }
         let oldest = if matches { self.out.pop_front() } else { None };
-        self.stands = None;
+        self.blocked = None;
         oldest.map(|out| out.effects).ok_or(Misuse::ForeignToken)
     }
 
@@ -151,7 +151,9 @@ impl Disk {
 
     pub(in crate::node) fn is_blocked(&self, tick: u64) -> bool {
         let barrier = self.out.back().is_some_and(|out| out.effects.barrier);
-        barrier || self.out.len() >= WRITES_OUT_MAX || self.waited(tick) >= self.write_ticks_max
+        barrier
+            || self.out.len() >= WRITES_IN_FLIGHT_MAX
+            || self.waited(tick) >= self.write_ticks_max
     }
 
     /// Returns `true` if the disk is full and the log has no room left, so that writes wait.
@@ -174,7 +176,7 @@ impl Disk {
         };
         let out: usize = self.out.iter().map(|out| out.bytes).sum();
         // Halved, because even a short entry occupies a whole sector.
-        let room = room.saturating_sub(KEPT_LOG_BYTES) / 2;
+        let room = room.saturating_sub(RESERVED_LOG_BYTES) / 2;
         usize::try_from(room).unwrap_or(usize::MAX).saturating_sub(out)
     }
 
@@ -208,8 +210,8 @@ impl Disk {
 }
 
 /// The log space reserved for terms and votes on a full disk.
-const KEPT_LOG_BYTES: u64 = 16 << 10;
+const RESERVED_LOG_BYTES: u64 = 16 << 10;
 /// The maximum number of writes in flight. A leader stops proposing long before it is reached.
-const WRITES_OUT_MAX: usize = 64;
+const WRITES_IN_FLIGHT_MAX: usize = 64;
 /// The number of writes in flight at which a leader stops proposing.
 const PROPOSALS_AHEAD: usize = 2;

@@ -60,7 +60,7 @@ impl Node {
             self.answer_from_snapshot();
             self.follow_leader();
             self.ask_to_compare();
-            self.ask_for_change();
+            self.send_pending_change();
             self.lead();
             self.follow();
         }
@@ -76,8 +76,8 @@ impl Node {
         // Outputs depend only on durable state, so they need not wait for the next fsync.
         let write = if outputs.is_empty() { self.disk.hand_out(tick) } else { None };
         // A boot must be recorded durably before it sends any message.
-        let speaks = self.identity.speaks();
-        let messages = if speaks { mem::take(&mut self.drain.messages) } else { Vec::new() };
+        let may_send = self.identity.may_send();
+        let messages = if may_send { mem::take(&mut self.drain.messages) } else { Vec::new() };
         let garbage = mem::take(&mut self.drain.garbage);
         let quiet =
             messages.is_empty() && write.is_none() && outputs.is_empty() && garbage.is_empty();
@@ -241,7 +241,7 @@ impl Node {
 
     /// Returns `true` if the next write would contain only Raft state and would not block the node.
     fn may_go_ahead(&self) -> bool {
-        self.identity.speaks()
+        self.identity.may_send()
             && !self.identity.has_record()
             && self.disk.next.is_empty()
             && self.disk.has_room()

@@ -16,9 +16,9 @@ use crate::{
         Node,
         cluster::{
             configured::ConfiguredPeers,
-            founding::CallsHeard,
+            founding::ClusterDetector,
             full_disks::FullDisks,
-            heard::Heard,
+            heard::PeerActivity,
             identity::{Identity, LocalRecordError},
             membership::Membership,
             peers::Refusals,
@@ -128,7 +128,7 @@ impl Node {
             return Err(OpenError::NoSnapshot);
         }
         let (namespace, membership, next_write) =
-            begin_with(&config, &restored, founding, &mut identity)?;
+            initial_state(&config, &restored, founding, &mut identity)?;
         let hard_state = raised.flatten().or(next_write.hard_state);
         let next_write = Write { hard_state, ..next_write };
         identity.forget(&membership.removed);
@@ -173,8 +173,8 @@ impl Node {
             disk: Disk::new(owner, config.election_ticks, next_write),
             drain: Drain { is_due: true, ..Drain::default() },
             refusals: Refusals::default(),
-            heard: Heard::default(),
-            founding: CallsHeard::new(&config),
+            heard: PeerActivity::default(),
+            founding: ClusterDetector::new(&config),
             configured: ConfiguredPeers::default(),
             releases: Releases::default(),
             full_disks: FullDisks::default(),
@@ -200,7 +200,7 @@ impl Node {
 }
 
 /// Returns a member's initial state, from its snapshot or from the bootstrap of a new cluster.
-fn begin_with(
+fn initial_state(
     config: &Config,
     restored: &Restored,
     founding: Option<Founding>,
@@ -260,7 +260,8 @@ fn accept_cut_tail(
     );
     identity.set_recovering(false);
     // If the term saturates, `Consensus::open` rejects the hard state like any invalid stored one.
-    let raised = |it: HardState| HardState::new(it.term.saturating_add(TERMS_LEFT), 0, it.commit);
+    let raised =
+        |it: HardState| HardState::new(it.term.saturating_add(TERMS_SKIPPED), 0, it.commit);
     restored.hard_state = restored.hard_state.map(raised);
     restored.hard_state
 }
@@ -346,6 +347,6 @@ fn options(config: &Config) -> Options {
 /// The position of the bootstrap snapshot. Raft requires a non-zero index and term.
 const FOUNDING: SnapshotId = SnapshotId { index: 1, term: 1 };
 /// The number of terms that a member skips if it may have lost a vote.
-const TERMS_LEFT: u64 = 1_000;
+const TERMS_SKIPPED: u64 = 1_000;
 /// The maximum size of the committed entries that one drain applies.
 const COMMITTED_BYTES_MAX: usize = 4 << 20;

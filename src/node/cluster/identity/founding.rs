@@ -47,7 +47,11 @@ impl Identity {
     }
 
     /// Processes the pins in a founder's `Hello`.
-    pub(super) fn hear_founder(&mut self, from: NodeId, hello: &Hello) -> Result<(), Refusal> {
+    pub(super) fn handle_founder_hello(
+        &mut self,
+        from: NodeId,
+        hello: &Hello,
+    ) -> Result<(), Refusal> {
         self.unlisted_by.remove(&from);
         let Some(founders) = self.founders.as_ref() else {
             return Ok(());
@@ -64,7 +68,7 @@ impl Identity {
             hello.pins.iter().map(|pin| (pin.node, pin.incarnation)).collect();
         let store = |pins: &BTreeMap<NodeId, Incarnation>, id| pins.get(id).map(|pin| pin.store);
         if hello.founded && store(&told, &self.id) == Some(self.own.store) {
-            self.take_over(&told);
+            self.adopt_pins(&told);
             return Ok(());
         }
         let agrees = founders.iter().all(|id| {
@@ -78,7 +82,7 @@ impl Identity {
                 self.confirmed.insert(from);
             }
         }
-        self.conclude();
+        self.try_complete_bootstrap();
         Ok(())
     }
 
@@ -90,7 +94,7 @@ impl Identity {
     /// Adopts the pins of a founder that has completed the bootstrap. All of those stores have
     /// pinned each other, so they define the cluster. Waiting for the other founders could block
     /// forever, because they may have left since.
-    fn take_over(&mut self, told: &BTreeMap<NodeId, Incarnation>) {
+    fn adopt_pins(&mut self, told: &BTreeMap<NodeId, Incarnation>) {
         for (&id, &told) in told.iter().filter(|it| *it.0 != self.id) {
             let known = self.pins.get(&id).filter(|it| it.store == told.store);
             if known.is_none_or(|known| is_newer_or_same(*known, told)) {
@@ -101,7 +105,7 @@ impl Identity {
     }
 
     /// Completes the bootstrap if every founder has durably pinned every store.
-    pub(super) fn conclude(&mut self) {
+    pub(super) fn try_complete_bootstrap(&mut self) {
         let Some(founders) = self.founders.as_ref().filter(|_| !self.founded && !self.listens)
         else {
             return;
@@ -131,7 +135,7 @@ impl Identity {
     /// existing cluster.
     pub(crate) fn listen(&mut self, listens: bool) {
         self.listens = listens && !self.founded;
-        self.conclude();
+        self.try_complete_bootstrap();
     }
 
     /// Sets the new checksum after a founder was reconfigured before the bootstrap completed.
