@@ -24,16 +24,16 @@ use super::{
 #[non_exhaustive]
 pub(crate) enum ProposeError {
     /// This node is not the leader.
-    #[error("this node is not the leader")]
+    #[error("this member is not the leader")]
     NotLeader {
         /// The leader, if known.
         leader: Option<NodeId>,
     },
     /// A leadership transfer is in progress.
-    #[error("the leadership is being transferred")]
+    #[error("a leadership transfer is in progress")]
     Transferring,
     /// The size of the uncommitted entries would exceed the limit.
-    #[error("{bytes} bytes are proposed and not committed; the limit is {max}")]
+    #[error("{bytes} bytes of uncommitted entries would exceed the limit of {max}")]
     Overloaded {
         /// The uncommitted bytes, including this proposal.
         bytes: usize,
@@ -41,10 +41,10 @@ pub(crate) enum ProposeError {
         max: usize,
     },
     /// A barrier write is in flight.
-    #[error("a write is out")]
+    #[error("a disk write is in flight")]
     WriteOut,
     /// Consensus has stopped.
-    #[error("the consensus has ended")]
+    #[error("consensus has stopped")]
     Ended,
 }
 
@@ -56,19 +56,19 @@ pub(crate) enum ChangeError {
     #[error(transparent)]
     Propose(#[from] ProposeError),
     /// Another change, or the leader's first entry, has not been applied yet.
-    #[error("another change is under way")]
+    #[error("another membership change is in progress")]
     UnderWay,
     /// The node is already a member or, for a promotion, already a voter.
-    #[error("node {0} is a member already")]
+    #[error("member {0} has already been added or promoted")]
     AlreadyMember(NodeId),
     /// The node is not a learner.
-    #[error("node {0} is not a learner")]
+    #[error("member {0} is not a learner")]
     NotALearner(NodeId),
     /// The node is not a voter.
-    #[error("node {0} is not a voter")]
+    #[error("member {0} is not a voter")]
     NotAVoter(NodeId),
     /// The node is not a member.
-    #[error("node {0} is not a member")]
+    #[error("id {0} is not a member")]
     NotAMember(NodeId),
     /// The learner must be actively replicating and nearly up to date before it is promoted.
     #[error("learner {node} is {behind} entries behind")]
@@ -79,13 +79,13 @@ pub(crate) enum ChangeError {
         behind: u64,
     },
     /// The leader cannot remove itself.
-    #[error("the leader does not remove itself")]
+    #[error("the leader cannot remove itself")]
     RemovesLeader,
     /// The last voter cannot be removed.
     #[error("the last voter cannot be removed")]
     LastVoter,
     /// The cluster already has the maximum number of members.
-    #[error("a cluster has at most {0} members")]
+    #[error("the cluster already has the maximum of {0} members")]
     TooMany(u64),
 }
 
@@ -94,28 +94,28 @@ pub(crate) enum ChangeError {
 #[non_exhaustive]
 pub(crate) enum ReadError {
     /// This node is not the leader.
-    #[error("this node is not the leader")]
+    #[error("this member is not the leader")]
     NotLeader {
         /// The leader, if known.
         leader: Option<NodeId>,
     },
     /// The leader has not committed an entry in its term, so its commit index may be stale.
-    #[error("the leader has not committed in its term")]
+    #[error("the leader has not yet committed an entry in its term")]
     NotReady,
     /// The context was used before. Reuse would let an old response confirm a new request.
-    #[error("the read context was used before")]
+    #[error("the read index context has already been used")]
     UsedContext,
     /// Too many read index requests are in flight.
-    #[error("{max} read rounds are out")]
+    #[error("too many read index requests in flight (the limit is {max})")]
     Overloaded {
         /// The limit.
         max: usize,
     },
     /// A barrier write is in flight.
-    #[error("a write is out")]
+    #[error("a disk write is in flight")]
     WriteOut,
     /// Consensus has stopped.
-    #[error("the consensus has ended")]
+    #[error("consensus has stopped")]
     Ended,
 }
 
@@ -124,19 +124,19 @@ pub(crate) enum ReadError {
 #[non_exhaustive]
 pub(crate) enum TransferError {
     /// This node is not the leader.
-    #[error("this node is not the leader")]
+    #[error("this member is not the leader")]
     NotLeader {
         /// The leader, if known.
         leader: Option<NodeId>,
     },
     /// The target is not a voter, or is already the leader.
-    #[error("node {0} is not another voter")]
+    #[error("cannot transfer leadership to member {0}: it must be a voter other than the leader")]
     NotAnotherVoter(NodeId),
     /// A barrier write is in flight.
-    #[error("a write is out")]
+    #[error("a disk write is in flight")]
     WriteOut,
     /// Consensus has stopped.
-    #[error("the consensus has ended")]
+    #[error("consensus has stopped")]
     Ended,
 }
 
@@ -145,16 +145,16 @@ pub(crate) enum TransferError {
 #[non_exhaustive]
 pub(crate) enum CampaignError {
     /// The node is already the leader.
-    #[error("this node leads already")]
+    #[error("this member is already the leader")]
     Leads,
     /// The node is not a voter, or has not caught up after losing its log tail.
-    #[error("this node may not vote")]
+    #[error("this member is not allowed to vote")]
     MayNotVote,
     /// A write is in flight or has not been drained yet.
     #[error("entries are not durable yet")]
     WriteOut,
     /// Consensus has stopped.
-    #[error("the consensus has ended")]
+    #[error("consensus has stopped")]
     Ended,
 }
 
@@ -163,7 +163,7 @@ pub(crate) enum CampaignError {
 #[non_exhaustive]
 pub(crate) enum ApplyError {
     /// The entry was already applied. Entries must be applied once, in order.
-    #[error("entry {index} was applied before; everything up to {applied} is")]
+    #[error("entry {index} has already been applied (the applied index is {applied})")]
     OutOfOrder {
         /// The index of the entry.
         index: u64,
@@ -171,7 +171,7 @@ pub(crate) enum ApplyError {
         applied: u64,
     },
     /// Consensus has stopped, possibly because this entry cannot be decoded.
-    #[error("the consensus has ended")]
+    #[error("consensus has stopped")]
     Ended,
 }
 
@@ -334,7 +334,7 @@ impl Consensus {
             return Ok(AppliedChange { change: None, context: Bytes::new(), removed_self: false });
         }
         let Some((change, context)) = MembershipChange::decode(entry.data.clone()) else {
-            let what = format!("the committed change of the membership at {index} is unreadable");
+            let what = format!("cannot decode the committed membership change at index {index}");
             self.ended = Some(Ended::Corrupt { what });
             return Err(ApplyError::Ended);
         };

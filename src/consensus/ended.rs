@@ -64,14 +64,14 @@ impl fmt::Display for Ended {
         match self {
             Self::LogLost { leader, commit, last_index } => write!(
                 f,
-                "leader {leader} knows that this node had the log up to {commit}, but it ends at \
-                 {last_index}: durable entries were lost; {REJOIN}"
+                "durable entries were lost: this member acknowledged index {commit} to leader \
+                 {leader}, but its log ends at {last_index}; {REJOIN}"
             ),
             Self::Divergence(divergence) => write!(f, "{divergence}; {REJOIN}"),
             Self::Corrupt { what } => write!(f, "{what}; {REJOIN}"),
             Self::Panicked { during, message } => write!(
                 f,
-                "raft panicked during {during}: {message}; restart the node, and please report \
+                "raft panicked during {during}: {message}; restart the member, and please report \
                  this as a bug"
             ),
         }
@@ -82,15 +82,20 @@ impl fmt::Display for Divergence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::TwoLeaders { term, known, other } => {
-                write!(f, "both {known} and {other} lead in term {term}: a vote was lost or forged")
+                write!(
+                    f,
+                    "members {known} and {other} both claim to be the leader of term {term}: a \
+                     vote was lost or forged"
+                )
             }
             Self::Committed { index, local_term, leader_term, leader } => write!(
                 f,
-                "entry {index} is committed here with term {local_term}, and has term \
-                 {leader_term} at leader {leader}"
+                "entry {index} is committed on this member with term {local_term}, but has term \
+                 {leader_term} on leader {leader}"
             ),
         }
     }
 }
 
-const REJOIN: &str = "remove this member, and let its store rejoin empty under a new id";
+const REJOIN: &str =
+    "this member must rejoin empty under a new id (see \"Damaged stores\" in docs/storage.md)";

@@ -527,7 +527,7 @@ impl Consensus {
             raw.apply_conf_change(&record)
         });
         if let Some(Err(error)) = told {
-            let what = format!("raft refuses the change {change:?} at {index}: {error}");
+            let what = format!("cannot apply membership change {change:?} at {index}: {error}");
             self.ended = Some(Ended::Corrupt { what });
         }
     }

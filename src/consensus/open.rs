@@ -71,10 +71,12 @@ impl Options {
         };
         match config.validate() {
             _ if self.committed_bytes_max == 0 || self.message_bytes_max == 0 => {
-                Err(OpenError::Options("a size is 0".into()))
+                Err(OpenError::Options(
+                    "committed_bytes_max and message_bytes_max must not be 0".into(),
+                ))
             }
             _ if self.election_ticks > u32::MAX / 2 => {
-                Err(OpenError::Options("the election timeout is too long".into()))
+                Err(OpenError::Options("election_ticks must be less than 2^31".into()))
             }
             Ok(()) => Ok(config),
             Err(error) => Err(OpenError::Options(error.to_string())),
@@ -119,10 +121,10 @@ pub(crate) struct RestoredLog {
 #[non_exhaustive]
 pub(crate) enum OpenError {
     /// The options are invalid.
-    #[error("raft refuses the set-up: {0}")]
+    #[error("invalid Raft configuration: {0}")]
     Options(String),
     /// There is a log but no snapshot.
-    #[error("there is a log (hard state {hard_state:?}, {entries} entries) but no snapshot")]
+    #[error("the log ({entries} entries, hard state {hard_state:?}) has no snapshot")]
     NoSnapshot {
         /// The recovered hard state.
         hard_state: HardState,
@@ -130,7 +132,7 @@ pub(crate) enum OpenError {
         entries: usize,
     },
     /// The snapshot has an invalid membership, index or term.
-    #[error("the snapshot at {index} (term {term}) is not one that a cluster starts from")]
+    #[error("the snapshot at index {index} (term {term}) has invalid metadata")]
     Snapshot {
         /// The index of the snapshot.
         index: u64,
@@ -138,7 +140,9 @@ pub(crate) enum OpenError {
         term: u64,
     },
     /// An entry is inconsistent with the preceding entry or the snapshot.
-    #[error("entry {index} (term {term}) follows entry {previous_index} (term {previous_term})")]
+    #[error(
+        "entry {index} (term {term}) cannot follow entry {previous_index} (term {previous_term})"
+    )]
     Entries {
         /// The index of the entry.
         index: u64,
@@ -158,10 +162,10 @@ pub(crate) enum OpenError {
         last_index: u64,
     },
     /// The hard state has a term or a vote that is out of range.
-    #[error("no member writes the hard state {0:?}")]
+    #[error("the term or vote of the hard state is out of range: {0:?}")]
     HardState(HardState),
     /// raft failed to start for a reason that the earlier checks should have caught.
-    #[error("raft refuses to start: {0}")]
+    #[error("failed to start Raft: {0}")]
     Raft(String),
 }
 

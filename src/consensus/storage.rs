@@ -62,7 +62,7 @@ impl TailStore {
             return;
         };
         assert!(first.index > self.base.index, "raft rewrote compacted entries");
-        assert!(first.index <= self.last() + 1, "raft left a gap");
+        assert!(first.index <= self.last() + 1, "raft left a gap in the log");
         while self.last() >= first.index {
             if let Some(entry) = self.entries.pop_back() {
                 self.bytes -= bytes_of(&entry);

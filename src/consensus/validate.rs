@@ -69,34 +69,34 @@ pub(crate) enum Rejected {
 #[non_exhaustive]
 pub(crate) enum Ignored {
     /// The node has stopped, possibly because of this message.
-    #[error("the node has ended")]
+    #[error("consensus has stopped")]
     Ended,
     /// A barrier write is in flight.
-    #[error("a write is out")]
+    #[error("a disk write is in flight")]
     WriteOut,
     /// The message is a response from a non-member.
     #[error("the sender is not a member")]
     NotAMember,
     /// The node cannot vote, because it lost a possibly acknowledged tail or is still joining.
-    #[error("this node may not vote")]
+    #[error("this member is not allowed to vote")]
     MayNotVote,
     /// The node cannot campaign until its entries are durable.
     #[error("entries are not durable yet")]
     Undrained,
     /// The snapshot is not the staged and verified one.
-    #[error("the snapshot is not the staged one")]
+    #[error("the snapshot has not been received and verified")]
     NotStaged,
     /// The snapshot's membership does not include this node.
-    #[error("the snapshot does not name this node")]
+    #[error("the snapshot's membership does not include this member")]
     NotInSnapshot,
     /// The request to campaign is not from the leader of the current term.
-    #[error("not from the leader of this term")]
+    #[error("the sender is not the leader of the current term")]
     NotTheLeader,
     /// The response belongs to a request from another term.
-    #[error("it belongs to another term")]
+    #[error("the response belongs to another term")]
     Stale,
     /// raft dropped the message.
-    #[error("raft dropped it")]
+    #[error("Raft dropped the message")]
     Dropped,
 }
 
@@ -111,7 +111,7 @@ pub(crate) enum Misbehaving {
     #[error("forbidden message type")]
     ForbiddenKind,
     /// The sender has this node's own id.
-    #[error("the sender has this node's id")]
+    #[error("the sender has this member's id")]
     FromSelf,
     /// The term is 0, at least 2^62, or at least 2^32 ahead of the local term.
     #[error("term out of range")]
@@ -120,10 +120,10 @@ pub(crate) enum Misbehaving {
     #[error("index out of range")]
     Index,
     /// The priority is not 0. Priorities are not used.
-    #[error("a priority")]
+    #[error("unexpected election priority")]
     Priority,
     /// The message requests a snapshot, which members never do.
-    #[error("a request for a snapshot")]
+    #[error("unexpected snapshot request")]
     RequestSnapshot,
     /// The context is invalid for the message type.
     #[error("unexpected context")]
@@ -132,16 +132,16 @@ pub(crate) enum Misbehaving {
     #[error("unexpected {0}")]
     Unexpected(&'static str),
     /// The term of the preceding entry is impossible.
-    #[error("impossible log term")]
+    #[error("invalid log term")]
     LogTerm,
     /// The entries have a gap, a decreasing term or a term above the sender's, or are malformed.
-    #[error("impossible entries")]
+    #[error("invalid entries")]
     Entries,
     /// The message acknowledges entries that were never sent.
-    #[error("acknowledges what this leader never had")]
+    #[error("acknowledgement of entries that this leader never sent")]
     Acknowledgement,
     /// The snapshot metadata is missing or invalid.
-    #[error("impossible snapshot")]
+    #[error("missing or invalid snapshot metadata")]
     Snapshot,
 }
 

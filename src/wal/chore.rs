@@ -22,7 +22,7 @@ use crate::{
 /// A maintenance task to run on a background thread.
 ///
 /// Pass the result of [`run`](Self::run) to [`Wal::chore_done`](crate::wal::Wal::chore_done).
-#[must_use = "a chore that is dropped is never done, and no other of its kind is handed out"]
+#[must_use = "a dropped chore never runs, and blocks further chores of its kind"]
 pub struct Chore {
     pub(super) fs: Arc<dyn Fs>,
     pub(super) dir: PathBuf,
@@ -32,7 +32,7 @@ pub struct Chore {
 
 /// The result of a maintenance task.
 #[derive(Debug)]
-#[must_use = "a log that never learns of it does not go on"]
+#[must_use = "the log cannot make progress until it receives this result"]
 pub struct ChoreDone {
     pub(super) work: Work,
     pub(super) result: Result<(), WalError>,
@@ -161,7 +161,7 @@ fn scrub_segment(fs: &dyn Fs, dir: &Path, place: &mut SegmentScrub) -> Result<()
         Ok(bytes)
     };
     let rotten = |offset, lsn| {
-        let reason = format!("batch {lsn} was durable and does not hold any more");
+        let reason = format!("batch {lsn} was durable but is no longer valid");
         WalError::corrupt(&path, offset, reason)
     };
     let stop = place.offset + SCRUB_BYTES;

@@ -46,8 +46,8 @@ pub enum WalError {
     /// The process or the system has run out of file descriptors or memory. The operation had no
     /// effect, and durable data is unaffected.
     #[error(
-        "cannot {op} {} for now: {source}; allow the process more open files (`ulimit -n`) or \
-         memory, then open the store again",
+        "cannot {op} {}: {source}; allow the process more open files (`ulimit -n`) or memory, then \
+         open the store again",
         path.display()
     )]
     Exhausted {
@@ -59,7 +59,10 @@ pub enum WalError {
         source: io::Error,
     },
     /// Another node holds the lock on the directory.
-    #[error("{} is locked: stop the node that uses it, or give this one its own", dir.display())]
+    #[error(
+        "{} is locked by another member: stop that member, or use a different directory",
+        dir.display()
+    )]
     Locked {
         /// The data directory.
         dir: PathBuf,
@@ -67,7 +70,7 @@ pub enum WalError {
     /// Durable data is corrupt. The store was not modified.
     #[error(
         "{} is corrupt at byte {offset}: {reason}; nothing was changed; keep the directory for \
-         analysis and let the member join again under a new id",
+         analysis, and see \"Damaged stores\" in docs/storage.md",
         file.display()
     )]
     Corrupt {
@@ -80,8 +83,8 @@ pub enum WalError {
     },
     /// A file listed in the manifest is missing.
     #[error(
-        "{} is missing although the manifest names it: put it back, or let the member join again \
-         under a new id",
+        "{} is missing although the manifest lists it: restore the file, or see \"Damaged stores\" \
+         in docs/storage.md",
         file.display()
     )]
     Missing {
@@ -90,8 +93,8 @@ pub enum WalError {
     },
     /// The directory contains segments or snapshots, but no manifest.
     #[error(
-        "{} has {file} but no MANIFEST: put the manifest back; only if the data is not needed, \
-         give an empty directory and let the member join again under a new id",
+        "{} has {file} but no MANIFEST: restore the manifest or, only if the data is not needed, \
+         replace the store (see \"Damaged stores\" in docs/storage.md)",
         dir.display()
     )]
     ManifestMissing {
@@ -102,8 +105,8 @@ pub enum WalError {
     },
     /// A file has a format version that this release does not support.
     #[error(
-        "{} has format version {found}, this release reads {supported}: use the release that \
-         wrote it",
+        "{} has format version {found}, but this release supports {supported}: use the release \
+         that wrote it",
         file.display()
     )]
     Version {
@@ -116,8 +119,8 @@ pub enum WalError {
     },
     /// The store belongs to another cluster.
     #[error(
-        "{} belongs to cluster {found}, not to {expected}: give the right directory or the right \
-         cluster",
+        "{} belongs to cluster {found}, not to {expected}: check the data directory and the \
+         cluster name",
         dir.display()
     )]
     OtherCluster {
@@ -149,13 +152,15 @@ pub enum WalError {
     },
     /// A write violates the contract of [`Write`](crate::node::Write), or an option is out of
     /// range.
-    #[error("misuse of the log: {reason}; this is a bug of the caller")]
+    #[error("misuse of the log: {reason}; this is a bug in the caller")]
     Misuse {
         /// The violated rule and the offending values.
         reason: String,
     },
     /// The operating system failed to provide random bytes.
-    #[error("no random bytes from the operating system: {reason}; pass entropy in the options")]
+    #[error(
+        "cannot get random bytes from the operating system: {reason}; pass entropy in the options"
+    )]
     Entropy {
         /// The underlying error message.
         reason: String,

@@ -201,7 +201,7 @@ impl Fs for OsFs {
         Ok(Box::new(OsFile::new(file)))
     }
 
-    #[expect(clippy::disallowed_methods, reason = "this is the seam")]
+    #[expect(clippy::disallowed_methods, reason = "the file system abstraction")]
     fn open_read(&self, path: &Path) -> io::Result<Box<dyn FsFile>> {
         Ok(Box::new(OsFile::new(File::open(path)?)))
     }
@@ -211,12 +211,12 @@ impl Fs for OsFs {
         Ok(Box::new(OsFile::new(file)))
     }
 
-    #[expect(clippy::disallowed_methods, reason = "this is the seam")]
+    #[expect(clippy::disallowed_methods, reason = "the file system abstraction")]
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         std::fs::rename(from, to)
     }
 
-    #[expect(clippy::disallowed_methods, reason = "this is the seam")]
+    #[expect(clippy::disallowed_methods, reason = "the file system abstraction")]
     fn remove(&self, path: &Path) -> io::Result<()> {
         std::fs::remove_file(path)
     }
@@ -226,7 +226,7 @@ impl Fs for OsFs {
         Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 
-    #[expect(clippy::disallowed_methods, reason = "this is the seam")]
+    #[expect(clippy::disallowed_methods, reason = "the file system abstraction")]
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         File::open(dir)?.sync_all()
     }

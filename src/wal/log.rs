@@ -375,7 +375,7 @@ impl Wal {
         let bytes = |carried: &Carried| {
             let body = segment::body_bytes(write, carried);
             if body > BODY_BYTES_MAX {
-                let reason = format!("a write of {body} bytes, the limit is {BODY_BYTES_MAX}");
+                let reason = format!("write of {body} bytes exceeds the limit of {BODY_BYTES_MAX}");
                 return Err(WalError::misuse(reason));
             }
             Ok((sectors_for(HEADER + body) * SECTOR) as u64)
@@ -412,14 +412,14 @@ impl Wal {
         let floor = self.snapshot_index();
         if first.index <= floor || first.index > self.last_index.saturating_add(1) {
             return Err(WalError::misuse(format!(
-                "entries from {} on, while the log ends at {} and the snapshot at {floor}",
+                "cannot append at index {}: the log ends at {} and the snapshot at {floor}",
                 first.index, self.last_index
             )));
         }
         let mut pairs = write.entries.windows(2);
         if let Some(pair) = pairs.find(|pair| !follows(&pair[0], &pair[1])) {
             return Err(WalError::misuse(format!(
-                "entry {} follows entry {}",
+                "entry {} cannot follow entry {}",
                 pair[1].index, pair[0].index
             )));
         }
@@ -429,7 +429,7 @@ impl Wal {
     /// Appends one batch to the active segment and syncs it.
     fn write_batch(&mut self, write: &Write) -> Result<(), WalError> {
         let (Some(active), Some(segment)) = (&mut self.active, self.segments.back_mut()) else {
-            return Err(WalError::misuse("there is no segment"));
+            return Err(WalError::misuse("there is no active segment"));
         };
         let begins = active.offset == 0;
         let stamp = self.stamps.of(self.next_lsn);
@@ -496,7 +496,7 @@ impl Wal {
         let (sequence, dir) = (self.manifest.active_segment + 1, self.dir.clone());
         let (name, path) = (segment_name(sequence), dir.join(segment_name(sequence)));
         let Some(at) = self.spares.iter().position(fits) else {
-            return Err(WalError::misuse("a spare that was made is gone"));
+            return Err(WalError::misuse("the preallocated spare segment is missing"));
         };
         let Spare { name: spare, length } = &mut self.spares[at];
         let (from, length) = (dir.join(&*spare), *length);

@@ -160,15 +160,15 @@ impl Manifest {
 
     fn decode(path: &Path, bytes: &[u8]) -> Result<Self, WalError> {
         let corrupt = |reason: &str| WalError::corrupt(path, 0, reason);
-        let short = || corrupt("cut short");
+        let short = || corrupt("truncated");
         if bytes.get(..8) != Some(MAGIC) {
-            return Err(corrupt("does not begin like a manifest"));
+            return Err(corrupt("invalid manifest magic number"));
         }
         let mut unsealed = bytes.to_vec();
         let crc = u32_at(bytes, CRC_AT).ok_or_else(short)?;
         unsealed[CRC_AT..CRC_AT + 4].fill(0);
         if crc != crc32c::crc32c(&unsealed) {
-            return Err(corrupt("the checksum does not hold"));
+            return Err(corrupt("checksum mismatch"));
         }
         let found = u32_at(bytes, 8).ok_or_else(short)?;
         if found != FORMAT_VERSION {
@@ -182,7 +182,7 @@ impl Manifest {
         let number = |place: usize| u64_at(bytes, NUMBERS_AT + 8 * place).ok_or_else(short);
         let count = number(11)?;
         if count > SNAPSHOTS_MAX as u64 || bytes.len() != FIXED + count as usize * SNAPSHOT {
-            return Err(corrupt("the number of snapshots does not fit its length"));
+            return Err(corrupt("the snapshot count does not match the file length"));
         }
         let snapshots = (0..count as usize)
             .map(|nth| {
@@ -199,7 +199,8 @@ impl Manifest {
         Ok(Self {
             cluster: ClusterId::from_bytes(id(16).ok_or_else(short)?),
             store: StoreId::from_bytes(id(32).ok_or_else(short)?),
-            node: NodeId::new(number(0)?).ok_or_else(|| corrupt("the node id is out of range"))?,
+            node: NodeId::new(number(0)?)
+                .ok_or_else(|| corrupt("the member id is out of range"))?,
             key: number(1)?,
             boot: Boot { counter: number(2)?, nonce: number(3)? },
             first_segment: number(4)?,

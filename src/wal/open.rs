@@ -165,7 +165,7 @@ fn check_owner(
     let in_range = numbers.into_iter().chain(snapshots).all(|number| number < NUMBER_END);
     let begins = manifest.first_segment >= 1 && manifest.first_lsn >= 1;
     if !in_range || !begins || manifest.active_segment + 1 < manifest.first_segment {
-        return Err(WalError::corrupt(&path, 0, "its numbers are out of range"));
+        return Err(WalError::corrupt(&path, 0, "a number is out of range"));
     }
     Ok(())
 }
@@ -194,15 +194,17 @@ fn check_state(dir: &Path, manifest: &Manifest, log: &Recovered) -> Result<(), W
     let snapshot = manifest.snapshots.first().map_or(0, |file| file.index);
     let first = log.entries.first().map(|entry| entry.index);
     if first.is_some_and(|first| first > snapshot + 1) {
-        return corrupt(format!("the log begins at {first:?}, the snapshot ends at {snapshot}"));
+        return corrupt(format!(
+            "the log begins at {first:?}, but the snapshot ends at {snapshot}"
+        ));
     }
     let last = log.entries.last().map_or(snapshot, |entry| entry.index);
     if last < snapshot {
-        return corrupt(format!("the log ends at {last}, below the snapshot at {snapshot}"));
+        return corrupt(format!("the log ends at {last}, before snapshot index {snapshot}"));
     }
     let commit = log.carried.hard_state.map_or(0, |state| state.commit);
     if commit > last {
-        return corrupt(format!("the log ends at {last}, below the commit {commit}"));
+        return corrupt(format!("the log ends at {last}, before commit index {commit}"));
     }
     if log.next_lsn <= manifest.synced_lsn {
         return corrupt(format!(
@@ -232,7 +234,7 @@ fn check_leftovers(
         let file = fs.open_read(&path).map_err(|error| WalError::io("open", &path, error))?;
         file.read_at(&mut sector, 0).map_err(|error| WalError::io("read", &path, error))?;
         if recover::is_ahead(&sector, manifest.key, log.next_lsn) {
-            let reason = "the manifest is older than this segment: somebody put it back";
+            let reason = "the manifest is older than this segment, so it was rolled back";
             return Err(WalError::corrupt(&path, 0, reason));
         }
     }

@@ -66,8 +66,8 @@ impl WalOptions {
         let bytes = self.segment_bytes;
         if bytes % SECTOR as u64 != 0 || !(SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&bytes) {
             return Err(WalError::misuse(format!(
-                "segments of {bytes} bytes; multiples of {SECTOR} from {SEGMENT_BYTES_MIN} to \
-                 {SEGMENT_BYTES_MAX} are possible"
+                "invalid segment size {bytes}: must be a multiple of {SECTOR} from \
+                 {SEGMENT_BYTES_MIN} to {SEGMENT_BYTES_MAX}"
             )));
         }
         Ok(())

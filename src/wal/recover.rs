@@ -104,7 +104,7 @@ pub(super) fn recover(
         if !begun && !active {
             let (path, offset) = ended.unwrap_or_else(|| (reader.path.clone(), 0));
             let reason = format!(
-                "batch {} is neither here nor at the start of segment {sequence}",
+                "batch {} is neither in this segment nor at the start of segment {sequence}",
                 log.next_lsn
             );
             return Err(WalError::corrupt(&path, offset, reason));
@@ -245,7 +245,7 @@ impl Recovered {
         let expected = self.next_lsn;
         if let Some(place) = tail.later {
             return corrupt(format!(
-                "batch {expected} is damaged, and a later one stands at byte {place}"
+                "batch {expected} is damaged, but a later batch exists at byte {place}"
             ));
         }
         // The loss of only the last batch is handled below, like any other damage to that batch.
@@ -263,7 +263,7 @@ impl Recovered {
         };
         if let Some(place) = beyond {
             return corrupt(format!(
-                "batch {expected} is damaged, and so is byte {place}, which is not in it"
+                "batch {expected} is damaged, and so is byte {place} outside that batch"
             ));
         }
         let is_written = |place: u64| tail.written.binary_search(&place).is_ok();
@@ -336,7 +336,7 @@ impl Reader {
         let file = open_listed(fs, &path)?;
         let length = file.len().map_err(|error| WalError::io("measure", &path, error))?;
         if length % SECTOR as u64 != 0 || length < 2 * SECTOR as u64 {
-            let reason = format!("{length} bytes long, which no segment is");
+            let reason = format!("invalid segment length of {length} bytes");
             return Err(WalError::corrupt(&path, length, reason));
         }
         Ok(Self { file, path, length })
@@ -368,7 +368,11 @@ impl Reader {
             .read_at(&mut bytes, offset)
             .map_err(|error| WalError::io("read", &self.path, error))?;
         if read < bytes.len() {
-            return Err(WalError::corrupt(&self.path, offset, "shorter than it was"));
+            return Err(WalError::corrupt(
+                &self.path,
+                offset,
+                "the file was truncated while it was being read",
+            ));
         }
         Ok(bytes)
     }

@@ -209,13 +209,13 @@ pub(super) fn decode_batch(sectors: &[u8], header: &BatchHeader) -> Result<Batch
     let mut at = 0;
     for number in 0..header.records {
         let bad = |what: &str| format!("record {number} of batch {}: {what}", header.lsn);
-        let head = body.get(at..at + RECORD).ok_or_else(|| bad("cut short"))?;
+        let head = body.get(at..at + RECORD).ok_or_else(|| bad("truncated"))?;
         let length = u32_at(head, 4).unwrap_or_default() as usize;
         let index = u64_at(head, 8).unwrap_or_default();
         let term = u64_at(head, 16).unwrap_or_default();
         let from = at + RECORD;
         if length > body.len() - from {
-            return Err(bad("longer than its batch"));
+            return Err(bad("extends past the end of the batch"));
         }
         let data = body.slice(from..from + length);
         at = from + length;
@@ -239,7 +239,7 @@ pub(super) fn decode_batch(sectors: &[u8], header: &BatchHeader) -> Result<Batch
         }
     }
     if at != body.len() {
-        return Err(format!("batch {} has bytes after its records", header.lsn));
+        return Err(format!("batch {} has trailing bytes after its records", header.lsn));
     }
     Ok(batch)
 }

@@ -46,7 +46,7 @@ impl Staging {
     pub(super) fn chunk(&mut self, offset: u64, bytes: &Bytes) -> Result<(), WalError> {
         if offset != self.snapshot.length {
             return Err(WalError::misuse(format!(
-                "a chunk at {offset} while {} bytes are staged",
+                "snapshot chunk has offset {offset}, expected {}",
                 self.snapshot.length
             )));
         }
@@ -74,7 +74,8 @@ impl Staging {
         let staged = self.snapshot;
         if (length, crc) != (staged.length, staged.crc) {
             return Err(WalError::misuse(format!(
-                "finish says {length} bytes, crc {crc:08x}; staged are {} bytes, crc {:08x}",
+                "snapshot `Finish` declares {length} bytes with CRC {crc:08x}, but {} bytes with \
+                 CRC {:08x} are staged",
                 staged.length, staged.crc
             )));
         }
@@ -104,7 +105,7 @@ impl Staging {
 
     fn sync(&mut self) -> Result<(), WalError> {
         if self.is_lost {
-            return Err(WalError::misuse("a snapshot goes on whose sync has failed"));
+            return Err(WalError::misuse("cannot continue a snapshot after its sync has failed"));
         }
         self.unsynced_bytes = 0;
         let synced = self.file.sync_data();
@@ -172,7 +173,7 @@ fn open(
     let mut header = [0; HEADER];
     file.read_at(&mut header, 0).map_err(|error| io("read", error))?;
     if header != encode_header(store, expected) {
-        let reason = "the header is not that of the snapshot in the manifest";
+        let reason = "the snapshot header does not match the manifest";
         return Err(WalError::corrupt(&path, 0, reason));
     }
     Ok((file, path))
@@ -193,7 +194,7 @@ fn read_on(
             .read_at(&mut piece, HEADER as u64 + *at)
             .map_err(|error| WalError::io("read", path, error))?;
         if count < piece.len() {
-            let reason = "ends before the length it had";
+            let reason = "the file was truncated while it was being read";
             return Err(WalError::corrupt(path, *at, reason));
         }
         *crc = crc32c::crc32c_append(*crc, &piece);

@@ -48,7 +48,7 @@ pub(crate) struct Frame {
 #[non_exhaustive]
 pub enum FrameError {
     /// The frame is truncated or has trailing bytes.
-    #[error("a frame of {expected} bytes came as {actual} bytes")]
+    #[error("frame length mismatch: expected {expected} bytes, got {actual}")]
     Length {
         /// The length declared by the header, or the header size if the header itself is truncated.
         expected: usize,
@@ -56,7 +56,7 @@ pub enum FrameError {
         actual: usize,
     },
     /// The frame exceeds the maximum length.
-    #[error("a frame has at most {max} bytes, not {actual}")]
+    #[error("frame of {actual} bytes exceeds the limit of {max}")]
     TooLong {
         /// The number of bytes received.
         actual: usize,
@@ -64,19 +64,19 @@ pub enum FrameError {
         max: usize,
     },
     /// The frame does not start with the magic number.
-    #[error("the bytes do not start with a frame's magic")]
+    #[error("invalid frame magic number")]
     Magic,
     /// The frame has an unsupported format version.
-    #[error("the frame has format version {actual}; this release speaks {}", FRAME_VERSION)]
+    #[error("unsupported frame format version {actual}; this release supports {}", FRAME_VERSION)]
     Version {
         /// The version in the frame.
         actual: u16,
     },
     /// The checksum does not match.
-    #[error("the frame's checksum does not match its bytes")]
+    #[error("frame checksum mismatch")]
     Checksum,
     /// A field has an invalid value.
-    #[error("the frame's field `{field}` is not valid")]
+    #[error("invalid frame field `{field}`")]
     Field {
         /// The name of the field.
         field: &'static str,

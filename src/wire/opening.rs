@@ -146,7 +146,7 @@ impl Opening {
     pub(super) fn from_record(record: proto::Opening) -> Result<Self, FrameError> {
         let proto::Opening { earlier, since, term, vote, last_index, recovering } = record;
         let before = Openings::from_bytes(&earlier, since);
-        let before = before.ok_or(FrameError::Field { field: "earlier openings" })?;
+        let before = before.ok_or(FrameError::Field { field: "earlier boots" })?;
         Ok(Self { before, term, vote, last_index, recovering })
     }
 }

@@ -213,7 +213,7 @@ fn the_last_belt_catches_a_panic_and_ends_the_node() {
     node.call("a test", |_| panic!("boom {}", 1));
     let expected = Ended::Panicked { during: "a test", message: "boom 1".into() };
     assert_eq!(node.ended(), Some(&expected));
-    assert!(expected.to_string().contains("restart the node"));
+    assert!(expected.to_string().contains("restart the member"));
     assert!(node.drain().is_none());
     assert_eq!(node.propose(Bytes::new()), Err(ProposeError::Ended));
     let result = node.step(id(2), heartbeat(3, 0));

@@ -32,7 +32,7 @@ impl Wal {
                 self.check_staging(bytes.len())?;
                 match &mut self.staging {
                     Some(staging) => staging.chunk(*offset, bytes),
-                    None => Err(WalError::misuse("a chunk without a begin")),
+                    None => Err(WalError::misuse("a snapshot `Chunk` must follow a `Begin`")),
                 }
             }
             SnapshotWrite::Finish { length, crc } => match &mut self.staging {
@@ -41,7 +41,7 @@ impl Wal {
                     (self.staging, self.snapshot_wanted) = (None, 0);
                     Ok(())
                 }
-                None => Err(WalError::misuse("a finish without a begin")),
+                None => Err(WalError::misuse("a snapshot `Finish` must follow a `Begin`")),
             },
             SnapshotWrite::Install { index, term, reset_log } => {
                 self.install(*index, *term, *reset_log)
@@ -72,18 +72,19 @@ impl Wal {
     /// removed only afterwards.
     fn install(&mut self, index: u64, term: u64, reset_log: bool) -> Result<(), WalError> {
         let Some(staged) = self.staged else {
-            return Err(WalError::misuse("an install without a finished snapshot"));
+            return Err(WalError::misuse("a snapshot `Install` must follow a `Finish`"));
         };
         let current = self.snapshot_index();
         if (staged.index, staged.term) != (index, term) || index < current {
             return Err(WalError::misuse(format!(
-                "an install of {index}, term {term}; staged is {}, term {}; current is {current}",
+                "cannot install snapshot {index} (term {term}): the staged snapshot is {} (term \
+                 {}) and the current one is {current}",
                 staged.index, staged.term
             )));
         }
         if !reset_log && index > self.last_index {
             return Err(WalError::misuse(format!(
-                "a snapshot at {index} over a log that ends at {} and shall stay",
+                "installing snapshot {index} requires `reset_log`, because the log ends at {}",
                 self.last_index
             )));
         }
@@ -160,7 +161,7 @@ impl Wal {
     pub(super) fn compact(&mut self, index: u64) -> Result<(), WalError> {
         if index > self.snapshot_index() {
             return Err(WalError::misuse(format!(
-                "compaction to {index}, while the snapshot ends at {}",
+                "cannot compact the log to index {index}: the snapshot ends at {}",
                 self.snapshot_index()
             )));
         }

@@ -34,7 +34,9 @@ impl Wal {
         match self.interrupted.take() {
             None => Ok(Progress::default()),
             Some(it) if it.write == *write => Ok(it.progress),
-            Some(_) => Err(WalError::misuse("another write came before an interrupted one")),
+            Some(_) => {
+                Err(WalError::misuse("an interrupted write must be retried before any other write"))
+            }
         }
     }
 

@@ -349,7 +349,7 @@ impl FsFile for MemoryFile {
         disk.counts.reads += 1;
         let reads = disk.counts.reads;
         if disk.armed(|fault| *fault == Fault::FailRead(reads)) {
-            return Err(io::Error::other("the medium cannot be read here (injected)"));
+            return Err(io::Error::other("unreadable sector (injected)"));
         }
         Ok(disk.node(self.node).read(buffer, offset))
     }
