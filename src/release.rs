@@ -1,19 +1,20 @@
-//! Releases of this crate, as members tell them to each other and as the log names them.
+//! Release numbers of this crate, as exchanged between members and recorded in the log.
 
 use std::fmt;
 
-/// A release, by its major and minor number. Those that differ in the third number alone apply the
-/// same log in the same way.
+/// A release of this crate, identified by its major and minor version.
+///
+/// Releases that differ only in the patch version apply the log identically.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub struct Release {
-    /// The first number.
+    /// The major version.
     pub major: u16,
-    /// The second number.
+    /// The minor version.
     pub minor: u16,
 }
 
 impl Release {
-    /// The first one, which tells nobody what it is.
+    /// Release 0.1, which does not announce its version.
     pub(crate) const FIRST: Self = Self { major: 0, minor: 1 };
 
     /// Adds long paths, long transactions and changeable limits.
@@ -29,17 +30,17 @@ impl Release {
         minor: number(env!("CARGO_PKG_VERSION_MINOR")),
     };
 
-    /// The longest path that the first release takes.
+    /// The maximum path length that release 0.1 accepts.
     pub(crate) const FIRST_PATH_BYTES_MAX: usize = 4096;
 
-    /// The most operations that the first release takes in one transaction.
+    /// The maximum number of operations per transaction that release 0.1 accepts.
     pub(crate) const FIRST_TXN_OPS_MAX: usize = 4096;
 
     pub(crate) fn to_u32(self) -> u32 {
         (u32::from(self.major) << 16) | u32::from(self.minor)
     }
 
-    /// What stands for it where the first release says nothing: there that is 0.
+    /// Encodes the release for a field that release 0.1 does not set, so that 0.1 is encoded as 0.
     pub(crate) fn to_told(self) -> u32 {
         match self {
             Self::FIRST => 0,
@@ -51,7 +52,7 @@ impl Release {
         Self::from_u32(number).unwrap_or(Self::FIRST)
     }
 
-    /// 0 stands for none.
+    /// Decodes a release. Returns `None` for 0.
     pub(crate) fn from_u32(number: u32) -> Option<Self> {
         let [a, b, c, d] = number.to_be_bytes();
         let (major, minor) = (u16::from_be_bytes([a, b]), u16::from_be_bytes([c, d]));

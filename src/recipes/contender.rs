@@ -1,4 +1,4 @@
-//! One place in the queue of a lock or election.
+//! The state machine of one contender in the queue of a lock or election.
 //!
 //! The first listing is at least as new as the contender's own znode. After that, contenders with a
 //! lower number only disappear, so a stale listing shows too many of them and never too few.
@@ -27,24 +27,24 @@ pub(crate) struct Contender {
     prefix: String,
     data: Bytes,
     phase: Phase,
-    /// The own node, while it may exist.
+    /// The contender's znode, as long as it may exist.
     own: Option<Own>,
-    /// Whether to contend; otherwise the own node is removed.
+    /// Whether to contend. If not, the contender's znode is deleted.
     wanted: bool,
-    /// What to contend with once the own node is removed.
+    /// The name prefix and data of the next attempt, which starts once the old znode is deleted.
     next: Option<(String, Bytes)>,
-    /// Whether an answer is out.
+    /// Whether an action that expects a response is in flight.
     waits: bool,
-    /// Whether the watch on the own node ended, so that it is to be read again.
+    /// Whether the contender's znode must be read again because the watch on it has ended.
     recheck_own: bool,
-    /// Whether the session moved away while nobody knew if the own node was made.
+    /// Whether the session moved while the outcome of creating the znode was unknown.
     orphan: bool,
-    /// Whether to delete the own znode without a guard on its czxid, which needs `READ`. The random
-    /// id in its name identifies it, too.
+    /// Whether to delete the contender's znode without a guard on its czxid, which needs `READ`.
+    /// The random id in its name also identifies it.
     deletes_unguarded: bool,
-    /// The refusal to report once the own znode is deleted.
+    /// The error to report once the contender's znode is deleted.
     failure: Option<OpError>,
-    /// The time before which the session cannot end.
+    /// The time before which the session cannot expire.
     until: Duration,
     /// The newest zxid that was seen.
     seen: Zxid,
@@ -52,7 +52,7 @@ pub(crate) struct Contender {
     actions: VecDeque<Action>,
 }
 
-/// The own node.
+/// The znode that a contender has created.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Own {
     pub(crate) path: Path,
@@ -66,13 +66,13 @@ pub(crate) enum Phase {
     /// Creates the ancestor this many levels above the lock's znode. Starting from the bottom needs
     /// no permission on ancestors that exist.
     Parents(usize),
-    /// Looks for a node that an unknown create may have made.
+    /// Searches for the znode after a create with an unknown outcome.
     Finding {
         after: Option<String>,
         at_least: Zxid,
         found: Option<String>,
     },
-    /// Reads the node that was found.
+    /// Reads the znode that the search found.
     Adopting(Path, Zxid),
     Listing(Listing),
     Waiting {
@@ -106,7 +106,7 @@ impl Contender {
         }
     }
 
-    /// Contends; what is left of an earlier attempt is removed first.
+    /// Joins the queue, after deleting any znode left from an earlier attempt.
     pub(crate) fn contend(&mut self, prefix: String, data: Bytes) {
         if self.wanted && !self.is_over() {
             return;
@@ -116,7 +116,7 @@ impl Contender {
         self.settle();
     }
 
-    /// Leaves the queue, whatever has happened so far.
+    /// Leaves the queue. Can be called in any phase.
     pub(crate) fn leave(&mut self) {
         self.next = None;
         self.failure = None;
@@ -155,7 +155,7 @@ impl Contender {
         }
     }
 
-    /// Returns the own znode while its position is being determined.
+    /// Returns the contender's znode while its position is being determined.
     #[cfg(feature = "driver")]
     pub(crate) fn seeking(&self) -> Option<&Own> {
         self.own.as_ref().filter(|_| matches!(self.phase, Phase::Listing(_)))
@@ -168,7 +168,7 @@ impl Contender {
         self.watched.iter().find(|filter| *filter.path() != own.path)
     }
 
-    /// Returns whether the own znode may exist.
+    /// Returns whether the contender's znode may exist.
     #[cfg(feature = "driver")]
     pub(crate) fn has_znode(&self) -> bool {
         self.own.is_some()
@@ -210,17 +210,18 @@ impl Contender {
         &self.phase
     }
 
-    /// Whether it is to contend, now or once its old node is removed.
+    /// Returns whether the contender is in the queue, or will join it once its old znode is
+    /// deleted.
     pub(crate) fn contends(&self) -> bool {
         self.wanted || self.next.is_some()
     }
 
-    /// The own node, once it holds.
+    /// Returns the contender's znode if it is the holder.
     pub(crate) fn held(&self) -> Option<&Own> {
         self.own.as_ref().filter(|_| self.phase == Phase::Held)
     }
 
-    /// How many were ahead at the last look.
+    /// Returns the number of contenders that were ahead at the last check.
     pub(crate) fn ahead(&self) -> Option<usize> {
         match &self.phase {
             Phase::Waiting { ahead } => Some(*ahead),
@@ -237,7 +238,7 @@ impl Contender {
         std::mem::take(&mut self.waits)
     }
 
-    /// What the phase asks for.
+    /// Returns the request that the current phase needs.
     fn question(&self) -> Option<Action> {
         let list = |after: &Option<String>, at_least: Zxid| Action::List {
             path: self.path.clone(),
@@ -258,7 +259,7 @@ impl Contender {
             Phase::Parents(levels) => Action::Submit(Txn::new(Op::Create {
                 path: Path::new(self.path.upward().nth(*levels)?).ok()?.into(),
                 data: Bytes::new(),
-                // As Curator's: the last contender leaves nothing behind.
+                // As in Curator, the parents are removed after the last contender has left.
                 mode: CreateMode::Container,
                 acl: None,
             })),
@@ -286,7 +287,7 @@ impl Contender {
         })
     }
 
-    /// Turns to what is wanted, unless an answer is out: it decides then.
+    /// Advances towards the requested state. Deferred while a response is outstanding.
     fn settle(&mut self) {
         if self.waits || (self.wanted && self.next.is_none()) {
             return;
@@ -298,7 +299,7 @@ impl Contender {
             self.orphan = false;
             self.find(self.seen);
         } else if matches!(self.phase, Phase::Finding { .. } | Phase::Adopting(..)) {
-            // A node may be there: find it first.
+            // The znode may exist, so the search must finish first.
         } else if let Some((prefix, data)) = self.next.take() {
             let text = format!("{}/{prefix}", self.path.as_str().trim_end_matches('/'));
             self.phase = match Path::sequential_prefix(&text) {
@@ -334,7 +335,7 @@ impl Contender {
             (Phase::Parents(levels), Err(Failure::Op(OpError::NoNode { .. }))) => {
                 self.phase = Phase::Parents(levels + 1);
             }
-            // Guarded by the czxid: to ask again does no harm.
+            // The delete is guarded by the czxid, so it is safe to retry.
             (Phase::Deleting, Err(Failure::Unknown)) => {}
             (Phase::Deleting, Err(Failure::Op(OpError::NoAuth { right: Rights::READ, .. })))
                 if !self.deletes_unguarded =>
@@ -355,7 +356,7 @@ impl Contender {
             (_, Err(Failure::Op(error))) => self.fail(error),
             _ => {}
         }
-        // A create that did nothing, or was not sent yet, needs no removal.
+        // A create that had no effect, or has not been sent, needs no cleanup.
         self.settle();
     }
 
@@ -370,7 +371,7 @@ impl Contender {
         self.deletes_unguarded = false;
     }
 
-    /// Stops contending because of a refusal.
+    /// Stops contending because the cluster rejected an operation.
     fn fail(&mut self, error: OpError) {
         self.failure = self.wanted.then(|| error.clone());
         self.phase = Phase::Failed(error);
@@ -499,7 +500,7 @@ impl Contender {
         }
     }
 
-    /// The predecessor is gone, or may be.
+    /// Lists the queue again, because the predecessor may have been deleted.
     fn look_again(&mut self, filter: &Filter, zxid: Zxid) {
         let Some(at) = self.watched.iter().position(|watched| watched == filter) else {
             return;
@@ -511,7 +512,7 @@ impl Contender {
         }
     }
 
-    /// The own node is gone.
+    /// Handles the deletion of the contender's znode.
     fn lost(&mut self) {
         self.unwatch_all();
         self.own = None;
@@ -536,7 +537,7 @@ impl Contender {
         self.orphan = moved && (unsure || self.orphan);
         self.waits = false;
         self.lost();
-        // A session that moved keeps its nodes: ours goes before we contend again.
+        // A moved session keeps its znodes, so ours must be deleted before the next attempt.
         self.own = own.filter(|_| moved);
         if contended || self.next.take().is_some() {
             self.phase = Phase::Lost;
@@ -558,7 +559,7 @@ impl Contender {
 }
 
 impl Own {
-    /// Holds as long as the node is the one that its owner made.
+    /// Returns a guard that passes as long as this znode has not been deleted or replaced.
     pub(crate) fn fence(&self) -> Guard {
         Guard { path: self.path.clone(), check: Check::Czxid(self.token) }
     }

@@ -13,9 +13,9 @@ use crate::{
     },
 };
 
-/// One candidate of an election: the candidate that has waited longest leads.
+/// A candidate in a leader election. The candidate that has waited longest is the leader.
 ///
-/// Followers learn who leads from an [`Observer`](crate::recipes::Observer).
+/// Use an [`Observer`](crate::recipes::Observer) to track the current leader.
 ///
 /// ```
 /// use std::time::Duration;
@@ -28,57 +28,60 @@ use crate::{
 /// # Ok::<(), quorate::PathError>(())
 /// ```
 #[derive(Clone, Debug)]
+#[doc(alias("LeaderLatch", "leader election"))]
 pub struct Election {
     layout: Layout,
     contender: Contender,
 }
 
 impl Election {
-    /// A candidate in the election at `path`, which does not campaign yet.
+    /// Creates an idle candidate for the election at `path`.
     pub fn new(layout: Layout, path: Path) -> Self {
         Self { layout, contender: Contender::new(path) }
     }
 
-    /// Takes what happened.
+    /// Processes a response or event.
     pub fn handle(&mut self, input: Input) {
         self.contender.handle(input);
     }
 
-    /// Stands for election under a unique `id`: 16 bytes from a good random source, new for each
-    /// call. `proposal` is what observers see once it leads.
+    /// Enters the election. `id` must be 16 bytes from a good random source, generated anew for
+    /// each call. Observers see `proposal` once this candidate is the leader.
     ///
-    /// After [`State::Lost`] this is how to stand again. While it stands already, nothing happens.
+    /// Call this again after [`State::Lost`] to re-enter the election. Does nothing if the
+    /// candidate is already waiting or is the leader.
     pub fn campaign(&mut self, id: [u8; 16], proposal: Bytes) {
         self.contender.contend(self.layout.election_prefix(id), proposal);
     }
 
-    /// Gives up the leadership, or the candidacy. The own node is removed even if nobody knows yet
-    /// whether it was made.
+    /// Gives up the leadership, or withdraws from the election. The candidate's znode is deleted
+    /// even if the outcome of its creation is not yet known.
     pub fn resign(&mut self) {
         self.contender.leave();
     }
 
-    /// The next thing to do.
-    #[must_use = "an action that is dropped leaves the recipe waiting for its answer"]
+    /// Returns the next action to perform, if any.
+    #[must_use = "dropping an action leaves the recipe waiting for its response"]
     pub fn action(&mut self) -> Option<Action> {
         self.contender.action()
     }
 
-    /// Where it stands at `now` of the caller's monotonic clock, which must not run slow.
+    /// Returns the state at time `now` on the caller's monotonic clock, which must not run slow.
     pub fn state(&self, now: Duration) -> State {
         self.contender.state(now)
     }
 
-    /// The transaction that replaces the leader's proposal, or `None` when it does not lead. It
-    /// changes nothing once another leads.
+    /// Returns a transaction that replaces the leader's proposal, or `None` if this candidate is
+    /// not the leader. The transaction has no effect once another candidate is the leader.
     pub fn proclaim(&self, proposal: Bytes) -> Option<Txn> {
         let own = self.contender.held()?;
         let set = Op::Set { path: own.path.clone(), data: proposal, version: None };
         Some(Txn::new(set).guard(own.fence()))
     }
 
-    /// A guard that holds as long as this is the leader: put it on each transaction that only the
-    /// leader may do. `None` while it does not lead.
+    /// Returns a guard that passes only while this candidate is the leader, or `None` if it is not
+    /// the leader. Add the guard to each transaction that only the leader may perform.
+    #[doc(alias = "fencing")]
     pub fn fence(&self) -> Option<Guard> {
         self.contender.held().map(Own::fence)
     }

@@ -1,8 +1,9 @@
-//! How the recipes name their nodes.
+//! Naming schemes for the znodes of recipes.
 
 use std::fmt::Write as _;
 
-/// Whose node names a recipe uses, so that it contends with that client's holders.
+/// The znode naming scheme of a recipe, which makes it interoperate with a ZooKeeper client
+/// library.
 ///
 /// ```
 /// use quorate::recipes::{Layout, Lock};
@@ -39,10 +40,10 @@ impl Layout {
     }
 }
 
-/// The number of a contender's node, or `None` for the node of something else.
+/// Returns the sequence number of a contender's znode, or `None` for any other znode.
 ///
-/// The names of both worlds count: they draw their numbers from the same parent, so a contender
-/// of either kind is never overlooked.
+/// Both layouts are recognized. They get their numbers from the same parent, so no contender of
+/// either kind is overlooked.
 pub(crate) fn sequence(name: &str) -> Option<i128> {
     let digits = name.bytes().rev().take_while(u8::is_ascii_digit).count();
     if !(DIGITS_MIN..=DIGITS_MAX).contains(&digits) {
@@ -58,7 +59,7 @@ pub(crate) fn sequence(name: &str) -> Option<i128> {
     MARKS.iter().any(|mark| head.ends_with(mark)).then_some(-number)
 }
 
-/// A version 4 UUID of these random bytes.
+/// Formats random bytes as a version 4 UUID.
 fn uuid(mut bytes: [u8; 16], dashes: bool) -> String {
     bytes[6] = bytes[6] & 0x0f | 0x40;
     bytes[8] = bytes[8] & 0x3f | 0x80;
@@ -67,7 +68,7 @@ fn uuid(mut bytes: [u8; 16], dashes: bool) -> String {
         if dashes && matches!(at, 4 | 6 | 8 | 10) {
             text.push('-');
         }
-        write!(text, "{byte:02x}").expect("a String takes everything");
+        write!(text, "{byte:02x}").expect("writing to a String cannot fail");
     }
     text
 }

@@ -2,7 +2,7 @@
 
 use crate::{id::Zxid, mutant::Mutant, recipes::layout::sequence};
 
-/// A contender's place in its queue.
+/// A contender's position in its queue.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Position {
     pub(crate) ahead: usize,

@@ -13,10 +13,10 @@ use crate::{
     },
 };
 
-/// One contender for a lock; first come, first served.
+/// A contender for a distributed lock, which is granted in FIFO order.
 ///
-/// Acquire, then feed inputs and take actions until there are none; ask [`state`](Self::state)
-/// with your own clock at any time.
+/// Call [`acquire`](Self::acquire), then pass in inputs and take actions until there are none left.
+/// [`state`](Self::state) can be called at any time.
 ///
 /// ```
 /// use std::time::Duration;
@@ -30,50 +30,53 @@ use crate::{
 /// # Ok::<(), quorate::PathError>(())
 /// ```
 #[derive(Clone, Debug)]
+#[doc(alias("mutex", "InterProcessMutex"))]
 pub struct Lock {
     layout: Layout,
     contender: Contender,
 }
 
 impl Lock {
-    /// A contender for the lock at `path`, which contends for nothing yet.
+    /// Creates an idle contender for the lock at `path`.
     pub fn new(layout: Layout, path: Path) -> Self {
         Self { layout, contender: Contender::new(path) }
     }
 
-    /// Takes what happened.
+    /// Processes a response or event.
     pub fn handle(&mut self, input: Input) {
         self.contender.handle(input);
     }
 
-    /// Contends under a unique `id`: 16 bytes from a good random source, new for each call. Others
-    /// can read `data`, which should say who waits.
+    /// Joins the queue of the lock. `id` must be 16 bytes from a good random source, generated anew
+    /// for each call. `data` is readable by other clients, and should identify the contender.
     ///
-    /// After [`State::Lost`] this is how to contend again; what is left of the old place is removed
-    /// first. While it contends or holds already, nothing happens.
+    /// Call this again after [`State::Lost`] to rejoin the queue; any znode left from the previous
+    /// attempt is deleted first. Does nothing if the contender is already waiting or holds the
+    /// lock.
     pub fn acquire(&mut self, id: [u8; 16], data: Bytes) {
         self.contender.contend(self.layout.lock_prefix(id), data);
     }
 
-    /// Gives up the lock, or the wait for it. The own node is removed even if nobody knows yet
-    /// whether it was made.
+    /// Releases the lock, or stops waiting for it. The contender's znode is deleted even if the
+    /// outcome of its creation is not yet known.
     pub fn release(&mut self) {
         self.contender.leave();
     }
 
-    /// The next thing to do.
-    #[must_use = "an action that is dropped leaves the recipe waiting for its answer"]
+    /// Returns the next action to perform, if any.
+    #[must_use = "dropping an action leaves the recipe waiting for its response"]
     pub fn action(&mut self) -> Option<Action> {
         self.contender.action()
     }
 
-    /// Where it stands at `now` of the caller's monotonic clock, which must not run slow.
+    /// Returns the state at time `now` on the caller's monotonic clock, which must not run slow.
     pub fn state(&self, now: Duration) -> State {
         self.contender.state(now)
     }
 
-    /// A guard that holds as long as this is the holder: put it on each transaction that only the
-    /// holder may do. `None` while it does not hold.
+    /// Returns a guard that passes only while this contender holds the lock, or `None` if it does
+    /// not hold it. Add the guard to each transaction that only the holder may perform.
+    #[doc(alias = "fencing")]
     pub fn fence(&self) -> Option<Guard> {
         self.contender.held().map(Own::fence)
     }

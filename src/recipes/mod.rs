@@ -1,17 +1,19 @@
 //! Leader election and a fair lock, as state machines over znodes.
 //!
-//! Sans-IO: each is fed with what the node answers, and asked for the next [`Action`]. They know
-//! no handle, no clock and no node; the driver drives them for [`client`](crate::client), and an
-//! application with its own loop drives them itself (see `examples/embed.rs`).
+//! The recipes are sans-IO: they consume the node's responses and produce the next [`Action`], and
+//! have no access to a handle, a clock or a node. The driver runs them for
+//! [`client`](crate::client). An application with its own event loop runs them itself (see
+//! `examples/embed.rs`).
 //!
-//! **Feed an [`Input`], then take actions until there are none.** At most one action that has an
-//! answer is out at a time.
+//! **After each [`Input`], take actions until there are none left.** At most one action that
+//! expects a response is in flight at a time.
 //!
-//! Invariants: a contender waits for its predecessor only (no herd); a token is the czxid of the
-//! own node and grows with each holder; a token that was lost is never held again.
+//! A contender watches only its predecessor, which avoids the herd effect. Its fencing token is the
+//! czxid of its znode, and increases with each holder. A lost token is never held again.
 //!
-//! Layouts and order are those of the ZooKeeper recipes (Curator `LockInternals`, kazoo `Lock`):
-//! the number at the end of the name decides, whoever made the node.
+//! Znode names and ordering follow the ZooKeeper recipes (Curator's `LockInternals`, kazoo's
+//! `Lock`): contenders are ordered by the sequence number at the end of the name, regardless of
+//! which client created the znode.
 
 pub(crate) mod contender;
 mod election;
@@ -39,128 +41,132 @@ pub use layout::Layout;
 pub use lock::Lock;
 pub use observer::{Leadership, Observer};
 
-/// What a recipe wants done.
+/// An operation that the caller must perform for a recipe.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Action {
-    /// Submit this in the contender's session. Answer with [`Input::Replied`].
+    /// Submit this transaction in the contender's session. Respond with [`Input::Replied`].
     Submit(Txn),
-    /// List a page of children. Answer with [`Input::Listed`].
+    /// List a page of children. Respond with [`Input::Listed`].
     List {
-        /// The parent.
+        /// The path of the parent znode.
         path: Path,
-        /// Only names after this one.
+        /// If set, only names that sort after this one are listed.
         after: Option<String>,
-        /// The answer must be at least this fresh; any replica will do.
+        /// The minimum zxid of the response. Any member that has applied it can serve the read.
         at_least: Zxid,
     },
-    /// Read a node. Answer with [`Input::Read`].
+    /// Read a znode. Respond with [`Input::Read`].
     Get {
-        /// The node.
+        /// The path of the znode.
         path: Path,
-        /// The answer must be at least this fresh; any replica will do.
+        /// The minimum zxid of the response. Any member that has applied it can serve the read.
         at_least: Zxid,
     },
-    /// Watch from this transaction on, and feed [`Input::Event`] and [`Input::WatchEnded`]. If it
-    /// cannot be armed, feed [`Input::WatchEnded`].
+    /// Set a watch, and report its results with [`Input::Event`] and [`Input::WatchEnded`]. If the
+    /// watch cannot be set, respond with [`Input::WatchEnded`].
     Watch {
-        /// What to watch; names the watch.
+        /// The znodes to watch. The filter also identifies the watch.
         filter: Filter,
-        /// Events after this transaction.
+        /// The zxid after which events must be delivered.
         from: Zxid,
     },
-    /// Drop the watch of that name.
+    /// Cancel the watch that has this filter.
     Unwatch(Filter),
 }
 
 impl Action {
-    /// Whether it has an answer that must be fed back before the next such action.
+    /// Returns whether the action expects a response. The recipe produces no other such action
+    /// until it has received that response.
     pub fn has_answer(&self) -> bool {
         !matches!(self, Self::Watch { .. } | Self::Unwatch(_))
     }
 }
 
-/// What happened.
+/// A response or event that the caller passes to a recipe.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Input {
-    /// The answer to [`Action::Submit`].
+    /// The response to [`Action::Submit`].
     Replied {
         /// The reply's zxid.
         zxid: Zxid,
-        /// What it did.
+        /// The result of the transaction.
         result: Result<Outcome, Failure>,
     },
-    /// The answer to [`Action::List`].
+    /// The response to [`Action::List`].
     Listed {
         /// The zxid at which the tree was read.
         zxid: Zxid,
-        /// The names of the page, and whether more follow.
+        /// The names in this page, and whether more pages follow.
         result: Result<(Vec<String>, bool), Failure>,
     },
-    /// The answer to [`Action::Get`].
+    /// The response to [`Action::Get`].
     Read {
         /// The zxid at which the tree was read.
         zxid: Zxid,
-        /// The node, if there is one.
+        /// The data and stat of the znode, or `None` if it does not exist.
         result: Result<Option<(Bytes, Stat)>, Failure>,
     },
-    /// A watch told of an event.
+    /// A watch delivered an event.
     Event(Event),
-    /// A watch is over, and events may have been missed.
+    /// A watch has ended, and events may have been missed.
     WatchEnded(Filter),
-    /// The session cannot end before this time of the caller's monotonic clock.
+    /// The session cannot expire before this time on the caller's monotonic clock.
     ///
-    /// Feed this whenever a session is opened, attached or renewed. The deadline is forgotten at
+    /// Pass this whenever a session is opened, attached or renewed. The deadline is cleared by
     /// [`SessionOver`](Self::SessionOver), so a reused recipe is [suspended](State::Suspended)
-    /// until it gets that of the next session.
+    /// until it receives the deadline of the next session.
     Renewed(Duration),
-    /// The session has ended here: closed, expired, or moved elsewhere. An answer that is still
-    /// out must not be fed after this.
+    /// The session was closed, has expired, or has moved to another attachment. A response that is
+    /// still in flight must not be passed to the recipe after this.
     SessionOver {
-        /// Whether it lives on elsewhere, and its nodes with it.
+        /// Whether the session has moved, in which case it and its ephemeral znodes still exist.
         moved: bool,
     },
 }
 
-/// Why an action did not do what it asked.
+/// The reason why an action failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Failure {
-    /// The replicated state machine refused it.
+    /// The replicated state machine rejected the operation.
     Op(OpError),
-    /// It may have taken effect. To be fed only when it is settled: it has taken effect, or never
-    /// will (attach the session again with a higher epoch, which fences off what is under way).
+    /// The operation may have been applied. Report this only once it is no longer in flight: it has
+    /// either been applied or never will be. Attaching the session again with a higher epoch
+    /// ensures that, because it fences requests in flight.
     Unknown,
-    /// It did nothing; the recipe asks again.
+    /// The operation had no effect. The recipe retries it.
     NotDone,
 }
 
-/// Where a contender stands, by the caller's clock.
+/// The state of a contender at a given time on the caller's clock.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum State {
-    /// It does not contend.
+    /// The contender is not in the queue.
     Idle,
-    /// It contends.
+    /// The contender is waiting in the queue, or is joining it.
     Waiting {
-        /// How many were before it when it last looked, or `None` before the first look.
+        /// The number of contenders ahead at the last check, or `None` before the first check.
         ahead: Option<usize>,
     },
-    /// It is the only holder.
+    /// The contender holds the lock or the leadership exclusively.
     Held {
-        /// The fencing token: the czxid of the own node; grows with each holder.
+        /// The fencing token: the czxid of the contender's znode. It increases with each holder.
         token: Zxid,
-        /// Safe until this moment of the caller's monotonic clock, with no packet needed.
+        /// The time on the caller's monotonic clock until which ownership is guaranteed without
+        /// further renewals.
         until: Duration,
     },
-    /// It may have lost what it held: no renewal came in time. Stop, and wait for what comes.
+    /// The session was not renewed in time, so ownership may have been lost. Stop the protected
+    /// work and wait for the next state.
     Suspended {
-        /// The token, should the session prove alive.
+        /// The fencing token, which remains valid if the session turns out to be alive.
         token: Zxid,
     },
-    /// It has lost its place, for good.
+    /// The contender has permanently lost its ownership or its position in the queue.
     Lost,
-    /// The cluster refused it.
+    /// The cluster rejected one of the contender's operations.
     Failed(OpError),
 }

@@ -1,4 +1,4 @@
-//! Who leads an election, as seen by anyone.
+//! Observation of an election without taking part in it.
 
 use std::collections::VecDeque;
 
@@ -11,10 +11,10 @@ use crate::{
     recipes::{Action, Failure, Input, layout::sequence},
 };
 
-/// Follows an election: who leads, and with what proposal.
+/// An observer that tracks the leader of an election and its proposal.
 ///
-/// Always the latest, in order, and never one that is older than one already told; proposals that
-/// were replaced in between may be skipped. Needs no session.
+/// It reports the latest leadership, and never one older than a leadership that it has already
+/// reported. Intermediate proposals may be skipped. It needs no session.
 ///
 /// ```
 /// use quorate::recipes::{Action, Observer};
@@ -30,24 +30,24 @@ pub struct Observer {
     waits: bool,
     watched: Option<Filter>,
     actions: VecDeque<Action>,
-    /// Nothing older than this is looked at.
+    /// Responses and events older than this zxid are ignored.
     seen: Zxid,
     current: Option<Leadership>,
-    /// The newest that was told.
+    /// The czxid and mzxid of the newest leadership reported.
     told: (Zxid, Zxid),
 }
 
-/// Who leads.
+/// The leader of an election and its proposal.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Leadership {
-    /// The leader's node.
+    /// The path of the leader's znode.
     pub path: Path,
-    /// The leader's fencing token; grows with each leader.
+    /// The leader's fencing token, which increases with each leader.
     pub token: Zxid,
-    /// What the leader proposes.
+    /// The value that the leader has published.
     pub proposal: Bytes,
-    /// The transaction that made or last replaced the proposal.
+    /// The zxid of the transaction that last set the proposal.
     pub zxid: Zxid,
 }
 
@@ -65,7 +65,7 @@ enum Phase {
 }
 
 impl Observer {
-    /// Follows the election at `path`, of any layout.
+    /// Creates an observer for the election at `path`. It supports every layout.
     pub fn new(path: Path) -> Self {
         Self {
             path,
@@ -79,7 +79,8 @@ impl Observer {
         }
     }
 
-    /// Takes what happened. Returns the leadership if it is a newer one.
+    /// Processes a response or event. Returns the leadership if it is newer than the last one
+    /// returned.
     pub fn handle(&mut self, input: Input) -> Option<Leadership> {
         match input {
             Input::Listed { zxid, result } if std::mem::take(&mut self.waits) => {
@@ -98,8 +99,8 @@ impl Observer {
         None
     }
 
-    /// The next thing to do.
-    #[must_use = "an action that is dropped leaves the recipe waiting for its answer"]
+    /// Returns the next action to perform, if any.
+    #[must_use = "dropping an action leaves the recipe waiting for its response"]
     pub fn action(&mut self) -> Option<Action> {
         if let Some(action) = self.actions.pop_front() {
             return Some(action);
@@ -119,12 +120,12 @@ impl Observer {
         Some(action)
     }
 
-    /// Who leads, as far as is known; `None` when nobody does.
+    /// Returns the last known leadership, or `None` if no leader is known.
     pub fn leadership(&self) -> Option<&Leadership> {
         self.current.as_ref()
     }
 
-    /// Why it follows no longer.
+    /// Returns the error that stopped the observer, if any.
     pub fn failure(&self) -> Option<&OpError> {
         match &self.phase {
             Phase::Failed(error) => Some(error),
@@ -151,7 +152,7 @@ impl Observer {
             return;
         };
         if since.is_some_and(|since| since != zxid) {
-            // Pages of different trees could hide the lowest.
+            // Pages read at different zxids could miss the lowest number.
             self.phase = LIST;
             return;
         }
@@ -215,7 +216,7 @@ impl Observer {
         if event.zxid <= self.seen || !self.watched.as_ref().is_some_and(matches) {
             return;
         }
-        // An answer that is out and older than this is asked for again.
+        // An outstanding read is retried if its response is older than this event.
         self.seen = event.zxid;
         if self.phase != Phase::Watching {
             return;

@@ -1,4 +1,4 @@
-//! The recipes over a small model of the namespace, under random schedules.
+//! Tests of the recipes against a small model of the namespace, under random schedules.
 
 mod model;
 

@@ -1,6 +1,6 @@
-//! Applying committed entries, and answering from the apply.
+//! Applying committed entries, and responding to the requests that they complete.
 //!
-//! The order of the outputs is the order of the log; a transaction's events come before its reply.
+//! Outputs are in log order, and a transaction's events precede its reply.
 
 use std::{collections::BTreeSet, iter, time::Duration};
 
@@ -28,7 +28,7 @@ impl Node {
         let Some(last) = entries.last().map(|entry| entry.index) else {
             return;
         };
-        // Most of what waits here is answered now: the answers shall not be moved as they grow.
+        // Most pending commands are about to be answered, so avoid repeated reallocation.
         self.drain.outputs.reserve(self.pending.len().min(ANSWERS_MAX));
         for entry in entries {
             let (index, bytes) = (entry.index, entry.data.len());
@@ -62,7 +62,7 @@ impl Node {
         self.compare_digests();
     }
 
-    /// Answers reads that the tree as it is now can answer.
+    /// Answers the reads that the current tree can satisfy.
     pub(in crate::node) fn answer_reads(&mut self) {
         if self.is_out() || self.reads.len() == 0 {
             return;
@@ -92,8 +92,8 @@ impl Node {
         }
     }
 
-    /// Requests that are past their time, rounds that nobody answers, membership changes that were
-    /// lost with a leader.
+    /// Times out requests and read rounds, and retries membership changes that were lost with a
+    /// leader.
     pub(in crate::node) fn tick_waiting(&mut self) {
         let zxid = self.namespace.zxid();
         let give_up = u64::from(self.config.limits.request_ticks_max);
@@ -116,7 +116,8 @@ impl Node {
         }
     }
 
-    /// A session has ended, or moved to another member: what waits for it here is over.
+    /// Fails the pending requests and watches of a session that has ended or moved to another
+    /// member.
     pub(in crate::node) fn detach(&mut self, session: SessionId, cause: Detach) {
         let zxid = self.namespace.zxid();
         let unknown = Unknown::SessionEnded;
@@ -132,25 +133,25 @@ impl Node {
         self.drain.outputs.push(Output::Detached { session, epoch, cause });
     }
 
-    /// A lease of a session has ended; whoever holds it here is told.
+    /// Reports the end of a lease, if its session is attached to this member.
     pub(in crate::node) fn end_lease(&mut self, session: SessionId, lease: LeaseId) {
         if let Some(epoch) = self.pending.end_lease(session, lease) {
             self.drain.outputs.push(Output::LeaseEnded { session, epoch, lease });
         }
     }
 
-    /// The earliest moment of ending of a session or a lease, on this member's clock, if it was
-    /// opened, granted or renewed by what was asked for at `sent`.
+    /// Returns the earliest local time at which a session or lease can expire, given that the
+    /// request that opened, granted or renewed it was made at `sent`.
     pub(crate) fn until(&self, sent: Duration, ttl_us: u64) -> Duration {
         let drift = u128::from(self.config.max_drift_ppm);
         let safe_us = u128::from(ttl_us) * (1_000_000 - drift) / 1_000_000;
         sent.saturating_add(Duration::from_micros(u64::try_from(safe_us).unwrap_or(0)))
     }
 
-    /// Returns whether it does more than to ask for a comparison of states.
+    /// Applies a normal entry. Returns whether it does more than request a state comparison.
     fn apply_entry(&mut self, index: u64, data: Bytes) -> bool {
         if data.is_empty() {
-            // A new leader's own entry, or a membership change that raft has replaced.
+            // A new leader's no-op entry, or a membership change that Raft has replaced with one.
             return false;
         }
         let cannot_apply = |error: CommandError| Ended::Command {
@@ -185,11 +186,12 @@ impl Node {
             self.namespace.look_ahead(next.iter().flatten());
             for command in &next {
                 match command {
-                    // Of a known kind, and no member may ever apply it: all go past it alike.
+                    // The kind is known but a field is invalid, so every member skips the command.
                     Err(error @ CommandError::Field(_)) => {
                         slog::warn!(
                             self.config.logger,
-                            "a command has no effect on any member: report it as a bug";
+                            "skipping an invalid command on all members; please report this as a \
+                             bug";
                             "index" => index, "why" => %error
                         );
                     }
@@ -203,8 +205,8 @@ impl Node {
         }
     }
 
-    /// Does what a command of an entry says; the state may have `covered` it. Returns whether it
-    /// does more than to ask for a comparison of states.
+    /// Applies a command. `covered` is set if the state already includes its entry. Returns whether
+    /// the command does more than request a state comparison.
     fn take_command(&mut self, command: &Command, covered: bool) -> bool {
         if let (Command::ReapNode { .. }, Some(leadership)) = (command, &mut self.leadership) {
             leadership.reaper.record_reap();
@@ -217,7 +219,7 @@ impl Node {
                 }
                 false
             }
-            // The state holds what it did.
+            // The state already includes its effect.
             _ if covered => false,
             Command::CompareStates { index, version, digest } => {
                 self.compare_states(DigestReport { index, version, digest });
@@ -243,7 +245,7 @@ impl Node {
             self.integrity.digests.push_mark(zxid, self.namespace.mark());
         }
         match applied {
-            // Its client is at another member.
+            // The session is attached to another member.
             Applied::Sequenced { session, .. } if self.pending.session(session).is_none() => {}
             Applied::Sequenced { session, epoch, seq, reply, ended } => {
                 self.answer_seq(session, epoch, seq, reply);
@@ -285,8 +287,8 @@ impl Node {
 
     fn answer_seq(&mut self, session: SessionId, epoch: u64, seq: u64, reply: Reply) {
         match &reply.result {
-            // Nothing happened, and the number is not consumed: it is sent again, in order. A full
-            // window empties with the acknowledgements that keep-alives carry.
+            // The command had no effect and did not consume its sequence number, so it is resent in
+            // order. A full window drains as keep-alives deliver acknowledgements.
             Err(OpError::Gap { .. }) => {
                 if self.pending.session(session).is_some_and(|it| it.epoch == epoch) {
                     self.pending.gap(session);
@@ -306,7 +308,7 @@ impl Node {
         if self.pending.installed_at.is_some()
             && self.namespace.cached_reply(session, seq).is_some()
         {
-            // It is answered from there, behind the events that come before it.
+            // It is answered from the cached reply, after the events that precede it.
             return;
         }
         revoked(&reply, |lease| self.end_lease(session, lease));
@@ -315,7 +317,7 @@ impl Node {
         self.drain.outputs.extend(answer);
         self.unblock(session);
         if self.reads.has_ready() {
-            // Before the next command: a read sees nothing of what its session writes after it.
+            // Answer reads now, so that they do not see later writes of their session.
             self.answer_reads();
         }
     }
@@ -338,7 +340,7 @@ impl Node {
             }
             let base_us = self.namespace.parameters().deadline_base(self.namespace.clock_us());
             let fresh = base_us.saturating_add(state.ttl_us);
-            // A repeat of an opening renews nothing: it promises nothing.
+            // A repeated open that did not renew the session guarantees no additional time.
             let until = match state.deadline_us == fresh {
                 true => self.until(asked, state.ttl_us),
                 false => asked,
@@ -351,7 +353,7 @@ impl Node {
         self.drain.outputs.push(Output::Session { ticket, result });
     }
 
-    /// The command outside any session that was submitted here, in this opening, if it still waits.
+    /// Removes and returns a pending sessionless command, if this boot of this member submitted it.
     fn take_plain(&mut self, origin: &OriginId) -> Option<PlainCommand> {
         let ours =
             origin.node == self.config.id && origin.boot_nonce == self.identity.own.boot.nonce;
@@ -389,12 +391,12 @@ impl Node {
                 None => Err(RequestError::Membership(self.membership.refusal(asked.change))),
             });
         }
-        // A member that learns of its own removal goes on: the others may need its vote until they
-        // know of it, too. Those that do refuse it, and that ends it.
+        // A member keeps running after it applies its own removal, because the others may need its
+        // vote until they have applied it too. They then reject its messages, which stops it.
     }
 }
 
-/// The leases that a reply says were revoked.
+/// Calls `each` for every lease that the reply reports as revoked.
 fn revoked(reply: &Reply, mut each: impl FnMut(LeaseId)) {
     let outcomes = match &reply.result {
         Ok(Outcome::Txn { results, .. }) => &results[..],
@@ -408,7 +410,7 @@ fn revoked(reply: &Reply, mut each: impl FnMut(LeaseId)) {
     }
 }
 
-/// Reads the tree, as far as the view shows it.
+/// Executes a read with the permissions of `view`.
 fn look(
     view: &crate::node::View,
     session: Option<SessionId>,
@@ -427,7 +429,7 @@ fn look(
         }
         ReadOp::Quota(path) => ReadOutcome::Quota(view.quota(path)?),
         ReadOp::Lease(lease) => {
-            // Others' are none of its business.
+            // A session can read only its own leases.
             let own = view.lease(*lease).filter(|stat| Some(stat.session) == session);
             ReadOutcome::Lease(own.ok_or(OpError::NoLease { lease: *lease })?)
         }
@@ -441,7 +443,7 @@ fn look(
     })
 }
 
-/// Commands that are read before the first of them is applied.
+/// The number of commands decoded ahead of being applied.
 const COMMANDS_AHEAD: usize = 16;
-/// Answers that room is made for before they come.
+/// The maximum number of outputs to reserve capacity for.
 const ANSWERS_MAX: usize = 256;

@@ -1,8 +1,9 @@
-//! A leader's own duties: the next entries, the replicated clock, keep-alives and expiry.
+//! The leader's duties: proposing entries, the replicated clock, keep-alives and expiry.
 //!
-//! Time is in the log (docs/design/sessions.md, "Replicated time"): an entry carries the ticks that
-//! no earlier proposal of this leader in this term carried, a proposal that is dropped loses its
-//! ticks, and a leader's first tick does not count. The replicated clock may only run slow.
+//! Time advances through the log (docs/design/sessions.md, "Replicated time"). An entry carries the
+//! ticks that no earlier proposal of this leader in this term has carried. A dropped proposal loses
+//! its ticks, and a leader's first tick does not count. The replicated clock may therefore run
+//! slow, but never fast.
 
 use std::collections::BTreeMap;
 
@@ -17,32 +18,32 @@ use crate::{
     wire::{DigestReport, FRAME_BYTES_MAX},
 };
 
-/// What one term of leadership holds.
+/// The state of a leader during one term.
 #[derive(Debug, Default)]
 pub(crate) struct Leadership {
-    /// When it began.
+    /// The tick at which this member became the leader.
     pub(in crate::node) since_tick: u64,
     ticked: bool,
-    /// Time that no proposal has carried.
+    /// Elapsed time that has not been proposed yet.
     pub(crate) waiting_us: u64,
-    /// Since this leader's first commit in its term; `None` before it.
+    /// The time since this leader's first commit in its term, or `None` before that commit.
     since_commit_us: Option<u64>,
-    /// Commands for the next entries, each part behind its lengths.
+    /// Batches of length-prefixed commands for the next entries.
     buffer: Vec<Bytes>,
     buffer_bytes: usize,
     /// The newest keep-alive of each session and lease since the last renewal.
     held: BTreeMap<(SessionId, Option<LeaseId>), KeepAlive>,
     pub(in crate::node) since_renewal_us: u64,
     pub(in crate::node) reaper: Reaper,
-    /// Whose rules it has proposed to put into force.
+    /// The release to which this leader has proposed to upgrade the cluster.
     raised: Option<Release>,
     /// The last count that it has proposed in `Command::AwaitVoters`.
     awaited_voters: Option<u32>,
-    /// Stores of members that the log does not know yet, already proposed.
+    /// The store ids that this leader has proposed to record in the log.
     pins: BTreeMap<NodeId, StoreId>,
-    /// The last entry after which the members are to compare their states.
+    /// The index of the last state comparison proposed.
     comparing: u64,
-    /// Whom this member has asked to take over, as it is to end.
+    /// The target of the leadership transfer that this member requested in order to shut down.
     #[cfg(feature = "driver")]
     pub(in crate::node) heir: Option<NodeId>,
 }
@@ -52,10 +53,10 @@ impl Leadership {
         Self { since_tick: tick, ..Self::default() }
     }
 
-    /// Time goes on by what this member's clock measured.
+    /// Advances time by `delta_us`, as measured by the local clock.
     pub(crate) fn tick(&mut self, delta_us: u64, committed_in_term: bool) {
         if !self.ticked {
-            // It began before this member led.
+            // The first tick began before this member became the leader.
             self.ticked = true;
             return;
         }
@@ -69,18 +70,18 @@ impl Leadership {
         }
     }
 
-    /// Whether so much more may wait for the next entry. When nothing waits there is room whatever
-    /// the size, or it would come again for ever.
+    /// Returns whether `bytes` more can be buffered. An empty buffer accepts any size, because an
+    /// oversized batch would otherwise be resent forever.
     pub(crate) fn has_room(&self, bytes: usize, bytes_max: usize) -> bool {
         self.buffer_bytes == 0 || self.buffer_bytes + bytes <= bytes_max
     }
 
-    /// Whether the log has room for what comes next.
+    /// Returns whether the next batch fits into `room` bytes of log space.
     fn next_fits(&self, room: usize) -> bool {
         room > self.buffer.first().map_or(0, Bytes::len)
     }
 
-    /// Takes commands for the next entry.
+    /// Buffers commands for the next entry.
     pub(crate) fn push(&mut self, commands: Bytes) {
         self.buffer_bytes += commands.len();
         self.buffer.push(commands);
@@ -95,15 +96,15 @@ impl Leadership {
         }
     }
 
-    /// Proposes, once, the store of a member that the log does not know yet.
+    /// Proposes, once, to record a member's store id in the log.
     pub(crate) fn pin(&mut self, node: NodeId, store: StoreId) {
         if self.pins.insert(node, store) != Some(store) {
-            // It comes before everything that waits, so that the first entry has it.
+            // Queue it first, so that it is part of the next entry.
             self.put_first(Command::PinStore { node, store }.encode());
         }
     }
 
-    /// Proposes, once, that the rules of this release are in force.
+    /// Proposes, once, to upgrade the cluster to the rules of `release`.
     pub(in crate::node) fn raise(&mut self, release: Release) {
         if self.raised.is_none_or(|raised| raised < release) {
             self.raised = Some(release);
@@ -118,8 +119,8 @@ impl Leadership {
         }
     }
 
-    /// Asks for a comparison of states, unless one is under way; `asked` is the last one that was
-    /// applied.
+    /// Proposes a state comparison unless one is in flight. `asked` is the index of the last
+    /// comparison whose command was applied.
     pub(crate) fn compare(&mut self, asked: u64, report: DigestReport) {
         if self.comparing <= asked {
             let DigestReport { index, version, digest } = report;
@@ -128,8 +129,8 @@ impl Leadership {
         }
     }
 
-    /// Puts the keep-alives that are held, then what is due to end, into the next entry.
-    /// Call it when [`Leadership::renewal_due`] says so.
+    /// Queues the held keep-alives, followed by the expiries in `due`, at the front of the next
+    /// entry. Call this when [`Leadership::renewal_due`] returns `true`.
     pub(crate) fn renew(&mut self, due: Vec<LeaseId>) {
         self.since_renewal_us = 0;
         let mut commands = Vec::new();
@@ -143,8 +144,8 @@ impl Leadership {
         self.buffer.splice(0..0, commands);
     }
 
-    /// The contents of the next entries, each at most `entry_bytes_max` unless one part is larger.
-    /// An empty entry carries the clock if `clock_due`.
+    /// Returns the data of the next entry, with at most `entry_bytes_max` bytes of commands unless
+    /// a single batch is larger. If `clock_due` is set, returns an entry even without commands.
     pub(crate) fn take_entry(
         &mut self,
         entry_bytes_max: usize,
@@ -171,7 +172,7 @@ impl Leadership {
         }
     }
 
-    /// Whether keep-alives, expiries and the clock are to be proposed.
+    /// Returns whether keep-alives, expiries and the clock are due to be proposed.
     pub(crate) fn renewal_due(&self, renewal_us: u64, any_deadline: bool) -> bool {
         let wanted = any_deadline || !self.held.is_empty();
         self.since_renewal_us >= renewal_us && wanted && !Mutant::NoClockEntries.active()
@@ -179,20 +180,20 @@ impl Leadership {
 }
 
 impl Node {
-    /// A leader's part: its own and the others' commands go into the log.
+    /// Proposes local and forwarded commands, and starts read rounds, if this member is the leader.
     pub(in crate::node) fn lead(&mut self) {
         let is_in_service = self.waits_after_restore().is_none();
         let Some(leadership) = &mut self.leadership else {
             return;
         };
         if self.pending.has_outbox() {
-            // Without room they stay with their origin, which bounds them, and are not sent again.
+            // If the buffer is full, commands stay in the bounded pending queue and need no resend.
             let has_room = leadership.buffer_bytes < self.config.limits.pending_bytes_max;
             let outbox = self.pending.take_outbox(self.following.term, has_room && is_in_service);
             outbox.commands.into_iter().for_each(|part| leadership.push(part));
             outbox.keep_alives.into_iter().for_each(|it| leadership.hold(it));
         }
-        // As long as the disk or the others are behind, commands gather: fewer and larger entries.
+        // While the disk or the followers lag, commands accumulate into fewer, larger entries.
         if self.disk.has_room()
             && leadership.next_fits(self.disk.room_for_entries())
             && self.consensus.has_room(self.config.limits.entry_bytes_max)
@@ -209,7 +210,7 @@ impl Node {
         self.check_consensus();
     }
 
-    /// Proposes what waits, with the keep-alives and the expiries that are due.
+    /// Proposes the buffered commands, and any keep-alives and expiries that are due.
     fn propose_waiting(&mut self) {
         let Some(leadership) = &mut self.leadership else {
             return;
@@ -219,7 +220,7 @@ impl Node {
         let clock_us = self.namespace.clock_us() + leadership.waiting_us;
         if clock_due {
             let mut due = Vec::new();
-            // Until then the members had no time to send it the keep-alives of their clients.
+            // Give the members one renewal interval to send keep-alives to the new leader.
             if leadership.since_commit_us.is_some_and(|since| since >= renewal_us) {
                 due = self.namespace.due(clock_us, self.config.limits.expiries_max);
                 leadership.reaper.activate();
@@ -240,9 +241,9 @@ impl Node {
             };
             clock_due = false;
             room = room.saturating_sub(entry.len());
-            debug_assert!(entry.len() < FRAME_BYTES_MAX, "a follower takes its frame");
+            debug_assert!(entry.len() < FRAME_BYTES_MAX, "an entry must fit into one frame");
             if self.consensus.propose(entry.clone()).is_err() {
-                // The ticks are lost; the commands wait for room, or for the next leader.
+                // The ticks are lost. The commands wait for capacity, or for the next leader.
                 if let Ok(Entry { commands: Batch(commands), .. }) = Entry::decode(entry) {
                     leadership.put_first(commands);
                 }
@@ -251,7 +252,7 @@ impl Node {
         }
     }
 
-    /// A leader records the stores that the log does not know yet.
+    /// Proposes the store ids that the log has not recorded yet, if this member is the leader.
     pub(in crate::node) fn pin_members(&mut self) {
         let Some(leadership) = &mut self.leadership else {
             return;
@@ -264,7 +265,7 @@ impl Node {
     }
 }
 
-/// How many of the first parts to put together: as many bytes as allowed, or one part.
+/// Returns how many leading parts fit into `bytes_max`, but at least one unless `parts` is empty.
 pub(in crate::node) fn fitting(parts: &[Bytes], bytes_max: usize) -> usize {
     let mut bytes = 0;
     let fits = |part: &&Bytes| {

@@ -1,21 +1,21 @@
-//! The log as far as it was applied: how much of it stays in memory, and when a snapshot is due.
+//! Accounting for the applied log: the size of its in-memory tail, and the snapshot trigger.
 
 use std::collections::VecDeque;
 
 #[derive(Debug, Default)]
 pub(in crate::node) struct AppliedLog {
-    /// The last entry that the state has.
+    /// The index of the last entry reflected in the state.
     pub(in crate::node) applied: u64,
-    /// The term of the last entry that was applied here, and not taken over in a snapshot.
+    /// The term of the last entry that was applied locally rather than received in a snapshot.
     pub(in crate::node) term: u64,
     /// The last entry that this member's snapshot covers.
     pub(in crate::node) snapshot_index: u64,
     pub(in crate::node) snapshot_bytes: usize,
-    /// How much came after what the last snapshot was begun for.
+    /// The bytes appended since the last snapshot was started.
     pub(in crate::node) grown_bytes: usize,
-    /// The applied entries in memory, without a gap.
+    /// The applied entries in memory, with consecutive indexes.
     tail: VecDeque<InMemory>,
-    /// Invariant: those of `tail`.
+    /// Invariant: the total size of `tail`.
     pub(in crate::node) tail_bytes: usize,
 }
 
@@ -26,7 +26,7 @@ struct InMemory {
 }
 
 impl AppliedLog {
-    /// The state is that of a snapshot, and `grown_bytes` of entries follow on it.
+    /// Starts from a snapshot that is followed by `grown_bytes` of entries.
     pub(in crate::node) fn new(
         snapshot_index: u64,
         snapshot_bytes: usize,
@@ -42,8 +42,8 @@ impl AppliedLog {
         self.tail_bytes += bytes;
     }
 
-    /// Lets go of the oldest entries in memory that are past the bound, but of none after `pinned`.
-    /// Returns the last of them.
+    /// Drops the oldest in-memory entries until the rest fit into `bytes_max`, but none after
+    /// `pinned`. Returns the index of the last one dropped.
     pub(in crate::node) fn compact(&mut self, bytes_max: usize, pinned: u64) -> Option<u64> {
         let mut last = None;
         while let Some(&InMemory { index, bytes }) = self.tail.front() {
@@ -57,25 +57,25 @@ impl AppliedLog {
         last
     }
 
-    /// Whether the log has grown enough for a snapshot: by as much as the last one had, at least,
-    /// or a large state would be written again and again for a few changes of it.
+    /// Returns whether the log has grown enough for a snapshot. It must grow by at least the size
+    /// of the previous snapshot, or a large state would be rewritten after only a few changes.
     pub(in crate::node) fn is_snapshot_due(&self, log_bytes_min: usize) -> bool {
         let due_bytes = log_bytes_min.max(self.snapshot_bytes);
         self.grown_bytes >= due_bytes && self.applied > self.snapshot_index
     }
 
-    /// A snapshot is due as soon as there is an entry for it.
+    /// Makes a snapshot due as soon as an entry has been applied.
     pub(in crate::node) fn demand_snapshot(&mut self, log_bytes_min: usize) {
         self.snapshot_index = 0;
         self.grown_bytes = log_bytes_min.max(self.snapshot_bytes);
     }
 
-    /// A leader's snapshot took the place of the log.
+    /// Records that a snapshot from the leader has replaced the log.
     pub(in crate::node) fn snapshot_installed(&mut self, index: u64, bytes: usize) {
         let (applied, term) = (self.applied, self.term);
         *self = Self { applied, term, ..Self::new(index, bytes, 0) };
     }
 }
 
-/// What an entry costs in memory beside its data.
+/// The memory used by an entry in addition to its data.
 const ENTRY_OVERHEAD: usize = 64;

@@ -1,5 +1,4 @@
-//! Whom this member follows, and what it sends there: commands, read rounds, and requests that only
-//! a leader can meet.
+//! Tracks the current leader, and forwards commands, read rounds and leader-only requests to it.
 
 use bytes::Bytes;
 
@@ -16,18 +15,18 @@ use crate::{
 
 #[derive(Debug, Default)]
 pub(in crate::node) struct Following {
-    /// This very member, if it leads.
+    /// The current leader, which may be this member.
     pub(in crate::node) leader: Option<NodeId>,
     pub(in crate::node) term: u64,
-    /// When a leader was last known.
+    /// The last tick at which a leader was known.
     pub(in crate::node) led_tick: u64,
-    /// Of the last frame that a leader takes only once.
+    /// The number of the last frame that is subject to deduplication by the leader.
     last_number: u64,
     pub(in crate::node) replays: ReplayWindows,
 }
 
 impl Following {
-    /// Numbers a frame that a leader takes only once. Never used twice.
+    /// Returns a new frame number, which the leader uses to detect duplicates.
     pub(in crate::node) fn next_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
@@ -35,7 +34,7 @@ impl Following {
 }
 
 impl Node {
-    /// Notices that the leader or the term has changed.
+    /// Handles a change of leader or term.
     pub(in crate::node) fn follow_leader(&mut self) {
         let (leader, term) = (self.consensus.leader(), self.consensus.term());
         if (leader, term) == (self.following.leader, self.following.term) {
@@ -47,7 +46,7 @@ impl Node {
         if leader == Some(self.config.id) {
             self.leadership = Some(Leadership::begin(self.clock.tick));
             self.tick_releases();
-            // They come before everything else.
+            // Store ids must be proposed before any other command.
             self.pin_members();
         } else {
             self.reads.drop_remote();
@@ -64,18 +63,18 @@ impl Node {
         }
     }
 
-    /// Says it, once, when there has been no leader for long.
+    /// Logs a warning, once, if there has been no leader for a long time.
     pub(in crate::node) fn tick_leaderless(&mut self) {
         let patience = u64::from(self.config.election_ticks) * LEADERLESS_ELECTIONS;
         if self.clock.tick - self.following.led_tick == patience && !self.is_out() {
             let waiting = self.status().waiting.map(|it| it.to_string());
             let why = waiting.unwrap_or_else(|| NO_LEADER.to_owned());
-            slog::warn!(self.config.logger, "no leader is known, so this member can write nothing";
+            slog::warn!(self.config.logger, "no leader is known, so this member cannot write";
                 "why" => why);
         }
     }
 
-    /// A follower's part: commands and read rounds go to the leader.
+    /// Forwards commands and read rounds to the leader, if this member is a follower.
     pub(in crate::node) fn follow(&mut self) {
         let leader = match self.following.leader {
             Some(leader) if leader != self.config.id => leader,
@@ -109,7 +108,7 @@ impl Node {
         }
     }
 
-    /// Asks the leader to hand its leadership over.
+    /// Requests a leadership transfer to `to`.
     pub(in crate::node) fn ask_for_transfer(&mut self, to: NodeId) -> Result<(), SubmitError> {
         let leader = self.following.leader.ok_or(SubmitError::NoLeader)?;
         self.drain.is_due = true;
@@ -118,7 +117,7 @@ impl Node {
         Ok(())
     }
 
-    /// The leader has not heard of this opening yet, so it has refused what was sent to it.
+    /// Resends pending requests, which the leader rejected because it did not know this boot yet.
     pub(in crate::node) fn repeat_to_leader(&mut self) {
         self.pending.doubt();
         self.repeat_change();
@@ -131,7 +130,7 @@ impl Node {
     }
 }
 
-/// Election timeouts without a leader after which that needs a person.
+/// The number of election timeouts without a leader after which a warning is logged.
 const LEADERLESS_ELECTIONS: u64 = 20;
 const NO_LEADER: &str =
-    "the voters elect none: check that they reach each other in both directions";
+    "the voters have not elected a leader: check that they can reach each other in both directions";

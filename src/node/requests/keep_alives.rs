@@ -1,7 +1,7 @@
-//! Keep-alives that clients asked this member for: numbered, and remembered with when that was.
+//! Numbering and timing of the keep-alives that clients submit to this member.
 //!
-//! What is acknowledged is a number, and the promise counts from the
-//! moment at which that number was first asked for (docs/design/sessions.md, "Keep-alives").
+//! The log acknowledges a keep-alive by its number. The guaranteed lifetime is measured from the
+//! time at which that keep-alive was first submitted (docs/design/sessions.md, "Keep-alives").
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -18,7 +18,7 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct KeepAlives {
     renewals: BTreeMap<(SessionId, Option<LeaseId>), Renewals>,
-    /// Those that are to go to the leader.
+    /// The keep-alives to send to the leader.
     pub(in crate::node) outbox: BTreeMap<(SessionId, Option<LeaseId>), KeepAlive>,
 }
 
@@ -27,14 +27,14 @@ pub(crate) struct KeepAlives {
 struct Renewals {
     epoch: u64,
     ttl_us: u64,
-    /// Of the newest one.
+    /// The number of the newest keep-alive.
     number: u64,
-    /// When each one that is not committed was first asked for.
+    /// The number and submission time of each uncommitted keep-alive.
     sent: VecDeque<(u64, Duration)>,
 }
 
 impl KeepAlives {
-    /// From now on the session's own keep-alives may be asked for, or a lease's.
+    /// Starts to track the keep-alives of a session, or of one of its leases.
     pub(crate) fn begin(
         &mut self,
         session: SessionId,
@@ -46,7 +46,7 @@ impl KeepAlives {
         self.renewals.entry((session, lease)).or_insert(renewals);
     }
 
-    /// Numbers the next one and sends it; there is nothing to send for what has not begun.
+    /// Numbers and queues a keep-alive. Does nothing if the session or lease is not tracked.
     pub(crate) fn ask(
         &mut self,
         session: SessionId,
@@ -68,7 +68,7 @@ impl KeepAlives {
         self.outbox.insert((session, lease), keep_alive);
     }
 
-    /// The newest of each that are not committed go once more: a new leader has none of them.
+    /// Queues the newest uncommitted keep-alive of each session and lease for a new leader.
     pub(crate) fn ask_again(&mut self, acked: impl Fn(SessionId) -> u64) {
         for (&(session, lease), renewals) in &self.renewals {
             if let Some(&(number, _)) = renewals.sent.back() {
@@ -79,8 +79,8 @@ impl KeepAlives {
         }
     }
 
-    /// One was committed: when was the newest that it covers first asked for, and what is the time
-    /// to live?
+    /// Handles a committed keep-alive. Returns the submission time of the newest keep-alive that it
+    /// covers, and the TTL.
     pub(crate) fn committed(&mut self, keep_alive: &KeepAlive) -> Option<(Duration, u64)> {
         let renewals = self.renewals.get_mut(&(keep_alive.session, keep_alive.lease))?;
         if renewals.epoch != keep_alive.epoch {
@@ -109,12 +109,12 @@ impl KeepAlives {
         self.outbox.remove(&(session, None));
     }
 
-    /// The leases of a session for which keep-alives were asked here.
+    /// Returns the tracked leases of a session.
     pub(crate) fn leases_of(&self, session: SessionId) -> impl Iterator<Item = LeaseId> + '_ {
         let all = self.renewals.range((session, None)..);
         all.map_while(move |(&(of, lease), _)| (of == session).then_some(lease)).flatten()
     }
 }
 
-/// Keep-alives of one session or lease that are not committed.
+/// The maximum number of uncommitted keep-alives tracked per session or lease.
 const SENT_MAX: usize = 32;

@@ -1,7 +1,7 @@
-//! Commands that clients gave to this member, until its own apply answers them.
+//! Commands submitted to this member that it has not applied yet.
 //!
-//! Here is what waits, and who is answered when; [`outbox`] says what goes to the leader meanwhile.
-//! Everything is kept in the order of its ids, so that a run repeats.
+//! This module tracks the commands and produces their responses, and [`outbox`] sends them to the
+//! leader. All collections are ordered by id, so that runs are deterministic.
 
 pub(in crate::node) mod outbox;
 mod session_queue;
@@ -26,40 +26,41 @@ use crate::{
     request::{Output, RequestError, Seq, SubmitError, Ticket, Unknown},
 };
 
-/// Commands that were submitted here and are not answered.
+/// The unanswered commands that were submitted to this member.
 #[derive(Debug, Default)]
 pub(crate) struct PendingCommands {
-    /// Of the sessions that are attached here.
+    /// The queues of the sessions attached to this member.
     sessions: BTreeMap<SessionId, SessionQueue>,
-    /// Invariant: exactly the sessions with commands that are pending.
+    /// Invariant: exactly the sessions that have pending commands.
     waiting: BTreeSet<SessionId>,
-    /// Outside any session, by ticket.
+    /// Sessionless commands, by ticket.
     plain: BTreeMap<u64, PlainCommand>,
-    /// The change of the membership.
+    /// The pending membership change.
     pub(in crate::node) change: Option<PendingChange>,
-    /// Invariant: those of all commands in `sessions` and `plain`.
+    /// Invariant: the number and total size of the commands in `sessions` and `plain`.
     count: usize,
     bytes: usize,
-    /// Sessions whose commands are to be sent again.
+    /// Sessions whose commands must be resent.
     pub(in crate::node) resend: BTreeSet<SessionId>,
-    /// What is to go to the leader, in order.
+    /// The commands to send to the leader, in order.
     outbox: Vec<CommandKey>,
-    /// Commands outside any session whose frames are to be repeated, by ticket.
+    /// The tickets of sessionless commands whose frames must be retransmitted.
     unheard: BTreeSet<u64>,
     pub(in crate::node) keep_alives: KeepAlives,
-    /// The last one that was given out.
+    /// The last ticket issued.
     last_ticket: u64,
-    /// A snapshot was installed: what was submitted up to this ticket is answered from it, as soon
-    /// as the watches have read on.
+    /// The last ticket issued before a snapshot was installed. Commands up to this ticket are
+    /// answered from the snapshot once the watches have caught up.
     pub(in crate::node) installed_at: Option<u64>,
     tick: u64,
 }
 
-/// A command outside any session.
+/// A sessionless command.
 #[derive(Debug)]
 pub(crate) struct PlainCommand {
     pub(crate) ticket: Ticket,
-    /// `None` for a transaction; else when the session was asked for: it may be sent again.
+    /// The submission time if the command opens or attaches a session, and so is safe to resend.
+    /// Otherwise `None`.
     pub(crate) session: Option<Duration>,
     command: Bytes,
     sent: Option<Sent>,
@@ -67,7 +68,7 @@ pub(crate) struct PlainCommand {
 }
 
 impl PendingCommands {
-    /// The ticket that [`take_ticket`](Self::take_ticket) gives out next.
+    /// Returns the ticket that [`take_ticket`](Self::take_ticket) issues next.
     pub(crate) fn next_ticket(&self) -> Ticket {
         Ticket(self.last_ticket + 1)
     }
@@ -77,7 +78,7 @@ impl PendingCommands {
         Ticket(self.last_ticket)
     }
 
-    /// Whether half of what there is room for waits.
+    /// Returns whether more than half of the capacity is in use.
     #[cfg(feature = "driver")]
     pub(crate) fn is_crowded(&self, limits: &Limits) -> bool {
         self.count > limits.pending_count_max / 2 || self.bytes > limits.pending_bytes_max / 2
@@ -89,7 +90,7 @@ impl PendingCommands {
         refuse_if(self.bytes + bytes > bytes_max, "pending_bytes_max", bytes_max)
     }
 
-    /// The session was given what it asked for.
+    /// Counts an accepted request against the session's rate limit.
     pub(crate) fn charge(&mut self, session: SessionId, config: &Config) {
         let Some(rate) = &config.session_rate else {
             return;
@@ -99,7 +100,7 @@ impl PendingCommands {
         }
     }
 
-    /// Keeps and sends a command that passed the checks.
+    /// Stores a validated session command and queues it for sending.
     pub(crate) fn push_seq(&mut self, ticket: Ticket, place: &Seq, command: Bytes) {
         let &Seq { session, seq, .. } = place;
         let Some(queue) = self.sessions.get_mut(&session) else {
@@ -122,7 +123,8 @@ impl PendingCommands {
         }
     }
 
-    /// Keeps and sends a command outside any session; `session` is now if it asks for one.
+    /// Stores a sessionless command and queues it for sending. `session` is the current time if the
+    /// command opens or attaches a session.
     pub(crate) fn push_plain(&mut self, ticket: Ticket, session: Option<Duration>, command: Bytes) {
         self.count += 1;
         self.bytes += command.len();
@@ -131,7 +133,7 @@ impl PendingCommands {
         self.plain.insert(ticket.0, PlainCommand { ticket, session, command, sent, tick });
     }
 
-    /// Numbers a keep-alive and sends it with the next ones.
+    /// Queues a keep-alive for a session.
     pub(crate) fn keep_alive(
         &mut self,
         session: SessionId,
@@ -146,8 +148,7 @@ impl PendingCommands {
         Ok(())
     }
 
-    /// As [`keep_alive`](Self::keep_alive), for a lease of a session that lives, with this time to
-    /// live.
+    /// Queues a keep-alive for a lease of an attached session.
     pub(crate) fn keep_lease_alive(
         &mut self,
         session: SessionId,
@@ -164,21 +165,22 @@ impl PendingCommands {
         Ok(())
     }
 
-    /// A lease has ended; gives the epoch if its session is attached here.
+    /// Forgets a lease that has ended. Returns the epoch if its session is attached to this member.
     pub(crate) fn end_lease(&mut self, session: SessionId, lease: LeaseId) -> Option<u64> {
         self.keep_alives.end_lease(session, lease);
         self.sessions.get(&session).map(|it| it.epoch)
     }
 
-    /// The leases for which keep-alives were asked here, with their sessions.
+    /// Returns the leases that have been kept alive through this member, with their sessions.
     pub(crate) fn leases(&self) -> Vec<(SessionId, LeaseId)> {
         let of =
             |&session: &SessionId| self.keep_alives.leases_of(session).map(move |it| (session, it));
         self.sessions.keys().flat_map(of).collect()
     }
 
-    /// Sends again what was not answered for `resend_ticks`, and longer with each repeat; `None` at
-    /// a leader, which loses nothing of its own. Gives up what is past its time.
+    /// Schedules retries for commands unanswered after `resend_ticks`, with backoff, and fails
+    /// those that have timed out. `resend_ticks` is `None` on the leader, which cannot lose its own
+    /// commands.
     pub(crate) fn tick(
         &mut self,
         tick: u64,
@@ -211,14 +213,14 @@ impl PendingCommands {
         }
     }
 
-    /// A session is attached here from now on.
+    /// Attaches a session to this member.
     pub(crate) fn attach(&mut self, session: SessionId, epoch: u64, ttl_us: u64, last_seq: u64) {
         self.keep_alives.end_session(session);
         self.keep_alives.begin(session, None, epoch, ttl_us);
         self.sessions.insert(session, SessionQueue::new(epoch, last_seq));
     }
 
-    /// The attachment is over; what it still waits for has an unknown outcome.
+    /// Detaches a session, and fails its pending commands with an unknown outcome.
     pub(crate) fn detach(
         &mut self,
         session: SessionId,
@@ -244,8 +246,8 @@ impl PendingCommands {
         Some(epoch)
     }
 
-    /// The apply of a session's command answers it. Numbers at or below it that are still pending
-    /// were answered before a snapshot was installed.
+    /// Returns the response to an applied session command. Pending commands with lower sequence
+    /// numbers were applied as part of an installed snapshot.
     pub(crate) fn answer_seq(
         &mut self,
         session: SessionId,
@@ -264,7 +266,7 @@ impl PendingCommands {
         Some(Output::Reply { ticket: pending.ticket?, zxid, result: result.map(Some) })
     }
 
-    /// Takes the command outside any session that this apply answers.
+    /// Removes and returns a sessionless command.
     pub(crate) fn take_plain(&mut self, ticket: u64) -> Option<PlainCommand> {
         let plain = self.plain.remove(&ticket)?;
         self.count -= 1;
@@ -272,20 +274,19 @@ impl PendingCommands {
         Some(plain)
     }
 
-    /// The sessions that are attached here: their epochs, and the numbers of the commands that are
-    /// not answered.
+    /// Returns each attached session with its epoch and its unanswered sequence numbers.
     pub(crate) fn unanswered(&self) -> Vec<(SessionId, u64, Vec<u64>)> {
         let sessions = self.sessions.iter();
         sessions.map(|(&session, it)| (session, it.epoch, it.unanswered())).collect()
     }
 
-    /// A snapshot was installed, and all that was submitted before may lie inside it.
+    /// Records that a snapshot was installed, which may include any command submitted so far.
     pub(crate) fn installed(&mut self) {
         self.installed_at = Some(self.last_ticket);
     }
 
-    /// The sessions were answered from the snapshot that was installed. Nobody knows whether it has
-    /// the other commands that were sent before.
+    /// Resolves the sessionless commands sent before a snapshot was installed, after the session
+    /// commands have been answered. It is unknown whether the snapshot includes them.
     pub(crate) fn answer_installed(&mut self, zxid: Zxid, out: &mut Vec<Output>) {
         let Some(last) = self.installed_at.take() else {
             return;
@@ -293,8 +294,8 @@ impl PendingCommands {
         let sent = self.plain.range(..=last).filter(|(_, it)| it.sent.is_some());
         let sent: Vec<(u64, bool)> = sent.map(|(&key, it)| (key, it.session.is_some())).collect();
         for (ticket, is_session) in sent {
-            // Opening and attaching are repeated without harm (docs/design/sessions.md, "Opening
-            // and attaching").
+            // Opening and attaching are idempotent (docs/design/sessions.md, "Opening and
+            // attaching").
             if is_session || Mutant::PlainInstalledAgain.active() {
                 self.outbox.push(CommandKey::Plain { ticket });
                 continue;
@@ -304,7 +305,7 @@ impl PendingCommands {
         }
     }
 
-    /// The node has ended: nobody knows what becomes of what was sent.
+    /// Fails all commands with an unknown outcome because the node has stopped.
     pub(crate) fn fail_all(&mut self, zxid: Zxid, out: &mut Vec<Output>) {
         for session in self.sessions.keys().copied().collect::<Vec<_>>() {
             self.detach(session, Unknown::NodeEnded, zxid, out);
@@ -320,7 +321,7 @@ impl PendingCommands {
         self.sessions.get(&session)
     }
 
-    /// As [`session`](Self::session), or the error that it is not attached here.
+    /// Returns the queue of a session, or an error if it is not attached to this member.
     pub(crate) fn attached(&self, session: SessionId) -> Result<&SessionQueue, SubmitError> {
         self.sessions.get(&session).ok_or(SubmitError::NotAttached { session, epoch: 0 })
     }
@@ -341,7 +342,7 @@ impl PendingCommands {
     }
 }
 
-/// Refuses a request for which there is no room.
+/// Returns [`SubmitError::Overloaded`] if `is_full` is set.
 pub(in crate::node) fn refuse_if(
     is_full: bool,
     what: &'static str,

@@ -1,27 +1,27 @@
-//! How often a session may ask for something: a bucket that each tick fills a little.
+//! Per-session rate limiting with a token bucket that is refilled on each tick.
 
 use crate::{
     config::{Config, SessionRate},
     time::as_micros,
 };
 
-/// What one session has asked for lately.
+/// The token bucket of one session.
 #[derive(Debug, Default)]
 pub(crate) struct Bucket {
-    /// How far it was from full at `tick`, in millionths of an operation.
+    /// The tokens missing from a full bucket at `tick`, in millionths of an operation.
     missing: u64,
     tick: u64,
 }
 
 impl Bucket {
-    /// How many ticks later the next operation is allowed; 0 if it is now.
+    /// Returns the number of ticks until the next operation is allowed, or 0 if it is allowed now.
     pub(crate) fn wait_ticks(&self, rate: &SessionRate, config: &Config, tick: u64) -> u64 {
         let missing = self.missing(rate, config, tick) + OPERATION;
         let excess = missing.saturating_sub(u64::from(rate.burst) * OPERATION);
         excess.div_ceil(filled(rate, config))
     }
 
-    /// An operation was allowed.
+    /// Consumes the tokens for one operation.
     pub(crate) fn take(&mut self, rate: &SessionRate, config: &Config, tick: u64) {
         self.missing = self.missing(rate, config, tick) + OPERATION;
         self.tick = tick;
@@ -33,10 +33,10 @@ impl Bucket {
     }
 }
 
-/// What a tick fills in, in millionths of an operation; at least one.
+/// Returns the refill per tick, in millionths of an operation. It is at least 1.
 fn filled(rate: &SessionRate, config: &Config) -> u64 {
     u64::from(rate.per_second) * as_micros(config.tick_interval)
 }
 
-/// Millionths.
+/// The cost of one operation.
 const OPERATION: u64 = 1_000_000;

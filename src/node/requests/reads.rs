@@ -1,7 +1,9 @@
-//! Reads that wait: for their session's writes, for a read round, for the apply.
+//! Reads that are waiting for their session's writes, for a read round, or for entries to be
+//! applied.
 //!
-//! One read round is out and one is forming. A read joins only a round whose request has not left,
-//! so it cannot miss a write that was acknowledged before it (docs/design/requests.md,
+//! A read round is a batch of linearizable reads that share one read index request. At most one
+//! round is in flight while the next is forming. A read joins only a round whose request has not
+//! been sent, so it cannot miss a write that was acknowledged before it (docs/design/requests.md,
 //! "Linearizable reads").
 
 use std::collections::{BTreeMap, VecDeque};
@@ -12,7 +14,7 @@ use crate::{
     request::{Consistency, Read, ReadOp, Ticket},
 };
 
-/// A read that is not answered.
+/// A read that has not been answered yet.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct PendingRead {
     pub(crate) ticket: Ticket,
@@ -21,14 +23,14 @@ pub(crate) struct PendingRead {
     tick: u64,
 }
 
-/// Where a session stands when it reads.
+/// The state of a session's write sequence when a read was submitted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct SessionPosition {
-    /// The attachment that reads; 0 outside any session.
+    /// The epoch of the attachment, or 0 for a read without a session.
     pub(crate) epoch: u64,
-    /// The session's writes up to here come first.
+    /// The sequence number of the last write that must precede the read.
     pub(crate) after_seq: u64,
-    /// The last of them that was answered.
+    /// The sequence number of the last write that was answered.
     pub(crate) answered: u64,
 }
 
@@ -40,12 +42,12 @@ impl PendingRead {
 
 #[derive(Debug, Default)]
 pub(crate) struct Reads {
-    /// By session: reads that wait for earlier writes or reads of theirs.
+    /// Per session, the reads that are waiting for its earlier writes or reads.
     blocked: BTreeMap<SessionId, VecDeque<PendingRead>>,
-    /// By session: how many are past `blocked`, and whether they are linearizable.
+    /// Per session, the number of unblocked reads, and whether they are linearizable.
     running: BTreeMap<SessionId, (usize, bool)>,
     forming: Vec<PendingRead>,
-    /// Rounds that other members ask this one, the leader, to make.
+    /// Read index requests from followers, if this member is the leader.
     forming_remote: Vec<(NodeId, [u8; 16])>,
     out: Option<Round>,
     at_index: BTreeMap<u64, Vec<PendingRead>>,
@@ -55,7 +57,7 @@ pub(crate) struct Reads {
     next_round: u64,
 }
 
-/// A round whose request has left.
+/// A read round whose request has been sent.
 #[derive(Debug)]
 struct Round {
     context: [u8; 16],
@@ -66,7 +68,6 @@ struct Round {
 }
 
 impl Reads {
-    /// Takes a read.
     pub(crate) fn push(
         &mut self,
         ticket: Ticket,
@@ -89,7 +90,7 @@ impl Reads {
         }
     }
 
-    /// A session's writes were answered, or one of its reads: what waited for that may go on.
+    /// Starts the reads that were waiting for a write or read of the session that is now answered.
     pub(crate) fn unblock(&mut self, session: SessionId, answered: u64) {
         while let Some(queue) = self.blocked.get(&session) {
             let Some(front) = queue.front() else {
@@ -104,7 +105,7 @@ impl Reads {
         }
     }
 
-    /// The leader asks for a round on behalf of another member.
+    /// Adds a follower's read index request to the leader's next round.
     pub(crate) fn push_remote(&mut self, from: NodeId, context: [u8; 16], max: usize) {
         self.forming_remote.retain(|&(node, _)| node != from);
         if self.forming_remote.len() < max {
@@ -112,12 +113,12 @@ impl Reads {
         }
     }
 
-    /// Whether a round is to be made: none is out, and one has reads.
+    /// Returns whether a round should start: none is in flight, and reads are waiting.
     pub(crate) fn wants_round(&self) -> bool {
         self.out.is_none() && !(self.forming.is_empty() && self.forming_remote.is_empty())
     }
 
-    /// Closes the forming round: from here on nothing joins it. The context is never used again.
+    /// Closes the forming round to further reads, and returns its unique context.
     pub(crate) fn begin_round(&mut self, boot_nonce: u64, term: u64, tick: u64) -> [u8; 16] {
         self.next_round += u64::from(!Mutant::ContextReused.active());
         let mut context = [0; 16];
@@ -129,7 +130,8 @@ impl Reads {
         context
     }
 
-    /// The round is confirmed: its reads wait for `index`. Returns whom else to tell.
+    /// Confirms the round, whose reads then wait for `index` to be applied. Returns the followers
+    /// to respond to.
     pub(crate) fn confirm(
         &mut self,
         context: [u8; 16],
@@ -145,7 +147,7 @@ impl Reads {
         }
     }
 
-    /// The round that is out is void: its reads join the next one, under another context.
+    /// Abandons the round in flight. Its reads join the next round, which has a new context.
     pub(crate) fn abandon_round(&mut self) {
         if let Some(round) = self.out.take() {
             let joined = std::mem::replace(&mut self.forming, round.reads);
@@ -153,7 +155,7 @@ impl Reads {
         }
     }
 
-    /// This member does not lead: the others ask the next leader.
+    /// Drops the requests of followers after losing leadership. They retry with the next leader.
     pub(crate) fn drop_remote(&mut self) {
         self.forming_remote.clear();
         if let Some(round) = &mut self.out {
@@ -161,7 +163,7 @@ impl Reads {
         }
     }
 
-    /// Gives up a round that nobody answers, and reads that are past their time.
+    /// Abandons a round that has timed out, and returns the reads that have timed out.
     pub(crate) fn tick(
         &mut self,
         tick: u64,
@@ -195,7 +197,7 @@ impl Reads {
         late
     }
 
-    /// Takes the reads that can be answered from the tree as it is now.
+    /// Removes and returns the reads that the current tree can satisfy.
     pub(crate) fn take_ready(&mut self, applied: u64, zxid: Zxid) -> Vec<PendingRead> {
         let mut ready = std::mem::take(&mut self.ready);
         let early = Mutant::ReadBeforeApplied.active();
@@ -212,7 +214,7 @@ impl Reads {
         ready
     }
 
-    /// The node or the session has ended: these are not answered any more.
+    /// Removes and returns the blocked reads of a session that was detached.
     pub(crate) fn drain_session(&mut self, session: SessionId) -> Vec<PendingRead> {
         let blocked: Vec<PendingRead> =
             self.blocked.remove(&session).into_iter().flatten().collect();
@@ -240,7 +242,7 @@ impl Reads {
         self.count
     }
 
-    /// How many of a session wait.
+    /// Returns the number of pending reads of a session.
     pub(crate) fn of_session(&self, session: SessionId) -> usize {
         let blocked = self.blocked.get(&session).map_or(0, VecDeque::len);
         blocked + self.running.get(&session).map_or(0, |running| running.0)
@@ -264,7 +266,7 @@ impl Reads {
     fn start(&mut self, waiting: PendingRead) {
         match waiting.read.consistency {
             Consistency::Local => self.ready.push(waiting),
-            // A watch that waits by a barrier would ask again at once, for ever.
+            // Exempt barriers, or a watch that waits on one would retry in a busy loop.
             Consistency::AtLeast(_)
                 if Mutant::SeenIgnored.active() && waiting.read.op != ReadOp::Barrier =>
             {
@@ -292,7 +294,7 @@ impl Reads {
     }
 }
 
-/// Takes out what fits, in order; `Vec::extract_if` is younger than our minimum Rust.
+/// Removes and returns the matching reads, in order. `Vec::extract_if` is newer than our MSRV.
 fn extract(queue: &mut Vec<PendingRead>, take: impl Fn(&PendingRead) -> bool) -> Vec<PendingRead> {
     let (taken, kept) = std::mem::take(queue).into_iter().partition(take);
     *queue = kept;

@@ -1,4 +1,4 @@
-//! Taking commands for the cluster: what may be asked, and what goes into the log for it.
+//! Validation of requests, and their encoding as log commands.
 
 use bytes::{Bytes, BytesMut};
 
@@ -18,12 +18,14 @@ use crate::{
 };
 
 impl Node {
-    /// Takes a command for the cluster. Its answer comes out of [`ready`](Self::ready), under the
-    /// ticket, from this member's own apply: after it, a read here sees its effect.
+    /// Submits a request to the cluster.
+    ///
+    /// [`ready`](Self::ready) returns the response, with the same ticket, once this member has
+    /// applied the command. Later reads on this member see its effect.
     ///
     /// # Errors
     ///
-    /// [`SubmitError`]: the request was not taken, did nothing and never will.
+    /// Returns a [`SubmitError`] if the request was rejected. It then has no effect and never will.
     pub fn submit(&mut self, request: Request) -> Result<Ticket, SubmitError> {
         self.check_running()?;
         if request.is_client_work() {
@@ -102,8 +104,9 @@ impl Node {
         Ok(self.pending.take_ticket())
     }
 
-    /// A command that was answered before, maybe at another member, is answered from what the
-    /// session keeps, whatever holds for new ones here. Returns whether it was one.
+    /// Answers a duplicate command from the session's cached replies, bypassing the checks for new
+    /// commands. The original may have been answered by another member. Returns whether the command
+    /// was a duplicate.
     fn answer_again(&mut self, ticket: Ticket, place: &Seq) -> bool {
         let &Seq { session, epoch, seq, .. } = place;
         let queue = self.pending.session(session).filter(|it| it.epoch == epoch);
@@ -126,7 +129,8 @@ impl Node {
         self.submit_plain(ticket, false, &Command::SetLimits { origin, limits })
     }
 
-    /// What is `limited` is held to the session's own bounds; closing it gives something back.
+    /// Submits a session command. Per-session limits apply only if `limited` is set. Closing a
+    /// session is exempt because it frees resources.
     fn submit_seq(
         &mut self,
         ticket: Ticket,
@@ -166,7 +170,7 @@ impl Node {
         Ok(())
     }
 
-    /// What is too long for good is not told to wait for room.
+    /// Rejects a command that can never fit, so that the caller does not wait for capacity.
     fn check_length(&self, command: &Bytes) -> Result<(), SubmitError> {
         refuse_above(self.config.limits.pending_bytes_max, command.len())
     }
@@ -176,7 +180,7 @@ impl Node {
             return Err(SubmitError::DiskFull);
         }
         for op in txn.ops() {
-            // What stands before a number may end in '/', and leaves room for the number.
+            // A sequential prefix may end with '/', and must leave space for the sequence number.
             if let Op::Create { path, mode, .. } = op {
                 match mode.is_sequential() {
                     true => drop(Path::sequential_prefix(path.as_str())?),
@@ -190,7 +194,7 @@ impl Node {
         if let Some((limit, value, max)) = txn.excess(self.namespace.parameters()) {
             return Err(SubmitError::Limit { limit, value, max });
         }
-        // Before it is encoded: one long path may be named again and again.
+        // Check before encoding, because one long path may be repeated many times.
         refuse_above(COMMAND_NAMES_MAX, txn.bytes())?;
         self.check_release(txn.min_release())
     }
@@ -228,20 +232,20 @@ fn refuse_above(max: usize, value: usize) -> Result<(), SubmitError> {
     if is_above { Err(SubmitError::Limit { limit, value, max }) } else { Ok(()) }
 }
 
-/// A command's bytes. What goes into the log must be readable for every member.
+/// Encodes a command into `block`. Every member must be able to decode the result.
 fn encode(command: &Command, block: &mut BytesMut) -> Bytes {
     if block.capacity() < BLOCK_BYTES / 8 {
         *block = BytesMut::with_capacity(BLOCK_BYTES);
     }
     let bytes = command.encode_in(block);
     if bytes.len() > BLOCK_BYTES {
-        // What is left of its memory would keep all of it.
+        // The unused remainder would keep the whole large allocation alive.
         *block = BytesMut::new();
     }
     let readable = || Batch(bytes.clone()).next_command().is_some_and(|read| read.is_ok());
-    debug_assert!(readable(), "what was checked can be read: {command:?}");
+    debug_assert!(readable(), "a validated command must be decodable: {command:?}");
     bytes
 }
 
-/// Commands that follow each other share so much memory: they are answered together, too.
+/// The size of the buffer shared by consecutive commands, which tend to be freed together.
 const BLOCK_BYTES: usize = 4 << 10;

@@ -1,8 +1,9 @@
 //! Watches: cursors over the history of changes.
 //!
-//! A watch that keeps up is told of each transaction as it is applied; one that has no credit left
-//! is only a cursor, and reads on in the bounded history when it has credit again. Past the history
-//! it ends with `Compacted`: there is never a silent gap.
+//! An up-to-date watch is notified of each transaction as it is applied. A watch without credit
+//! stays at its position, and catches up from the bounded history when it gets more. If the history
+//! no longer reaches back that far, the watch ends with `Compacted`, so events are never skipped
+//! silently.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -27,13 +28,13 @@ pub(crate) struct Watches {
     by_node: HashMap<Path, BTreeSet<WatchId>, FixedState>,
     by_parent: HashMap<Path, BTreeSet<WatchId>, FixedState>,
     by_subtree: HashMap<Path, BTreeSet<WatchId>, FixedState>,
-    /// Those that lag and have credit to read on.
+    /// Lagging watches that have credit to catch up.
     eager: BTreeSet<WatchId>,
-    /// Those that end with an attachment.
+    /// Watches that end when their session is detached.
     by_session: BTreeSet<(SessionId, WatchId)>,
-    /// Those that say how far they have come, by the tick at which they may have to.
+    /// Watches with periodic progress notifications, by the tick of their next check.
     by_progress: BTreeSet<(u64, WatchId)>,
-    /// Room for the watches that a transaction matches, and the places of the changes.
+    /// A reusable buffer for the watches that a transaction matches, with the index of each change.
     matches: Vec<(WatchId, usize)>,
     /// Changes that lagging watches have read in this drain.
     pub(in crate::node) caught_up: usize,
@@ -43,26 +44,26 @@ pub(crate) struct Watches {
 #[derive(Debug)]
 struct Cursor {
     watch: Watch,
-    /// Who is told. Those of a session stay as they are while its attachment, and so the watch,
-    /// lasts.
+    /// The identities for ACL checks. A session's identities do not change during an attachment,
+    /// and the watch ends with the attachment.
     who: Identities,
-    /// Every event up to here was handed out or does not match.
+    /// Every event up to this zxid has been delivered or does not match.
     last: Zxid,
     lags: bool,
-    /// It has told of the one transaction that it was to tell of.
+    /// Whether this is a one-shot watch that has fired.
     fired: bool,
-    /// Somebody waits to be told how far it has come.
+    /// Whether a progress notification has been requested.
     owes_progress: bool,
-    /// Up to where it said that it has come.
+    /// The zxid of the last event or progress notification.
     told: Zxid,
-    /// When it last told anything.
+    /// The tick of the last event or progress notification.
     told_tick: u64,
-    /// Its place among those that say by themselves how far they have come.
+    /// The tick under which the watch is stored in `by_progress`.
     progress_due: Option<u64>,
 }
 
 impl Watches {
-    /// Adds a watch of somebody on what comes after `from`; the node has applied `zxid`.
+    /// Adds a watch for the changes after `from`. `zxid` is the last applied transaction.
     pub(crate) fn insert(
         &mut self,
         id: WatchId,
@@ -115,7 +116,7 @@ impl Watches {
         }
     }
 
-    /// A watch may be told of `events` more.
+    /// Allows a watch to deliver `events` more events.
     pub(crate) fn credit(&mut self, id: WatchId, events: u32) {
         if let Some(cursor) = self.cursors.get_mut(&id) {
             cursor.watch.credit = cursor.watch.credit.saturating_add(events);
@@ -125,21 +126,21 @@ impl Watches {
         }
     }
 
-    /// A watch is to say how far it has come; the node has applied `zxid`.
+    /// Requests a progress notification. `zxid` is the last applied transaction.
     pub(crate) fn ask_progress(&mut self, id: WatchId, zxid: Zxid, out: &mut Vec<Output>) {
         let Some(cursor) = self.cursors.get_mut(&id) else {
             return;
         };
         cursor.owes_progress = true;
         if cursor.watch.credit == 0 && !cursor.lags {
-            // With credit it reads on, has nothing to read, and says so.
+            // Once it has credit, it catches up immediately and reports its progress.
             cursor.last = cursor.last.max(zxid);
             cursor.lags = true;
         }
         cursor.pay_progress(id, zxid, self.tick, out);
     }
 
-    /// Time passes: those that have told nothing for a while say how far they have come.
+    /// Sends progress notifications for watches that have been idle for their interval.
     pub(crate) fn tick(&mut self, tick: u64, zxid: Zxid, out: &mut Vec<Output>) {
         self.tick = tick;
         if Mutant::EventsLate.active() {
@@ -167,7 +168,8 @@ impl Watches {
         }
     }
 
-    /// Tells of one transaction, whose changes all have the same zxid, whoever may learn of it.
+    /// Delivers one transaction to the matching watches, subject to ACLs. All `changes` must have
+    /// the same zxid.
     pub(crate) fn fire(
         &mut self,
         changes: &[Change],
@@ -204,7 +206,7 @@ impl Watches {
                 continue;
             }
             if cursor.watch.credit == 0 {
-                // A watch that keeps up has seen, or need not see, all before this transaction.
+                // An up-to-date watch has already processed everything before this transaction.
                 cursor.last = cursor.last.max(zxid.before());
                 cursor.lags = true;
                 continue;
@@ -218,7 +220,7 @@ impl Watches {
         self.matches = told;
     }
 
-    /// Lets watches that lag read on in the history, within the bound of one drain.
+    /// Advances lagging watches through the history, up to the limit for one drain.
     pub(crate) fn catch_up(&mut self, namespace: &Namespace, out: &mut Vec<Output>) {
         while let Some(&id) = self.eager.first() {
             if self.caught_up >= CATCH_UP_MAX {
@@ -249,8 +251,8 @@ impl Watches {
         }
     }
 
-    /// A snapshot is installed over a tree at `zxid`: every watch reads on from the history inside
-    /// it, or ends there.
+    /// Handles a snapshot that replaces the tree at `zxid`. Every watch resumes from the snapshot's
+    /// history, or ends if that does not reach back far enough.
     pub(crate) fn installed(&mut self, zxid: Zxid) {
         for (&id, cursor) in &mut self.cursors {
             if !cursor.lags && !Mutant::EventTwice.active() {
@@ -263,7 +265,7 @@ impl Watches {
         }
     }
 
-    /// An attachment is over, and its watches with it.
+    /// Ends the watches of a session that was detached.
     pub(crate) fn detach(&mut self, session: SessionId, out: &mut Vec<Output>) {
         let its = (session, WatchId(0))..=(session, WatchId(u64::MAX));
         for (_, id) in self.by_session.range(its).copied().collect::<Vec<_>>() {
@@ -272,7 +274,7 @@ impl Watches {
         }
     }
 
-    /// The node has ended.
+    /// Ends all watches because the node has stopped.
     pub(crate) fn end_all(&mut self, out: &mut Vec<Output>) {
         let ended = |&watch| Output::WatchEnded { watch, cause: WatchEnd::NodeEnded };
         out.extend(self.cursors.keys().map(ended));
@@ -320,8 +322,8 @@ impl Watches {
 }
 
 impl Cursor {
-    /// Hands out whole transactions while there is credit. Returns whether it has stopped, because
-    /// it has caught up or because the credit is used.
+    /// Delivers whole transactions while there is credit. Returns `true` if the watch has caught
+    /// up, fired or run out of credit, and `false` if the limit for one drain was reached.
     fn read_on<'a>(
         &mut self,
         id: WatchId,
@@ -360,7 +362,7 @@ impl Cursor {
         }
     }
 
-    /// What it tells of a change, if whoever watches may learn of it.
+    /// Returns the event for a change, if the ACLs allow the watcher to see it.
     fn event(&self, lists: &Lists<'_>, change: &Change, namespace: &Namespace) -> Option<Event> {
         let may = namespace.learns(lists, change, &self.who)?;
         let mut event = change.event(self.watch.detail.min(may))?;
@@ -388,7 +390,7 @@ impl Cursor {
         out.push(Output::Events { watch: id, zxid, events });
     }
 
-    /// Says how far it has come, if somebody waits for that and it has come to the end.
+    /// Sends a requested progress notification, if the watch is up to date and has credit.
     fn pay_progress(&mut self, id: WatchId, zxid: Zxid, tick: u64, out: &mut Vec<Output>) {
         let lags = self.lags && !Mutant::MarkTooEarly.active();
         if !self.owes_progress || lags || self.watch.credit == 0 {
@@ -402,7 +404,7 @@ impl Cursor {
     }
 }
 
-/// Changes that lagging watches read in one drain.
+/// The maximum number of changes that lagging watches read in one drain.
 const CATCH_UP_MAX: usize = 16_384;
-/// Watches that say in one tick how far they have come; the others wait for the next.
+/// The maximum number of watches checked for progress per tick. The rest wait for the next tick.
 const PROGRESS_PER_TICK: usize = 1024;

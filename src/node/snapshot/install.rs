@@ -1,8 +1,8 @@
-//! Taking over a snapshot from a leader (docs/design/requests.md, "When a snapshot is installed").
+//! Installing a snapshot from the leader (docs/design/requests.md, "When a snapshot is installed").
 //!
-//! By the time raft hears of it, the snapshot is durable, verified and decoded. After the switch,
-//! watches go on from the history inside it, then sequenced commands are answered from its session
-//! table, then everything else that was sent has an unknown outcome.
+//! The snapshot is durable, verified and decoded before Raft learns of it. After the state is
+//! replaced, watches resume from the snapshot's history, then session commands are answered from
+//! its session table, and finally all other commands that were sent fail with an unknown outcome.
 
 use std::mem;
 
@@ -15,7 +15,7 @@ use crate::{
 };
 
 impl Node {
-    /// The manifest names the snapshot: the state is switched.
+    /// Switches to the state of a snapshot, once the manifest refers to it.
     pub(in crate::node) fn install(&mut self, meta: &SnapshotMeta) {
         let mut incoming = self.transfers.incoming.take().filter(|it| it.id.index == meta.index);
         let bytes = incoming.as_ref().map_or(0, |it| it.offset);
@@ -28,11 +28,11 @@ impl Node {
         let before = self.namespace.zxid();
         self.membership = membership;
         self.identity.forget(&self.membership.removed);
-        // A state that is beyond the snapshot stays.
+        // Keep the current state if it already covers the snapshot.
         if !self.integrity.covers(meta.index) || self.is_quarantined() {
             self.switch_state(meta.index, namespace);
         }
-        // What the disk holds is a good state again.
+        // The state on disk is valid again.
         self.integrity.quarantine = None;
         self.identity.set_diverged_at(0);
         self.log.snapshot_installed(meta.index, bytes);
@@ -47,7 +47,7 @@ impl Node {
         }
     }
 
-    /// Replaces the state by that after an entry.
+    /// Replaces the state with `namespace`, the state at `index`.
     pub(in crate::node) fn switch_state(&mut self, index: u64, namespace: Namespace) {
         let old = mem::replace(&mut self.namespace, namespace);
         self.drain.garbage.add(Some(old));
@@ -55,9 +55,11 @@ impl Node {
         self.integrity.digests.restart(EntryDigest::new(index, &self.namespace));
     }
 
-    /// The state was replaced by a later one, or by the right one; both have all up to `zxid`.
-    /// Sessions that have ended in between, or moved, are over here before their watches tell of
-    /// what came after that.
+    /// Resumes requests after the state was replaced by a newer or a correct one. Both the old and
+    /// the new state include everything up to `zxid`.
+    ///
+    /// Sessions that have expired or moved in between are detached first, so that their watches
+    /// deliver no later events.
     pub(in crate::node) fn go_on_after_switch(&mut self, zxid: Zxid) {
         for (session, epoch, _) in self.pending.unanswered() {
             match self.namespace.session(session) {
@@ -70,13 +72,13 @@ impl Node {
         self.pending.installed();
     }
 
-    /// Whether a snapshot was installed and the watches have read on.
+    /// Returns whether a snapshot was installed and the watches have caught up.
     pub(in crate::node) fn may_answer_from_snapshot(&self) -> bool {
         let waits = self.pending.installed_at.is_some() && !self.is_out();
         waits && !self.watches.wants_catch_up()
     }
 
-    /// Answers what was submitted before the last install, once the watches have read on.
+    /// Answers the commands submitted before the last install, once the watches have caught up.
     pub(in crate::node) fn answer_from_snapshot(&mut self) {
         if !self.may_answer_from_snapshot() {
             return;

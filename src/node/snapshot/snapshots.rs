@@ -1,4 +1,4 @@
-//! Snapshots of this member's own, and those that go to other members or come from them
+//! Scheduling of local snapshots, and of snapshot transfers between members
 //! (docs/design/snapshots.md).
 
 use std::mem;
@@ -16,7 +16,7 @@ use crate::{
 };
 
 impl Node {
-    /// Goes on with snapshots that are on their way, and begins one when the log has grown.
+    /// Advances the snapshots in progress, and starts a local one if the log has grown enough.
     pub(in crate::node) fn tick_transfers(&mut self) {
         if self.is_quarantined() {
             return;
@@ -27,14 +27,14 @@ impl Node {
         }
         let (tick, election) = (self.clock.tick, u64::from(self.config.election_ticks));
         match &mut self.transfers.incoming {
-            // The log has brought it here meanwhile.
+            // This member has caught up through the log in the meantime.
             Some(it) if it.id.index <= self.consensus.applied_index() => self.drop_incoming(),
             Some(incoming)
                 if incoming.staged.is_none()
                     && tick - incoming.asked_tick >= election
                     && resumes =>
             {
-                // What was asked for, or the answer, seems to be lost.
+                // The request or its response appears to have been lost.
                 let from = incoming.from;
                 let pull = incoming.ask(from, tick);
                 self.send(from, pull);
@@ -44,7 +44,8 @@ impl Node {
         self.write_snapshot();
     }
 
-    /// Offers again what nobody pulls, gives up the log for what stalls, and lets go what is done.
+    /// Repeats unanswered offers, stops retaining the log for stalled transfers, and drops finished
+    /// ones.
     fn tick_outgoing(&mut self) {
         let stalled = u64::from(self.config.limits.transfer_ticks_max);
         let (tick, election) = (self.clock.tick, u64::from(self.config.election_ticks));
@@ -72,8 +73,9 @@ impl Node {
         self.report_lost();
     }
 
-    /// Raft sends nothing to a member for which it waits for a snapshot. There may be none any
-    /// more: the member has come past it by its log, or this member was in quarantine meanwhile.
+    /// Reports a failure to Raft for each peer that is waiting for a snapshot that no longer
+    /// exists. Raft would otherwise send that peer nothing. This happens if the peer has caught up
+    /// through the log, or if this member was quarantined in the meantime.
     fn report_lost(&mut self) {
         if self.leadership.is_none() {
             return;
@@ -88,11 +90,11 @@ impl Node {
         }
     }
 
-    /// Writes on at the local snapshot, by a bounded number of chunks a tick.
+    /// Starts or continues the local snapshot, writing a bounded number of chunks per tick.
     fn write_snapshot(&mut self) {
         let limits = &self.config.limits;
         let (index, chunk_bytes) = (self.log.applied, limits.snapshot_chunk_bytes);
-        // On a full disk it makes room, as soon as it takes less than the log that it replaces.
+        // On a full disk, a snapshot frees space as soon as it is smaller than the log it replaces.
         let log_bytes_min = match self.disk.usage.is_full {
             true => limits.snapshot_log_bytes.min(FULL_DISK_LOG_BYTES),
             false => limits.snapshot_log_bytes,
@@ -111,12 +113,12 @@ impl Node {
             local.hurries = self.clock.tick < OPENING_ELECTIONS * election;
             self.transfers.local = Some(local);
         }
-        // The disk shall not be given more of it than it takes beside the log.
+        // Wait for the previous chunks, so that the snapshot does not crowd out log writes.
         let may_write = !self.disk.writes_own_snapshot();
         let Some(local) = self.transfers.local.as_mut().filter(|_| may_write) else {
             return;
         };
-        // A member that is restarted again and again would never come to its end.
+        // At the normal rate, a member that restarts often would never finish a snapshot.
         let chunks = CHUNKS_PER_TICK * if local.hurries { HURRY } else { 1 };
         if local.write(chunks, chunk_bytes, &mut self.disk.next.snapshot) {
             let SnapshotId { index, term } = local.id;
@@ -124,17 +126,17 @@ impl Node {
             let install = SnapshotWrite::Install { index, term, reset_log: false };
             self.disk.next.snapshot.push(install);
             self.disk.next.compact_to = Some(index);
-            // It is of the state in use, and durable before what follows on it.
+            // The snapshot contains the current state, and becomes durable before any later write.
             self.identity.set_diverged_at(0);
             self.drain.garbage.add(self.transfers.local.take());
         }
     }
 
-    /// Drops the part of the log in memory that is past its bound, unless a transfer needs it.
+    /// Compacts the in-memory log to its size limit, except for entries that a transfer needs.
     pub(in crate::node) fn compact_tail(&mut self) {
         let bytes_max = self.config.limits.log_tail_bytes_max;
         if self.log.tail_bytes > bytes_max.saturating_mul(2) {
-            // A transfer that lags so far behind begins anew.
+            // A transfer that lags this far behind must start over.
             for (&to, outgoing) in self.transfers.outgoing.iter_mut().filter(|it| it.1.awaited) {
                 outgoing.awaited = false;
                 self.consensus.report_snapshot(to, false);
@@ -143,12 +145,13 @@ impl Node {
         let pinned = self.transfers.pinned().unwrap_or(u64::MAX);
         if let Some(to) = self.log.compact(bytes_max, pinned) {
             self.consensus.compact(to);
-            // Nobody can go on after these any more.
+            // The log no longer continues from these snapshots.
             self.drain.garbage.add(take_if(&mut self.transfers.outgoing, |it| it.id.index < to));
         }
     }
 
-    /// Raft wants to send a snapshot: its bytes go first, and raft's message when they are there.
+    /// Handles Raft's request to send a snapshot. The data is transferred first, and Raft's message
+    /// is sent once the peer has it.
     pub(in crate::node) fn offer_snapshot(&mut self, to: NodeId, meta: &SnapshotMeta) {
         let (first, tick) = (self.consensus.first_index(), self.clock.tick);
         let matched = self.consensus.progress(to).map_or(0, |it| it.matched);
@@ -167,14 +170,15 @@ impl Node {
                 id
             }
             None => {
-                // What would be frozen here is not what raft's metadata names: it asks again.
+                // The current state does not match Raft's metadata. Raft will request a snapshot
+                // again.
                 return self.consensus.report_snapshot(to, false);
             }
         };
         self.send(to, Body::SnapshotOffer { index, term });
     }
 
-    /// The bytes of the frozen state are those at `applied`.
+    /// Freezes the state at the applied index.
     pub(in crate::node) fn source(&self) -> Source {
         Source {
             frozen: self.namespace.freeze(),
@@ -183,14 +187,14 @@ impl Node {
         }
     }
 
-    /// A leader has no log for this member, and holds a snapshot for it.
+    /// Handles a snapshot offer from a leader that no longer has the entries this member needs.
     pub(in crate::node) fn take_offer(&mut self, from: NodeId, id: SnapshotId) {
-        // Once raft has the leader's word for what is staged, nothing takes its place.
+        // The staged snapshot must not be replaced once Raft has started to install it.
         if id.index <= self.consensus.applied_index() || self.consensus.installs() {
             return;
         }
         if !self.disk.may_stage(0, self.clock.tick) {
-            // It is offered again, and there may be room then.
+            // The leader repeats the offer, and there may be free space by then.
             return;
         }
         let (tick, asker) = (self.clock.tick, (from, self.consensus.term()));
@@ -199,7 +203,7 @@ impl Node {
             let same = incoming.id == id;
             let answer = if incoming.durable {
                 if !same && incoming.told != Some(asker) {
-                    // It may not know yet that its own is not needed.
+                    // The leader may not know yet that its snapshot is not needed.
                     incoming.told = Some(asker);
                     incoming.progress_tick = tick;
                 }
@@ -209,7 +213,7 @@ impl Node {
             } else {
                 None
             };
-            // What is on its way, or here, is nearer than what would begin now.
+            // A transfer that is in progress or complete finishes sooner than a new one.
             let kept = same || tick - incoming.progress_tick < patience;
             answer.into_iter().for_each(|answer| self.send(from, answer));
             if kept {
@@ -218,7 +222,7 @@ impl Node {
         }
         self.drop_incoming();
         let local = self.transfers.local.take();
-        // If this one never comes, the log has grown by that much all the same.
+        // Keep the local snapshot due, in case the offered one never arrives.
         let log_bytes = local.as_ref().map_or(0, |local| local.log_bytes);
         self.log.grown_bytes = self.log.grown_bytes.saturating_add(log_bytes);
         self.drain.garbage.add(local);
@@ -247,17 +251,18 @@ impl Node {
             Received::Finished(writes) => self.disk.next.snapshot.extend(writes),
             Received::Corrupt(why) => {
                 self.drop_incoming();
-                let why = format!("its snapshot is damaged: {why}");
+                let why = format!("received a damaged snapshot: {why}");
                 return Err(StepError::Message { from, why });
             }
         }
         Ok(())
     }
 
-    /// Says that the disk had no room for a snapshot, or the process no descriptors: of the write
-    /// that is told next all is durable but that. Whoever persists writes calls it before
-    /// [`persisted`](Self::persisted). Nothing is lost: the log stays, and another one is begun
-    /// when there is room.
+    /// Reports that a snapshot could not be written for lack of disk space or file descriptors.
+    ///
+    /// Call this before [`persisted`](Self::persisted) if everything in that write is durable
+    /// except for the snapshot. No data is lost: the log is retained, and a new snapshot is started
+    /// when there is enough space.
     pub fn snapshot_dropped(&mut self) {
         self.drop_staging();
         self.log.demand_snapshot(self.config.limits.snapshot_log_bytes);
@@ -266,21 +271,21 @@ impl Node {
         self.drain.is_due = true;
     }
 
-    /// Drops what was received of a snapshot, here and on the disk.
+    /// Discards the incoming snapshot, in memory and on disk.
     fn drop_incoming(&mut self) {
         if self.transfers.incoming.is_some() {
             self.drop_staging();
         }
     }
 
-    /// Drops the snapshot that is being received or written, here and on the disk.
+    /// Discards the snapshot that is being received or written, in memory and on disk.
     pub(in crate::node) fn drop_staging(&mut self) {
         let (incoming, local) = (self.transfers.incoming.take(), self.transfers.local.take());
         if incoming.is_none() && local.is_none() {
             return;
         }
         self.consensus.expect_snapshot(None);
-        // Up to its install a snapshot of this member's own goes on, and the log is cut for it.
+        // Keep the steps up to a queued install, because the log is compacted for that snapshot.
         let steps = &mut self.disk.next.snapshot;
         let is_install = |step: &SnapshotWrite| matches!(step, SnapshotWrite::Install { .. });
         steps.truncate(steps.iter().rposition(is_install).map_or(0, |at| at + 1));
@@ -288,7 +293,8 @@ impl Node {
         self.drain.garbage.add(Some((incoming, local)));
     }
 
-    /// The snapshot that was received is whole and durable: the leader may tell raft.
+    /// Notifies the leader that the received snapshot is complete and durable, so that it can send
+    /// Raft's snapshot message.
     pub(in crate::node) fn staged(&mut self) {
         let Some(incoming) = &mut self.transfers.incoming else {
             return;
@@ -297,7 +303,7 @@ impl Node {
             return;
         };
         if let Some(other) = namespace.parameters().other_interval(&self.config.parameters()) {
-            // Before it is acknowledged: this member would keep time otherwise.
+            // Stop before acknowledging, because this member would measure time differently.
             return self.end(Ended::OtherParameters(other));
         }
         incoming.durable = true;
@@ -308,16 +314,16 @@ impl Node {
     }
 }
 
-/// Chunks of the local snapshot that one tick writes: 10 MiB a second by default. Clients notice
-/// twice as many.
+/// The chunks of a local snapshot written per tick: 10 MiB/s by default. Twice that rate has a
+/// noticeable effect on clients.
 const CHUNKS_PER_TICK: usize = 8;
-/// So many times as fast a snapshot is written that was due soon after the opening,
+/// The factor by which a snapshot is written faster if it was due soon after startup.
 const HURRY: usize = 16;
-/// within so many election timeouts.
+/// The length of that startup period, in election timeouts.
 const OPENING_ELECTIONS: u64 = 10;
-/// Election timeouts after which a snapshot is tried again for which there was no room.
+/// The delay before retrying a snapshot that failed for lack of space, in election timeouts.
 const REFUSED_ELECTIONS: u64 = 10;
-/// Bytes of the log after which a snapshot is written on a full disk.
+/// The log growth that triggers a snapshot on a full disk.
 const FULL_DISK_LOG_BYTES: usize = 1 << 20;
-/// Election timeouts that a snapshot may make no progress before another takes its place.
+/// The election timeouts without progress after which an incoming snapshot may be replaced.
 const PATIENCE_ELECTIONS: u64 = 3;

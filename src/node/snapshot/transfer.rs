@@ -1,9 +1,9 @@
-//! Snapshots on their way: written locally, sent to a member that lags, received from one.
+//! Snapshots in progress: written locally, sent to a lagging member, or received from a peer.
 //!
-//! A transfer is pulled by its receiver, one chunk at a time, so it delays no heartbeat and resumes
-//! where it stopped. The sender serves it in any role, and pins its log from the snapshot on,
-//! within bounds; raft hears of it only when the receiver has durably staged and verified every
-//! byte (docs/design/snapshots.md, "Transfer").
+//! The receiver pulls a snapshot one chunk at a time, so a transfer delays no heartbeats and can be
+//! resumed. The sender serves it in any Raft role and, within limits, retains the log that follows
+//! the snapshot. Raft learns of the snapshot only after the receiver has verified and durably
+//! staged all of it (docs/design/snapshots.md, "Transfer").
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -16,25 +16,25 @@ use crate::{
     wire::{Body, Chunk},
 };
 
-/// The last entry that a snapshot covers, and its term.
+/// The index and term of the last entry that a snapshot covers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SnapshotId {
     pub(crate) index: u64,
     pub(crate) term: u64,
 }
 
-/// A snapshot for one other member.
+/// A snapshot that is being sent to one peer.
 #[derive(Debug)]
 pub(crate) struct Outgoing {
     pub(crate) id: SnapshotId,
     source: Source,
     stream: Stream,
     last: Option<Chunk>,
-    /// When a chunk was last pulled for the first time.
+    /// The last tick at which a new chunk was pulled.
     progress_tick: u64,
     offered_tick: u64,
-    /// Whether raft waits for it: as long as it does, and no longer than the deadline, the log is
-    /// kept for it. Otherwise it is taken up again if the log still goes on there.
+    /// Whether Raft is waiting for this snapshot. The log is retained while it is, up to a
+    /// deadline. Afterwards the transfer can be resumed only if the log still starts early enough.
     pub(crate) awaited: bool,
 }
 
@@ -42,9 +42,9 @@ pub(crate) struct Outgoing {
 #[derive(Debug)]
 pub(crate) struct Local {
     pub(crate) id: SnapshotId,
-    /// Bytes of the log that it was begun for.
+    /// The log growth, in bytes, that triggered this snapshot.
     pub(crate) log_bytes: usize,
-    /// It is written as fast as the disk takes it.
+    /// Whether the snapshot is written at the higher rate used just after startup.
     pub(crate) hurries: bool,
     stream: Stream,
     begun: bool,
@@ -58,36 +58,39 @@ pub(crate) struct Incoming {
     pub(crate) offset: u64,
     pub(crate) crc: u32,
     decoder: Option<Decoder>,
-    /// What it holds, once it is whole.
+    /// The decoded state, once the snapshot is complete.
     pub(crate) staged: Option<Box<(Namespace, Membership)>>,
-    /// The finished snapshot is on the disk.
+    /// Whether the complete snapshot is durable.
     pub(crate) durable: bool,
-    /// When the last bytes came, or when the present leader was first told of what is durable.
+    /// The tick at which the last chunk arrived, or at which the current leader was first notified
+    /// of the durable snapshot.
     pub(crate) progress_tick: u64,
-    /// When it was last asked for more.
+    /// The tick of the last chunk request.
     pub(crate) asked_tick: u64,
-    /// The leader, and its term, that was told of what is durable though it offers another.
+    /// The leader (and its term) that offered a different snapshot and was notified of this one.
     pub(crate) told: Option<(NodeId, u64)>,
 }
 
-/// What a chunk did.
+/// The result of receiving a chunk.
 #[derive(Debug)]
 pub(crate) enum Received {
-    /// Not the next bytes: nothing.
+    /// The chunk is not the expected one, and was ignored.
     Stale,
-    /// The bytes are to be staged; the next ones are at the new offset.
+    /// The chunk must be staged, and more chunks follow.
     More(SnapshotWrite),
-    /// The last bytes: they are to be staged, and then the snapshot is whole.
+    /// This was the last chunk. Staging it completes the snapshot.
     Finished([SnapshotWrite; 2]),
-    /// The bytes are no snapshot: nothing of them is used.
+    /// The data is not a valid snapshot, and must be discarded.
     Corrupt(String),
 }
 
-/// The whole state at one index of the log, frozen: tree, sessions, replies, clock, history and
-/// members. To compare with others', or to keep as a backup, from which
-/// [`Config::restoring`](crate::Config::restoring) founds a cluster.
+/// A snapshot of the whole replicated state at one log index.
 ///
-/// Replicas that have applied the same index have the same checksum.
+/// It contains the tree, sessions, cached replies, clock, history and membership. Use it to compare
+/// members, or as a backup from which [`Config::restoring`](crate::Config::restoring) bootstraps a
+/// new cluster.
+///
+/// Members that have applied the same index have the same checksum.
 ///
 /// ```no_run
 /// # fn example(a: quorate::client::Client, b: quorate::client::Client)
@@ -98,6 +101,7 @@ pub(crate) enum Received {
 /// # }
 /// ```
 #[derive(Clone, Debug)]
+#[doc(alias("backup", "snapshot"))]
 pub struct Image {
     index: u64,
     content: Content,
@@ -106,7 +110,7 @@ pub struct Image {
 #[derive(Clone, Debug)]
 enum Content {
     Frozen(Box<Source>),
-    /// From another member, encoded.
+    /// An encoded image received from a member.
     #[cfg_attr(not(feature = "driver"), expect(dead_code, reason = "only drivers receive one"))]
     Received {
         zxid: Zxid,
@@ -120,7 +124,7 @@ impl Image {
         Self { index, content: Content::Frozen(Box::new(source)) }
     }
 
-    /// What goes before the chunks to a client outside the cluster.
+    /// Returns the header that is sent to a remote client before the chunks.
     #[cfg(feature = "driver")]
     pub(crate) fn head(&self) -> Bytes {
         let mut head = self.index.to_le_bytes().to_vec();
@@ -139,12 +143,12 @@ impl Image {
         Some(Self { index: u64::from_le_bytes(*index), content })
     }
 
-    /// The last entry that it covers.
+    /// Returns the index of the last log entry that the image covers.
     pub fn index(&self) -> u64 {
         self.index
     }
 
-    /// The last transaction.
+    /// Returns the zxid of the last transaction in the image.
     pub fn zxid(&self) -> Zxid {
         match &self.content {
             Content::Frozen(source) => source.frozen.zxid(),
@@ -152,7 +156,7 @@ impl Image {
         }
     }
 
-    /// Of which history it is.
+    /// Returns the lineage of the cluster from which the image was taken.
     pub fn lineage(&self) -> Lineage {
         match &self.content {
             Content::Frozen(source) => source.frozen.lineage(),
@@ -160,11 +164,13 @@ impl Image {
         }
     }
 
-    /// Its canonical encoding, a snapshot, in pieces of at most 1 MiB, each encoded when it is
-    /// asked for; on any thread. It ends with a digest, so that whoever reads it notices damage.
+    /// Returns the canonical snapshot encoding, in chunks of at most 1 MiB.
     ///
-    /// All data is in it, and hashes that stand for the passwords of clients: keep it as safe as
-    /// the directories of the members.
+    /// Chunks are encoded lazily, on any thread. The encoding ends with a digest, so that
+    /// corruption is detected when it is read.
+    ///
+    /// The encoding contains all data, including hashes that are equivalent to client passwords.
+    /// Protect it as you would the data directories of the members.
     pub fn chunks(&self) -> impl Iterator<Item = Bytes> {
         self.clone().into_chunks()
     }
@@ -184,13 +190,13 @@ impl Image {
         })
     }
 
-    /// CRC32C of its canonical encoding, a snapshot. Takes as long as to write one.
+    /// Returns the CRC32C of the canonical encoding. This takes as long as encoding a snapshot.
     pub fn checksum(&self) -> u32 {
         self.chunks().fold(0, |crc, chunk| crc32c::crc32c_append(crc, &chunk))
     }
 }
 
-/// A frozen state and what goes with it into a snapshot.
+/// A frozen state, and the metadata that a snapshot of it needs.
 #[derive(Clone, Debug)]
 pub(crate) struct Source {
     pub(crate) frozen: Frozen,
@@ -198,7 +204,7 @@ pub(crate) struct Source {
     pub(crate) membership: Membership,
 }
 
-/// The bytes of one snapshot, in order.
+/// A sequential encoder for one snapshot.
 #[derive(Debug)]
 struct Stream {
     encoder: Encoder,
@@ -217,7 +223,7 @@ impl Source {
 }
 
 impl Stream {
-    /// The next chunk: its offset and bytes, and in the last one the checksum of them all.
+    /// Returns the offset and bytes of the next chunk and, for the last one, the total checksum.
     fn next(&mut self, chunk_bytes: usize) -> Option<(u64, Bytes, Option<u32>)> {
         let bytes = self.next.take()?;
         self.next = self.encoder.next_chunk(chunk_bytes);
@@ -237,8 +243,8 @@ impl Outgoing {
         Self { id, source, stream, last, progress_tick, offered_tick, awaited }
     }
 
-    /// The chunk at `offset`: the next one, the last one again, or one that the stream reaches
-    /// within a bounded number of chunks; who asks again for one that is farther gets nearer.
+    /// Returns the chunk at `offset`. Each call skips a bounded number of chunks to reach it, so a
+    /// distant offset needs repeated requests.
     pub(crate) fn pull(&mut self, offset: u64, chunk_bytes: usize, tick: u64) -> Option<Chunk> {
         if let Some(last) = self.last.as_ref().filter(|last| last.offset == offset) {
             return Some(last.clone());
@@ -263,7 +269,7 @@ impl Outgoing {
         Some(chunk)
     }
 
-    /// Raft asks for a snapshot again, and this one still serves.
+    /// Resumes this transfer when Raft requests a snapshot again.
     pub(crate) fn resume(&mut self, tick: u64) {
         if !self.awaited {
             self.awaited = true;
@@ -272,12 +278,12 @@ impl Outgoing {
         self.offered_tick = tick;
     }
 
-    /// Whether nothing was pulled for so long.
+    /// Returns whether no new chunk has been pulled for `ticks_max` ticks.
     pub(crate) fn stalls(&self, tick: u64, ticks_max: u64) -> bool {
         tick - self.progress_tick >= ticks_max
     }
 
-    /// Whether its offer, or what followed on it, seems to be lost.
+    /// Returns whether the offer, or a later message, appears to have been lost.
     pub(crate) fn is_unheard(&self, tick: u64, ticks_max: u64) -> bool {
         self.awaited && tick - self.progress_tick.max(self.offered_tick) >= ticks_max
     }
@@ -294,12 +300,12 @@ impl Local {
         Self { id, log_bytes, hurries, stream, begun }
     }
 
-    /// What was written of it.
+    /// Returns the number of bytes written so far.
     pub(crate) fn bytes(&self) -> usize {
         usize::try_from(self.stream.offset).unwrap_or(usize::MAX)
     }
 
-    /// Writes on by at most `chunks` chunks. Returns whether the snapshot is whole.
+    /// Writes up to `chunks` more chunks. Returns whether the snapshot is complete.
     pub(crate) fn write(
         &mut self,
         chunks: usize,
@@ -342,7 +348,7 @@ impl Incoming {
         }
     }
 
-    /// Takes a chunk: it is checked and decoded before raft hears of the snapshot.
+    /// Verifies and decodes a chunk. This happens before Raft learns of the snapshot.
     pub(crate) fn receive(&mut self, chunk: Chunk, tick: u64) -> Received {
         let id = SnapshotId { index: chunk.index, term: chunk.term };
         let is_next = id == self.id && chunk.offset == self.offset;
@@ -363,7 +369,7 @@ impl Incoming {
             return Received::More(write);
         };
         if crc != self.crc {
-            return Received::Corrupt(format!("checksum {:08x}, not {crc:08x}", self.crc));
+            return Received::Corrupt(format!("checksum is {:08x}, expected {crc:08x}", self.crc));
         }
         let Some(decoder) = self.decoder.take() else {
             return Received::Stale;
@@ -375,31 +381,31 @@ impl Incoming {
         Received::Finished([write, SnapshotWrite::Finish { length: self.offset, crc }])
     }
 
-    /// Asks `from` for the next bytes.
+    /// Returns the request for the next chunk, to be sent to `from`.
     pub(crate) fn ask(&mut self, from: NodeId, tick: u64) -> Body {
         (self.from, self.asked_tick) = (from, tick);
         let SnapshotId { index, term } = self.id;
         Body::SnapshotPull { index, term, offset: self.offset }
     }
 
-    /// Says that it is durable.
+    /// Returns the message that reports the snapshot as durable.
     pub(crate) fn staged_body(&self) -> Body {
         let SnapshotId { index, term } = self.id;
         Body::SnapshotStaged { index, term, crc: self.crc }
     }
 }
 
-/// Finishes a decoder and reads the members that the snapshot names.
+/// Finishes decoding, and returns the snapshot's state and membership.
 pub(crate) fn decode(decoder: Decoder) -> Result<(Namespace, Membership), String> {
     let (namespace, members, removed) = decoder.finish().map_err(|error| error.to_string())?;
-    let membership = Membership::decode(members, &removed).ok_or("its members are not valid")?;
+    let membership = Membership::decode(members, &removed).ok_or("invalid membership")?;
     Ok((namespace, membership))
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
     pub(crate) outgoing: BTreeMap<NodeId, Outgoing>,
-    /// For members whose own state is bad.
+    /// Transfers to quarantined members.
     pub(crate) states: BTreeMap<NodeId, Outgoing>,
     pub(crate) incoming: Option<Incoming>,
     pub(crate) local: Option<Local>,
@@ -412,13 +418,13 @@ impl Transfers {
         outgoing.is_empty() && states.is_empty() && incoming.is_none() && local.is_none()
     }
 
-    /// The log is needed from behind this index on, for transfers that are under way.
+    /// Returns the index after which the log must be retained for transfers in progress.
     pub(crate) fn pinned(&self) -> Option<u64> {
         let awaited = self.outgoing.values().filter(|outgoing| outgoing.awaited);
         awaited.map(|outgoing| outgoing.id.index).min()
     }
 
-    /// The chunk that a member asks for, if this member holds that snapshot for it.
+    /// Returns the requested chunk, if this member holds that snapshot for `to`.
     pub(crate) fn pull(
         &mut self,
         to: NodeId,
@@ -432,7 +438,7 @@ impl Transfers {
     }
 }
 
-/// Takes out those that are over, if there are any.
+/// Removes and returns the transfers that match `is_over`, or `None` if there are none.
 pub(crate) fn take_if(
     from: &mut BTreeMap<NodeId, Outgoing>,
     is_over: impl Fn(&Outgoing) -> bool,
@@ -442,7 +448,7 @@ pub(crate) fn take_if(
     Some(over).filter(|over: &BTreeMap<_, _>| !over.is_empty())
 }
 
-/// An image is encoded in pieces of this size.
+/// The chunk size of an image.
 const IMAGE_CHUNK_BYTES: usize = 1 << 20;
-/// Chunks that are made and not sent to reach the one that is pulled.
+/// The maximum number of chunks that one pull encodes and discards to reach its offset.
 const SKIPPED_CHUNKS_MAX: usize = 256;

@@ -1,9 +1,9 @@
 //! Digests of the members' states, and comparisons of them (docs/design/divergence.md,
 //! "Comparing").
 //!
-//! An applied entry is the same on every member, and so must be the state after it: an index alone
-//! says what is compared, whichever leader asked for it. Only a majority of the voters decides, and
-//! each member decides for itself.
+//! All members apply the same entry at an index, so their states at that index must be equal. The
+//! index alone therefore identifies a comparison, whichever leader requested it. Each member
+//! evaluates the result for itself, and only a majority of the voters is decisive.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -14,29 +14,31 @@ use crate::{
     wire::MARKS_MAX,
 };
 
-/// This member's digests after the last entries and transactions, and those that others reported.
-/// All of it is bounded.
+/// Bounded histories of this member's recent digests, and of those reported by its peers.
+///
+/// A mark is the digest recorded after a single transaction.
 #[derive(Debug, Default)]
 pub(crate) struct Digests {
-    /// After the last entries, without a gap.
+    /// The digests after the most recent entries, with consecutive indexes.
     entries: VecDeque<EntryDigest>,
-    /// After the last transactions; a peer may ask for those before the last comparison, too.
+    /// The marks of the most recent transactions. A peer may request marks from before the last
+    /// comparison.
     marks: VecDeque<(Zxid, u64)>,
     /// Comparisons without a result, oldest first.
     points: VecDeque<Point>,
     /// The newest reports of each voter, this member included: index and digest.
     reports: BTreeMap<NodeId, VecDeque<(u64, u64)>>,
-    /// Who asked for the digest after an entry that is not applied here yet.
+    /// Requests from peers for the digest at an index that has not been applied yet.
     asked: BTreeMap<NodeId, u64>,
-    /// The last entry and transaction after which a majority had the same digest as this member.
+    /// The last index and zxid at which a majority had the same digest as this member.
     agreed: (u64, Option<Zxid>),
-    /// The entry after which no majority has one state, and the digest of each voter.
+    /// The index at which no majority agrees, and each voter's digest there.
     pub(crate) unresolved: Option<(u64, BTreeMap<NodeId, u64>)>,
-    /// Up to which entry the log asks for comparisons.
+    /// The highest index for which the log has requested a comparison.
     pub(crate) compared: u64,
-    /// When the first entry after that which changed something was applied, if there is one.
+    /// The tick at which the first state-changing entry after `compared` was applied, if any.
     changed_tick: Option<u64>,
-    /// The last entry that changed something.
+    /// The index of the last state-changing entry.
     changed: u64,
     transactions: usize,
 }
@@ -50,37 +52,37 @@ pub(crate) struct EntryDigest {
 }
 
 impl EntryDigest {
-    /// The state must be that after this entry.
+    /// `namespace` must be the state at `index`.
     pub(crate) fn new(index: u64, namespace: &Namespace) -> Self {
         Self { index, zxid: namespace.zxid(), digest: namespace.digest().value }
     }
 }
 
-/// A comparison that the log asks for.
+/// A comparison requested by the log.
 #[derive(Debug)]
 struct Point {
     at: EntryDigest,
-    /// As of the entry that asks for it: the same on every member.
+    /// The voters as of the requesting entry, which are the same on every member.
     voters: BTreeSet<NodeId>,
     tick: u64,
     asked_tick: u64,
     tries: u32,
 }
 
-/// This member's digest differs from that of a majority.
+/// A mismatch between this member's digest and that of a majority.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Minority {
     pub(crate) index: u64,
     pub(crate) zxid: Zxid,
     pub(crate) own: u64,
     pub(crate) digest: u64,
-    /// Who has the majority's digest.
+    /// The voters that have the majority's digest.
     pub(crate) voters: BTreeSet<NodeId>,
     pub(crate) last_good: Option<Zxid>,
 }
 
 impl Digests {
-    /// The state was replaced: forgets all digests of the old one.
+    /// Discards the digests of the old state after it was replaced.
     pub(crate) fn restart(&mut self, at: EntryDigest) {
         let reports = std::mem::take(&mut self.reports);
         let asked = std::mem::take(&mut self.asked);
@@ -96,7 +98,7 @@ impl Digests {
         self.transactions += 1;
     }
 
-    /// An entry was applied; `changes` says whether it does more than to ask for a comparison.
+    /// Records an applied entry. `changes` is set if it does more than request a comparison.
     pub(crate) fn push_entry(&mut self, at: EntryDigest, changes: bool, tick: u64) {
         if self.entries.len() == ENTRIES_KEPT {
             self.entries.pop_front();
@@ -108,8 +110,8 @@ impl Digests {
         }
     }
 
-    /// Whether the leader is to ask for a comparison after the last entry. Never if nothing has
-    /// changed since the last one.
+    /// Returns whether the leader should request a comparison at the last entry. Returns `false` if
+    /// nothing has changed since the previous one.
     pub(crate) fn is_due(&self, entries_max: usize, tick: u64, ticks_max: u64) -> bool {
         let entries = self.changed.saturating_sub(self.compared);
         let waited = self.changed_tick.map_or(0, |since| tick - since);
@@ -123,13 +125,14 @@ impl Digests {
         self.entries.back().copied()
     }
 
-    /// The digest after an entry, if it is still known.
+    /// Returns the digest at `index`, if it is still retained.
     pub(crate) fn after(&self, index: u64) -> Option<u64> {
         self.at(index).map(|it| it.digest)
     }
 
-    /// The log asks for a comparison after an earlier entry. Returns this member's digest there, or
-    /// `None` if it is not known any more or never was: then this member takes no part.
+    /// Starts a comparison at an earlier index, as requested by the log. Returns this member's
+    /// digest at that index, or `None` if it is unknown, in which case this member does not take
+    /// part.
     pub(crate) fn open_point(
         &mut self,
         index: u64,
@@ -155,7 +158,7 @@ impl Digests {
         Some(at.digest)
     }
 
-    /// Takes a member's digest; a repeat replaces the earlier one.
+    /// Records a member's digest, replacing any earlier report for the same index.
     pub(crate) fn take_report(&mut self, from: NodeId, index: u64, digest: u64) {
         let reports = self.reports.entry(from).or_default();
         reports.retain(|it| it.0 != index);
@@ -165,13 +168,14 @@ impl Digests {
         }
     }
 
-    /// Drops what a member reported: it was restarted, or removed.
+    /// Discards the reports of a member that has restarted or was removed.
     pub(crate) fn forget(&mut self, member: NodeId) {
         self.reports.remove(&member);
         self.asked.remove(&member);
     }
 
-    /// Compares what is known. Returns how this member differs from a majority, if it does.
+    /// Evaluates the pending comparisons. Returns the mismatch if this member differs from a
+    /// majority.
     pub(crate) fn compare(&mut self, tick: u64, patience: u64) -> Option<Minority> {
         let mut agreed = None;
         for point in &self.points {
@@ -203,7 +207,7 @@ impl Digests {
         None
     }
 
-    /// Whose reports a comparison still misses, and for which entry, when it is time to ask again.
+    /// Returns the voter and index of each missing report that is due to be requested again.
     pub(crate) fn silent(&mut self, own: NodeId, tick: u64, every: u64) -> Vec<(NodeId, u64)> {
         let mut silent = Vec::new();
         let reports = &self.reports;
@@ -223,12 +227,12 @@ impl Digests {
         silent
     }
 
-    /// A member asks for the digest after an entry that this member has yet to apply.
+    /// Defers a request for the digest at an index that has not been applied yet.
     pub(crate) fn ask_later(&mut self, from: NodeId, index: u64) {
         self.asked.insert(from, index);
     }
 
-    /// The answers to members that asked for an entry which has been applied meanwhile.
+    /// Returns the responses to deferred requests whose index has now been applied.
     pub(crate) fn take_answers(&mut self) -> Vec<(NodeId, u64, u64)> {
         let last = match self.entries.back() {
             Some(last) if !self.asked.is_empty() => last.index,
@@ -242,19 +246,19 @@ impl Digests {
         due.into_iter().filter_map(answer).collect()
     }
 
-    /// The oldest marks after a transaction.
+    /// Returns the oldest marks after `zxid`.
     pub(crate) fn marks_after(&self, zxid: Zxid) -> Vec<(Zxid, u64)> {
         let from = self.marks.partition_point(|mark| mark.0 <= zxid);
         self.marks.range(from..).take(MARKS_MAX).copied().collect()
     }
 
-    /// The mark of a transaction, if it is still known.
+    /// Returns the mark of a transaction, if it is still retained.
     pub(crate) fn mark(&self, zxid: Zxid) -> Option<u64> {
         let at = self.marks.binary_search_by_key(&zxid, |mark| mark.0).ok()?;
         self.marks.get(at).map(|mark| mark.1)
     }
 
-    /// Whether this transaction lies before all whose mark is known.
+    /// Returns whether `zxid` is older than all retained marks.
     pub(crate) fn is_before_marks(&self, zxid: Zxid) -> bool {
         self.marks.front().is_none_or(|first| zxid < first.0)
     }
@@ -274,7 +278,7 @@ impl Digests {
     }
 }
 
-/// The digest that more than half of the voters have.
+/// Returns the digest reported by more than half of the voters, if any.
 pub(crate) fn majority(votes: &BTreeMap<NodeId, u64>, voters: usize) -> Option<u64> {
     let needed = if Mutant::AnyDigestBelieved.active() { 1 } else { voters / 2 + 1 };
     votes.values().copied().find(|&digest| count(votes, digest) >= needed)
@@ -284,15 +288,15 @@ fn count(votes: &BTreeMap<NodeId, u64>, digest: u64) -> usize {
     votes.values().filter(|it| **it == digest).count()
 }
 
-/// Entries after which the digest is known: more than lie between two comparisons.
+/// The number of entry digests retained. Exceeds the number of entries between two comparisons.
 const ENTRIES_KEPT: usize = 8_192;
-/// Transactions after which the mark is known.
+/// The number of marks retained.
 const MARKS_KEPT: usize = 65_536;
-/// Transactions after which the states are compared: several comparisons fit into what is kept.
+/// The number of transactions that triggers a comparison. The retained marks span several of them.
 const TRANSACTIONS_MAX: usize = 16_384;
-/// Comparisons that wait for their result.
+/// The maximum number of pending comparisons.
 const POINTS_MAX: usize = 8;
-/// Reports of one voter.
+/// The number of reports retained per voter.
 const REPORTS_MAX: usize = 8;
-/// How often a report that does not come is asked for.
+/// The maximum number of requests for a missing report.
 const TRIES_MAX: u32 = 8;

@@ -1,13 +1,14 @@
-//! States that differ: they are compared, and a bad one is replaced (docs/design/divergence.md,
-//! "Quarantine").
+//! Detection and replacement of a diverged state (docs/design/divergence.md, "Quarantine").
 //!
-//! A member whose state is not that of most voters is in quarantine: its consensus stands still, as
-//! if the process had been stopped, so it gives no vote and acknowledges nothing; it answers
-//! nothing and serves no snapshot. Its log is what it was, and raft ignores a snapshot of what a
-//! log has. So the state alone is replaced: by that of a peer, after an entry that this member may
-//! not have in its log yet, once most voters have said that theirs was the same there. Entries up
-//! to it then change the members only. Until a snapshot of the new state is durable, the member's
-//! own record says that the one on the disk is not to be used.
+//! A member whose state differs from that of a majority of the voters is quarantined. Its consensus
+//! is paused as if the process had stopped: it does not vote, acknowledge entries, answer requests
+//! or serve snapshots.
+//!
+//! Its log is intact, and Raft ignores a snapshot that the log already covers, so only the state is
+//! replaced. The member copies the state of a peer, possibly at an index beyond its own log, and
+//! adopts it once a majority of the voters has confirmed its digest. Entries up to that index then
+//! change only the membership. Until a snapshot of the new state is durable, the member's own
+//! record marks the snapshot on disk as unusable.
 
 use std::{collections::BTreeSet, mem};
 
@@ -27,13 +28,16 @@ use crate::{
 };
 
 impl Node {
-    /// Whether this member's state differs from that of most voters: it neither votes nor answers
-    /// before it has taken over the state of another member.
+    /// Returns whether this member's state has diverged from that of a majority of the voters.
+    ///
+    /// A quarantined member neither votes nor answers requests until it has copied the state of
+    /// another member.
+    #[doc(alias = "diverged")]
     pub fn is_quarantined(&self) -> bool {
         self.integrity.quarantine.is_some()
     }
 
-    /// A leader asks for a comparison when it is time: nothing if nothing has changed.
+    /// Proposes a comparison if this member is the leader and one is due.
     pub(in crate::node) fn ask_to_compare(&mut self) {
         let patience = u64::from(self.config.election_ticks) * COMPARE_ELECTIONS;
         let entries_max = self.config.limits.compare_entries_max;
@@ -49,7 +53,7 @@ impl Node {
         }
     }
 
-    /// The log asks for a comparison: every other member is sent this one's digest.
+    /// Starts a comparison requested by the log, and sends this member's digest to all peers.
     pub(in crate::node) fn compare_states(&mut self, report: DigestReport) {
         let (own, voters) = (self.config.id, self.membership.voters());
         let digests = &mut self.integrity.digests;
@@ -58,7 +62,8 @@ impl Node {
         };
         if report.version == Digest::VERSION && report.digest != digest {
             slog::info!(
-                self.config.logger, "the digest differs from that of the leader of that time";
+                self.config.logger,
+                "state digest differs from that of the leader that requested the comparison";
                 "index" => report.index, "own" => digest, "other" => report.digest
             );
         }
@@ -67,9 +72,9 @@ impl Node {
         }
     }
 
-    /// Looks at what is known of the others' states, and answers who waited for this member's.
+    /// Evaluates the pending comparisons, and answers deferred digest requests.
     pub(in crate::node) fn compare_digests(&mut self) {
-        // A snapshot that raft has taken replaces the state anyway.
+        // A snapshot that Raft has accepted replaces the state anyway.
         if self.is_out() || self.consensus.installs() || Mutant::DigestNotCompared.active() {
             return;
         }
@@ -85,14 +90,14 @@ impl Node {
         if let Some((index, _)) = digests.unresolved.as_ref().filter(|_| !was_unresolved) {
             slog::error!(
                 self.config.logger,
-                "the states of the voters differ, and most have none in common: start those that \
-                 are down, or else restart all, one at a time";
+                "the states of the voters have diverged, and no majority agrees: start the voters \
+                 that are down, or else restart all of them, one at a time";
                 "index" => index
             );
         }
     }
 
-    /// Asks again for what seems to be lost, and lets go what nobody pulls.
+    /// Retries requests that have timed out, and drops stalled state transfers.
     pub(in crate::node) fn tick_divergence(&mut self) {
         let (tick, election) = (self.clock.tick, u64::from(self.config.election_ticks));
         if self.is_out() {
@@ -113,7 +118,7 @@ impl Node {
         self.drain.garbage.add(over);
     }
 
-    /// What a peer says of states, to a node whose own is good.
+    /// Handles a verification message while this member is not quarantined.
     pub(in crate::node) fn take_state_body(&mut self, from: NodeId, body: Body) {
         let digests = &mut self.integrity.digests;
         match body {
@@ -135,7 +140,7 @@ impl Node {
         }
     }
 
-    /// What a peer says to a node in quarantine: nothing but what mends its state counts.
+    /// Handles a message during quarantine. Only messages that help to replace the state are used.
     pub(in crate::node) fn take_in_quarantine(
         &mut self,
         from: NodeId,
@@ -186,8 +191,8 @@ impl Node {
         }
     }
 
-    /// Whom a member in quarantine may ask: the members that its state knows may all be gone, and
-    /// others may have joined since.
+    /// Returns the peers that a quarantined member may query. Its own membership is not enough:
+    /// those members may all have left, and others may have joined.
     fn known_members(&self) -> BTreeSet<NodeId> {
         let staged = self.integrity.quarantine.as_ref().and_then(|it| match &it.phase {
             Phase::Verify(staged) => Some(staged.voters.iter().copied()),
@@ -200,12 +205,12 @@ impl Node {
         all
     }
 
-    /// This member's state is bad. From here on its consensus stands still.
+    /// Quarantines this member, which pauses its consensus.
     fn quarantine(&mut self, minority: &Minority) {
         slog::error!(
             self.config.logger,
-            "the state differs from that of most voters, and is being replaced: test the memory of \
-             this machine";
+            "this member's state has diverged from the majority of voters and is being replaced: \
+             test the memory of this machine";
             "index" => minority.index, "own" => minority.own, "majority" => minority.digest
         );
         self.identity.set_diverged_at(minority.index);
@@ -219,7 +224,7 @@ impl Node {
         self.ask(false);
     }
 
-    /// Asks for what is needed next to replace the state.
+    /// Sends the next request needed to replace the state.
     fn ask(&mut self, is_repeat: bool) {
         let Some(quarantine) = &mut self.integrity.quarantine else {
             return;
@@ -232,7 +237,7 @@ impl Node {
         }
     }
 
-    /// Begins anew with the next member.
+    /// Starts over with the next peer.
     fn ask_next(&mut self) {
         let all = self.known_members();
         if let Some(quarantine) = &mut self.integrity.quarantine {
@@ -244,7 +249,7 @@ impl Node {
         }
     }
 
-    /// Holds this member's state for a member whose own is bad.
+    /// Freezes this member's state and offers it to a quarantined peer.
     fn offer_state(&mut self, to: NodeId, from_index: u64) {
         let index = self.log.applied;
         let Some(term) = self.consensus.term_at(index) else {
@@ -276,20 +281,23 @@ impl Node {
                 let index = incoming.id.index;
                 if let Some((namespace, membership)) = incoming.staged.take().map(|it| *it) {
                     quarantine.stage(index, namespace, &membership);
-                    // It may name voters that were not asked before.
+                    // The received membership may include voters that have not been queried yet.
                     self.ask(false);
                     self.verify();
                 }
             }
             Received::Corrupt(why) => {
                 self.ask_next();
-                return Err(StepError::Message { from, why: format!("its state is bad: {why}") });
+                return Err(StepError::Message {
+                    from,
+                    why: format!("received a damaged state: {why}"),
+                });
             }
         }
         Ok(())
     }
 
-    /// If most voters have the state that was received, this member takes it over.
+    /// Adopts the received state if a majority of the voters has confirmed it.
     fn verify(&mut self) {
         match self.integrity.quarantine.as_ref().and_then(Quarantine::verdict) {
             Some(true) => self.replace_state(),
@@ -309,22 +317,22 @@ impl Node {
             return self.end(Ended::OtherParameters(other));
         }
         slog::info!(
-            self.config.logger, "the state was replaced by that of another member";
+            self.config.logger, "replaced the diverged state with a copy from another member";
             "index" => index, "first_bad" => ?mismatch.first_bad
         );
         let before = self.namespace.zxid().min(namespace.zxid());
         self.integrity.replaced = Some(Replaced { mismatch, index });
         self.switch_state(index, namespace);
-        // A snapshot is due as soon as the log has come here.
+        // Take a snapshot as soon as the log has reached this index.
         self.log.demand_snapshot(self.config.limits.snapshot_log_bytes);
         self.go_on_after_switch(before);
-        // Who led, and was not missed, leads on with what a new leader begins with.
+        // If this member is still the Raft leader, it reinitializes its leader state.
         (self.following.leader, self.following.term) = (None, 0);
     }
 }
 
-/// Election timeouts after a change by which the states are compared at the latest.
+/// The maximum delay between a change and the next comparison, in election timeouts.
 const COMPARE_ELECTIONS: u64 = 20;
-/// Election timeouts after which states that differ, and no majority, are said to be unresolved
-/// though voters have not told theirs.
+/// The election timeouts to wait for missing reports before differing digests without a majority
+/// are reported as unresolved.
 const UNRESOLVED_ELECTIONS: u64 = 2;

@@ -1,5 +1,5 @@
-//! Whether the state is the one that the log makes, as comparisons with the others say; and how far
-//! this member has come with replacing it, if it is not.
+//! The result of comparing this member's state with those of its peers, and the progress of
+//! replacing it if it has diverged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,28 +18,28 @@ use crate::{
 #[derive(Debug)]
 pub(in crate::node) struct Integrity {
     pub(in crate::node) digests: Digests,
-    /// While the state is not to be used.
+    /// Set while the state must not be used.
     pub(in crate::node) quarantine: Option<Quarantine>,
     pub(in crate::node) replaced: Option<Replaced>,
 }
 
-/// The state of another member took the place of a bad one.
+/// A record that a diverged state was replaced with a copy from a peer.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::node) struct Replaced {
-    /// What had been wrong.
+    /// The mismatch that caused the replacement.
     pub(in crate::node) mismatch: Mismatch,
-    /// The state was that after this entry, and the log may have to come there yet.
+    /// The index of the copied state. The local log may not have reached it yet.
     pub(in crate::node) index: u64,
 }
 
 impl Integrity {
-    /// `diverged_at` is the entry after which an earlier opening found the state to be bad, or 0.
+    /// `diverged_at` is the index at which an earlier boot detected divergence, or 0.
     pub(in crate::node) fn new(digests: Digests, diverged_at: u64) -> Self {
         let quarantine = (diverged_at > 0).then(|| Quarantine::reopened(diverged_at));
         Self { digests, quarantine, replaced: None }
     }
 
-    /// Whether the state is that after this entry already, or after a later one.
+    /// Returns whether the state copied from a peer already includes the entry at `index`.
     pub(in crate::node) fn covers(&self, index: u64) -> bool {
         self.replaced.is_some_and(|replaced| index <= replaced.index)
     }
@@ -56,34 +56,35 @@ impl Integrity {
     }
 }
 
-/// A state that is not to be used.
+/// The progress of replacing a diverged state.
 #[derive(Debug)]
 pub(in crate::node) struct Quarantine {
     pub(in crate::node) mismatch: Mismatch,
-    /// The last transaction that the comparison was about.
+    /// The last transaction covered by the comparison.
     zxid: Zxid,
     pub(in crate::node) phase: Phase,
-    /// Who is asked now.
+    /// The peer that is currently being queried.
     pub(in crate::node) peer: Option<NodeId>,
     asked_tick: u64,
     tries: u32,
-    /// The others' digests after the entry whose state is taken over.
+    /// The digests that peers have reported for the index of the state being copied.
     pub(in crate::node) votes: BTreeMap<NodeId, u64>,
 }
 
 #[derive(Debug)]
 pub(in crate::node) enum Phase {
-    /// The marks of a member of the majority after this transaction are looked for.
+    /// Searching for the first bad transaction after this zxid, using the marks of a member of the
+    /// majority.
     Search(Zxid),
-    /// A peer is asked for its state.
+    /// Requesting the state of a peer.
     Ask,
-    /// Its state comes, chunk by chunk.
+    /// Receiving the peer's state.
     Fetch(Box<Incoming>),
-    /// It is there, and a majority of its voters has to confirm its digest.
+    /// Waiting for a majority of the voters in the received state to confirm its digest.
     Verify(Box<Staged>),
 }
 
-/// The state of a peer.
+/// A state received from a peer, not yet verified.
 #[derive(Debug)]
 pub(in crate::node) struct Staged {
     pub(in crate::node) index: u64,
@@ -93,13 +94,13 @@ pub(in crate::node) struct Staged {
 }
 
 impl Quarantine {
-    /// An earlier opening found the state to be bad.
+    /// Resumes a quarantine that began during an earlier boot.
     pub(in crate::node) fn reopened(index: u64) -> Self {
         let mismatch = Mismatch { index, last_good: None, first_bad: None };
         Self::new(mismatch, Zxid::ZERO, Phase::Ask, None)
     }
 
-    /// A comparison found the state to be bad.
+    /// Starts a quarantine after a comparison has detected divergence.
     pub(in crate::node) fn found(minority: &Minority, own: NodeId) -> Self {
         let &Minority { index, zxid, last_good, ref voters, .. } = minority;
         let mismatch = Mismatch { index, last_good, first_bad: None };
@@ -113,7 +114,7 @@ impl Quarantine {
         Self { mismatch, zxid, phase, peer, asked_tick: 0, tries: 0, votes }
     }
 
-    /// The entry whose state is taken over.
+    /// Returns the index of the state that is being copied.
     pub(in crate::node) fn index(&self) -> Option<u64> {
         match &self.phase {
             Phase::Search(_) | Phase::Ask => None,
@@ -122,7 +123,7 @@ impl Quarantine {
         }
     }
 
-    /// What to ask for next. `is_repeat` if it was asked for in vain.
+    /// Returns the next request. `is_repeat` is set if the previous one timed out.
     pub(in crate::node) fn ask(&mut self, applied: u64, tick: u64, is_repeat: bool) -> Body {
         self.asked_tick = tick;
         if !is_repeat {
@@ -136,14 +137,15 @@ impl Quarantine {
         }
     }
 
-    /// Whether to ask the same member again, or else the next one; `None` while an answer may come.
+    /// Returns whether to retry with the same peer (`true`) or move on to the next (`false`), or
+    /// `None` if the request has not timed out yet.
     pub(in crate::node) fn asks_again(&mut self, tick: u64, answer_ticks: u64) -> Option<bool> {
         if tick - self.asked_tick < answer_ticks {
             return None;
         }
         self.tries += 1;
         let tries_max = match self.phase {
-            // Who was asked may not have applied as much yet.
+            // The peer may not have applied this far yet.
             Phase::Search(_) | Phase::Fetch(_) => 3,
             Phase::Ask => 1,
             Phase::Verify(_) => 20,
@@ -151,7 +153,7 @@ impl Quarantine {
         Some(self.tries < tries_max)
     }
 
-    /// Looks for the first difference in a peer's marks, and for where to go on.
+    /// Searches a peer's marks for the first difference, and selects the next phase.
     pub(in crate::node) fn search(&mut self, own: &Digests, items: &[(Zxid, u64)]) {
         self.phase = Phase::Ask;
         for &(zxid, mark) in items.iter().take_while(|item| item.0 <= self.zxid) {
@@ -166,12 +168,13 @@ impl Quarantine {
         }
         match items.last().filter(|last| items.len() == MARKS_MAX && last.0 < self.zxid) {
             Some(&(last, _)) => self.phase = Phase::Search(last),
-            // It went bad after the last transaction, or nobody remembers so far back.
+            // The state diverged after the last transaction, or the marks do not go back far
+            // enough.
             None => self.mismatch.first_bad = Some(self.zxid),
         }
     }
 
-    /// The whole state of the peer is there.
+    /// Stages the complete state of the peer for verification.
     pub(in crate::node) fn stage(
         &mut self,
         index: u64,
@@ -182,7 +185,8 @@ impl Quarantine {
         self.phase = Phase::Verify(Box::new(Staged { index, digest, namespace, voters }));
     }
 
-    /// Whether most voters have the state that was received; `None` as long as too few have told.
+    /// Returns whether a majority of the voters has the received state, or `None` if no digest has
+    /// a majority yet.
     pub(in crate::node) fn verdict(&self) -> Option<bool> {
         let Phase::Verify(staged) = &self.phase else {
             return None;

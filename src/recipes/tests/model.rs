@@ -1,4 +1,4 @@
-//! A small model of the namespace, and clients of it whose answers fail, are old, or come late.
+//! A small model of the namespace, with clients whose responses can fail, be stale or be delayed.
 
 use std::collections::{BTreeMap, VecDeque};
 

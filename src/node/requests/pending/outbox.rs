@@ -1,9 +1,10 @@
-//! What goes to the leader, and when it goes again.
+//! Sending and resending commands to the leader.
 //!
-//! A session's commands are repeated until they are answered: the replicated session table makes
-//! that harmless. A command outside a session goes to the leader of a term in one frame, which is
-//! repeated under its number, so that the leader takes it once; it goes to a later leader only when
-//! it is certain that it never took effect (docs/design/requests.md, "Frames of commands").
+//! Session commands are resent until they are answered, and the replicated session table
+//! deduplicates them. A sessionless command is sent to the leader of a term in one frame.
+//! Retransmissions keep the frame's number, so that the leader accepts it only once. The command is
+//! sent to a later leader only when it is certain that it was never applied
+//! (docs/design/requests.md, "Frames of commands").
 
 use std::{collections::BTreeMap, mem};
 
@@ -12,36 +13,37 @@ use bytes::Bytes;
 use super::{PendingCommands, session_queue::SessionQueue};
 use crate::{command::KeepAlive, id::SessionId, mutant::Mutant};
 
-/// What is to go to the leader.
+/// The commands and keep-alives to send to the leader.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     pub(crate) commands: Vec<Bytes>,
     pub(crate) keep_alives: Vec<KeepAlive>,
-    /// Which of the commands are outside any session: their places, in order, and tickets.
+    /// The index in `commands` and the ticket of each sessionless command, in order.
     pub(crate) plain: Vec<(usize, u64)>,
 }
 
-/// Finds a command that is pending.
+/// The key of a pending command.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum CommandKey {
     Session { session: SessionId, seq: u64 },
     Plain { ticket: u64 },
 }
 
-/// How a command outside any session went to a leader.
+/// A record of sending a sessionless command to a leader.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sent {
-    /// The leader's, which puts it into entries of no other.
+    /// The leader's term. The command can appear only in an entry of this term.
     term: u64,
-    /// Of the frame, which the leader takes once however often it comes; 0 at the leader itself.
+    /// The frame number, by which the leader deduplicates, or 0 if this member is the leader.
     frame: u64,
-    /// When it was last sent, and how often again.
+    /// The tick of the last transmission.
     tick: u64,
     repeats: u32,
 }
 
 impl PendingCommands {
-    /// A new leader is known: everything that may be sent again is, the newest keep-alives first.
+    /// Queues everything that is safe to resend for a new leader, starting with the newest
+    /// keep-alives.
     pub(crate) fn leader_changed(&mut self) {
         self.outbox.clear();
         self.unheard.clear();
@@ -56,9 +58,9 @@ impl PendingCommands {
         }
     }
 
-    /// An entry of this term was applied, so none of an earlier one comes any more: what was sent
-    /// to earlier leaders and is not answered had no effect, never will, and goes to the next one.
-    /// What may lie inside an installed snapshot waits for [`answer_installed`].
+    /// Handles the first applied entry of `term`. No entry of an earlier term can follow, so
+    /// unanswered commands sent to earlier leaders will never be applied, and are queued again.
+    /// Commands that an installed snapshot may include are left to [`answer_installed`].
     ///
     /// [`answer_installed`]: Self::answer_installed
     pub(crate) fn earlier_terms_ended(&mut self, term: u64) {
@@ -74,16 +76,16 @@ impl PendingCommands {
         }
     }
 
-    /// A command of the session came before those that it follows: it has no effect, and all are
-    /// sent again, unless a repeat from the same number on is under way.
+    /// Schedules a resend of all commands of a session after one arrived out of order and had no
+    /// effect. Does nothing if a resend from the same sequence number is in flight.
     pub(crate) fn gap(&mut self, session: SessionId) {
         if self.sessions.get(&session).is_some_and(|it| !it.is_repeated()) {
             self.resend.insert(session);
         }
     }
 
-    /// What is to go to the leader of this term now, each command once, and the keep-alives among
-    /// it. Without `room` at the leader the commands stay here.
+    /// Takes the commands, each once, and the keep-alives to send to the leader of `term`. If the
+    /// leader has no `room`, the commands stay queued.
     pub(crate) fn take_outbox(&mut self, term: u64, room: bool) -> Outbox {
         let keep_alives = mem::take(&mut self.keep_alives.outbox).into_values().collect();
         if !room {
@@ -114,7 +116,7 @@ impl PendingCommands {
         Outbox { commands, keep_alives, plain: outside }
     }
 
-    /// In which frame commands outside any session went to the leader.
+    /// Records the frame in which sessionless commands were sent.
     pub(crate) fn sent_in(&mut self, frame: u64, plain: &[(usize, u64)]) {
         for (_, ticket) in plain {
             if let Some(sent) = self.plain.get_mut(ticket).and_then(|it| it.sent.as_mut()) {
@@ -123,16 +125,16 @@ impl PendingCommands {
         }
     }
 
-    /// The leader may have refused or never got what was sent to it: all that is not answered goes
-    /// once more.
+    /// Schedules a resend of all unanswered commands, which the leader may have rejected or never
+    /// received.
     pub(crate) fn doubt(&mut self) {
         self.resend.extend(&self.waiting);
         let sent = self.plain.iter().filter(|(_, it)| it.sent.is_some());
         self.unheard.extend(sent.map(|(&ticket, _)| ticket));
     }
 
-    /// The frames that are to be repeated to the leader of this term: their numbers, and what of
-    /// them is not answered.
+    /// Takes the frames to retransmit to the leader of `term`: the unanswered commands, by frame
+    /// number.
     pub(crate) fn take_unheard(&mut self, term: u64) -> BTreeMap<u64, Vec<Bytes>> {
         let mut frames: BTreeMap<u64, Vec<Bytes>> = BTreeMap::new();
         for ticket in mem::take(&mut self.unheard) {
@@ -152,10 +154,10 @@ impl PendingCommands {
         commands || !self.keep_alives.outbox.is_empty() || !self.unheard.is_empty()
     }
 
-    /// Notes what is not answered and was sent `resend_ticks` ago, or longer with each repeat.
+    /// Schedules a resend of the commands that are unanswered after `resend_ticks`, with backoff.
     pub(super) fn repeat_due(&mut self, resend_ticks: u64) {
         let tick = self.tick;
-        // Not all that are attached: there may be a million, and few of them wait.
+        // Visit only the sessions with pending commands, because a million may be attached.
         for session in &self.waiting {
             if self.sessions.get(session).is_some_and(|it| it.is_due(tick, resend_ticks)) {
                 self.resend.insert(*session);
@@ -169,12 +171,12 @@ impl PendingCommands {
     }
 }
 
-/// Whether what was last sent then, and so often again, is to be repeated.
+/// Returns whether a retry is due, given the last transmission and the number of retries so far.
 pub(super) fn is_due(tick: u64, resend_ticks: u64, (sent_tick, repeats): (u64, u32)) -> bool {
     tick - sent_tick >= resend_ticks << repeats.min(DOUBLINGS_MAX)
 }
 
-/// How often the wait for an answer doubles.
+/// The maximum number of times that the retry interval doubles.
 const DOUBLINGS_MAX: u32 = 2;
 
 #[cfg(test)]

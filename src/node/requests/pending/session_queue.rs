@@ -1,4 +1,4 @@
-//! The commands of one session: their numbers, how many there may be, and when they were sent.
+//! The pending commands of one session: sequence numbers, limits and retry timing.
 
 use std::collections::VecDeque;
 
@@ -17,25 +17,25 @@ use crate::{
 pub(crate) struct SessionQueue {
     pub(crate) epoch: u64,
     next_seq: u64,
-    /// Every command up to here was answered.
+    /// The sequence number up to which all commands have been answered.
     answered: u64,
     acked: u64,
-    /// Invariant: the numbers follow each other.
+    /// Invariant: the sequence numbers are consecutive.
     pending: VecDeque<SessionCommand>,
     pending_bytes: usize,
-    /// What it has asked for lately.
     pub(super) bucket: Bucket,
-    /// When something of it was sent for the first time, sent again, or answered.
+    /// The tick at which the retry timer started: the first send, the last resend or the last
+    /// reply.
     sent_tick: u64,
-    /// How often it was sent again since the last answer.
+    /// The number of resends since the last reply.
     repeats: u32,
-    /// The first number of the last repeat.
+    /// The first sequence number of the last resend.
     repeated_from: u64,
 }
 
 #[derive(Debug)]
 pub(super) struct SessionCommand {
-    /// `None` once the client was told that the outcome is unknown.
+    /// `None` once the client has been notified that the outcome is unknown.
     pub(super) ticket: Option<Ticket>,
     seq: u64,
     pub(super) command: Bytes,
@@ -44,18 +44,18 @@ pub(super) struct SessionCommand {
 }
 
 impl SessionQueue {
-    /// Of a new attachment, after the last command of the one before.
+    /// Creates the queue of a new attachment, continuing after the previous one's `last_seq`.
     pub(super) fn new(epoch: u64, last_seq: u64) -> Self {
         Self { epoch, next_seq: last_seq + 1, answered: last_seq, ..Self::default() }
     }
 
-    /// Where the session stands when it reads now.
+    /// Returns the position for a read submitted now.
     pub(crate) fn position(&self) -> SessionPosition {
         let (epoch, after_seq, answered) = (self.epoch, self.next_seq - 1, self.answered);
         SessionPosition { epoch, after_seq, answered }
     }
 
-    /// Whether a command may be the next one.
+    /// Checks that a command has the next sequence number and fits into the reply window.
     pub(crate) fn check_seq(&self, place: &Seq, window_max: u64) -> Result<(), SubmitError> {
         let &Seq { seq, acked, .. } = place;
         if seq != self.next_seq {
@@ -63,13 +63,14 @@ impl SessionQueue {
         }
         let window = seq - self.acked.max(acked.min(self.answered)).min(seq);
         if window > window_max {
-            // Until the client acknowledges replies, which it does as they come.
+            // This is temporary, because the client acknowledges replies as they arrive.
             return Err(SubmitError::Overloaded { what: "window_count_max", max: window_max });
         }
         Ok(())
     }
 
-    /// Leaves room for the commands of others. A command that is alone may be of any size.
+    /// Checks the per-session limits, which reserve capacity for other sessions. The byte limit
+    /// does not apply if the queue is empty.
     pub(crate) fn check_room(&self, bytes: usize, limits: &Limits) -> Result<(), SubmitError> {
         let max = limits.session_pending_count_max;
         refuse_if(self.pending.len() >= max, "session_pending_count_max", max)?;
@@ -78,7 +79,7 @@ impl SessionQueue {
         refuse_if(is_full, "session_pending_bytes_max", max)
     }
 
-    /// Refuses what the session asks for too early.
+    /// Checks the session's rate limit.
     pub(crate) fn check_rate(
         &self,
         session: SessionId,
@@ -98,7 +99,7 @@ impl SessionQueue {
         Err(SubmitError::RateLimited { session, what, max, retry_after })
     }
 
-    /// Takes a command that passed the checks.
+    /// Appends a validated command.
     pub(super) fn push(&mut self, ticket: Ticket, place: &Seq, command: Bytes, tick: u64) {
         let &Seq { seq, acked, .. } = place;
         self.next_seq = seq + 1;
@@ -119,7 +120,7 @@ impl SessionQueue {
         }
     }
 
-    /// Takes out the command with this number, if it is the next to be answered.
+    /// Removes and returns the oldest command if its sequence number is `seq`.
     pub(super) fn answer(&mut self, seq: u64, tick: u64) -> Option<SessionCommand> {
         if self.pending.front()?.seq != seq {
             return None;
@@ -132,14 +133,14 @@ impl SessionQueue {
         Some(pending)
     }
 
-    /// The tickets of those that have waited for so long, each once: only their clients are told,
-    /// and the commands stay in the sequence.
+    /// Returns the tickets of the commands that have timed out, each once. The commands themselves
+    /// stay in the sequence.
     pub(super) fn give_up(&mut self, tick: u64, ticks: u64) -> impl Iterator<Item = Ticket> + '_ {
         let late = self.pending.iter_mut().take_while(move |it| tick - it.tick >= ticks);
         late.filter(|it| it.times_out).filter_map(|it| it.ticket.take())
     }
 
-    /// All commands once more, in order.
+    /// Records a resend, and returns all pending commands in order.
     pub(super) fn repeat(&mut self, tick: u64) -> impl Iterator<Item = Bytes> + '_ {
         self.sent_tick = tick;
         self.repeats += 1;
@@ -147,42 +148,41 @@ impl SessionQueue {
         self.pending.iter().map(|it| it.command.clone())
     }
 
-    /// Another leader has had no repeats.
+    /// Resets the retry backoff for a new leader.
     pub(super) fn forget_repeats(&mut self) {
         self.repeats = 0;
     }
 
-    /// Whether it is time to send all commands again.
+    /// Returns whether a resend is due.
     pub(super) fn is_due(&self, tick: u64, resend_ticks: u64) -> bool {
         is_due(tick, resend_ticks, (self.sent_tick, self.repeats))
     }
 
-    /// Whether all that is not answered was sent again.
+    /// Returns whether the last resend started at the oldest pending command.
     pub(super) fn is_repeated(&self) -> bool {
         self.pending.front().is_none_or(|it| it.seq == self.repeated_from)
     }
 
-    /// The client has every reply up to here.
+    /// Records that the client has received all replies up to `acked`.
     pub(super) fn acknowledge(&mut self, acked: u64) {
         self.acked = self.acked.max(acked.min(self.answered));
     }
 
-    /// What the client has acknowledged.
     pub(super) fn acked(&self) -> u64 {
         self.acked
     }
 
-    /// Whether a command is not answered.
+    /// Returns whether any command is pending.
     pub(super) fn is_waiting(&self) -> bool {
         !self.pending.is_empty()
     }
 
-    /// The numbers of the commands that are not answered.
+    /// Returns the sequence numbers of the pending commands.
     pub(super) fn unanswered(&self) -> Vec<u64> {
         self.pending.iter().map(|it| it.seq).collect()
     }
 
-    /// A command that is not answered.
+    /// Returns the pending command with sequence number `seq`.
     pub(super) fn command(&self, seq: u64) -> Option<Bytes> {
         let at = seq.checked_sub(self.pending.front()?.seq)?;
         let pending = self.pending.get(usize::try_from(at).ok()?)?;
