@@ -28,13 +28,13 @@ pub(crate) struct Contender {
     data: Bytes,
     phase: Phase,
     /// The contender's znode, as long as it may exist.
-    own: Option<Own>,
+    own: Option<OwnZnode>,
     /// Whether to contend. If not, the contender's znode is deleted.
     wanted: bool,
     /// The name prefix and data of the next attempt, which starts once the old znode is deleted.
     next: Option<(String, Bytes)>,
     /// Whether an action that expects a response is in flight.
-    waits: bool,
+    awaits_response: bool,
     /// Whether the contender's znode must be read again because the watch on it has ended.
     recheck_own: bool,
     /// Whether the session moved while the outcome of creating the znode was unknown.
@@ -54,7 +54,7 @@ pub(crate) struct Contender {
 
 /// The znode that a contender has created.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Own {
+pub(crate) struct OwnZnode {
     pub(crate) path: Path,
     pub(crate) token: Zxid,
 }
@@ -94,7 +94,7 @@ impl Contender {
             own: None,
             wanted: false,
             next: None,
-            waits: false,
+            awaits_response: false,
             recheck_own: false,
             orphan: false,
             deletes_unguarded: false,
@@ -129,9 +129,9 @@ impl Contender {
 
     pub(crate) fn handle(&mut self, input: Input) {
         match input {
-            Input::Replied { zxid, result } if self.take_answer() => self.replied(zxid, result),
-            Input::Listed { zxid, result } if self.take_answer() => self.listed(zxid, result),
-            Input::Read { zxid, result } if self.take_answer() => self.read(zxid, result),
+            Input::Replied { zxid, result } if self.take_response() => self.replied(zxid, result),
+            Input::Listed { zxid, result } if self.take_response() => self.listed(zxid, result),
+            Input::Read { zxid, result } if self.take_response() => self.read(zxid, result),
             Input::Event(event) => self.event(&event),
             Input::WatchEnded(filter) => self.watch_ended(&filter),
             Input::SessionOver { moved } => self.session_over(moved),
@@ -147,7 +147,7 @@ impl Contender {
     /// Answers the pending [`Action::List`] with the position that the listing would show.
     #[cfg(feature = "driver")]
     pub(crate) fn handle_position(&mut self, position: Position) {
-        if self.take_answer() {
+        if self.take_response() {
             if self.seeking().is_some() {
                 self.take_position(position);
             }
@@ -157,7 +157,7 @@ impl Contender {
 
     /// Returns the contender's znode while its position is being determined.
     #[cfg(feature = "driver")]
-    pub(crate) fn seeking(&self) -> Option<&Own> {
+    pub(crate) fn seeking(&self) -> Option<&OwnZnode> {
         self.own.as_ref().filter(|_| matches!(self.phase, Phase::Listing(_)))
     }
 
@@ -198,11 +198,11 @@ impl Contender {
         if let Some(action) = self.actions.pop_front() {
             return Some(action);
         }
-        if self.waits {
+        if self.awaits_response {
             return None;
         }
-        let action = self.question()?;
-        self.waits = true;
+        let action = self.next_request()?;
+        self.awaits_response = true;
         Some(action)
     }
 
@@ -217,7 +217,7 @@ impl Contender {
     }
 
     /// Returns the contender's znode if it is the holder.
-    pub(crate) fn held(&self) -> Option<&Own> {
+    pub(crate) fn held(&self) -> Option<&OwnZnode> {
         self.own.as_ref().filter(|_| self.phase == Phase::Held)
     }
 
@@ -234,12 +234,12 @@ impl Contender {
         matches!(self.phase, Phase::Idle | Phase::Lost | Phase::Failed(_))
     }
 
-    fn take_answer(&mut self) -> bool {
-        std::mem::take(&mut self.waits)
+    fn take_response(&mut self) -> bool {
+        std::mem::take(&mut self.awaits_response)
     }
 
     /// Returns the request that the current phase needs.
-    fn question(&self) -> Option<Action> {
+    fn next_request(&self) -> Option<Action> {
         let list = |after: &Option<String>, at_least: Zxid| Action::List {
             path: self.path.clone(),
             after: after.clone(),
@@ -289,7 +289,7 @@ impl Contender {
 
     /// Advances towards the requested state. Deferred while a response is outstanding.
     fn settle(&mut self) {
-        if self.waits || (self.wanted && self.next.is_none()) {
+        if self.awaits_response || (self.wanted && self.next.is_none()) {
             return;
         }
         self.unwatch_all();
@@ -361,7 +361,7 @@ impl Contender {
     }
 
     fn created(&mut self, path: Path, stat: &Stat) {
-        let own = Own { path, token: stat.czxid };
+        let own = OwnZnode { path, token: stat.czxid };
         self.list(own.token, None);
         let filter = Filter::Node(own.path.clone());
         if self.wanted && self.next.is_none() {
@@ -483,7 +483,7 @@ impl Contender {
         match own {
             Some(_) if self.phase == Phase::Deleting => {}
             Some(_) => self.lost(),
-            None => self.look_again(&Filter::Node(event.path.clone()), event.zxid),
+            None => self.recheck_position(&Filter::Node(event.path.clone()), event.zxid),
         }
     }
 
@@ -496,12 +496,12 @@ impl Contender {
             self.watched.swap_remove(at);
             self.recheck_own = true;
         } else if let Some(token) = own.map(|own| own.token) {
-            self.look_again(filter, token);
+            self.recheck_position(filter, token);
         }
     }
 
     /// Lists the queue again, because the predecessor may have been deleted.
-    fn look_again(&mut self, filter: &Filter, zxid: Zxid) {
+    fn recheck_position(&mut self, filter: &Filter, zxid: Zxid) {
         let Some(at) = self.watched.iter().position(|watched| watched == filter) else {
             return;
         };
@@ -530,12 +530,12 @@ impl Contender {
         let own = self.own.take();
         let contended = self.wanted;
         let unsure = match self.phase {
-            Phase::Creating => self.waits,
+            Phase::Creating => self.awaits_response,
             Phase::Finding { .. } | Phase::Adopting(..) => true,
             _ => false,
         };
         self.orphan = moved && (unsure || self.orphan);
-        self.waits = false;
+        self.awaits_response = false;
         self.lost();
         // A moved session keeps its znodes, so ours must be deleted before the next attempt.
         self.own = own.filter(|_| moved);
@@ -558,7 +558,7 @@ impl Contender {
     }
 }
 
-impl Own {
+impl OwnZnode {
     /// Returns a guard that passes as long as this znode has not been deleted or replaced.
     pub(crate) fn fence(&self) -> Guard {
         Guard { path: self.path.clone(), check: Check::Czxid(self.token) }

@@ -9,7 +9,7 @@ use crate::{
     path::Path,
     recipes::{
         Action, Input, Layout, State,
-        contender::{Contender, Own},
+        contender::{Contender, OwnZnode},
     },
 };
 
@@ -78,6 +78,6 @@ impl Lock {
     /// not hold it. Add the guard to each transaction that only the holder may perform.
     #[doc(alias = "fencing")]
     pub fn fence(&self) -> Option<Guard> {
-        self.contender.held().map(Own::fence)
+        self.contender.held().map(OwnZnode::fence)
     }
 }

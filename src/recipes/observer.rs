@@ -27,14 +27,14 @@ use crate::{
 pub struct Observer {
     path: Path,
     phase: Phase,
-    waits: bool,
+    awaits_response: bool,
     watched: Option<Filter>,
     actions: VecDeque<Action>,
     /// Responses and events older than this zxid are ignored.
     seen: Zxid,
     current: Option<Leadership>,
     /// The czxid and mzxid of the newest leadership reported.
-    told: (Zxid, Zxid),
+    reported: (Zxid, Zxid),
 }
 
 /// The leader of an election and its proposal.
@@ -70,12 +70,12 @@ impl Observer {
         Self {
             path,
             phase: LIST,
-            waits: false,
+            awaits_response: false,
             watched: None,
             actions: VecDeque::new(),
             seen: Zxid::ZERO,
             current: None,
-            told: (Zxid::ZERO, Zxid::ZERO),
+            reported: (Zxid::ZERO, Zxid::ZERO),
         }
     }
 
@@ -83,10 +83,10 @@ impl Observer {
     /// returned.
     pub fn handle(&mut self, input: Input) -> Option<Leadership> {
         match input {
-            Input::Listed { zxid, result } if std::mem::take(&mut self.waits) => {
+            Input::Listed { zxid, result } if std::mem::take(&mut self.awaits_response) => {
                 self.listed(zxid, result);
             }
-            Input::Read { zxid, result } if std::mem::take(&mut self.waits) => {
+            Input::Read { zxid, result } if std::mem::take(&mut self.awaits_response) => {
                 return self.read(zxid, result);
             }
             Input::Event(event) => self.event(&event),
@@ -105,7 +105,7 @@ impl Observer {
         if let Some(action) = self.actions.pop_front() {
             return Some(action);
         }
-        if self.waits {
+        if self.awaits_response {
             return None;
         }
         let at_least = self.seen;
@@ -116,7 +116,7 @@ impl Observer {
             Phase::Reading(path) => Action::Get { path: path.clone(), at_least },
             Phase::Watching | Phase::Failed(_) => return None,
         };
-        self.waits = true;
+        self.awaits_response = true;
         Some(action)
     }
 
@@ -199,8 +199,8 @@ impl Observer {
                 let leadership = Leadership { path, token: stat.czxid, proposal, zxid: stat.mzxid };
                 self.current = Some(leadership.clone());
                 let newest = (stat.czxid, stat.mzxid);
-                if newest > self.told {
-                    self.told = newest;
+                if newest > self.reported {
+                    self.reported = newest;
                     return Some(leadership);
                 }
             }

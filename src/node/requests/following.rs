@@ -65,8 +65,8 @@ impl Node {
 
     /// Logs a warning, once, if there has been no leader for a long time.
     pub(in crate::node) fn tick_leaderless(&mut self) {
-        let patience = u64::from(self.config.election_ticks) * LEADERLESS_ELECTIONS;
-        if self.clock.tick - self.following.led_tick == patience && !self.is_out() {
+        let timeout_ticks = u64::from(self.config.election_ticks) * LEADERLESS_ELECTIONS;
+        if self.clock.tick - self.following.led_tick == timeout_ticks && !self.is_out() {
             let waiting = self.status().waiting.map(|it| it.to_string());
             let why = waiting.unwrap_or_else(|| NO_LEADER.to_owned());
             slog::warn!(self.config.logger, "no leader is known, so this member cannot write";
@@ -82,7 +82,7 @@ impl Node {
         };
         if self.pending.has_outbox() && self.waits_after_restore().is_none() {
             let term = self.following.term;
-            for (number, commands) in self.pending.take_unheard(term) {
+            for (number, commands) in self.pending.take_retransmits(term) {
                 self.send_forward(leader, number, commands.concat().into());
             }
             let Outbox { commands, keep_alives, plain } = self.pending.take_outbox(term, true);
@@ -119,7 +119,7 @@ impl Node {
 
     /// Resends pending requests, which the leader rejected because it did not know this boot yet.
     pub(in crate::node) fn repeat_to_leader(&mut self) {
-        self.pending.doubt();
+        self.pending.resend_all();
         self.repeat_change();
         self.reads.abandon_round();
     }

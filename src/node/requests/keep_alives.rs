@@ -69,7 +69,7 @@ impl KeepAlives {
     }
 
     /// Queues the newest uncommitted keep-alive of each session and lease for a new leader.
-    pub(crate) fn ask_again(&mut self, acked: impl Fn(SessionId) -> u64) {
+    pub(crate) fn resend_uncommitted(&mut self, acked: impl Fn(SessionId) -> u64) {
         for (&(session, lease), renewals) in &self.renewals {
             if let Some(&(number, _)) = renewals.sent.back() {
                 let (epoch, acked) = (renewals.epoch, acked(session));

@@ -45,7 +45,7 @@ pub(crate) struct PendingCommands {
     /// The commands to send to the leader, in order.
     outbox: Vec<CommandKey>,
     /// The tickets of sessionless commands whose frames must be retransmitted.
-    unheard: BTreeSet<u64>,
+    retransmits: BTreeSet<u64>,
     pub(in crate::node) keep_alives: KeepAlives,
     /// The last ticket issued.
     last_ticket: u64,

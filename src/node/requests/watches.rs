@@ -29,7 +29,7 @@ pub(crate) struct Watches {
     by_parent: HashMap<Path, BTreeSet<WatchId>, FixedState>,
     by_subtree: HashMap<Path, BTreeSet<WatchId>, FixedState>,
     /// Lagging watches that have credit to catch up.
-    eager: BTreeSet<WatchId>,
+    runnable: BTreeSet<WatchId>,
     /// Watches that end when their session is detached.
     by_session: BTreeSet<(SessionId, WatchId)>,
     /// Watches with periodic progress notifications, by the tick of their next check.
@@ -53,11 +53,11 @@ struct Cursor {
     /// Whether this is a one-shot watch that has fired.
     fired: bool,
     /// Whether a progress notification has been requested.
-    owes_progress: bool,
+    progress_requested: bool,
     /// The zxid of the last event or progress notification.
-    told: Zxid,
+    notified: Zxid,
     /// The tick of the last event or progress notification.
-    told_tick: u64,
+    notified_tick: u64,
     /// The tick under which the watch is stored in `by_progress`.
     progress_due: Option<u64>,
 }
@@ -75,7 +75,7 @@ impl Watches {
         self.index(&watch.filter).entry(watch.filter.path().clone()).or_default().insert(id);
         let lags = from < zxid && !Mutant::WatchStartsLate.active();
         if lags && watch.credit > 0 {
-            self.eager.insert(id);
+            self.runnable.insert(id);
         }
         let session = watch.caller.session();
         self.by_session.extend(session.map(|session| (session, id)));
@@ -87,9 +87,9 @@ impl Watches {
             last: from,
             lags,
             fired: false,
-            owes_progress: false,
-            told: from,
-            told_tick: self.tick,
+            progress_requested: false,
+            notified: from,
+            notified_tick: self.tick,
             progress_due: due,
         };
         self.cursors.insert(id, cursor);
@@ -99,7 +99,7 @@ impl Watches {
         let Some(cursor) = self.cursors.remove(&id) else {
             return;
         };
-        self.eager.remove(&id);
+        self.runnable.remove(&id);
         if let Some(session) = cursor.watch.caller.session() {
             self.by_session.remove(&(session, id));
         }
@@ -121,7 +121,7 @@ impl Watches {
         if let Some(cursor) = self.cursors.get_mut(&id) {
             cursor.watch.credit = cursor.watch.credit.saturating_add(events);
             if cursor.lags && cursor.watch.credit > 0 && !Mutant::WatchFallsSilent.active() {
-                self.eager.insert(id);
+                self.runnable.insert(id);
             }
         }
     }
@@ -131,20 +131,20 @@ impl Watches {
         let Some(cursor) = self.cursors.get_mut(&id) else {
             return;
         };
-        cursor.owes_progress = true;
+        cursor.progress_requested = true;
         if cursor.watch.credit == 0 && !cursor.lags {
             // Once it has credit, it catches up immediately and reports its progress.
             cursor.last = cursor.last.max(zxid);
             cursor.lags = true;
         }
-        cursor.pay_progress(id, zxid, self.tick, out);
+        cursor.send_progress(id, zxid, self.tick, out);
     }
 
     /// Sends progress notifications for watches that have been idle for their interval.
     pub(crate) fn tick(&mut self, tick: u64, zxid: Zxid, out: &mut Vec<Output>) {
         self.tick = tick;
         if Mutant::EventsLate.active() {
-            self.eager.extend(self.cursors.keys());
+            self.runnable.extend(self.cursors.keys());
         }
         for _ in 0..PROGRESS_PER_TICK {
             let Some(&(due, id)) = self.by_progress.first().filter(|(due, _)| *due <= tick) else {
@@ -155,14 +155,14 @@ impl Watches {
                 continue;
             };
             let ticks = cursor.watch.progress_ticks.map_or(1, |ticks| u64::from(ticks.get()));
-            if cursor.told_tick + ticks <= tick {
-                if cursor.told < zxid && !cursor.lags && cursor.watch.credit > 0 {
-                    cursor.owes_progress = true;
-                    cursor.pay_progress(id, zxid, tick, out);
+            if cursor.notified_tick + ticks <= tick {
+                if cursor.notified < zxid && !cursor.lags && cursor.watch.credit > 0 {
+                    cursor.progress_requested = true;
+                    cursor.send_progress(id, zxid, tick, out);
                 }
-                cursor.told_tick = tick;
+                cursor.notified_tick = tick;
             }
-            let due = cursor.told_tick + ticks;
+            let due = cursor.notified_tick + ticks;
             cursor.progress_due = Some(due);
             self.by_progress.insert((due, id));
         }
@@ -182,13 +182,13 @@ impl Watches {
         let Some(zxid) = changes.first().map(|change| change.zxid) else {
             return;
         };
-        let mut told = mem::take(&mut self.matches);
+        let mut matches = mem::take(&mut self.matches);
         for (at, change) in changes.iter().enumerate() {
-            self.each_match(change, |id| told.push((id, at)));
+            self.each_match(change, |id| matches.push((id, at)));
         }
-        told.sort_unstable();
+        matches.sort_unstable();
         let lists = Lists::new(changes);
-        for its in told.chunk_by(|one, next| one.0 == next.0) {
+        for its in matches.chunk_by(|one, next| one.0 == next.0) {
             let id = its[0].0;
             let Some(cursor) = self.cursors.get_mut(&id) else {
                 continue;
@@ -211,32 +211,32 @@ impl Watches {
                 cursor.lags = true;
                 continue;
             }
-            cursor.hand_out(id, zxid, events, self.tick, out);
+            cursor.deliver(id, zxid, events, self.tick, out);
             if cursor.fired {
                 self.end_fired(id, out);
             }
         }
-        told.clear();
-        self.matches = told;
+        matches.clear();
+        self.matches = matches;
     }
 
     /// Advances lagging watches through the history, up to the limit for one drain.
     pub(crate) fn catch_up(&mut self, namespace: &Namespace, out: &mut Vec<Output>) {
-        while let Some(&id) = self.eager.first() {
+        while let Some(&id) = self.runnable.first() {
             if self.caught_up >= CATCH_UP_MAX {
                 return;
             }
             let Some(cursor) = self.cursors.get_mut(&id) else {
-                self.eager.remove(&id);
+                self.runnable.remove(&id);
                 continue;
             };
             match namespace.history_after(cursor.last) {
                 Ok(history) => {
                     let (history, tick) = (history.peekable(), self.tick);
                     let read = &mut self.caught_up;
-                    let done = cursor.read_on(id, history, namespace, tick, read, out);
+                    let done = cursor.replay_history(id, history, namespace, tick, read, out);
                     if done {
-                        self.eager.remove(&id);
+                        self.runnable.remove(&id);
                         if cursor.fired {
                             self.end_fired(id, out);
                         }
@@ -260,7 +260,7 @@ impl Watches {
             }
             cursor.lags = true;
             if cursor.watch.credit > 0 {
-                self.eager.insert(id);
+                self.runnable.insert(id);
             }
         }
     }
@@ -286,7 +286,7 @@ impl Watches {
     }
 
     pub(crate) fn wants_catch_up(&self) -> bool {
-        !self.eager.is_empty()
+        !self.runnable.is_empty()
     }
 
     fn end_fired(&mut self, id: WatchId, out: &mut Vec<Output>) {
@@ -324,7 +324,7 @@ impl Watches {
 impl Cursor {
     /// Delivers whole transactions while there is credit. Returns `true` if the watch has caught
     /// up, fired or run out of credit, and `false` if the limit for one drain was reached.
-    fn read_on<'a>(
+    fn replay_history<'a>(
         &mut self,
         id: WatchId,
         mut history: std::iter::Peekable<impl Iterator<Item = &'a Change>>,
@@ -337,8 +337,8 @@ impl Cursor {
             let Some(at) = history.peek().map(|change| change.zxid) else {
                 let zxid = namespace.zxid();
                 self.last = self.last.max(zxid);
-                self.lags = self.owes_progress && self.watch.credit == 0;
-                self.pay_progress(id, zxid, tick, out);
+                self.lags = self.progress_requested && self.watch.credit == 0;
+                self.send_progress(id, zxid, tick, out);
                 return true;
             };
             if self.watch.credit == 0 || self.fired {
@@ -357,7 +357,7 @@ impl Cursor {
             if events.is_empty() {
                 self.last = at;
             } else {
-                self.hand_out(id, at, events, tick, out);
+                self.deliver(id, at, events, tick, out);
             }
         }
     }
@@ -374,7 +374,7 @@ impl Cursor {
         Some(event)
     }
 
-    fn hand_out(
+    fn deliver(
         &mut self,
         id: WatchId,
         zxid: Zxid,
@@ -383,7 +383,7 @@ impl Cursor {
         out: &mut Vec<Output>,
     ) {
         self.last = if Mutant::EventTwice.active() { zxid.before() } else { zxid };
-        (self.told, self.told_tick) = (zxid, tick);
+        (self.notified, self.notified_tick) = (zxid, tick);
         self.fired = self.watch.once;
         let count = u32::try_from(events.len()).unwrap_or(u32::MAX);
         self.watch.credit = self.watch.credit.saturating_sub(count);
@@ -391,14 +391,14 @@ impl Cursor {
     }
 
     /// Sends a requested progress notification, if the watch is up to date and has credit.
-    fn pay_progress(&mut self, id: WatchId, zxid: Zxid, tick: u64, out: &mut Vec<Output>) {
+    fn send_progress(&mut self, id: WatchId, zxid: Zxid, tick: u64, out: &mut Vec<Output>) {
         let lags = self.lags && !Mutant::MarkTooEarly.active();
-        if !self.owes_progress || lags || self.watch.credit == 0 {
+        if !self.progress_requested || lags || self.watch.credit == 0 {
             return;
         }
-        self.owes_progress = false;
+        self.progress_requested = false;
         self.last = self.last.max(zxid);
-        (self.told, self.told_tick) = (zxid, tick);
+        (self.notified, self.notified_tick) = (zxid, tick);
         self.watch.credit -= 1;
         out.push(Output::Progress { watch: id, zxid });
     }

@@ -38,7 +38,7 @@ impl Node {
         self.log.snapshot_installed(meta.index, bytes);
         self.consensus.expect_snapshot(None);
         self.consensus.applied(meta.index);
-        self.go_on_after_switch(before);
+        self.resume_after_switch(before);
         if self.pending.change.as_ref().is_some_and(|change| change.sent.is_some()) {
             self.end_change(Err(RequestError::Unknown(Unknown::SnapshotInstalled)));
         }
@@ -60,7 +60,7 @@ impl Node {
     ///
     /// Sessions that have expired or moved in between are detached first, so that their watches
     /// deliver no later events.
-    pub(in crate::node) fn go_on_after_switch(&mut self, zxid: Zxid) {
+    pub(in crate::node) fn resume_after_switch(&mut self, zxid: Zxid) {
         for (session, epoch, _) in self.pending.unanswered() {
             match self.namespace.session(session) {
                 None => self.detach(session, Detach::Expired),

@@ -49,7 +49,7 @@ impl Node {
     fn tick_outgoing(&mut self) {
         let stalled = u64::from(self.config.limits.transfer_ticks_max);
         let (tick, election) = (self.clock.tick, u64::from(self.config.election_ticks));
-        let (mut done, mut unheard) = (Vec::new(), Vec::new());
+        let (mut done, mut unanswered) = (Vec::new(), Vec::new());
         for (&to, outgoing) in &mut self.transfers.outgoing {
             let progress = self.leadership.as_ref().and_then(|_| self.consensus.progress(to));
             if progress.is_some_and(|it| it.matched >= outgoing.id.index) {
@@ -57,17 +57,17 @@ impl Node {
             } else if outgoing.awaited && outgoing.stalls(tick, stalled) {
                 outgoing.awaited = false;
                 self.consensus.report_snapshot(to, false);
-            } else if outgoing.is_unheard(tick, election)
+            } else if outgoing.is_unanswered(tick, election)
                 && progress.is_some_and(|it| it.replication == Replication::Snapshot)
             {
                 outgoing.resume(tick);
-                unheard.push((to, outgoing.id));
+                unanswered.push((to, outgoing.id));
             }
         }
         for to in done {
             self.drain.garbage.add(self.transfers.outgoing.remove(&to));
         }
-        for (to, SnapshotId { index, term }) in unheard {
+        for (to, SnapshotId { index, term }) in unanswered {
             self.send(to, Body::SnapshotOffer { index, term });
         }
         self.report_lost();
@@ -110,7 +110,7 @@ impl Node {
             let log_bytes = mem::take(&mut self.log.grown_bytes);
             let mut local = Local::new(id, log_bytes, &source, chunk_bytes);
             let election = u64::from(self.config.election_ticks);
-            local.hurries = self.clock.tick < OPENING_ELECTIONS * election;
+            local.is_accelerated = self.clock.tick < STARTUP_ELECTIONS * election;
             self.transfers.local = Some(local);
         }
         // Wait for the previous chunks, so that the snapshot does not crowd out log writes.
@@ -119,7 +119,7 @@ impl Node {
             return;
         };
         // At the normal rate, a member that restarts often would never finish a snapshot.
-        let chunks = CHUNKS_PER_TICK * if local.hurries { HURRY } else { 1 };
+        let chunks = CHUNKS_PER_TICK * if local.is_accelerated { STARTUP_SPEEDUP } else { 1 };
         if local.write(chunks, chunk_bytes, &mut self.disk.next.snapshot) {
             let SnapshotId { index, term } = local.id;
             (self.log.snapshot_index, self.log.snapshot_bytes) = (index, local.bytes());
@@ -198,7 +198,7 @@ impl Node {
             return;
         }
         let (tick, asker) = (self.clock.tick, (from, self.consensus.term()));
-        let patience = u64::from(self.config.election_ticks) * PATIENCE_ELECTIONS;
+        let stall_ticks = u64::from(self.config.election_ticks) * STALL_ELECTIONS;
         if let Some(incoming) = &mut self.transfers.incoming {
             let same = incoming.id == id;
             let answer = if incoming.durable {
@@ -214,7 +214,7 @@ impl Node {
                 None
             };
             // A transfer that is in progress or complete finishes sooner than a new one.
-            let kept = same || tick - incoming.progress_tick < patience;
+            let kept = same || tick - incoming.progress_tick < stall_ticks;
             answer.into_iter().for_each(|answer| self.send(from, answer));
             if kept {
                 return;
@@ -267,7 +267,7 @@ impl Node {
         self.drop_staging();
         self.log.demand_snapshot(self.config.limits.snapshot_log_bytes);
         let election = u64::from(self.config.election_ticks);
-        self.disk.stages_at = self.clock.tick + election * REFUSED_ELECTIONS;
+        self.disk.stages_at = self.clock.tick + election * RETRY_ELECTIONS;
         self.drain.is_due = true;
     }
 
@@ -318,12 +318,12 @@ impl Node {
 /// noticeable effect on clients.
 const CHUNKS_PER_TICK: usize = 8;
 /// The factor by which a snapshot is written faster if it was due soon after startup.
-const HURRY: usize = 16;
+const STARTUP_SPEEDUP: usize = 16;
 /// The length of that startup period, in election timeouts.
-const OPENING_ELECTIONS: u64 = 10;
+const STARTUP_ELECTIONS: u64 = 10;
 /// The delay before retrying a snapshot that failed for lack of space, in election timeouts.
-const REFUSED_ELECTIONS: u64 = 10;
+const RETRY_ELECTIONS: u64 = 10;
 /// The log growth that triggers a snapshot on a full disk.
 const FULL_DISK_LOG_BYTES: usize = 1 << 20;
 /// The election timeouts without progress after which an incoming snapshot may be replaced.
-const PATIENCE_ELECTIONS: u64 = 3;
+const STALL_ELECTIONS: u64 = 3;

@@ -45,7 +45,7 @@ pub(crate) struct Local {
     /// The log growth, in bytes, that triggered this snapshot.
     pub(crate) log_bytes: usize,
     /// Whether the snapshot is written at the higher rate used just after startup.
-    pub(crate) hurries: bool,
+    pub(crate) is_accelerated: bool,
     stream: Stream,
     begun: bool,
 }
@@ -284,7 +284,7 @@ impl Outgoing {
     }
 
     /// Returns whether the offer, or a later message, appears to have been lost.
-    pub(crate) fn is_unheard(&self, tick: u64, ticks_max: u64) -> bool {
+    pub(crate) fn is_unanswered(&self, tick: u64, ticks_max: u64) -> bool {
         self.awaited && tick - self.progress_tick.max(self.offered_tick) >= ticks_max
     }
 }
@@ -296,8 +296,8 @@ impl Local {
         source: &Source,
         chunk_bytes: usize,
     ) -> Self {
-        let (hurries, begun, stream) = (false, false, source.stream(chunk_bytes));
-        Self { id, log_bytes, hurries, stream, begun }
+        let (is_accelerated, begun, stream) = (false, false, source.stream(chunk_bytes));
+        Self { id, log_bytes, is_accelerated, stream, begun }
     }
 
     /// Returns the number of bytes written so far.

@@ -25,7 +25,7 @@ pub(crate) struct Digests {
     /// comparison.
     marks: VecDeque<(Zxid, u64)>,
     /// Comparisons without a result, oldest first.
-    points: VecDeque<Point>,
+    comparisons: VecDeque<Comparison>,
     /// The newest reports of each voter, this member included: index and digest.
     reports: BTreeMap<NodeId, VecDeque<(u64, u64)>>,
     /// Requests from peers for the digest at an index that has not been applied yet.
@@ -60,7 +60,7 @@ impl EntryDigest {
 
 /// A comparison requested by the log.
 #[derive(Debug)]
-struct Point {
+struct Comparison {
     at: EntryDigest,
     /// The voters as of the requesting entry, which are the same on every member.
     voters: BTreeSet<NodeId>,
@@ -133,7 +133,7 @@ impl Digests {
     /// Starts a comparison at an earlier index, as requested by the log. Returns this member's
     /// digest at that index, or `None` if it is unknown, in which case this member does not take
     /// part.
-    pub(crate) fn open_point(
+    pub(crate) fn start_comparison(
         &mut self,
         index: u64,
         own: NodeId,
@@ -144,17 +144,17 @@ impl Digests {
         self.transactions = 0;
         self.changed_tick = (self.changed > self.compared).then_some(tick);
         let at = self.at(index)?;
-        let known = self.points.iter().any(|point| point.at.index == index);
+        let known = self.comparisons.iter().any(|comparison| comparison.at.index == index);
         if known || index <= self.agreed.0 {
             return None;
         }
-        if self.points.len() == POINTS_MAX {
-            self.points.pop_front();
+        if self.comparisons.len() == COMPARISONS_MAX {
+            self.comparisons.pop_front();
         }
         if voters.contains(&own) {
             self.take_report(own, index, at.digest);
         }
-        self.points.push_back(Point { at, voters, tick, asked_tick: tick, tries: 0 });
+        self.comparisons.push_back(Comparison { at, voters, tick, asked_tick: tick, tries: 0 });
         Some(at.digest)
     }
 
@@ -176,21 +176,21 @@ impl Digests {
 
     /// Evaluates the pending comparisons. Returns the mismatch if this member differs from a
     /// majority.
-    pub(crate) fn compare(&mut self, tick: u64, patience: u64) -> Option<Minority> {
+    pub(crate) fn compare(&mut self, tick: u64, timeout_ticks: u64) -> Option<Minority> {
         let mut agreed = None;
-        for point in &self.points {
-            let votes = self.votes(point.at.index, &point.voters);
-            let Some(digest) = majority(&votes, point.voters.len()) else {
+        for comparison in &self.comparisons {
+            let votes = self.votes(comparison.at.index, &comparison.voters);
+            let Some(digest) = majority(&votes, comparison.voters.len()) else {
                 let distinct: BTreeSet<u64> = votes.values().copied().collect();
-                let missing = point.voters.len() - votes.len();
+                let missing = comparison.voters.len() - votes.len();
                 let most = distinct.iter().map(|it| count(&votes, *it)).max().unwrap_or(0);
-                let hopeless = most + missing <= point.voters.len() / 2;
-                if distinct.len() > 1 && (hopeless || tick - point.tick >= patience) {
-                    self.unresolved = Some((point.at.index, votes));
+                let hopeless = most + missing <= comparison.voters.len() / 2;
+                if distinct.len() > 1 && (hopeless || tick - comparison.tick >= timeout_ticks) {
+                    self.unresolved = Some((comparison.at.index, votes));
                 }
                 continue;
             };
-            let EntryDigest { index, zxid, digest: own } = point.at;
+            let EntryDigest { index, zxid, digest: own } = comparison.at;
             if own == digest {
                 agreed = Some((index, zxid));
                 continue;
@@ -201,30 +201,35 @@ impl Digests {
         }
         if let Some((index, zxid)) = agreed {
             self.agreed = (index, Some(zxid));
-            self.points.retain(|point| point.at.index > index);
+            self.comparisons.retain(|comparison| comparison.at.index > index);
             self.unresolved.take_if(|it| it.0 <= index);
         }
         None
     }
 
     /// Returns the voter and index of each missing report that is due to be requested again.
-    pub(crate) fn silent(&mut self, own: NodeId, tick: u64, every: u64) -> Vec<(NodeId, u64)> {
-        let mut silent = Vec::new();
+    pub(crate) fn missing_reports(
+        &mut self,
+        own: NodeId,
+        tick: u64,
+        every: u64,
+    ) -> Vec<(NodeId, u64)> {
+        let mut missing_reports = Vec::new();
         let reports = &self.reports;
-        for point in &mut self.points {
-            if tick - point.asked_tick < every || point.tries == TRIES_MAX {
+        for comparison in &mut self.comparisons {
+            if tick - comparison.asked_tick < every || comparison.tries == TRIES_MAX {
                 continue;
             }
-            (point.asked_tick, point.tries) = (tick, point.tries + 1);
-            let index = point.at.index;
+            (comparison.asked_tick, comparison.tries) = (tick, comparison.tries + 1);
+            let index = comparison.at.index;
             let told = |id: &NodeId| {
                 let its = reports.get(id);
                 its.is_some_and(|its| its.iter().any(|report| report.0 == index))
             };
-            let missing = point.voters.iter().filter(|id| **id != own && !told(id));
-            silent.extend(missing.map(|id| (*id, index)));
+            let missing = comparison.voters.iter().filter(|id| **id != own && !told(id));
+            missing_reports.extend(missing.map(|id| (*id, index)));
         }
-        silent
+        missing_reports
     }
 
     /// Defers a request for the digest at an index that has not been applied yet.
@@ -295,7 +300,7 @@ const MARKS_KEPT: usize = 65_536;
 /// The number of transactions that triggers a comparison. The retained marks span several of them.
 const TRANSACTIONS_MAX: usize = 16_384;
 /// The maximum number of pending comparisons.
-const POINTS_MAX: usize = 8;
+const COMPARISONS_MAX: usize = 8;
 /// The number of reports retained per voter.
 const REPORTS_MAX: usize = 8;
 /// The maximum number of requests for a missing report.

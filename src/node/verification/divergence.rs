@@ -39,10 +39,10 @@ impl Node {
 
     /// Proposes a comparison if this member is the leader and one is due.
     pub(in crate::node) fn ask_to_compare(&mut self) {
-        let patience = u64::from(self.config.election_ticks) * COMPARE_ELECTIONS;
+        let timeout_ticks = u64::from(self.config.election_ticks) * COMPARE_ELECTIONS;
         let entries_max = self.config.limits.compare_entries_max;
         let digests = &self.integrity.digests;
-        let due = digests.is_due(entries_max, self.clock.tick, patience);
+        let due = digests.is_due(entries_max, self.clock.tick, timeout_ticks);
         if !due || self.membership.members.len() < 2 || !self.consensus.committed_in_term() {
             return;
         }
@@ -57,7 +57,8 @@ impl Node {
     pub(in crate::node) fn compare_states(&mut self, report: DigestReport) {
         let (own, voters) = (self.config.id, self.membership.voters());
         let digests = &mut self.integrity.digests;
-        let Some(digest) = digests.open_point(report.index, own, voters, self.clock.tick) else {
+        let Some(digest) = digests.start_comparison(report.index, own, voters, self.clock.tick)
+        else {
             return;
         };
         if report.version == Digest::VERSION && report.digest != digest {
@@ -81,10 +82,10 @@ impl Node {
         for (to, index, digest) in self.integrity.digests.take_answers() {
             self.report_digest(to, index, digest);
         }
-        let patience = u64::from(self.config.election_ticks) * UNRESOLVED_ELECTIONS;
+        let timeout_ticks = u64::from(self.config.election_ticks) * UNRESOLVED_ELECTIONS;
         let digests = &mut self.integrity.digests;
         let was_unresolved = digests.unresolved.is_some();
-        if let Some(minority) = digests.compare(self.clock.tick, patience) {
+        if let Some(minority) = digests.compare(self.clock.tick, timeout_ticks) {
             return self.quarantine(&minority);
         }
         if let Some((index, _)) = digests.unresolved.as_ref().filter(|_| !was_unresolved) {
@@ -102,14 +103,14 @@ impl Node {
         let (tick, election) = (self.clock.tick, u64::from(self.config.election_ticks));
         if self.is_out() {
             let quarantine = self.integrity.quarantine.as_mut();
-            match quarantine.and_then(|it| it.asks_again(tick, election)) {
+            match quarantine.and_then(|it| it.should_retry(tick, election)) {
                 Some(true) => self.ask(true),
                 Some(false) => self.ask_next(),
                 None => {}
             }
             return;
         }
-        for (to, index) in self.integrity.digests.silent(self.config.id, tick, election) {
+        for (to, index) in self.integrity.digests.missing_reports(self.config.id, tick, election) {
             self.send(to, Body::DigestAsk { index });
         }
         self.compare_digests();
@@ -325,7 +326,7 @@ impl Node {
         self.switch_state(index, namespace);
         // Take a snapshot as soon as the log has reached this index.
         self.log.demand_snapshot(self.config.limits.snapshot_log_bytes);
-        self.go_on_after_switch(before);
+        self.resume_after_switch(before);
         // If this member is still the Raft leader, it reinitializes its leader state.
         (self.following.leader, self.following.term) = (None, 0);
     }

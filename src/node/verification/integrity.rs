@@ -139,7 +139,7 @@ impl Quarantine {
 
     /// Returns whether to retry with the same peer (`true`) or move on to the next (`false`), or
     /// `None` if the request has not timed out yet.
-    pub(in crate::node) fn asks_again(&mut self, tick: u64, answer_ticks: u64) -> Option<bool> {
+    pub(in crate::node) fn should_retry(&mut self, tick: u64, answer_ticks: u64) -> Option<bool> {
         if tick - self.asked_tick < answer_ticks {
             return None;
         }

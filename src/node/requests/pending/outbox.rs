@@ -46,11 +46,12 @@ impl PendingCommands {
     /// keep-alives.
     pub(crate) fn leader_changed(&mut self) {
         self.outbox.clear();
-        self.unheard.clear();
+        self.retransmits.clear();
         self.resend.extend(&self.waiting);
-        self.sessions.values_mut().for_each(SessionQueue::forget_repeats);
+        self.sessions.values_mut().for_each(SessionQueue::reset_backoff);
         let sessions = &self.sessions;
-        self.keep_alives.ask_again(|session| sessions.get(&session).map_or(0, SessionQueue::acked));
+        self.keep_alives
+            .resend_uncommitted(|session| sessions.get(&session).map_or(0, SessionQueue::acked));
         for (&ticket, plain) in &self.plain {
             if plain.sent.is_none() || plain.session.is_some() || Mutant::PlainSentAgain.active() {
                 self.outbox.push(CommandKey::Plain { ticket });
@@ -127,17 +128,17 @@ impl PendingCommands {
 
     /// Schedules a resend of all unanswered commands, which the leader may have rejected or never
     /// received.
-    pub(crate) fn doubt(&mut self) {
+    pub(crate) fn resend_all(&mut self) {
         self.resend.extend(&self.waiting);
         let sent = self.plain.iter().filter(|(_, it)| it.sent.is_some());
-        self.unheard.extend(sent.map(|(&ticket, _)| ticket));
+        self.retransmits.extend(sent.map(|(&ticket, _)| ticket));
     }
 
     /// Takes the frames to retransmit to the leader of `term`: the unanswered commands, by frame
     /// number.
-    pub(crate) fn take_unheard(&mut self, term: u64) -> BTreeMap<u64, Vec<Bytes>> {
+    pub(crate) fn take_retransmits(&mut self, term: u64) -> BTreeMap<u64, Vec<Bytes>> {
         let mut frames: BTreeMap<u64, Vec<Bytes>> = BTreeMap::new();
-        for ticket in mem::take(&mut self.unheard) {
+        for ticket in mem::take(&mut self.retransmits) {
             let Some(plain) = self.plain.get_mut(&ticket) else {
                 continue;
             };
@@ -151,7 +152,7 @@ impl PendingCommands {
 
     pub(crate) fn has_outbox(&self) -> bool {
         let commands = !(self.outbox.is_empty() && self.resend.is_empty());
-        commands || !self.keep_alives.outbox.is_empty() || !self.unheard.is_empty()
+        commands || !self.keep_alives.outbox.is_empty() || !self.retransmits.is_empty()
     }
 
     /// Schedules a resend of the commands that are unanswered after `resend_ticks`, with backoff.
@@ -163,10 +164,10 @@ impl PendingCommands {
                 self.resend.insert(*session);
             }
         }
-        let unheard = |sent: Sent| is_due(tick, resend_ticks, (sent.tick, sent.repeats));
-        let repeated = self.plain.iter().filter(|(_, it)| it.sent.is_some_and(unheard));
+        let is_overdue = |sent: Sent| is_due(tick, resend_ticks, (sent.tick, sent.repeats));
+        let repeated = self.plain.iter().filter(|(_, it)| it.sent.is_some_and(is_overdue));
         if !Mutant::PlainNotRepeated.active() {
-            self.unheard.extend(repeated.map(|(&ticket, _)| ticket));
+            self.retransmits.extend(repeated.map(|(&ticket, _)| ticket));
         }
     }
 }
@@ -267,12 +268,12 @@ mod tests {
         assert_eq!(outbox.plain, [(0, 1), (1, 2), (2, 3)]);
         pending.sent_in(7, &outbox.plain[..2]);
         pending.sent_in(8, &outbox.plain[2..]);
-        assert!(pending.take_unheard(1).is_empty());
+        assert!(pending.take_retransmits(1).is_empty());
         pending.take_plain(1);
         let mut repeated = Vec::new();
         for now in 1..=100 {
             tick(&mut pending, now);
-            let frames = pending.take_unheard(1);
+            let frames = pending.take_retransmits(1);
             if !frames.is_empty() {
                 repeated.push(now);
                 let frame = |commands: &[u8]| commands.iter().map(|&it| vec![it].into()).collect();
@@ -281,8 +282,8 @@ mod tests {
         }
         assert_eq!(repeated, [10, 30, 70], "more rarely each time");
         // Another leader gets nothing of it before it is certain that it had no effect.
-        pending.doubt();
-        assert!(pending.take_unheard(2).is_empty());
+        pending.resend_all();
+        assert!(pending.take_retransmits(2).is_empty());
         pending.earlier_terms_ended(2);
         assert_eq!(pending.take_outbox(2, true).plain, [(0, 2), (1, 3)]);
     }

@@ -149,7 +149,7 @@ impl SessionQueue {
     }
 
     /// Resets the retry backoff for a new leader.
-    pub(super) fn forget_repeats(&mut self) {
+    pub(super) fn reset_backoff(&mut self) {
         self.repeats = 0;
     }
 
