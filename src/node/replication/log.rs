@@ -54,6 +54,7 @@ impl AppliedLog {
             self.tail_bytes -= bytes;
             last = Some(index);
         }
+        debug_assert_eq!(self.tail.is_empty(), self.tail_bytes == 0, "tail_bytes must match tail");
         last
     }
 

@@ -189,6 +189,8 @@ impl PendingCommands {
         zxid: Zxid,
         out: &mut Vec<Output>,
     ) {
+        debug_assert!(self.count >= self.plain.len() + self.waiting.len(), "count is too low");
+        debug_assert!(self.count > 0 || self.bytes == 0, "bytes are counted without a command");
         self.tick = tick;
         if let Some(resend_ticks) = resend_ticks {
             self.repeat_due(resend_ticks);

@@ -102,6 +102,7 @@ impl SessionQueue {
     /// Appends a validated command.
     pub(super) fn push(&mut self, ticket: Ticket, place: &Seq, command: Bytes, tick: u64) {
         let &Seq { seq, acked, .. } = place;
+        debug_assert_eq!(seq, self.next_seq, "sequence numbers must be consecutive");
         self.next_seq = seq + 1;
         self.acknowledge(acked);
         if self.pending.is_empty() {
@@ -127,6 +128,7 @@ impl SessionQueue {
         }
         let pending = self.pending.pop_front()?;
         self.pending_bytes -= pending.command.len();
+        debug_assert!(self.is_waiting() || self.pending_bytes == 0, "an empty queue has no bytes");
         self.answered = seq;
         self.sent_tick = tick;
         self.repeats = 0;
