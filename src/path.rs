@@ -215,38 +215,38 @@ impl fmt::Debug for PathPrefix {
 #[non_exhaustive]
 pub enum PathError {
     /// The path is empty.
-    #[error("a path is not empty")]
+    #[error("path must not be empty")]
     Empty,
     /// The path does not start with `/`.
-    #[error("a path starts with '/'")]
+    #[error("path must start with '/'")]
     Relative,
     /// The path ends with `/` and is not the root.
-    #[error("a path does not end in '/'")]
+    #[error("path must not end with '/'")]
     TrailingSlash,
     /// The path has an empty component.
-    #[error("the path has an empty component at byte {at}")]
+    #[error("path must not have an empty component (at byte {at})")]
     EmptyComponent {
         /// The byte offset of the component.
         at: usize,
     },
     /// The path has a `.` or `..` component.
-    #[error("the path has a relative component at byte {at}")]
+    #[error("path must not have a '.' or '..' component (at byte {at})")]
     RelativeComponent {
         /// The byte offset of the component.
         at: usize,
     },
     /// The child name is empty.
-    #[error("a name is not empty")]
+    #[error("znode name must not be empty")]
     EmptyName,
     /// The child name contains `/`.
-    #[error("the name has a '/' at byte {at}")]
+    #[error("znode name must not contain '/' (at byte {at})")]
     Slash {
         /// The byte offset of the `/` in the name.
         at: usize,
     },
     /// The path contains a character that ZooKeeper forbids: a control character, a private-use
     /// character, one from the Specials block, or one above U+FFFF.
-    #[error("the path has the character U+{character:04X} at byte {at}, which is not allowed")]
+    #[error("path must not contain the character U+{character:04X} (at byte {at})")]
     Character {
         /// The byte offset of the character.
         at: usize,
@@ -254,13 +254,13 @@ pub enum PathError {
         character: u32,
     },
     /// The path is not valid UTF-8.
-    #[error("the path is not UTF-8 from byte {at} on")]
+    #[error("path must be valid UTF-8 (invalid at byte {at})")]
     NotUtf8 {
         /// The offset of the first invalid byte.
         at: usize,
     },
     /// The path is longer than [`Path::BYTES_MAX`].
-    #[error("the path has {bytes} bytes; the limit is {max}", max = Path::BYTES_MAX)]
+    #[error("path must be at most {max} bytes long, got {bytes}", max = Path::BYTES_MAX)]
     TooLong {
         /// The length of the path, in bytes.
         bytes: usize,

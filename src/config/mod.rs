@@ -164,7 +164,7 @@ impl Config {
         self.cluster
     }
 
-    /// Returns the interval at which the node must be ticked.
+    /// Returns the interval at which the znode must be ticked.
     pub fn tick_interval(&self) -> Duration {
         self.tick_interval
     }
@@ -261,7 +261,7 @@ impl ConfigBuilder {
         }
     }
 
-    /// Sets the interval at which the node must be ticked. Default: 50 ms.
+    /// Sets the interval at which the znode must be ticked. Default: 50 ms.
     pub fn tick_interval(mut self, interval: Duration) -> Self {
         self.config.tick_interval = interval;
         self
@@ -369,7 +369,7 @@ impl ConfigBuilder {
     /// Sets the voters that the deployment is configured with. Default: the founders, or none for
     /// a member that joins.
     ///
-    /// This does not change the membership. The node logs any difference from the actual voters,
+    /// This does not change the membership. The znode logs any difference from the actual voters,
     /// and probes the configured members that are not in its cluster. If one of them has a
     /// different history, a sole voter refuses clients with
     /// [`Waiting::Conflict`](crate::node::Waiting::Conflict). An empty list disables both checks.
@@ -428,7 +428,7 @@ impl ConfigBuilder {
             if !founders.contains(&config.id) {
                 return Err(ConfigError::NotAFounder { id: config.id });
             }
-            in_range("founding members", founders.len() as u64, 1..=MEMBERS_MAX as u64)?;
+            in_range("number of founders", founders.len() as u64, 1..=MEMBERS_MAX as u64)?;
         }
         let members_max = MEMBERS_MAX as u64;
         in_range("configured voters", config.configured_voters as u64, 0..=members_max)?;
@@ -442,8 +442,8 @@ impl ConfigBuilder {
         in_range("renewal interval in ms", renewal_ms, renewal_min..=600_000)?;
         in_range("max drift in ppm", config.max_drift_ppm.into(), 0..=500_000)?;
         if let Some(SessionRate { per_second, burst }) = config.session_rate {
-            in_range("operations per second of a session", per_second.into(), 1..=10_000_000)?;
-            in_range("operations at once of a session", burst.into(), 1..=10_000_000)?;
+            in_range("session rate in operations per second", per_second.into(), 1..=10_000_000)?;
+            in_range("session rate burst", burst.into(), 1..=10_000_000)?;
         }
         config.limits.check(renewal_ms)?;
         Ok(config)
@@ -455,13 +455,13 @@ impl ConfigBuilder {
 #[non_exhaustive]
 pub enum ConfigError {
     /// The member is configured as a founder but is not in the list of founders.
-    #[error("node {id} is not among the founding members")]
+    #[error("member {id} is configured as a founder, so it must be in the list of founders")]
     NotAFounder {
         /// The id of the member being configured.
         id: NodeId,
     },
     /// The list of founders contains a duplicate.
-    #[error("node {id} is named twice among the founding members")]
+    #[error("member {id} must appear only once in the list of founders")]
     NamedTwice {
         /// The duplicate id.
         id: NodeId,

@@ -1,15 +1,16 @@
-//! Who may do what: identities, access control lists, and quotas.
+//! Identities, access control lists (ACLs) and quotas.
 //!
-//! The embedding application, or a transport that verified them, hands in a session's identities;
-//! the library checks none. They are part of the replicated state, so that every decision is made
-//! at apply, alike on every replica. The five rights are ZooKeeper's (Programmer's Guide,
-//! "ZooKeeper access control using ACLs"): to make or delete a node is a right on its parent.
+//! The application, or a transport that authenticated the client, supplies a session's identities;
+//! this module does not verify them. They are part of the replicated state, so every replica makes
+//! the same decision when it applies a command. The five permissions are those of ZooKeeper
+//! (Programmer's Guide, "ZooKeeper access control using ACLs"): creating or deleting a znode
+//! requires a permission on its parent.
 
 use std::{fmt, net::IpAddr, ops::BitOr, sync::Arc};
 
 use thiserror::Error;
 
-/// A set of ZooKeeper's five rights.
+/// A set of ZooKeeper's five ACL permissions.
 ///
 /// ```
 /// use quorate::Rights;
@@ -17,26 +18,27 @@ use thiserror::Error;
 /// assert!(rights.contains(Rights::READ) && !rights.contains(Rights::ADMIN));
 /// assert_eq!(format!("{rights:?}"), "rw");
 /// ```
+#[doc(alias("Perms", "Permissions"))]
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Rights(u8);
 
 impl Rights {
-    /// None of them.
+    /// No permissions.
     pub const NONE: Self = Self(0);
-    /// To read the node, its list of children and its ACL, and to ask guards about it.
+    /// Permission to read the znode, its children's names and its ACL, and to use it in guards.
     pub const READ: Self = Self(1);
-    /// To replace the node's data.
+    /// Permission to set the znode's data.
     pub const WRITE: Self = Self(2);
-    /// To make children of the node.
+    /// Permission to create children of the znode.
     pub const CREATE: Self = Self(4);
-    /// To delete children of the node.
+    /// Permission to delete children of the znode.
     pub const DELETE: Self = Self(8);
-    /// To replace the node's ACL, and the quotas of its children.
+    /// Permission to set the znode's ACL and the quotas of its children.
     pub const ADMIN: Self = Self(16);
-    /// All of them.
+    /// All permissions.
     pub const ALL: Self = Self(31);
 
-    /// The rights with ZooKeeper's bits; `None` if there are others.
+    /// Converts from ZooKeeper's permission bits. Returns `None` if an unknown bit is set.
     pub const fn from_bits(bits: u8) -> Option<Self> {
         if bits > Self::ALL.0 {
             return None;
@@ -44,12 +46,12 @@ impl Rights {
         Some(Self(bits))
     }
 
-    /// ZooKeeper's bits.
+    /// Returns ZooKeeper's permission bits.
     pub const fn bits(self) -> u8 {
         self.0
     }
 
-    /// Whether all of `rights` are among these.
+    /// Returns `true` if this set includes all of `rights`.
     pub const fn contains(self, rights: Self) -> bool {
         self.0 & rights.0 == rights.0
     }
@@ -77,9 +79,10 @@ impl fmt::Display for Rights {
     }
 }
 
-/// A user and what stands for the password, as ZooKeeper's `digest` scheme has it: opaque here, and
-/// compared as a whole. Neither `Debug` nor a reply to somebody without
-/// [`Rights::ADMIN`] shows the second part.
+/// A user name and password hash, as in ZooKeeper's `digest` scheme.
+///
+/// Both are opaque and are compared together. The hash is hidden in `Debug` output and from callers
+/// without [`Rights::ADMIN`].
 #[derive(Clone, PartialEq, Eq)]
 pub struct DigestId {
     user: Arc<str>,
@@ -87,22 +90,23 @@ pub struct DigestId {
 }
 
 impl DigestId {
-    /// A user, and the hash of the password, each of at most [`Acl::TEXT_BYTES_MAX`] bytes.
+    /// Creates an id from a user name and a password hash.
     ///
     /// # Errors
     ///
-    /// [`AccessError::TooLong`].
+    /// Returns [`AccessError::TooLong`] if either exceeds [`Acl::TEXT_BYTES_MAX`] bytes.
     pub fn new(user: &str, hash: &str) -> Result<Self, AccessError> {
         check_text(user)?;
         check_text(hash)?;
         Ok(Self { user: user.into(), hash: hash.into() })
     }
 
-    /// A user, and what ZooKeeper makes of the password: Base64 of SHA-1 of `user:password`.
+    /// Creates an id from a user name and a password. As in ZooKeeper, the hash is the
+    /// Base64-encoded SHA-1 of `user:password`.
     ///
     /// # Errors
     ///
-    /// [`AccessError::TooLong`].
+    /// Returns [`AccessError::TooLong`] if `user` exceeds [`Acl::TEXT_BYTES_MAX`] bytes.
     ///
     /// ```
     /// let ann = quorate::DigestId::of_password("ann", "pw")?;
@@ -114,7 +118,7 @@ impl DigestId {
         Self::of_proof(user, format!("{user}:{password}").as_bytes())
     }
 
-    /// A user, and the hash of user and password together.
+    /// Creates an id by hashing `proof`, which has the form `user:password`.
     #[cfg(any(feature = "tcp", feature = "zookeeper"))]
     pub(crate) fn of_proof(user: &str, proof: &[u8]) -> Result<Self, AccessError> {
         use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -123,12 +127,12 @@ impl DigestId {
         Self::new(user, &STANDARD.encode(Sha1::digest(proof)))
     }
 
-    /// The user.
+    /// Returns the user name.
     pub fn user(&self) -> &str {
         &self.user
     }
 
-    /// The hash; `x` where it was masked.
+    /// Returns the password hash, or `x` if it was masked.
     pub fn hash(&self) -> &str {
         &self.hash
     }
@@ -140,59 +144,60 @@ impl fmt::Debug for DigestId {
     }
 }
 
-/// The subject of a certificate that somebody else has verified.
+/// The subject of an X.509 certificate that the application or the transport has verified.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Subject(Arc<str>);
 
 impl Subject {
-    /// A subject of at most [`Acl::TEXT_BYTES_MAX`] bytes.
+    /// Creates a subject from its text.
     ///
     /// # Errors
     ///
-    /// [`AccessError::TooLong`].
+    /// Returns [`AccessError::TooLong`] if it exceeds [`Acl::TEXT_BYTES_MAX`] bytes.
     pub fn new(subject: &str) -> Result<Self, AccessError> {
         check_text(subject)?;
         Ok(Self(subject.into()))
     }
 
-    /// The text.
+    /// Returns the subject as a string slice.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-/// Whom an ACL grants rights.
+/// The clients that an ACL entry applies to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Principal {
-    /// Everybody.
+    /// All clients (`world:anyone`).
     World,
-    /// Whoever sets the ACL: replaced by the digests and subjects among its identities.
+    /// The client that sets the ACL (`auth`). It is replaced by that client's digest and X.509
+    /// identities when the ACL is stored.
     Auth,
-    /// Who knows this user's password.
+    /// Clients that authenticated with this user's password (`digest`).
     Digest(DigestId),
-    /// Who calls from an address that begins with the same bits.
+    /// Clients that connect from this network (`ip`).
     Ip {
-        /// The address.
+        /// The network address.
         addr: IpAddr,
-        /// How many of its bits count: at most 32 or 128.
+        /// The prefix length: at most 32 for IPv4, and 128 for IPv6.
         bits: u8,
     },
-    /// Who has this certificate.
+    /// Clients that authenticated with a certificate for this subject (`x509`).
     X509(Subject),
 }
 
-/// Who a client is, as the application has verified it.
+/// An identity of a client, as authenticated by the application or the transport.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Identity {
-    /// It knows this user's password.
+    /// The client knows this user's password.
     Digest(DigestId),
-    /// It calls from this address.
+    /// The client connects from this address.
     Ip(IpAddr),
-    /// It has this certificate.
+    /// The client has a certificate for this subject.
     X509(Subject),
-    /// It may do everything.
+    /// A superuser, which bypasses all ACLs.
     Super,
 }
 
@@ -207,7 +212,7 @@ impl Identity {
         }
     }
 
-    /// What it is in an ACL that grants [`Principal::Auth`].
+    /// Returns the principal that replaces [`Principal::Auth`] for this identity, if any.
     fn principal(&self) -> Option<Principal> {
         match self {
             Self::Digest(id) => Some(Principal::Digest(id.clone())),
@@ -217,36 +222,37 @@ impl Identity {
     }
 }
 
-/// All identities of a client; cheap to clone.
+/// All identities of a client. Cloning is cheap.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Identities(Option<Arc<[Identity]>>);
 
 impl Identities {
-    /// The most identities of one client.
+    /// The maximum number of identities of one client.
     pub const MAX: usize = 16;
 
-    /// Nobody in particular: what is granted to the world.
+    /// Returns the empty set: an anonymous client, with only the permissions of
+    /// [`Principal::World`].
     pub const fn none() -> Self {
         Self(None)
     }
 
-    /// Who may do everything: [`Identity::Super`] alone.
+    /// Returns a set that contains only [`Identity::Super`], which bypasses all ACLs.
     pub fn superuser() -> Self {
         Self(Some([Identity::Super].into()))
     }
 
-    /// These identities.
+    /// Creates a set from `identities`.
     ///
     /// # Errors
     ///
-    /// [`AccessError::TooMany`] above [`Identities::MAX`].
+    /// Returns [`AccessError::TooMany`] if there are more than [`Identities::MAX`].
     pub fn new(identities: impl IntoIterator<Item = Identity>) -> Result<Self, AccessError> {
         let identities: Arc<[Identity]> = identities.into_iter().collect();
         check_count("identities", identities.len(), Self::MAX)?;
         Ok(Self(Some(identities).filter(|it| !it.is_empty())))
     }
 
-    /// They, in the order in which they were given.
+    /// Returns the identities in their original order.
     pub fn as_slice(&self) -> &[Identity] {
         self.0.as_deref().unwrap_or(&[])
     }
@@ -262,16 +268,16 @@ impl fmt::Debug for Identities {
     }
 }
 
-/// Rights of one principal.
+/// An ACL entry: a principal and its permissions.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Grant {
-    /// Whom.
+    /// The clients that the entry applies to.
     pub principal: Principal,
-    /// What.
+    /// The permissions that they are granted.
     pub rights: Rights,
 }
 
-/// An access control list: what it does not grant is refused. Cheap to clone.
+/// An access control list (ACL). Anything that it does not grant is denied. Cloning is cheap.
 ///
 /// ```
 /// use quorate::{Acl, DigestId, Grant, Principal, Rights};
@@ -283,24 +289,24 @@ pub struct Grant {
 ///     },
 /// ])?;
 /// assert!(!format!("{acl:?}").contains("hash"));
-/// assert!(Acl::new([]).is_err(), "a list that grants nothing locks everybody out");
+/// assert!(Acl::new([]).is_err(), "an ACL must have at least one entry");
 /// # Ok::<(), quorate::AccessError>(())
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Acl(Arc<[Grant]>);
 
 impl Acl {
-    /// The most grants of one list.
+    /// The maximum number of entries in an ACL.
     pub const GRANTS_MAX: usize = 64;
-    /// Bytes of a user, a hash or a subject.
+    /// The maximum length of a user name, password hash or certificate subject, in bytes.
     pub const TEXT_BYTES_MAX: usize = 256;
 
-    /// A list of these grants.
+    /// Creates an ACL from its entries.
     ///
     /// # Errors
     ///
-    /// [`AccessError`] if there are none or too many, or an address has fewer bits than are asked
-    /// for.
+    /// Returns an [`AccessError`] if there are no entries or more than [`Acl::GRANTS_MAX`], or if a
+    /// prefix length exceeds the length of its IP address.
     pub fn new(grants: impl IntoIterator<Item = Grant>) -> Result<Self, AccessError> {
         let grants: Arc<[Grant]> = grants.into_iter().collect();
         if grants.is_empty() {
@@ -316,27 +322,31 @@ impl Acl {
         Ok(Self(grants))
     }
 
-    /// Everything for everybody: ZooKeeper's `OPEN_ACL_UNSAFE`.
+    /// Returns an ACL that grants all permissions to all clients: ZooKeeper's
+    /// `OPEN_ACL_UNSAFE`.
+    #[doc(alias = "OPEN_ACL_UNSAFE")]
     pub fn open() -> Self {
         Self([Grant { principal: Principal::World, rights: Rights::ALL }].into())
     }
 
-    /// Everything for whoever sets it: ZooKeeper's `CREATOR_ALL_ACL`.
+    /// Returns an ACL that grants all permissions to the client that sets it: ZooKeeper's
+    /// `CREATOR_ALL_ACL`.
+    #[doc(alias = "CREATOR_ALL_ACL")]
     pub fn creator() -> Self {
         Self([Grant { principal: Principal::Auth, rights: Rights::ALL }].into())
     }
 
-    /// The grants, in the order in which they were given.
+    /// Returns the entries in their original order.
     pub fn grants(&self) -> &[Grant] {
         &self.0
     }
 
-    /// Whether it grants everything to everybody, and nothing else.
+    /// Returns whether this ACL equals [`Acl::open`].
     pub(crate) fn is_open(&self) -> bool {
         matches!(&*self.0, [Grant { principal: Principal::World, rights: Rights::ALL }])
     }
 
-    /// Whether a client with these identities has all of these rights, each by any grant.
+    /// Returns whether `who` has all of `rights`. Each may come from a different entry.
     pub(crate) fn allows(&self, who: &Identities, rights: Rights) -> bool {
         let is_theirs = |grant: &&Grant| {
             grant.principal == Principal::World
@@ -347,8 +357,8 @@ impl Acl {
         who.is_super() || granted.contains(rights)
     }
 
-    /// The list as it is kept: [`Principal::Auth`] is replaced. `None` if nobody is left of it, or
-    /// too many are.
+    /// Replaces [`Principal::Auth`] with the identities in `who`. Returns `None` if `who` has no
+    /// identity to substitute, or if the result has too many entries.
     pub(crate) fn resolve(&self, who: &Identities) -> Option<Self> {
         if self.0.iter().all(|grant| grant.principal != Principal::Auth) {
             return Some(self.clone());
@@ -369,7 +379,7 @@ impl Acl {
         Self::new(grants).ok()
     }
 
-    /// The list as it is shown to somebody who must not set it.
+    /// Returns a copy with the password hashes masked, for callers without the admin permission.
     pub(crate) fn masked(&self) -> Self {
         let masked = |grant: &Grant| match &grant.principal {
             Principal::Digest(id) => {
@@ -381,7 +391,7 @@ impl Acl {
         Self(self.0.iter().map(masked).collect())
     }
 
-    /// What it counts for against limits.
+    /// Returns the size that counts against limits.
     pub(crate) fn bytes(&self) -> usize {
         let text = |grant: &Grant| match &grant.principal {
             Principal::Digest(id) => id.user.len() + id.hash.len(),
@@ -391,68 +401,67 @@ impl Acl {
         self.0.iter().map(|grant| GRANT_BYTES + text(grant)).sum()
     }
 
-    /// The most that [`bytes`](Self::bytes) gives.
+    /// The maximum value of [`bytes`](Self::bytes).
     pub(crate) const BYTES_MAX: usize = Self::GRANTS_MAX * (GRANT_BYTES + 2 * Self::TEXT_BYTES_MAX);
 }
 
-/// Bounds of a subtree: the node that it is set on, and everything below it.
+/// Limits on a subtree: the znode that the quota is set on, and all its descendants.
 ///
-/// Past a hard bound what would add is refused. A soft one refuses nothing: whoever looks at the
-/// quota and its usage learns whether it [is passed](Usage::warns). Lists of rights count in no
-/// bound of bytes. Whoever may delete and make the node anew gets rid of its quota, too: it is the
-/// node's.
+/// A write that would increase the usage beyond a hard limit is rejected. A soft limit rejects
+/// nothing; use [`Usage::warns`] to check it. ACLs do not count towards the byte limits. A quota is
+/// deleted with its znode, so a client that may delete and recreate the znode can remove the quota.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Quota {
-    /// The most nodes.
+    /// The hard limit on the number of znodes.
     pub nodes_hard: Option<u64>,
-    /// The most bytes of data.
+    /// The hard limit on the total size of the data, in bytes.
     pub bytes_hard: Option<u64>,
-    /// The most nodes without a warning.
+    /// The soft limit on the number of znodes.
     pub nodes_soft: Option<u64>,
-    /// The most bytes of data without a warning.
+    /// The soft limit on the total size of the data, in bytes.
     pub bytes_soft: Option<u64>,
 }
 
-/// What a subtree with a [`Quota`] holds.
+/// The current usage of a subtree that has a [`Quota`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Usage {
-    /// Nodes, the topmost one among them.
+    /// The number of znodes, including the root of the subtree.
     pub nodes: u64,
-    /// Bytes of data.
+    /// The total size of the data, in bytes.
     pub bytes: u64,
 }
 
 impl Usage {
-    /// Whether it is past a soft bound.
+    /// Returns `true` if the usage exceeds a soft limit of `quota`.
     pub fn warns(&self, quota: &Quota) -> bool {
         quota.nodes_soft.is_some_and(|max| self.nodes > max)
             || quota.bytes_soft.is_some_and(|max| self.bytes > max)
     }
 }
 
-/// Why an access control list or a list of identities is none.
+/// An invalid ACL, identity or set of identities.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum AccessError {
-    /// A list that grants nothing locks everybody out.
-    #[error("an access control list has at least one grant")]
+    /// The ACL has no entries, which would lock out all clients.
+    #[error("ACL must have at least one entry")]
     Empty,
-    /// There are more than can be.
-    #[error("{value} {what}, and {max} are allowed")]
+    /// A count exceeds its limit.
+    #[error("too many {what}: got {value}, the maximum is {max}")]
     TooMany {
-        /// Of what.
+        /// The name of the items that were counted.
         what: &'static str,
-        /// How many.
+        /// The actual count.
         value: usize,
-        /// How many are allowed.
+        /// The maximum allowed count.
         max: usize,
     },
-    /// A text is too long.
-    #[error("a text of {value} bytes, and {max} are allowed")]
+    /// A user name, password hash or certificate subject is too long.
+    #[error("user name, password hash or subject must be at most {max} bytes long, got {value}")]
     TooLong {
-        /// Its length.
+        /// The actual length, in bytes.
         value: usize,
-        /// What is allowed.
+        /// The maximum allowed length, in bytes.
         max: usize,
     },
 }
@@ -472,7 +481,7 @@ fn check_text(text: &str) -> Result<(), AccessError> {
     Ok(())
 }
 
-/// Whether two addresses of one kind begin with the same bits.
+/// Returns whether two addresses are of the same family and share their first `bits` bits.
 fn within(own: IpAddr, addr: IpAddr, bits: u8) -> bool {
     let bits = u32::from(bits);
     let same = |differing: u128, width: u32| match width.checked_sub(bits) {
@@ -486,7 +495,7 @@ fn within(own: IpAddr, addr: IpAddr, bits: u8) -> bool {
     }
 }
 
-/// About what a grant takes beyond its texts.
+/// The approximate size of an ACL entry, excluding its strings.
 const GRANT_BYTES: usize = 48;
 
 #[cfg(test)]

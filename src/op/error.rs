@@ -1,4 +1,4 @@
-//! Why a command changed nothing, and the limits that are checked at apply.
+//! Errors of the replicated state machine, and the limits that it enforces.
 
 use std::fmt;
 
@@ -10,158 +10,165 @@ use crate::{
     path::Path,
 };
 
-/// Why a command changed nothing; decided at apply, alike on every replica.
+/// The reason that a command was rejected without changing anything.
+///
+/// It is decided when the command is applied, identically on every replica.
+#[doc(alias = "KeeperException")]
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum OpError {
-    /// The node, or the parent of the node to be made, does not exist.
+    /// The znode, or the parent of the znode to be created, does not exist.
     #[error("no node {path}")]
     NoNode {
-        /// The missing node.
+        /// The path of the missing znode.
         path: Path,
     },
-    /// The node to be made exists.
-    #[error("node {path} exists")]
+    /// The znode to be created already exists.
+    #[error("znode {path} already exists")]
     NodeExists {
-        /// The node.
+        /// The path of the znode.
         path: Path,
     },
-    /// The node is at another version.
-    #[error("node {path} is at {}, not {expected}", version(*actual))]
+    /// The znode does not have the expected version.
+    #[error("znode {path} is at {}, expected version {expected}", version(*actual))]
     BadVersion {
-        /// The node.
+        /// The path of the znode.
         path: Path,
-        /// The version that was asked for.
+        /// The version that the request specified.
         expected: u64,
-        /// The node's version, for those who may read it.
+        /// The current version, or `None` if the caller may not read the znode.
         actual: Option<u64>,
     },
-    /// Only a node without children can be deleted.
+    /// The znode cannot be deleted because it has children.
     #[error("node {path} has {}children", counted(*children))]
     NotEmpty {
-        /// The node.
+        /// The path of the znode.
         path: Path,
-        /// How many it has, for those who may read it.
+        /// The number of children, or `None` if the caller may not read the znode.
         children: Option<u64>,
     },
-    /// An ephemeral node has no children.
-    #[error("node {path} is ephemeral and has no children")]
+    /// The parent is an ephemeral znode, which cannot have children.
+    #[error("cannot create a child of ephemeral znode {path}")]
     NoChildrenForEphemerals {
-        /// The ephemeral parent.
+        /// The path of the ephemeral parent.
         path: Path,
     },
-    /// The root is not created, and not deleted.
+    /// The root cannot be created or deleted.
     #[error("the root cannot be created or deleted")]
     Root,
-    /// An ephemeral node needs a session to live with.
-    #[error("an ephemeral node needs a session")]
+    /// An ephemeral znode was requested outside a session.
+    #[error("an ephemeral znode must be created in a session")]
     EphemeralWithoutSession,
-    /// A lease is granted to a session, and revoked by it.
-    #[error("a lease needs a session")]
+    /// A lease was to be granted or revoked outside a session.
+    #[error("a lease must be granted or revoked in a session")]
     LeaseWithoutSession,
-    /// The lease has ended, or was never granted to this session.
-    #[error("the session has no lease {lease}")]
+    /// The lease has expired, was revoked, or was never granted to this session.
+    #[error("the session has no lease {lease}: it expired, was revoked or was never granted to it")]
     NoLease {
-        /// The lease.
+        /// The id of the lease.
         lease: LeaseId,
     },
-    /// A guard did not hold.
-    #[error("guard {index} on {path} does not hold")]
+    /// A guard of the transaction was not satisfied.
+    #[error("transaction guard {index} on {path} is not satisfied")]
     GuardFailed {
-        /// Which guard, from 0.
+        /// The zero-based index of the guard.
         index: u64,
-        /// The node it looks at.
+        /// The path of the znode that the guard checks.
         path: Path,
     },
-    /// Nobody that the client is has this right on the node.
-    #[error("no right {right} on node {path}")]
+    /// The znode's ACL does not grant the required permission to any of the caller's identities.
+    #[error("permission denied: the operation requires permission '{right}' on {path}")]
     NoAuth {
-        /// The node.
+        /// The path of the znode.
         path: Path,
-        /// The right that is missing.
+        /// The missing permission.
         right: Rights,
     },
-    /// The access control list names the setter, and nobody has verified who that is.
-    #[error("the access control list for {path} grants its setter, who has no verified identity")]
+    /// The ACL contains [`Principal::Auth`](crate::Principal::Auth), but the caller has no digest
+    /// or X.509 identity, or substituting its identities gives too many entries.
+    #[error(
+        "invalid ACL for {path}: an 'auth' entry requires a digest or x509 identity, and the \
+         expanded ACL must not exceed the entry limit"
+    )]
     InvalidAcl {
-        /// The node that was to get it.
+        /// The path of the znode.
         path: Path,
     },
-    /// A subtree is at its bound.
-    #[error("{limit} below {path} are limited to {max}, not {value}")]
+    /// The operation would exceed a hard quota.
+    #[error("quota exceeded on {path}: {limit} must be at most {max}, got {value}")]
     Quota {
-        /// The node that the quota is set on.
+        /// The path of the znode that the quota is set on.
         path: Path,
-        /// The bound.
+        /// The kind of limit.
         limit: LimitName,
-        /// The value that was refused; `max + 1` for those who may not read the node.
+        /// The rejected value, or `max + 1` if the caller may not read the znode.
         value: u64,
-        /// The bound's value.
+        /// The maximum allowed value.
         max: u64,
     },
-    /// An operation of a transaction was refused, and with it the whole transaction.
-    #[error("operation {index} of the transaction: {cause}")]
+    /// An operation failed, so the whole transaction was rejected.
+    #[error("operation {index} of the transaction failed: {cause}")]
     InTxn {
-        /// Which operation of the branch that was taken, from 0.
+        /// The zero-based index of the operation in the branch that was taken.
         index: u64,
-        /// Why.
+        /// The error of that operation.
         cause: Box<OpError>,
     },
-    /// A limit of the cluster was passed.
-    #[error("{limit} is limited to {max}, not {value}")]
+    /// A limit of the cluster was exceeded.
+    #[error("limit exceeded: {limit} limited to {max}, got {value}")]
     Limit {
-        /// The limit's name.
+        /// The name of the limit.
         limit: LimitName,
-        /// The value that was refused.
+        /// The rejected value.
         value: u64,
-        /// The limit.
+        /// The maximum allowed value.
         max: u64,
     },
     /// The session does not exist: it expired or was closed.
-    #[error("session {session} has ended")]
+    #[error("session {session} has expired or was closed")]
     SessionEnded {
-        /// The session.
+        /// The id of the session.
         session: SessionId,
     },
-    /// The session is attached elsewhere under a later epoch.
-    #[error("session {session} has moved to attachment {epoch}")]
+    /// The session was attached again with a later epoch, possibly to another member.
+    #[error("session {session} has moved: it was attached again with epoch {epoch}")]
     Moved {
-        /// The session.
+        /// The id of the session.
         session: SessionId,
-        /// The epoch in force.
+        /// The epoch of the current attachment.
         epoch: u64,
     },
-    /// The secret is not the session's.
-    #[error("the secret of session {session} does not match")]
+    /// The secret does not match that of the session.
+    #[error("incorrect secret for session {session}")]
     BadSecret {
-        /// The session.
+        /// The id of the session.
         session: SessionId,
     },
-    /// The opening of a session was repeated with other identities than those that it has.
-    #[error("session {session} was opened with other identities: attach it with these")]
+    /// The request to open a session was retried with different identities.
+    #[error("session {session} is already open with different identities; attach to it instead")]
     OtherIdentities {
-        /// The session.
+        /// The id of the session.
         session: SessionId,
     },
-    /// A number was skipped; nothing happened, and the commands are sent again in order.
-    #[error("sequence number {expected} is next, not {actual}")]
+    /// A sequence number was skipped. Nothing was applied, and the commands are resent in order.
+    #[error("request out of order: expected sequence number {expected}, got {actual}")]
     Gap {
-        /// The next number.
+        /// The next expected sequence number.
         expected: u64,
-        /// The number that came.
+        /// The sequence number that was received.
         actual: u64,
     },
-    /// A client outside the cluster has no [`View`](crate::View) of the tree, and this was asked of
-    /// one; never decided at apply.
-    #[error("a client outside the cluster has no view of the tree: read {path} instead")]
+    /// A [`View`](crate::View) of a remote client was read, but only members have a copy of the
+    /// tree. This error is local and never comes from the state machine.
+    #[error("cannot read {path} from a view on a remote client; send a read request instead")]
     NoView {
-        /// What was to be looked at.
+        /// The path that was to be read.
         path: Path,
     },
-    /// The reply was acknowledged by the client and is no longer kept.
-    #[error("the reply to sequence number {seq} was acknowledged and is gone")]
+    /// The client has acknowledged the reply, so it is no longer cached.
+    #[error("the reply to sequence number {seq} was acknowledged and is no longer cached")]
     AlreadyAcknowledged {
-        /// The number.
+        /// The sequence number of the request.
         seq: u64,
     },
 }
@@ -174,53 +181,53 @@ fn counted(children: Option<u64>) -> String {
     children.map_or(String::new(), |children| format!("{children} "))
 }
 
-/// The limits that are checked at apply, by name.
+/// The name of a limit that is checked when a command is applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 #[non_exhaustive]
 pub enum LimitName {
-    /// Bytes of one node's data.
+    /// The size of one znode's data, in bytes.
     PayloadBytes,
-    /// Bytes of a path.
+    /// The length of a path, in bytes.
     PathBytes,
-    /// Replies that a session has not acknowledged.
+    /// The number of replies that a session has not acknowledged.
     WindowCount,
-    /// Bytes of replies that a session has not acknowledged.
+    /// The total size of the replies that a session has not acknowledged, in bytes.
     WindowBytes,
-    /// Sessions.
+    /// The number of sessions.
     Sessions,
-    /// Leases of one session, beside its own.
+    /// The number of additional leases of one session.
     SessionLeases,
-    /// Leases of all sessions, beside their own.
+    /// The number of additional leases of all sessions.
     Leases,
-    /// Ephemeral nodes of one session, those of its leases included.
+    /// The number of ephemeral znodes of one session, including those of its leases.
     Ephemerals,
-    /// Nodes of the whole tree.
+    /// The number of znodes in the tree.
     Nodes,
-    /// Guards of one transaction.
+    /// The number of guards in one transaction.
     Guards,
-    /// Operations of one transaction, both branches together.
+    /// The number of operations in both branches of one transaction.
     Operations,
-    /// Bytes that a transaction brings along, beside its paths.
+    /// The size of a transaction's payload in bytes, excluding paths.
     TxnBytes,
-    /// Bytes of a transaction's results.
+    /// The size of a transaction's results, in bytes.
     ResultBytes,
-    /// Nodes that the operations of one transaction remove as subtrees, count for quotas, and
-    /// create as missing parents.
+    /// The number of znodes that one transaction deletes as subtrees, counts for quotas, or creates
+    /// as missing parents.
     SubtreeNodes,
-    /// Milliseconds that a node lives without a change.
+    /// The TTL of a znode, in milliseconds.
     NodeTtl,
-    /// Nodes of a subtree with a quota.
+    /// The number of znodes in a subtree with a quota.
     QuotaNodes,
-    /// Bytes of data of a subtree with a quota.
+    /// The size of the data in a subtree with a quota, in bytes.
     QuotaBytes,
-    /// Quotas above each other.
+    /// The nesting depth of quotas.
     NestedQuotas,
     /// Total length of the paths of the missing parents that one transaction creates.
     ParentPathBytes,
 }
 
 impl LimitName {
-    /// Whether it bounds the replies that wait for an acknowledgement.
+    /// Returns whether this limit applies to unacknowledged replies.
     pub(crate) fn is_window(self) -> bool {
         matches!(self, Self::WindowCount | Self::WindowBytes)
     }
@@ -234,19 +241,19 @@ impl fmt::Display for LimitName {
             Self::WindowCount => "unacknowledged replies",
             Self::WindowBytes => "unacknowledged reply bytes",
             Self::Sessions => "sessions",
-            Self::SessionLeases => "leases of a session",
+            Self::SessionLeases => "leases per session",
             Self::Leases => "leases",
-            Self::Ephemerals => "ephemeral nodes of a session",
-            Self::Nodes => "nodes of the tree",
+            Self::Ephemerals => "ephemeral znodes per session",
+            Self::Nodes => "znodes in the tree",
             Self::Guards => "guards",
             Self::Operations => "operations",
-            Self::TxnBytes => "bytes of a transaction",
-            Self::ResultBytes => "bytes of a transaction's results",
-            Self::SubtreeNodes => "nodes of a transaction's subtrees",
-            Self::NodeTtl => "milliseconds of a node's time to live",
-            Self::QuotaNodes => "nodes",
-            Self::QuotaBytes => "bytes of data",
-            Self::NestedQuotas => "quotas above each other",
+            Self::TxnBytes => "transaction bytes",
+            Self::ResultBytes => "transaction result bytes",
+            Self::SubtreeNodes => "subtree znodes per transaction",
+            Self::NodeTtl => "znode TTL in ms (minimum 1)",
+            Self::QuotaNodes => "znodes",
+            Self::QuotaBytes => "data bytes",
+            Self::NestedQuotas => "nested quotas",
             Self::ParentPathBytes => "path bytes of the parents that a transaction creates",
         })
     }

@@ -1,4 +1,4 @@
-//! What a watch tells, and which nodes it looks at.
+//! Watch events, and the filters that select them.
 
 use bytes::Bytes;
 
@@ -10,37 +10,38 @@ use crate::{
     path::Path,
 };
 
-/// What a watch tells of one node in one transaction.
+/// A change to one znode in one transaction, as reported by a watch.
+#[doc(alias = "WatchedEvent")]
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Event {
-    /// The transaction.
+    /// The zxid of the transaction.
     pub zxid: Zxid,
-    /// What happened.
+    /// The kind of change.
     pub kind: EventKind,
-    /// To which node.
+    /// The path of the znode.
     pub path: Path,
-    /// The transaction that created the node.
+    /// The zxid of the transaction that created the znode.
     pub czxid: Zxid,
-    /// The node before it, if the watch asked for it; none before a creation.
+    /// The znode before the change, if the watch requested it. `None` for a creation.
     pub before: Option<Box<Content>>,
-    /// The node after it, if the watch asked for it; none after a deletion.
+    /// The znode after the change, if the watch requested it. `None` for a deletion.
     pub after: Option<Box<Content>>,
-    /// The node's list after it, or before a deletion, for who may see everything; none if it
-    /// grants everything to everybody.
+    /// The znode's ACL after the change, or before a deletion. Only set for superusers, and `None`
+    /// if the ACL is open.
     pub(crate) acl: Option<Acl>,
-    /// Of a creation or a deletion: the same of the node's parent.
+    /// Like `acl`, but of the parent. Only set for a creation or a deletion.
     pub(crate) acl_above: Option<Acl>,
 }
 
 impl Event {
-    /// Whether somebody may learn of it: for an adapter that tells it on.
+    /// Returns whether an adapter may forward this event to `who`.
     #[cfg(feature = "zookeeper")]
     pub(crate) fn shows_to(&self, who: &Identities) -> bool {
         allows(self.acl.as_ref(), who)
     }
 
-    /// Whether somebody may learn that it changed the children of the node's parent.
+    /// Returns whether `who` may be notified that the parent's children changed.
     #[cfg(feature = "zookeeper")]
     pub(crate) fn shows_above_to(&self, who: &Identities) -> bool {
         allows(self.acl_above.as_ref(), who)
@@ -52,72 +53,75 @@ fn allows(acl: Option<&Acl>, who: &Identities) -> bool {
     acl.is_none_or(|acl| acl.allows(who, Rights::READ))
 }
 
-/// A node's data and stat at one moment.
+/// The data and stat of a znode at one point in time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Content {
-    /// Its data.
+    /// The data of the znode.
     pub data: Bytes,
-    /// Its stat.
+    /// The stat of the znode.
     pub stat: Stat,
 }
 
-/// How much a watch tells of each event. What was before comes from the history itself: it is
-/// there whenever the event is.
+/// The amount of detail in a watch's events.
+///
+/// The previous state of a znode is stored in the history with the event, so it is available for
+/// every event.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Hash)]
 #[non_exhaustive]
 pub enum Detail {
-    /// What happened to which node.
+    /// Only the path and the kind of change.
     #[default]
     Path,
-    /// Also the node after it.
+    /// Also the znode's data and stat after the change.
     After,
-    /// Also the node before it, and after it.
+    /// Also the znode's data and stat before and after the change.
     BeforeAndAfter,
 }
 
-/// What happened to a node.
+/// The kind of change to a znode.
+#[doc(alias = "EventType")]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 #[non_exhaustive]
 pub enum EventKind {
-    /// It was made.
+    /// The znode was created.
     Created,
-    /// Its data was replaced.
+    /// The znode's data was set.
     DataChanged,
-    /// It was removed.
+    /// The znode was deleted.
     Deleted,
-    /// Its access control list was replaced.
+    /// The znode's ACL was set.
     AclChanged,
 }
 
 impl EventKind {
-    /// Whether it changes the list of the parent's children.
+    /// Returns whether this kind of event changes the parent's list of children.
     pub(crate) fn is_of_parent(self) -> bool {
         matches!(self, Self::Created | Self::Deleted)
     }
 }
 
-/// Which nodes a watch looks at.
+/// The set of changes that a watch reports.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Filter {
-    /// The node itself.
+    /// Changes to the znode itself.
     Node(Path),
-    /// The creation and deletion of the node's children, and the node's own deletion.
+    /// The creation and deletion of the znode's children, and the znode's own deletion.
     Children(Path),
-    /// The node and everything below it.
+    /// Changes to the znode and all its descendants.
     Subtree(Path),
 }
 
 impl Filter {
-    /// The path that the filter names.
+    /// Returns the watched path.
     pub fn path(&self) -> &Path {
         match self {
             Self::Node(path) | Self::Children(path) | Self::Subtree(path) => path,
         }
     }
 
-    /// Whether the watch tells of this event.
+    /// Returns `true` if a watch with this filter reports `event`.
     pub fn matches(&self, event: &Event) -> bool {
         self.sees(event.kind, &event.path)
     }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::{op::Stat, path::Path};
 
-/// A page of a node's children to be read: in byte order of their names, at one zxid.
+/// A request for one page of a znode's children, in byte order of their names and at a single zxid.
 ///
 /// ```
 /// use quorate::{Children, List, Path};
@@ -16,32 +16,33 @@ use crate::{op::Stat, path::Path};
 /// assert_eq!(list.limit, 100);
 /// # Ok::<(), quorate::PathError>(())
 /// ```
+#[doc(alias = "getChildren")]
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct List {
-    /// The parent.
+    /// The path of the parent.
     pub path: Path,
-    /// Only names after this one.
+    /// If set, only names that sort after this one are listed.
     pub after: Option<String>,
-    /// Only names that begin so.
+    /// Only names that start with this prefix are listed.
     pub prefix: String,
-    /// Only children that live so.
+    /// The kind of children to list.
     pub only: Children,
-    /// At most this many; 0 and anything above mean [`List::LIMIT_MAX`].
+    /// The maximum number of children. 0 and values above [`List::LIMIT_MAX`] mean that maximum.
     pub limit: u32,
-    /// Whether each child comes with its stat.
+    /// Whether to include each child's stat.
     pub with_stat: bool,
-    /// Whether each child comes with its data.
+    /// Whether to include each child's data.
     pub with_data: bool,
 }
 
 impl List {
-    /// The most children of one page.
+    /// The maximum number of children in one page.
     pub const LIMIT_MAX: u32 = 1024;
-    /// Bytes of names, stats and data after which a page ends.
+    /// The total size of names, stats and data after which a page ends, in bytes.
     pub const BYTES_MAX: usize = 1 << 20;
 
-    /// The names of all children, from the first one on.
+    /// Creates a request for the first page of the names of all children of `path`.
     pub fn of(path: Path) -> Self {
         Self {
             path,
@@ -54,49 +55,49 @@ impl List {
         }
     }
 
-    /// Only names after this one: the next page, given [`Page::resume`].
+    /// Lists only names that sort after `name`. Pass [`Page::resume`] to get the next page.
     #[must_use]
     pub fn after(mut self, name: impl Into<String>) -> Self {
         self.after = Some(name.into());
         self
     }
 
-    /// Only names that begin so.
+    /// Lists only names that start with `prefix`.
     #[must_use]
     pub fn prefix(mut self, prefix: impl Into<String>) -> Self {
         self.prefix = prefix.into();
         self
     }
 
-    /// Only children that live so.
+    /// Lists only children of the given kind.
     #[must_use]
     pub fn only(mut self, only: Children) -> Self {
         self.only = only;
         self
     }
 
-    /// At most this many.
+    /// Sets the maximum number of children in the page.
     #[must_use]
     pub fn limit(mut self, limit: u32) -> Self {
         self.limit = limit;
         self
     }
 
-    /// Each child with its stat.
+    /// Includes each child's stat.
     #[must_use]
     pub fn with_stat(mut self) -> Self {
         self.with_stat = true;
         self
     }
 
-    /// Each child with its data; those that may not be read come without.
+    /// Includes each child's data, except for children that the caller may not read.
     #[must_use]
     pub fn with_data(mut self) -> Self {
         self.with_data = true;
         self
     }
 
-    /// The limit in force.
+    /// Returns the effective limit.
     pub(crate) fn limit_in_force(&self) -> usize {
         match self.limit {
             0 => Self::LIMIT_MAX as usize,
@@ -105,16 +106,16 @@ impl List {
     }
 }
 
-/// Which children a [`List`] looks at.
+/// The kind of children that a [`List`] selects.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Hash)]
 #[non_exhaustive]
 pub enum Children {
-    /// All of them.
+    /// All children.
     #[default]
     All,
-    /// Those that no lease owns.
+    /// Children that are not ephemeral.
     Persistent,
-    /// Those that end with a session, or another lease.
+    /// Children that are owned by a session or another lease.
     Ephemeral,
 }
 
@@ -124,7 +125,7 @@ pub enum Children {
 pub struct Page {
     /// The children, in byte order of their names.
     pub children: Vec<Child>,
-    /// If more may follow: the name to go on [`after`](List::after).
+    /// The name to pass to [`List::after`] for the next page, or `None` if this is the last page.
     pub resume: Option<String>,
     /// The parent's stat.
     pub stat: Stat,
@@ -134,10 +135,10 @@ pub struct Page {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Child {
-    /// The last component of its path.
+    /// The last component of the child's path.
     pub name: String,
-    /// Its stat, if asked for.
+    /// The child's stat, if it was requested and the caller may read the child.
     pub stat: Option<Stat>,
-    /// Its data, if asked for.
+    /// The child's data, if it was requested and the caller may read the child.
     pub data: Option<Bytes>,
 }

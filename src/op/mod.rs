@@ -1,7 +1,7 @@
-//! The client-visible nouns: operations, their outcomes, and what a watch tells.
+//! Client-visible data types: operations, their outcomes and watch events.
 //!
-//! Everything here is data. An [`OpError`] is decided at apply, alike on every replica, and is
-//! cached like any other reply.
+//! These types are plain data. An [`OpError`] is decided when a command is applied, identically on
+//! every replica, and is cached like any other reply.
 
 mod access;
 mod error;
@@ -32,92 +32,95 @@ pub use self::{
     txn::{Check, Field, Guard, Relation, Txn},
 };
 
-/// One change of the tree.
+/// An operation on the tree. Operations are submitted in a [`Txn`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Op {
-    /// Makes a node below an existing parent.
+    /// Creates a znode under an existing parent.
     Create {
-        /// The node's path; of a sequential node, what stands before its number.
+        /// The path of the znode. For a sequential znode, the part before the sequence number.
         path: PathPrefix,
-        /// Its data.
+        /// The initial data.
         data: Bytes,
-        /// How long it lives and how it is named.
+        /// The lifetime of the znode, and whether it is sequential.
         mode: CreateMode,
-        /// Who may do what; without it, as its parent's says at that moment.
+        /// The ACL. If `None`, the znode gets a copy of its parent's current ACL.
         acl: Option<Acl>,
     },
-    /// Replaces a node's data.
+    /// Sets a znode's data.
+    #[doc(alias = "setData")]
     Set {
-        /// The node.
+        /// The path of the znode.
         path: Path,
         /// The new data.
         data: Bytes,
-        /// If given, the node must be at this version.
+        /// If set, the operation fails unless the znode's data has this version.
         version: Option<u64>,
     },
-    /// Removes a node that has no children.
+    /// Deletes a znode that has no children.
     Delete {
-        /// The node.
+        /// The path of the znode.
         path: Path,
-        /// If given, the node must be at this version.
+        /// If set, the operation fails unless the znode's data has this version.
         version: Option<u64>,
     },
-    /// Removes a node and everything below it, up to
-    /// [`subtree_nodes_max`](crate::Limits::subtree_nodes_max) nodes; each after those below it.
+    /// Deletes a znode and all its descendants, children first. The subtree must have at most
+    /// [`subtree_nodes_max`](crate::Limits::subtree_nodes_max) znodes.
+    #[doc(alias = "deleteall")]
     DeleteTree {
-        /// The topmost node; not the root.
+        /// The root of the subtree. Must not be `/`.
         path: Path,
     },
-    /// Fails the transaction unless the guard holds here, after the operations before it.
+    /// Fails the transaction unless the guard is satisfied after the preceding operations.
     Check(Guard),
-    /// A node's data and stat.
+    /// Reads a znode's data and stat.
+    #[doc(alias = "getData")]
     Get {
-        /// The node.
+        /// The path of the znode.
         path: Path,
     },
-    /// A node's stat, if there is one.
+    /// Reads a znode's stat, if the znode exists.
     Exists {
-        /// The node.
+        /// The path of the znode.
         path: Path,
     },
-    /// A page of a node's children.
+    /// Reads one page of a znode's children.
     List(List),
-    /// Replaces a node's access control list.
+    /// Replaces a znode's ACL.
     SetAcl {
-        /// The node.
+        /// The path of the znode.
         path: Path,
-        /// The new list.
+        /// The new ACL.
         acl: Acl,
-        /// If given, the node's list must be at this version.
+        /// If set, the operation fails unless the ACL has this version ([`Stat::aversion`]).
         version: Option<u64>,
     },
-    /// A node's access control list; without [`Rights::ADMIN`] the hashes in it are masked.
+    /// Reads a znode's ACL. Password hashes are masked unless the caller has [`Rights::ADMIN`].
     GetAcl {
-        /// The node.
+        /// The path of the znode.
         path: Path,
     },
-    /// Grants the session of this transaction a lease beside its own: with a time to live, a
-    /// deadline and keep-alives of its own. It ends by itself, by [`Op::Revoke`], or with its
-    /// session.
+    /// Grants an additional lease to the transaction's session.
+    ///
+    /// The lease has its own TTL, deadline and keep-alives. It ends when it expires, when it is
+    /// revoked with [`Op::Revoke`], or when its session ends.
     Grant {
-        /// How long the lease lives without a keep-alive; from
+        /// The requested time that the lease lasts without a keep-alive, from
         /// [`session_ttl_min`](crate::Limits::session_ttl_min) to
-        /// [`session_ttl_max`](crate::Limits::session_ttl_max); the outcome says what was granted.
+        /// [`session_ttl_max`](crate::Limits::session_ttl_max). The outcome has the granted TTL.
         ttl: Duration,
     },
-    /// Ends a lease that the session of this transaction was granted, and its ephemeral nodes.
+    /// Revokes an additional lease of the transaction's session and deletes its ephemeral znodes.
     Revoke {
-        /// The lease; not the session's own, which ends when the session is closed.
+        /// The lease to revoke. Must not be the session's own lease; close the session instead.
         lease: LeaseId,
     },
-    /// Bounds a node and everything below it; a right of whoever administers the node's parent.
+    /// Sets or removes the quota of a subtree. Requires [`Rights::ADMIN`] on the znode's parent.
     SetQuota {
-        /// The topmost node, with at most
-        /// [`subtree_nodes_max`](crate::Limits::subtree_nodes_max) nodes at that moment.
+        /// The root of the subtree, which must currently have at most
+        /// [`subtree_nodes_max`](crate::Limits::subtree_nodes_max) znodes.
         path: Path,
-        /// The bounds; none takes them away, if there are any. What is there already may be past
-        /// them.
+        /// The new quota, or `None` to remove any quota. The current usage may already exceed it.
         quota: Option<Quota>,
     },
     /// Sets the data of a znode, creating the znode and its missing parents if necessary.
@@ -153,7 +156,7 @@ pub enum Op {
 }
 
 impl Op {
-    /// Whether it can change the tree.
+    /// Returns `true` if this operation can change the replicated state.
     pub fn is_write(&self) -> bool {
         match self {
             Self::Create { .. }
@@ -197,7 +200,7 @@ impl Op {
         }
     }
 
-    /// Bytes of each path and name in it; a sequential node has its number already.
+    /// Returns the length of each path and name in the operation, including a sequence number.
     pub(crate) fn name_bytes(&self) -> [usize; 3] {
         let path = match self {
             Self::Create { path, mode, .. } => {
@@ -223,7 +226,7 @@ impl Op {
         [path, 0, 0]
     }
 
-    /// Bytes that it brings along, beside its paths.
+    /// Returns the size of the operation's payload, excluding paths.
     pub(crate) fn data_bytes(&self) -> usize {
         match self {
             Self::Create { data, .. } | Self::Set { data, .. } | Self::Put { data, .. } => {
@@ -245,36 +248,39 @@ impl Op {
     }
 }
 
-/// How long a node lives and how it is named (ZooKeeper's `CreateMode`).
+/// The lifetime and naming of a new znode, like ZooKeeper's `CreateMode`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 #[non_exhaustive]
 pub enum CreateMode {
-    /// Lives until it is deleted.
+    /// A znode that exists until it is deleted.
     Persistent,
-    /// Lives until it is deleted or its session ends; has no children.
+    /// A znode that is deleted when its session ends. It cannot have children.
     Ephemeral,
-    /// Persistent, its name followed by the parent's next number, at least ten digits.
+    /// A persistent znode with the parent's next sequence number (at least ten digits) appended to
+    /// its name.
     PersistentSequential,
-    /// Ephemeral, its name followed by the parent's next number, at least ten digits.
+    /// An ephemeral znode with the parent's next sequence number (at least ten digits) appended to
+    /// its name.
     EphemeralSequential,
-    /// Persistent, and removed by the cluster some time after its last child has gone.
+    /// A persistent znode that the cluster deletes some time after its last child is deleted.
     Container,
-    /// Persistent, and removed by the cluster when it has no children and its data was not
-    /// replaced for this time, rounded to milliseconds, from 1 ms to [`CreateMode::TTL_MAX`].
+    /// A persistent znode that the cluster deletes once it has no children and its data has not
+    /// been set for this long. The TTL is truncated to milliseconds, and must be from 1 ms to
+    /// [`CreateMode::TTL_MAX`].
     Ttl(Duration),
-    /// As [`CreateMode::Ttl`], its name followed by the parent's next number.
+    /// Like [`CreateMode::Ttl`], with the parent's next sequence number appended to the name.
     SequentialTtl(Duration),
-    /// Ephemeral, and ends with this lease of its session instead of the session's own.
+    /// An ephemeral znode that is owned by this lease of the session, instead of the session's own.
     Leased(LeaseId),
-    /// As [`CreateMode::Leased`], its name followed by the parent's next number.
+    /// Like [`CreateMode::Leased`], with the parent's next sequence number appended to the name.
     SequentialLeased(LeaseId),
 }
 
 impl CreateMode {
-    /// The longest time to live of a node, ZooKeeper's: about 34 years.
+    /// The maximum TTL of a znode: about 34 years, as in ZooKeeper.
     pub const TTL_MAX: Duration = Duration::from_millis((1 << 40) - 1);
 
-    /// Whether the node ends with its session, or with a lease of it.
+    /// Returns `true` if the znode is deleted when its session or lease ends.
     pub fn is_ephemeral(self) -> bool {
         matches!(
             self,
@@ -285,7 +291,7 @@ impl CreateMode {
         )
     }
 
-    /// The lease that the node ends with, if it is named.
+    /// Returns the lease that owns the znode, if the mode names one.
     pub fn lease(self) -> Option<LeaseId> {
         match self {
             Self::Leased(lease) | Self::SequentialLeased(lease) => Some(lease),
@@ -293,7 +299,7 @@ impl CreateMode {
         }
     }
 
-    /// The same with the parent's next number appended to the name; a container has none.
+    /// Returns the sequential variant of this mode. A container has none and is returned unchanged.
     pub fn sequential(self) -> Self {
         match self {
             Self::Persistent => Self::PersistentSequential,
@@ -304,7 +310,7 @@ impl CreateMode {
         }
     }
 
-    /// Whether the parent's next number is appended to the name.
+    /// Returns `true` if a sequence number is appended to the name.
     pub fn is_sequential(self) -> bool {
         matches!(
             self,
@@ -315,7 +321,7 @@ impl CreateMode {
         )
     }
 
-    /// When the cluster removes such a node by itself.
+    /// Returns the condition under which the cluster deletes a znode created in this mode.
     pub fn lifetime(self) -> Lifetime {
         match self {
             Self::Container => Lifetime::Container,
@@ -348,163 +354,164 @@ impl CreateMode {
     }
 }
 
-/// When the cluster removes a node by itself, beside the end of a lease that owns it.
+/// The condition under which the cluster deletes a znode, apart from the end of its owning lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Hash)]
 #[non_exhaustive]
 pub enum Lifetime {
-    /// Never.
+    /// The znode is neither a container nor a TTL znode.
     #[default]
     Unlimited,
-    /// Some time after its last child has gone; not while it never had one.
+    /// The znode is deleted some time after its last child, but not if it never had a child.
     Container,
-    /// When it has no children and its data was not replaced for this time.
+    /// The znode is deleted once it has no children and its data has not been set for this long.
     Ttl(Duration),
 }
 
-/// A page of the ephemeral nodes of a session.
+/// One page of the ephemeral znodes of a session or lease.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Owned {
-    /// Those that may be read, in path order.
+    /// The paths of the znodes that the caller may read, in sorted order.
     pub paths: Vec<Path>,
-    /// If more may follow: the path after which to go on.
+    /// The path after which the next page starts, or `None` if this is the last page.
     pub resume: Option<Path>,
 }
 
-/// What ZooKeeper's `Stat` tells of a node; counters are 64 bits wide here.
+/// The metadata of a znode, like ZooKeeper's `Stat` but with 64-bit counters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Stat {
-    /// The transaction that created the node: its fencing token.
+    /// The zxid of the transaction that created the znode. This is its fencing token.
     pub czxid: Zxid,
-    /// The transaction that last changed its data.
+    /// The zxid of the transaction that last changed the data.
     pub mzxid: Zxid,
-    /// The transaction that last changed its list of children.
+    /// The zxid of the transaction that last changed the list of children.
     pub pzxid: Zxid,
-    /// Wall-clock milliseconds of the creation, as the leader saw it.
+    /// The creation time on the leader's wall clock, in milliseconds since the Unix epoch.
     pub ctime_ms: u64,
-    /// Wall-clock milliseconds of the last change of data.
+    /// The time of the last change to the data, in milliseconds since the Unix epoch.
     pub mtime_ms: u64,
-    /// Changes of the data.
+    /// The number of changes to the data.
     pub version: u64,
-    /// Changes of the list of children.
+    /// The number of changes to the list of children.
     pub cversion: u64,
-    /// Changes of the access control list.
+    /// The number of changes to the ACL.
     pub aversion: u64,
-    /// The lease that an ephemeral node lives with: its session's own, or another one.
+    /// The lease that owns an ephemeral znode: either its session's own lease or an additional one.
+    #[doc(alias = "ephemeralOwner")]
     pub owner: Option<LeaseId>,
-    /// When the cluster removes the node by itself.
+    /// The condition under which the cluster deletes the znode.
     pub lifetime: Lifetime,
-    /// Bytes of data.
+    /// The length of the data, in bytes.
     pub data_length: u64,
-    /// Whether the data is null, which reads as empty: only ZooKeeper's clients tell them apart.
+    /// Whether the data is null. Null data reads as empty; only ZooKeeper clients distinguish them.
     pub null: bool,
-    /// Number of children.
+    /// The number of children.
     pub children: u64,
 }
 
-/// What is to be known of a lease.
+/// The state of a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct LeaseStat {
-    /// The lease.
+    /// The id of the lease.
     pub lease: LeaseId,
-    /// Whose it is.
+    /// The session that owns the lease.
     pub session: SessionId,
-    /// How long it lives without a keep-alive.
+    /// The time that the lease lasts without a keep-alive.
     pub ttl: Duration,
-    /// What is left of that on the replicated clock, which moves at least once in each renewal
-    /// interval. With its session it may end earlier.
+    /// The remaining time on the replicated clock, which advances at least once per renewal
+    /// interval. The lease ends earlier if its session does.
     pub remaining: Duration,
-    /// How many ephemeral nodes it owns.
+    /// The number of ephemeral znodes that the lease owns.
     pub nodes: u64,
 }
 
-/// What an operation did.
+/// The result of a successful operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Outcome {
-    /// The node was made; a sequential one has its full name here.
+    /// The znode was created.
     Created {
-        /// Its path.
+        /// The path of the znode, including any sequence number.
         path: Path,
-        /// Its stat; `czxid` is the fencing token.
+        /// The stat of the znode. Its `czxid` is the fencing token.
         stat: Stat,
     },
-    /// The data was replaced.
+    /// The data was set.
     Set {
-        /// The stat after it.
+        /// The stat after the change.
         stat: Stat,
     },
-    /// The node is gone.
+    /// The znode was deleted.
     Deleted,
-    /// The node is gone, and all that was below it.
+    /// The znode and all its descendants were deleted.
     DeletedTree {
-        /// How many nodes.
+        /// The number of deleted znodes.
         nodes: u64,
     },
-    /// The guard holds.
+    /// The guard was satisfied.
     Checked,
-    /// The access control list was replaced.
+    /// The ACL was replaced.
     AclSet {
-        /// The stat after it.
+        /// The stat after the change.
         stat: Stat,
     },
-    /// Of [`Op::GetAcl`].
+    /// The result of [`Op::GetAcl`].
     Acl {
-        /// The node's list.
+        /// The ACL of the znode.
         acl: Acl,
-        /// Its stat.
+        /// The stat of the znode.
         stat: Stat,
     },
-    /// The quota was set, or taken away.
+    /// The quota was set or removed.
     QuotaSet,
     /// The lease was granted.
     Granted {
-        /// The new lease.
+        /// The id of the new lease.
         lease: LeaseId,
-        /// How long it lives without a keep-alive.
+        /// The time that the lease lasts without a keep-alive.
         ttl: Duration,
     },
-    /// The lease has ended, and its ephemeral nodes are gone.
+    /// The lease was revoked and its ephemeral znodes were deleted.
     Revoked {
-        /// The lease.
+        /// The id of the lease.
         lease: LeaseId,
-        /// How many nodes it had.
+        /// The number of deleted znodes.
         nodes: u64,
     },
-    /// Of [`Op::Get`].
+    /// The result of [`Op::Get`].
     Node {
-        /// The node's data.
+        /// The znode's data.
         data: Bytes,
-        /// Its stat.
+        /// The stat of the znode.
         stat: Stat,
     },
-    /// Of [`Op::Exists`].
+    /// The result of [`Op::Exists`].
     Exists(Option<Stat>),
-    /// Of [`Op::List`].
+    /// The result of [`Op::List`].
     Listed(Page),
-    /// Of a transaction of several operations.
+    /// The result of a multi-operation transaction.
     Txn {
-        /// Whether the guards held; if not, the other branch was taken.
+        /// Whether all guards were satisfied. If not, the [`Txn::or_else`] branch was executed.
         held: bool,
-        /// What each operation of the branch did, in order.
+        /// The outcome of each operation in the executed branch, in order.
         results: Vec<Outcome>,
     },
-    /// The session is closed and its ephemeral nodes are gone.
+    /// The session was closed and its ephemeral znodes were deleted.
     Closed,
     /// [`Op::DeleteIfPresent`] found no znode and changed nothing.
     Absent,
 }
 
-/// A reply of the replicated state machine: where it stands in the order, and what happened.
+/// The replicated state machine's response to a command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Reply {
     /// The cluster's zxid after the command.
     pub zxid: Zxid,
-    /// The outcome, or why nothing changed.
+    /// The outcome, or the reason that the command was rejected.
     pub result: Result<Outcome, OpError>,
 }
 
-/// Digits of the number of a sequential node.
+/// The minimum number of digits in the sequence number of a sequential znode.
 const SEQUENCE_DIGITS: usize = 10;

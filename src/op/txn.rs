@@ -1,4 +1,4 @@
-//! Transactions: what must hold, and what happens then.
+//! Transactions and their guards.
 
 use bytes::Bytes;
 
@@ -10,41 +10,41 @@ use crate::{
     release::Release,
 };
 
-/// A condition on one node.
+/// A condition on one znode, checked by a transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Guard {
-    /// The node that is looked at.
+    /// The path of the znode to check.
     pub path: Path,
-    /// What must be true of it.
+    /// The condition that the znode must satisfy.
     pub check: Check,
 }
 
-/// What a [`Guard`] asks of a node. All but [`Check::Exists`] fail where there is no node.
+/// The condition of a [`Guard`]. All except [`Check::Exists`] fail if the znode does not exist.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Check {
-    /// The node exists, or does not.
+    /// The znode exists (`true`) or does not exist (`false`).
     Exists(bool),
-    /// Its data is at this version.
+    /// The znode's data has this version.
     Version(u64),
-    /// It was created by this transaction: the fencing token is still the holder's.
+    /// The znode was created at this zxid, so this fencing token is still valid.
     Czxid(Zxid),
-    /// It is an ephemeral node of this session.
+    /// The znode is ephemeral and is owned by this session or lease.
     Owner(LeaseId),
-    /// A number of its stat stands in this relation to another.
+    /// A field of the znode's stat satisfies a comparison.
     Compare {
-        /// Which number.
+        /// The field to compare.
         field: Field,
-        /// How it must stand to the other.
+        /// The comparison operator.
         is: Relation,
-        /// The other.
+        /// The right-hand side of the comparison.
         to: u64,
     },
-    /// Its data stands in this relation to other data, byte by byte.
+    /// The znode's data satisfies a bytewise comparison.
     Value {
-        /// How it must stand to the other.
+        /// The comparison operator.
         is: Relation,
-        /// The other.
+        /// The right-hand side of the comparison.
         to: Bytes,
     },
 }
@@ -70,44 +70,44 @@ impl Check {
     }
 }
 
-/// A number of a [`Stat`](crate::Stat) that a [`Check`] compares.
+/// A numeric field of a [`Stat`](crate::Stat) that a [`Check`] can compare.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 #[non_exhaustive]
 pub enum Field {
-    /// Changes of the data.
+    /// The number of changes to the data.
     Version,
-    /// Changes of the list of children.
+    /// The number of changes to the list of children.
     Cversion,
-    /// Changes of the access control list.
+    /// The number of changes to the ACL.
     Aversion,
-    /// The transaction that created the node.
+    /// The zxid of the transaction that created the znode.
     Czxid,
-    /// The transaction that last changed its data.
+    /// The zxid of the transaction that last changed the data.
     Mzxid,
-    /// The transaction that last changed its list of children.
+    /// The zxid of the transaction that last changed the list of children.
     Pzxid,
-    /// Number of children.
+    /// The number of children.
     Children,
-    /// Bytes of data.
+    /// The length of the data, in bytes.
     DataLength,
 }
 
-/// How two values stand to each other.
+/// A comparison operator, with the znode's value on the left-hand side.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 #[non_exhaustive]
 pub enum Relation {
-    /// They are the same.
+    /// The values are equal.
     Equal,
-    /// They are not the same.
+    /// The values are not equal.
     NotEqual,
-    /// The node's is less.
+    /// The znode's value is less than the given one.
     Less,
-    /// The node's is greater.
+    /// The znode's value is greater than the given one.
     Greater,
 }
 
 impl Relation {
-    /// Whether `left` stands so to `right`.
+    /// Compares `left` to `right` with this operator.
     pub(crate) fn holds<T: Ord + ?Sized>(self, left: &T, right: &T) -> bool {
         match self {
             Self::Equal => left == right,
@@ -118,12 +118,13 @@ impl Relation {
     }
 }
 
-/// Operations that take effect together, if the guards hold, in one zxid.
+/// A transaction: operations that are applied atomically, at one zxid, if all guards are satisfied.
 ///
-/// One operation is ZooKeeper's single request, and its outcome is the operation's own. Several are
-/// ZooKeeper's `multi`, with [`Op::Check`] among them; with a second branch they are etcd's
-/// transaction. Operations happen in order, and each sees what those before it did. If one is
-/// refused, nothing has happened, and [`OpError::InTxn`](crate::OpError::InTxn) names it.
+/// A transaction of one operation corresponds to a single ZooKeeper request, and has the outcome of
+/// that operation. Several operations, which may include [`Op::Check`], correspond to ZooKeeper's
+/// `multi`. Adding a second branch gives etcd's transaction. Operations run in order, and each sees
+/// the effects of the previous ones. If one fails, nothing changes and
+/// [`OpError::InTxn`](crate::OpError::InTxn) identifies it.
 ///
 /// A guard on a fencing token makes any write conditional on still being the owner:
 ///
@@ -140,7 +141,7 @@ impl Relation {
 /// # Ok::<(), quorate::PathError>(())
 /// ```
 ///
-/// With a second branch, a guard that does not hold is no error:
+/// With a second branch, a failed guard is not an error:
 ///
 /// ```
 /// use quorate::{Check, Guard, Op, Path, Txn};
@@ -151,37 +152,39 @@ impl Relation {
 /// assert_eq!(swap.ops().count(), 2);
 /// # Ok::<(), quorate::PathError>(())
 /// ```
+#[doc(alias("multi", "transaction"))]
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Txn {
     guards: Vec<Guard>,
     body: Body,
-    /// Whether a client of ZooKeeper asks: then counters are 32 bits wide. A version is compared
-    /// by those bits, and a sequential name has the signed number that they are, taken or not.
+    /// Whether a ZooKeeper client sent it. If so, counters are 32 bits wide: versions are compared
+    /// by their low 32 bits, and a sequential name uses the signed 32-bit value even if it is
+    /// taken.
     zookeeper: bool,
     /// Whether a member submits it for itself, and so may change reserved znodes. It is never
     /// encoded, so a remote client cannot set it.
     internal: bool,
 }
 
-/// What a transaction does.
+/// The operations of a transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Body {
     /// One operation, whose outcome is the transaction's.
     One(Step),
-    /// Several, and what happens instead if the guards do not hold; without it, that is an error.
+    /// Several operations. If a guard fails, `otherwise` runs; if it is `None`, that is an error.
     Many { then: Vec<Step>, otherwise: Option<Vec<Step>> },
 }
 
-/// An operation, and what only a client of ZooKeeper means by one.
+/// An operation, with a flag that only ZooKeeper clients set.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Step {
     pub(crate) op: Op,
-    /// Of a create or a set without data: the data is null.
+    /// Whether the data of a create or set is null rather than empty.
     pub(crate) null: bool,
 }
 
 impl Step {
-    /// The data that a create or a set brings, unless it is null.
+    /// Returns `data`, or `None` if the data is null.
     pub(crate) fn given<'a>(&self, data: &'a Bytes) -> Option<&'a Bytes> {
         (!self.null).then_some(data)
     }
@@ -194,7 +197,7 @@ impl From<Op> for Step {
 }
 
 impl Txn {
-    /// The most guards of one transaction.
+    /// The maximum number of guards in one transaction.
     pub const GUARDS_MAX: usize = 64;
 
     /// The maximum total length of the paths of all parents that the [`Op::Put`]s of one
@@ -203,25 +206,25 @@ impl Txn {
     /// Each znode stores its full path, so this total is quadratic in the depth of a path.
     pub const PARENT_PATH_BYTES_MAX: usize = 4 << 20;
 
-    /// One operation; its outcome is the transaction's.
+    /// Creates a transaction of one operation, whose outcome becomes that of the transaction.
     pub fn new(op: Op) -> Self {
         Self::with_body(Body::One(op.into()))
     }
 
-    /// Operations of which all or none take effect; the outcome is
-    /// [`Outcome::Txn`](crate::Outcome::Txn), also for a single one.
+    /// Creates a transaction that applies all of `ops` or none. The outcome is
+    /// [`Outcome::Txn`](crate::Outcome::Txn), even for a single operation.
     pub fn all(ops: impl IntoIterator<Item = Op>) -> Self {
         Self::with_body(Body::Many { then: steps(ops), otherwise: None })
     }
 
-    /// Adds a condition on the tree before the transaction.
+    /// Adds a guard, which is checked before any operation runs.
     #[must_use]
     pub fn guard(mut self, guard: Guard) -> Self {
         self.guards.push(guard);
         self
     }
 
-    /// Adds an operation. A transaction made by [`Txn::new`] is one of several from here on.
+    /// Appends an operation. This turns a [`Txn::new`] into a multi-operation transaction.
     #[must_use]
     pub fn then(mut self, op: Op) -> Self {
         self.body = match self.body {
@@ -234,8 +237,7 @@ impl Txn {
         self
     }
 
-    /// What happens instead if a guard does not hold; may be nothing. A second call adds to the
-    /// first one's.
+    /// Adds operations to run instead if a guard fails. `ops` may be empty. Repeated calls append.
     #[must_use]
     pub fn or_else(mut self, ops: impl IntoIterator<Item = Op>) -> Self {
         let (then, otherwise) = match self.body {
@@ -248,13 +250,13 @@ impl Txn {
         self
     }
 
-    /// Refuses all of it unless this holds, whichever branch is taken. Returns whether the outcome
-    /// has one more result for that, before the others.
+    /// Makes the transaction fail unless `fence` is satisfied, whichever branch is taken. The flag
+    /// is `true` if this adds an extra result at the start of the outcome.
     #[cfg(feature = "driver")]
     pub(crate) fn fenced(mut self, fence: Guard) -> (Self, bool) {
         match &mut self.body {
             Body::Many { then, otherwise: Some(otherwise) } => {
-                // To a guard that does not hold there is another branch.
+                // A failed guard would only select the other branch, so check in both.
                 then.insert(0, Op::Check(fence.clone()).into());
                 otherwise.insert(0, Op::Check(fence).into());
                 (self, true)
@@ -263,12 +265,12 @@ impl Txn {
         }
     }
 
-    /// The conditions, in the order in which they are looked at.
+    /// Returns the guards in the order in which they are checked.
     pub fn guards(&self) -> &[Guard] {
         &self.guards
     }
 
-    /// All operations, those of the second branch last.
+    /// Returns all operations, with those of the second branch last.
     pub fn ops(&self) -> impl Iterator<Item = &Op> {
         let (then, otherwise) = match &self.body {
             Body::One(step) => (std::slice::from_ref(step), &[][..]),
@@ -277,12 +279,12 @@ impl Txn {
         then.iter().chain(otherwise).map(|step| &step.op)
     }
 
-    /// A transaction that does this, without guards.
+    /// Creates a transaction without guards.
     pub(crate) fn with_body(body: Body) -> Self {
         Self { guards: Vec::new(), body, zookeeper: false, internal: false }
     }
 
-    /// The same, as a client of ZooKeeper asks for it.
+    /// Marks the transaction as sent by a ZooKeeper client.
     pub(crate) fn for_zookeeper(self) -> Self {
         Self { zookeeper: true, ..self }
     }
@@ -306,7 +308,7 @@ impl Txn {
         &self.body
     }
 
-    /// Whether its results can be longer than those of one write.
+    /// Returns whether the results can be larger than that of a single write.
     pub(crate) fn is_verbose(&self) -> bool {
         match &self.body {
             Body::One(step) => !step.op.is_write(),
@@ -314,13 +316,13 @@ impl Txn {
         }
     }
 
-    /// Bytes of the longest path or name in it.
+    /// Returns the length of the longest path or name.
     pub(crate) fn path_bytes(&self) -> usize {
         let guards = self.guards.iter().map(|guard| guard.path.as_str().len());
         guards.chain(self.ops().flat_map(Op::name_bytes)).max().unwrap_or(0)
     }
 
-    /// Bytes of all that it names and brings along.
+    /// Returns the total size of all paths, names and payloads.
     pub(crate) fn bytes(&self) -> usize {
         let guard = |it: &Guard| it.path.as_str().len() + it.check.data_bytes();
         let op = |it: &Op| {
@@ -339,8 +341,8 @@ impl Txn {
         guards.chain(self.ops().map(Op::min_release)).fold(by_size, Release::max)
     }
 
-    /// The first limit that the transaction passes, with the value and what is allowed; looks at
-    /// both branches.
+    /// Returns the first limit that is exceeded, with the actual and maximum values. Checks both
+    /// branches.
     pub(crate) fn excess(&self, parameters: &Parameters) -> Option<(LimitName, u64, u64)> {
         self.excess_over(parameters.payload_bytes_max, parameters.txn_ops_max)
     }
@@ -360,7 +362,7 @@ impl Txn {
         let guards = self.guards.iter().map(|guard| guard.check.data_bytes());
         let lists = self.ops().map(first_list_bytes);
         let data = self.ops().map(Op::data_bytes);
-        // One payload may be named again and again: all together may be more than any memory.
+        // Operations can share one payload buffer, so the sum can overflow.
         let bytes = guards.chain(lists).chain(data).fold(0, usize::saturating_add);
         above(LimitName::Guards, self.guards.len(), Self::GUARDS_MAX as u64)
             .or_else(|| above(LimitName::Operations, self.ops().count(), ops_max))
@@ -379,7 +381,7 @@ fn steps(ops: impl IntoIterator<Item = Op>) -> Vec<Step> {
     ops.into_iter().map(Step::from).collect()
 }
 
-/// Bytes of the list that a node is made with.
+/// Returns the size of the ACL that a create specifies.
 fn first_list_bytes(op: &Op) -> usize {
     match op {
         Op::Create { acl: Some(acl), .. } => acl.bytes(),

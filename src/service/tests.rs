@@ -501,7 +501,7 @@ fn values_are_written_read_and_removed_by_text() {
     assert!(refused.to_string().contains("children"), "{refused}");
     assert_eq!(trio.wait(service.delete("/a/b/c")), Ok(()));
     assert_eq!(trio.wait(service.get("/a/b/c")), Ok(None));
-    let wrong = "a path starts with '/'";
+    let wrong = "path must start with '/'";
     assert_eq!(service.put("x", "").wait().expect_err("relative").to_string(), wrong);
     assert_eq!(service.follow("x").wait().expect_err("relative").to_string(), wrong);
     assert_eq!(service.register("x", "").wait().expect_err("relative").to_string(), wrong);
