@@ -1,4 +1,4 @@
-//! Access control lists, identities and quotas as records, and back.
+//! Conversions between records and ACLs, identities and quotas.
 
 use std::net::IpAddr;
 
@@ -12,7 +12,7 @@ use crate::{
     record::put_delimited,
 };
 
-/// Length-delimited grants; never empty.
+/// Encodes an ACL as length-delimited entries. The result is never empty.
 pub(crate) fn acl_to_bytes(acl: &Acl) -> Bytes {
     let mut out = BytesMut::new();
     for grant in acl.grants() {
@@ -54,13 +54,13 @@ pub(crate) fn acl_from_bytes(mut bytes: Bytes) -> Result<Acl, CommandError> {
             },
             Record::X509(it) => Principal::X509(subject(&it)?),
         };
-        // A right of a later release must not be passed over: those that know it grant it.
+        // Do not ignore a permission from a later release: members that know it would grant it.
         grants.push(Grant { principal, rights: rights.ok_or(CommandError::UnknownKind)? });
     }
     Acl::new(grants).map_err(|_| invalid())
 }
 
-/// Length-delimited identities.
+/// Encodes identities as length-delimited records.
 pub(crate) fn identities_to_bytes(identities: &Identities) -> Bytes {
     let mut out = BytesMut::new();
     for identity in identities.as_slice() {

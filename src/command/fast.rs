@@ -1,8 +1,8 @@
-//! A quick way to write and read sessions' transactions, which are nearly all of a log.
+//! A fast codec for session transactions, which make up nearly all of a log.
 //!
-//! It knows transactions without guards, and reads the bytes only as the encoder writes them: each
-//! field once, in a fixed order. For anything else it says nothing, and the generated codec
-//! decides; tests compare the two.
+//! It handles only transactions without guards, and decodes only the canonical form: each field
+//! once, in a fixed order. For anything else it returns `None`, and the caller falls back to the
+//! generated codec. Tests compare the two.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::{encode_varint, encoded_len_varint};
@@ -16,7 +16,7 @@ use crate::{
     path::{Path, PathPrefix},
 };
 
-/// Appends a session's transaction without guards, as a `CommandRecord` behind its length.
+/// Appends a session's transaction without guards as a length-delimited `CommandRecord`.
 pub(super) fn encode(command: &Command, out: &mut BytesMut) -> Option<()> {
     let Command::SessionTxn { session, epoch, seq, acked, txn } = command else {
         return None;
@@ -80,7 +80,7 @@ pub(super) fn encode(command: &Command, out: &mut BytesMut) -> Option<()> {
     Some(())
 }
 
-/// In one piece: a `BytesMut` takes as long for each byte.
+/// Appends a key and a varint in one call, because each write to a `BytesMut` has a fixed cost.
 fn put_field(key: u8, mut value: u64, out: &mut BytesMut) {
     let (mut field, mut last) = ([key; 11], 1);
     while value >= 0x80 {
@@ -112,7 +112,7 @@ fn bytes_len(bytes: &[u8]) -> usize {
     if bytes.is_empty() { 0 } else { present_len(bytes) }
 }
 
-/// Of bytes that are written though there are none.
+/// Returns the encoded size of a bytes field that is written even if it is empty.
 fn present_len(bytes: &[u8]) -> usize {
     1 + encoded_len_varint(bytes.len() as u64) + bytes.len()
 }
@@ -121,8 +121,8 @@ fn number_len(value: u64) -> usize {
     1 + encoded_len_varint(value)
 }
 
-/// The transaction in the `CommandRecord` that the first `length` bytes are, if it is one without
-/// guards, in canonical form.
+/// Decodes the `CommandRecord` in the first `length` bytes, if it is a session's transaction
+/// without guards in canonical form.
 pub(super) fn session_txn(record: &Bytes, length: usize) -> Option<Command> {
     let mut command = Fields::new(record.get(..length)?);
     let mut fields = Fields::new(command.bytes(1)?);
@@ -181,7 +181,7 @@ fn step(record: &Bytes, txn: &mut Fields<'_>) -> Option<Step> {
     Some(Op::Delete { path: Path::from_bytes(path).ok()?, version }.into())
 }
 
-/// The fields of one record, taken in the order of the encoder; their numbers are below 16.
+/// A reader for a record's fields in the encoder's order. Field numbers must be below 16.
 struct Fields<'a> {
     rest: &'a [u8],
 }
@@ -191,7 +191,7 @@ impl<'a> Fields<'a> {
         Self { rest }
     }
 
-    /// The bytes of field `number`, if it is next.
+    /// Reads the bytes field `number`, if it is next.
     fn bytes(&mut self, number: u8) -> Option<&'a [u8]> {
         let after_key = self.rest.strip_prefix(&[number << 3 | LENGTH_DELIMITED])?;
         let (length, rest) = varint(after_key)?;
@@ -201,7 +201,7 @@ impl<'a> Fields<'a> {
         Some(value)
     }
 
-    /// The number in field `number`, if it is next.
+    /// Reads the varint field `number`, if it is next.
     fn maybe_number(&mut self, number: u8) -> Option<u64> {
         let after_key = self.rest.strip_prefix(&[number << 3])?;
         let (value, rest) = varint(after_key)?;
@@ -209,12 +209,12 @@ impl<'a> Fields<'a> {
         Some(value)
     }
 
-    /// The number in field `number`, or 0: that is not written.
+    /// Reads the varint field `number`, or returns 0, which the encoder omits.
     fn number(&mut self, number: u8) -> u64 {
         self.maybe_number(number).unwrap_or(0)
     }
 
-    /// What field `number` says, as its encoder writes it: true, or not at all.
+    /// Reads the boolean field `number`, which must be 1 or absent.
     fn flag(&mut self, number: u8) -> Option<bool> {
         match self.maybe_number(number) {
             None => Some(false),
@@ -222,13 +222,13 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Nothing follows.
+    /// Checks that no bytes remain.
     fn end(&self) -> Option<()> {
         self.rest.is_empty().then_some(())
     }
 }
 
-/// A number of at most 63 bits, in its shortest form, and what follows it.
+/// Decodes a minimal varint of at most 63 bits. Also returns the remaining bytes.
 fn varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut value = 0;
     for (n, &byte) in bytes.iter().take(9).enumerate() {
@@ -319,7 +319,7 @@ mod tests {
         assert_eq!(session_txn(&record(op, &[guard], [1; 4])), None, "guards take the long way");
     }
 
-    /// Byte for byte what prost writes, for whatever it takes; the rest it leaves to prost.
+    /// The fast encoder either writes the same bytes as prost, or falls back to it.
     #[test]
     fn writes_what_the_generated_codec_writes() {
         let path = || Path::new("/app/config").expect("valid");

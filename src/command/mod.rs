@@ -1,7 +1,8 @@
-//! What one log entry says, and its codec.
+//! Log entries, their commands, and their codec.
 //!
-//! An entry is a version, the time by which the replicated clock advances, and a batch of commands
-//! that is read lazily. Decoding checks everything, so the namespace takes only what it can apply.
+//! An entry has a version, the amount by which the replicated clock advances, and a batch of
+//! commands that is decoded lazily. Decoding validates every field, so the state machine only
+//! receives commands that it can apply.
 
 pub(crate) mod access;
 mod fast;
@@ -29,10 +30,10 @@ use self::access::{identities_from_bytes, identities_to_bytes};
 pub(crate) use self::txn::{step_from_record, step_to_record};
 pub(crate) use self::txn::{txn_from_record, txn_to_record};
 
-/// The content of a normal log entry; an entry without any data is a leader's empty one.
+/// The content of a normal log entry. An entry without data is a new leader's no-op instead.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Entry {
-    /// By how much the replicated clock advances before the commands.
+    /// The amount by which the replicated clock advances before the commands are applied.
     pub(crate) advance_us: u64,
     /// The leader's wall clock.
     pub(crate) wall_ms: u64,
@@ -47,7 +48,7 @@ pub(crate) struct Batch(pub(crate) Bytes);
 /// One command of the replicated state machine.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum Command {
-    /// A session's transaction, exactly once and in sequence.
+    /// A session's transaction, applied exactly once and in sequence.
     SessionTxn {
         session: SessionId,
         epoch: u64,
@@ -72,7 +73,7 @@ pub(crate) enum Command {
         session: SessionId,
         secret: SecretHash,
         epoch: u64,
-        /// They take the place of those before.
+        /// These replace the session's previous identities.
         identities: Identities,
     },
     CloseSession {
@@ -80,13 +81,13 @@ pub(crate) enum Command {
         epoch: u64,
         seq: u64,
     },
-    /// Coalesced by the leader; each names the highest number that it covers.
+    /// Keep-alives coalesced by the leader. Each has the highest number that it covers.
     KeepAlives(Vec<KeepAlive>),
-    /// Ends a session or a lease; takes effect only if its deadline has passed.
+    /// Expires a session or a lease if its deadline has passed.
     Expire {
         lease: LeaseId,
     },
-    /// Takes effect only if the node is still the one of this czxid, and due.
+    /// Deletes a container or TTL znode if it still has this `czxid` and is due.
     ReapNode {
         path: Path,
         czxid: Zxid,
@@ -96,12 +97,12 @@ pub(crate) enum Command {
         node: NodeId,
         store: StoreId,
     },
-    /// Replaces the cluster's limits; its intervals stay.
+    /// Replaces the cluster's limits, but not its intervals.
     SetLimits {
         origin: Origin,
         limits: Parameters,
     },
-    /// The rules of this release are in force from here on. A leader's own has no origin.
+    /// Activates the rules of this release. `origin` is `None` if the leader initiated it.
     RaiseRelease {
         origin: Option<Origin>,
         release: Release,
@@ -111,13 +112,13 @@ pub(crate) enum Command {
     AwaitVoters {
         count: u32,
     },
-    /// The members compare their states after an earlier entry (docs/design/divergence.md,
-    /// "Comparing").
+    /// Makes the members compare their state digests at an earlier entry
+    /// (docs/design/divergence.md, "Comparing").
     CompareStates {
         index: u64,
-        /// How the digest is made.
+        /// The version of the digest algorithm.
         version: u32,
-        /// That of the leader's own state.
+        /// The digest of the leader's state.
         digest: u64,
     },
 }
@@ -126,7 +127,7 @@ pub(crate) enum Command {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct KeepAlive {
     pub(crate) session: SessionId,
-    /// `None`: the session's own.
+    /// `None` for the session's own lease.
     pub(crate) lease: Option<LeaseId>,
     pub(crate) epoch: u64,
     pub(crate) number: u64,
@@ -134,29 +135,29 @@ pub(crate) struct KeepAlive {
     pub(crate) acked: u64,
 }
 
-/// Why bytes are not an entry or a command of this release.
+/// The reason that a log entry or a command cannot be decoded.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum CommandError {
-    /// The entry was made by a later release.
-    #[error("log entry version {version} needs a later release; this one knows {}", ENTRY_VERSION)]
+    /// The entry was written by a later release.
+    #[error("log entry version {version} needs a later release; this one reads {}", ENTRY_VERSION)]
     Version {
-        /// Its version.
+        /// The format version of the entry.
         version: u32,
     },
-    /// The command was made by a later release.
-    #[error("a command of unknown kind needs a later release")]
+    /// The command was written by a later release.
+    #[error("unknown kind of command; applying it needs a later release")]
     UnknownKind,
     /// The bytes cannot be decoded.
     #[error("invalid {0} encoding")]
     Malformed(&'static str),
-    /// A field has a value that it cannot have.
-    #[error("the command's field `{0}` is not valid")]
+    /// A field has an invalid value.
+    #[error("invalid value in command field `{0}`")]
     Field(&'static str),
 }
 
 impl Entry {
-    /// The bytes of an entry with these commands, each part length-delimited; copies them once.
+    /// Encodes an entry from length-delimited commands, copying them once.
     pub(crate) fn encode(advance_us: u64, wall_ms: u64, commands: &[Bytes]) -> Bytes {
         let head = proto::EntryRecord {
             version: ENTRY_VERSION,
@@ -176,7 +177,7 @@ impl Entry {
         out.freeze()
     }
 
-    /// The later release that is needed to apply an entry, if it names one.
+    /// Returns the release that is needed to apply an entry, if it is later than this one.
     pub(crate) fn needs(bytes: Bytes) -> Option<Release> {
         let record = proto::EntryRecord::decode(bytes).ok()?;
         Release::from_u32(record.needs_release).filter(|needs| *needs > Release::OWN)
@@ -197,14 +198,14 @@ impl Entry {
 }
 
 impl Batch {
-    /// Takes the next command off the front.
+    /// Removes and decodes the next command.
     pub(crate) fn next_command(&mut self) -> Option<Result<Command, CommandError>> {
         if !self.0.has_remaining() {
             return None;
         }
         let length = decode_varint(&mut self.0).ok().and_then(|it| usize::try_from(it).ok());
         let Some(length) = length.filter(|&length| length <= self.0.len()) else {
-            // What follows cannot be found any more.
+            // Without a valid length, the following commands cannot be located.
             self.0.clear();
             return Some(Err(CommandError::Malformed("command")));
         };
@@ -218,12 +219,12 @@ impl Batch {
 }
 
 impl Command {
-    /// This command behind its length, as it stands in a [`Batch`].
+    /// Encodes this command with its length prefix, as it is stored in a [`Batch`].
     pub(crate) fn encode(&self) -> Bytes {
         self.encode_in(&mut BytesMut::new())
     }
 
-    /// The same, cut off the room of an empty `block`, if that has enough.
+    /// Like `encode`, but uses the spare capacity of the empty `block` if that is sufficient.
     pub(crate) fn encode_in(&self, block: &mut BytesMut) -> Bytes {
         if fast::encode(self, block).is_none() {
             let record = self.to_record();
@@ -360,7 +361,7 @@ impl Command {
                     .filter(Parameters::are_possible)
                     .ok_or(CommandError::Field("limits"))?,
             },
-            // What follows may mean something else than here, in commands of known kinds.
+            // Under a later release's rules, even known commands may have a different meaning.
             Kind::RaiseRelease(record) if record.release > Release::OWN.to_u32() => {
                 return Err(CommandError::UnknownKind);
             }
@@ -404,7 +405,7 @@ fn origin(record: Option<proto::Origin>) -> Result<Origin, CommandError> {
 fn keep_alives(mut bytes: Bytes) -> Result<Vec<KeepAlive>, CommandError> {
     let mut items = Vec::new();
     while bytes.has_remaining() {
-        // One takes 3 bytes at least, and 40 in memory.
+        // A keep-alive takes as little as 3 bytes encoded but 40 in memory, so limit their number.
         if items.len() == KEEP_ALIVES_MAX {
             return Err(CommandError::Field("number of keep-alives"));
         }
@@ -428,7 +429,7 @@ fn path(bytes: &[u8]) -> Result<Path, CommandError> {
     Path::from_bytes(bytes).map_err(|_| CommandError::Field("path"))
 }
 
-/// A new block is no larger than it has to be.
+/// Replaces `block` with one of exactly `bytes` if its capacity is too small.
 fn make_room(block: &mut BytesMut, bytes: usize) {
     if block.capacity() < bytes {
         *block = BytesMut::with_capacity(bytes);
@@ -447,9 +448,9 @@ fn secret(hash: &[u8]) -> Result<SecretHash, CommandError> {
     Ok(SecretHash(hash.try_into().map_err(|_| CommandError::Field("secret"))?))
 }
 
-/// Keep-alives of one command: at most 55 KiB, which fits into any frame and any entry.
+/// The maximum number of keep-alives in a command: at most 55 KiB, which fits any frame or entry.
 pub(crate) const KEEP_ALIVES_MAX: usize = 1_000;
-/// The longest varint.
+/// The maximum size of a varint.
 const LENGTH_BYTES_MAX: usize = 10;
 /// The number of `EntryRecord.commands` in proto/quorate.proto.
 const ENTRY_COMMANDS_TAG: u32 = 4;

@@ -1,4 +1,4 @@
-//! Transactions as records, and back.
+//! Conversions between transactions and records.
 
 use std::time::Duration;
 
@@ -58,7 +58,7 @@ pub(crate) fn txn_from_record(record: Option<proto::TxnRecord>) -> Result<Txn, C
             Body::One(step_from_record(op_record::Kind::DeleteIfPresent(it))?)
         }
         Record::Other(it) => match it.kind.ok_or(CommandError::UnknownKind)? {
-            // There is one way to write each transaction.
+            // These have a dedicated record, and each transaction must have only one encoding.
             op_record::Kind::Create(_)
             | op_record::Kind::Set(_)
             | op_record::Kind::Delete(_)
@@ -225,7 +225,7 @@ fn create(record: proto::CreateRecord) -> Result<Step, CommandError> {
     };
     let listed = (!record.acl.is_empty()).then(|| acl_from_bytes(record.acl)).transpose()?;
     let acl = match (listed, record.open) {
-        // There is one way to write the open one.
+        // The open ACL must be encoded with the `open` flag alone.
         (Some(acl), open) if open || acl.is_open() => return Err(CommandError::Field("acl")),
         (listed, open) => listed.or_else(|| open.then(Acl::open)),
     };
@@ -252,7 +252,7 @@ pub(super) fn mode_code(mode: CreateMode) -> u32 {
     }
 }
 
-/// The mode with this code; few have a time to live, or a lease.
+/// Returns the mode for `code`, or `None` if the TTL or the lease does not fit that mode.
 pub(super) fn mode_from_code(code: u32, ttl_ms: u64, lease: Option<LeaseId>) -> Option<CreateMode> {
     let ttl = Duration::from_millis(ttl_ms);
     Some(match code {
@@ -326,7 +326,7 @@ fn relation(code: u32) -> Result<Relation, CommandError> {
     })
 }
 
-/// A name, or the beginning of one: it is compared with names, and never becomes one.
+/// Decodes a name or a name prefix. It is only used for comparison, so path rules do not apply.
 fn name(bytes: &[u8]) -> Result<String, CommandError> {
     if bytes.len() > Path::BYTES_MAX {
         return Err(CommandError::Field("name"));
@@ -338,7 +338,7 @@ fn text(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-/// By their codes.
+/// Indexed by their wire codes.
 const FIELDS: [Field; 8] = [
     Field::Version,
     Field::Cversion,
@@ -359,7 +359,7 @@ mod tests {
         text.parse().unwrap()
     }
 
-    /// One of every operation; a new one does not compile without a row.
+    /// Returns one of every operation. A new operation does not compile until it is added here.
     fn operations() -> Vec<Op> {
         let (data, nodes_hard) = (Bytes::from_static(b"data"), Some(0));
         let path = || path("/a/b");
@@ -416,7 +416,7 @@ mod tests {
         ops
     }
 
-    /// What brings no data, not even empty data.
+    /// Returns transactions with null data.
     fn nulls() -> Vec<Txn> {
         let (data, mode) = (Bytes::new(), CreateMode::Persistent);
         let create = Op::Create {
@@ -463,14 +463,14 @@ mod tests {
         }
     }
 
-    /// What a later release may add is named as such; what no release writes is refused.
+    /// Values that a later release may add are reported as unknown, and impossible ones as invalid.
     #[test]
     fn unknown_and_impossible_operations_are_told_apart() {
         let record = |op| proto::TxnRecord { op, ..proto::TxnRecord::default() };
         assert_eq!(txn_from_record(Some(record(None))), Err(CommandError::UnknownKind));
         let other = |kind| record(Some(txn_record::Op::Other(proto::OpRecord { kind })));
         assert_eq!(txn_from_record(Some(other(None))), Err(CommandError::UnknownKind));
-        // A second way to write what has a first one.
+        // Non-canonical encodings of operations that have a dedicated record.
         for op in [
             Op::Delete { path: path("/a"), version: None },
             Op::Put { path: path("/a"), data: Bytes::new() },
@@ -490,14 +490,14 @@ mod tests {
         let ttl = proto::CreateRecord { path: "/a".into(), ttl_ms: 1, ..Default::default() };
         let ttl = record(Some(txn_record::Op::Create(ttl)));
         assert_eq!(txn_from_record(Some(ttl)), Err(CommandError::UnknownKind));
-        // A second way to write the list that is open, and one beside it.
+        // A non-canonical encoding of the open ACL, and the `open` flag together with an ACL.
         for (open, acl) in [(false, Acl::open()), (true, Acl::open()), (true, Acl::creator())] {
             let acl = acl_to_bytes(&acl);
             let listed = proto::CreateRecord { path: "/a".into(), acl, open, ..Default::default() };
             let listed = record(Some(txn_record::Op::Create(listed)));
             assert_eq!(txn_from_record(Some(listed)), Err(CommandError::Field("acl")));
         }
-        // A lease where there is none, none where there is one, and one that cannot be.
+        // An unexpected lease, a missing lease, and an invalid lease id.
         for (mode, lease, error) in [
             (1, 7, CommandError::UnknownKind),
             (5, 7, CommandError::UnknownKind),

@@ -1,4 +1,4 @@
-//! Rights: who may do what to which node. Every decision on a right is made here.
+//! ACL enforcement. All permission checks are in this module.
 
 use std::{collections::BTreeMap, mem, sync::Arc};
 
@@ -16,22 +16,24 @@ use crate::{
     release::Release,
 };
 
-/// Whose transaction it is.
+/// The session and identities on whose behalf a transaction runs.
 pub(super) struct Actor {
     pub(super) session: Option<SessionId>,
     pub(super) who: Identities,
 }
 
-/// The changes of one transaction, for what stood between two of its operations was never there
-/// for anybody: who may learn of a node's change could read the node under all of its lists.
+/// The changes of one transaction by path, for ACL checks on events.
+///
+/// Intermediate states of a transaction are never visible, so a client may only see a change if it
+/// can read the znode under every ACL that the znode had in the transaction.
 #[derive(Debug)]
 pub(crate) struct Lists<'a> {
-    /// Only if there are several changes, and a list among them.
+    /// Empty unless there are several changes and at least one involves an ACL.
     by_path: BTreeMap<&'a str, Vec<&'a Change>>,
 }
 
 impl<'a> Lists<'a> {
-    /// Of all changes of a transaction.
+    /// Indexes all changes of one transaction.
     pub(crate) fn new(changes: impl IntoIterator<Item = &'a Change> + Clone) -> Self {
         let mut by_path = BTreeMap::new();
         let lists = |it: &Change| it.values().any(|value| value.acl().is_some());
@@ -43,12 +45,12 @@ impl<'a> Lists<'a> {
         Self { by_path }
     }
 
-    /// The last change of a node, if there are lists among all of them.
+    /// Returns the last change to `path`, or `None` if the changes were not indexed.
     pub(super) fn last(&self, path: &str) -> Option<&'a Change> {
         self.by_path.get(path)?.last().copied()
     }
 
-    /// How much somebody may learn of a change, as far as the lists of its transaction say.
+    /// Returns the detail in which the transaction's ACLs let `who` see `change`.
     pub(super) fn allow(&self, change: &Change, who: &Identities) -> Option<Detail> {
         let may_read = |value: &Value| value.acl().is_none_or(|acl| acl.allows(who, Rights::READ));
         if Mutant::RightsOfToday.active() {
@@ -64,26 +66,26 @@ impl<'a> Lists<'a> {
         Some(match (before, last) {
             (true, _) => Detail::BeforeAndAfter,
             (false, true) => Detail::After,
-            // What it was in between has parts of what was before.
+            // An intermediate state includes parts of the earlier, unreadable one.
             (false, false) => Detail::Path,
         })
     }
 }
 
 impl Change {
-    /// The node's list after it, or before a deletion; without one, everything is granted.
+    /// Returns the znode's ACL after the change, or before a deletion. `None` means an open ACL.
     pub(crate) fn acl(&self) -> Option<&Acl> {
         self.values().next()?.acl()
     }
 
-    /// The node in force, after it unless it is a deletion, first; then before it.
+    /// Returns the value after the change, if any, then the value before it, if any.
     fn values(&self) -> impl Iterator<Item = &Value> {
         self.after.iter().chain(&self.before)
     }
 }
 
 impl Attributes {
-    /// The node's list; without one, everything is granted to everybody.
+    /// Returns the znode's ACL. `None` means an open ACL.
     pub(super) fn acl(&self) -> Option<&Acl> {
         self.kept_acl().map(|kept| &kept.acl)
     }
@@ -93,8 +95,7 @@ impl Attributes {
     }
 }
 
-/// A list as nodes keep it: what each change of such a node asks of it is worked out once. Most
-/// nodes share that of their parent.
+/// A stored ACL with its precomputed hash and size. Most znodes share that of their parent.
 #[derive(Clone, Eq, Debug)]
 pub(super) struct KeptAcl {
     acl: Acl,
@@ -103,7 +104,7 @@ pub(super) struct KeptAcl {
 }
 
 impl KeptAcl {
-    /// `None` for one that grants everything to everybody: that is as if there were none.
+    /// Returns `None` for an open ACL, which is not stored.
     pub(super) fn new(acl: Acl) -> Option<Self> {
         if acl.is_open() {
             return None;
@@ -111,18 +112,18 @@ impl KeptAcl {
         Some(Self { hash: digest::of_acl(&acl), bytes: acl.bytes(), acl })
     }
 
-    /// That of the parent, if it is the same.
+    /// Like `new`, but shares the parent's ACL if it is equal.
     fn like(acl: Acl, parent: &Znode) -> Option<Self> {
         let above = parent.kept_acl().filter(|above| above.acl == acl).cloned();
         above.or_else(|| Self::new(acl))
     }
 
-    /// What it comes to in the digest.
+    /// Returns the ACL's contribution to the digest.
     pub(super) fn hash(&self) -> u64 {
         self.hash
     }
 
-    /// What it counts for against limits.
+    /// Returns the size that counts against limits.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -140,12 +141,12 @@ impl Znode {
         self.acl().is_none_or(|acl| acl.allows(who, right))
     }
 
-    /// A number of the node, as an error tells of it: only to those who may read the node.
+    /// Returns `number` for use in an error, or `None` if `who` may not read the znode.
     pub(super) fn shown(&self, number: u64, who: &Identities) -> Option<u64> {
         self.allows(who, Rights::READ).then_some(number)
     }
 
-    /// Refuses who has not this right on the node.
+    /// Fails unless `who` has `right` on the znode.
     pub(super) fn require(
         &self,
         path: &str,
@@ -160,14 +161,14 @@ impl Znode {
 }
 
 impl Tree {
-    /// The node, for somebody who reads it.
+    /// Returns the znode if it exists and `who` may read it.
     pub(super) fn readable(&self, path: &Path, who: &Identities) -> Result<&Znode, OpError> {
         let znode = self.existing(path)?;
         znode.require(path.as_str(), who, Rights::READ)?;
         Ok(znode)
     }
 
-    /// The stat of a node, if there is one, for somebody who reads it.
+    /// Returns the znode's stat, or `None` if it does not exist. Requires the read permission.
     pub(super) fn stat(&self, path: &Path, who: &Identities) -> Result<Option<Stat>, OpError> {
         let Some(znode) = self.get(path.as_str()) else {
             return Ok(None);
@@ -176,7 +177,7 @@ impl Tree {
         Ok(Some(znode.stat()))
     }
 
-    /// Whether the node of a change may be read now, or is gone.
+    /// Returns whether `who` may currently read the changed znode, or it no longer exists.
     pub(super) fn shows(&self, change: &Change, who: &Identities) -> bool {
         let value = change.after.as_ref();
         let same = |znode: &&Znode| value.is_some_and(|value| value.czxid == znode.czxid);
@@ -184,19 +185,19 @@ impl Tree {
         now.is_none_or(|znode| znode.allows(who, Rights::READ))
     }
 
-    /// The node that must be there.
+    /// Returns the znode, or fails if it does not exist.
     pub(super) fn existing(&self, path: &Path) -> Result<&Znode, OpError> {
         self.get(path.as_str()).ok_or_else(|| OpError::NoNode { path: path.clone() })
     }
 
-    /// Refuses who may not delete children of the node above.
+    /// Fails unless `who` has the delete permission on the parent of `path`.
     pub(super) fn require_delete(&self, path: &str, who: &Identities) -> Result<(), OpError> {
         let above = super::tree::parent(path).unwrap_or("/");
         self.get(above).map_or(Ok(()), |znode| znode.require(above, who, Rights::DELETE))
     }
 
-    /// The same below a node; what is refused is named only as far as they may know of it, for the
-    /// names of children are for those who may read their parent.
+    /// Like `require_delete`, for a znode in the subtree at `top`. The path in the error is
+    /// truncated so that it does not reveal the children of a znode that `who` may not read.
     pub(super) fn require_delete_below(
         &self,
         top: &Path,
@@ -206,7 +207,8 @@ impl Tree {
         self.require_delete(path, who).map_err(|error| match error {
             OpError::NoAuth { path, right } => {
                 let known = self.known(top.as_str(), path.as_str(), who);
-                // A reply has room for no longer path than those that are asked for.
+                // The space reserved for a reply only fits paths of this length or from the
+                // request.
                 let is_long = known.len() > Release::FIRST_PATH_BYTES_MAX;
                 let known = if is_long { top.as_str() } else { known };
                 OpError::NoAuth { path: Path::from_shared_checked(Arc::from(known)), right }
@@ -215,8 +217,8 @@ impl Tree {
         })
     }
 
-    /// As much of a path, from `top` on, as somebody may know of who knows `top`; that is not the
-    /// root, so what follows on it begins with a '/'.
+    /// Returns the longest prefix of `path` that `who` could discover by listing from `top`. `top`
+    /// is not the root, so the rest of `path` starts with '/'.
     fn known<'a>(&self, top: &str, path: &'a str, who: &Identities) -> &'a str {
         let mut end = top.len();
         while end < path.len() {
@@ -229,7 +231,7 @@ impl Tree {
         &path[..end]
     }
 
-    /// Replaces a node's list.
+    /// Replaces a znode's ACL.
     pub(super) fn set_acl(
         &mut self,
         path: &Path,
@@ -274,7 +276,7 @@ impl Tree {
         Ok((Outcome::AclSet { stat }, change.hashed(hash, [znode_hash, 0])))
     }
 
-    /// A node's list; hashes in it are only for those who may replace it.
+    /// Returns a znode's ACL, with password hashes masked unless `who` has the admin permission.
     pub(super) fn acl(&self, path: &Path, who: &Identities) -> Result<(Acl, Stat), OpError> {
         let znode = self.existing(path)?;
         let admin = znode.allows(who, Rights::ADMIN);
@@ -287,7 +289,7 @@ impl Tree {
     }
 }
 
-/// What a node to be made has beside its data: its list is its parent's, unless it has its own.
+/// Returns the optional attributes of a new znode. It inherits its parent's ACL if `acl` is `None`.
 pub(super) fn special_of(
     parent: &Znode,
     acl: Option<&Acl>,
@@ -297,7 +299,7 @@ pub(super) fn special_of(
 ) -> Result<Option<Arc<Special>>, OpError> {
     let acl = match acl {
         None => parent.kept_acl().cloned(),
-        // As nearly every client of ZooKeeper says.
+        // The common case for ZooKeeper clients.
         Some(acl) if acl.is_open() => None,
         Some(acl) => {
             let resolved = acl.resolve(who);
@@ -309,7 +311,7 @@ pub(super) fn special_of(
     Ok(special.map(|special| shared(special, parent)))
 }
 
-/// Most nodes have what their parent has: then it is kept once.
+/// Shares the attributes or the ACL with the parent if they are equal, as they usually are.
 pub(super) fn shared(special: Special, parent: &Znode) -> Arc<Special> {
     match &parent.special {
         Some(above) if **above == special => Arc::clone(above),

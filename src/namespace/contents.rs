@@ -1,4 +1,4 @@
-//! What is there to begin with, for whoever follows a part of the tree from elsewhere.
+//! The initial contents that are sent to a remote client that follows part of the tree.
 
 use crate::{
     id::Zxid,
@@ -7,7 +7,7 @@ use crate::{
     path::Path,
 };
 
-/// The znodes of a frozen tree that a filter looks at and that may be read, in path order.
+/// An iterator over the readable znodes of a view that match a filter, in path order.
 #[derive(Debug)]
 pub(crate) struct Contents {
     view: View,
@@ -27,7 +27,7 @@ impl Contents {
         Self { view, top: Some(top), below }
     }
 
-    /// The last transaction that it shows.
+    /// Returns the zxid of the view.
     pub(crate) fn zxid(&self) -> Zxid {
         self.view.zxid()
     }

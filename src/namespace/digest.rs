@@ -1,8 +1,9 @@
-//! A digest of the whole state, kept up with each change (docs/design/divergence.md, "The digest").
+//! An incremental digest of the whole state (docs/design/divergence.md, "The digest").
 //!
-//! It is a sum, modulo 2^64, of one hash for each thing that the state holds, so that a change
-//! takes away what was and adds what is. The hash is our own, for it must never change under us: it
-//! is part of [`Digest::VERSION`]. It finds what computes or remembers wrongly, not who forges.
+//! The digest is the sum, modulo 2^64, of one hash per item of the state, so a change subtracts the
+//! old hash and adds the new one. The hash function is defined here because it must stay stable: it
+//! is covered by [`Digest::VERSION`]. It detects bugs and memory corruption, and is not
+//! cryptographic.
 
 use crate::{
     command::access::{acl_to_bytes, identities_to_bytes},
@@ -22,7 +23,7 @@ use crate::{
     release::Release,
 };
 
-/// What the state comes to; two of the same version are equal if the states are.
+/// The digest of a state. Equal states have equal digests of the same version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Digest {
     pub(crate) version: u32,
@@ -30,7 +31,7 @@ pub(crate) struct Digest {
 }
 
 impl Digest {
-    /// Counts changes of what is hashed, and how.
+    /// Incremented whenever the hashed fields or the hash function change.
     pub(crate) const VERSION: u32 = 1;
 }
 
@@ -52,7 +53,7 @@ impl Sum {
     }
 }
 
-/// The numbers beside the parts, as they stand in the head of a snapshot.
+/// The scalar fields of the state, as stored in the head of a snapshot.
 pub(super) struct Head<'a> {
     pub(super) parameters: &'a Parameters,
     pub(super) widest: &'a Parameters,
@@ -66,14 +67,14 @@ pub(super) struct Head<'a> {
     pub(super) floor: Zxid,
 }
 
-/// The digest of a state with this head and these parts.
+/// Returns the digest of a state with this head and these partial sums.
 pub(super) fn digest(head: &Head<'_>, parts: [Sum; 3]) -> Digest {
     let mut hash = Hash::new(Kind::Head);
     hash.bytes(head.lineage.as_bytes());
     let numbers =
         [head.zxid.as_u64(), head.clock_us, head.wall_ms, head.next_session, head.floor.as_u64()];
     numbers.into_iter().chain(head.parameters.words()).for_each(|word| hash.word(word));
-    // The first release does not know the number, and meets no state under later rules.
+    // The first release does not hash these fields, and never sees a state under later rules.
     if head.release > Release::FIRST {
         hash.word(head.release.to_u32().into());
         head.widest.words().for_each(|word| hash.word(word));
@@ -87,22 +88,22 @@ pub(super) fn digest(head: &Head<'_>, parts: [Sum; 3]) -> Digest {
     Digest { version: Digest::VERSION, value }
 }
 
-/// What a state with these numbers and parts comes to, beside what never changes. It is compared
-/// between members that run, and is never stored.
+/// Returns a digest of only the frequently changing state. It is compared between running members,
+/// and is never stored.
 pub(super) fn mark(numbers: [u64; 4], parts: [Sum; 3]) -> u64 {
     let mut hash = Hash::new(Kind::Mark);
     numbers.into_iter().for_each(|word| hash.word(word));
     parts.into_iter().map(Sum::value).fold(hash.end(), u64::wrapping_add)
 }
 
-/// Stands for a path in the items of its node.
+/// Returns the hash that represents a path in the items of its znode.
 pub(super) fn of_path(path: &str) -> u64 {
     let mut hash = Hash::new(Kind::Path);
     hash.bytes(path.as_bytes());
     hash.end()
 }
 
-/// Null data is no bytes, not even their number.
+/// Hashes a znode's data. Null data omits the length, so it differs from empty data.
 pub(super) fn of_data(path: u64, data: Option<&[u8]>) -> u64 {
     let mut hash = Hash::new(Kind::Data);
     hash.word(path);
@@ -112,7 +113,7 @@ pub(super) fn of_data(path: u64, data: Option<&[u8]>) -> u64 {
     hash.end()
 }
 
-/// All of a node but its data, and its list of children: they are there themselves.
+/// Hashes a znode without its data and children, which are separate items.
 pub(super) fn of_znode(path: u64, znode: &Znode) -> u64 {
     let mut hash = Hash::new(Kind::Znode);
     let (listing, owner) = (znode.listing(), znode.owner.map_or(0, LeaseId::as_u64));
@@ -158,7 +159,8 @@ pub(super) fn of_quota(path: &str, metered: &Metered) -> u64 {
     hash.end()
 }
 
-/// A session and, by their sum, the replies that it keeps. Its nodes and leases name it themselves.
+/// Hashes a session, including the sum of its cached replies. Its znodes and leases are separate
+/// items that refer to it.
 pub(super) fn of_session(id: SessionId, session: &Session) -> u64 {
     let mut hash = Hash::new(Kind::Session);
     hash.bytes(&session.secret.0);
@@ -219,8 +221,8 @@ pub(super) fn of_reply(seq: u64, reply: &Reply) -> u64 {
     hash.end()
 }
 
-/// Given the hashes of the path, and of the node and its data before: none is made twice. What was
-/// after it is in the tree, or before a later change.
+/// Hashes a change, reusing the hashes of the path and of the previous znode and data. The new
+/// value is covered by the tree or by a later change.
 pub(super) fn of_change(path: u64, before: [u64; 2], change: &Change) -> u64 {
     let mut hash = Hash::new(Kind::Change);
     let kind = match change.kind {
@@ -251,7 +253,7 @@ pub(super) fn of_change(path: u64, before: [u64; 2], change: &Change) -> u64 {
     hash.end()
 }
 
-/// What an item is of, so that no two kinds are ever alike.
+/// A domain separator for each kind of item.
 #[derive(Clone, Copy)]
 enum Kind {
     Head = 1,
@@ -268,7 +270,8 @@ enum Kind {
     Identities,
 }
 
-/// One word at a time, each step reversible: items of one length that differ in one word differ.
+/// A word-at-a-time hash. Each step is reversible, so items of equal length that differ in one word
+/// have different hashes.
 struct Hash(u64);
 
 impl Hash {
@@ -282,7 +285,7 @@ impl Hash {
         self.0 = (self.0.rotate_left(29) ^ word).wrapping_mul(MULTIPLIER).wrapping_add(1);
     }
 
-    /// Long ones in four lanes, which a processor works on at once.
+    /// Hashes bytes. Long inputs use four lanes, which the CPU can process in parallel.
     fn bytes(&mut self, bytes: &[u8]) {
         self.word(bytes.len() as u64);
         let mut blocks = bytes.chunks_exact(32);
@@ -311,7 +314,7 @@ impl Hash {
             self.word(word);
         }
         self.lifetime(stat.lifetime);
-        // No data is so long.
+        // `u64::MAX` is never a real data length.
         self.word(if stat.null { u64::MAX } else { stat.data_length });
         self.word(stat.children);
     }
@@ -336,7 +339,7 @@ impl Hash {
         self.word(ttl_ms);
     }
 
-    /// Every bit of the state reaches every bit of the item (SplitMix64's last step).
+    /// Finalizes the hash, mixing all bits with the last step of SplitMix64.
     fn end(self) -> u64 {
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -345,7 +348,7 @@ impl Hash {
     }
 }
 
-/// At most eight bytes; what is missing is 0, for the length is hashed before them.
+/// Reads up to eight bytes as a word. Zero padding is safe because the length is hashed first.
 fn word_of(chunk: &[u8]) -> u64 {
     match chunk.try_into() {
         Ok(whole) => u64::from_le_bytes(whole),
@@ -353,5 +356,5 @@ fn word_of(chunk: &[u8]) -> u64 {
     }
 }
 
-/// Odd, so that multiplying can be undone.
+/// Odd, so that the multiplication is reversible.
 const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;

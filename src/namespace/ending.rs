@@ -1,5 +1,5 @@
-//! What ends, and the znodes that go with it: sessions that are closed, sessions and leases that
-//! expire, and znodes that are due themselves. Each end is one transaction.
+//! Closing and expiry of sessions and leases, and reaping of containers and TTL znodes. Each of
+//! these is one transaction, which includes deleting the affected znodes.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::{
 };
 
 impl Namespace {
-    /// Also gives whether this command ended the session.
+    /// Closes a session. The flag is `true` if this command ended it.
     pub(super) fn close_session(&mut self, id: SessionId, epoch: u64, seq: u64) -> (Reply, bool) {
         let state = &mut self.state;
         let admission = state.sessions.admit(id, epoch, seq, None, &state.parameters);
@@ -44,7 +44,7 @@ impl Namespace {
         Applied::LeaseExpired { lease, session }
     }
 
-    /// Removes a node that is due, if it is still the same.
+    /// Deletes a znode if it is still due and has not been recreated.
     pub(super) fn reap_node(&mut self, path: Path, czxid: Zxid) -> Applied {
         if !self.state.tree.is_due(&path, czxid, self.state.clock_us) {
             return Applied::NotReaped { path };
@@ -53,7 +53,7 @@ impl Namespace {
         Applied::Reaped { path }
     }
 
-    /// Removes the session, its leases and their ephemeral nodes, all in one transaction.
+    /// Removes the session, its leases and their ephemeral znodes, all in one transaction.
     pub(super) fn end_session(&mut self, id: SessionId) {
         let mut ephemerals = self.state.sessions.remove(id);
         if Mutant::OwnedStays.active() {
@@ -62,7 +62,7 @@ impl Namespace {
         self.remove(ephemerals);
     }
 
-    /// Removes nodes without children, in one transaction.
+    /// Deletes childless znodes in one transaction.
     fn remove(&mut self, paths: impl IntoIterator<Item = Arc<str>>) {
         let at = self.stamp();
         for path in paths {

@@ -1,4 +1,4 @@
-//! Transactions: guards, then operations in order, all or none of them, in one zxid.
+//! Transaction execution: checks the guards, then applies the operations atomically at one zxid.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ use crate::{
 };
 
 impl Namespace {
-    /// Guards, then the operations of the branch that they choose; on failure nothing has changed.
+    /// Checks the guards and executes the branch that they select. On failure, nothing has changed.
     pub(super) fn execute(&mut self, txn: &Txn, actor: &Actor) -> Result<Outcome, OpError> {
         if let Some((limit, value, max)) = txn.excess(&self.state.parameters) {
             return Err(OpError::Limit { limit, value, max });
@@ -56,7 +56,8 @@ impl Namespace {
         let actor = all_powerful.as_ref().unwrap_or(actor);
         let result = Run::new(self, (actor, txn.is_for_zookeeper())).all(steps, held);
         if result.is_err() && !Mutant::RefusedStays.active() {
-            // Rather than to keep the tree as it was, for then each change copies what it changes.
+            // Undo instead of keeping a copy of the tree, which would make each change copy on
+            // write.
             for change in self.changes.drain(..).rev() {
                 self.state.tree.undo(&change);
             }
@@ -67,13 +68,13 @@ impl Namespace {
     }
 }
 
-/// Operations of one transaction, under way.
+/// The execution state of one transaction.
 struct Run<'a> {
     state: &'a mut Frozen,
     changes: &'a mut Vec<Change>,
     lists_replaced: &'a mut Zxid,
     actor: &'a Actor,
-    /// Counters are 32 bits wide.
+    /// Whether counters are 32 bits wide, as for ZooKeeper clients.
     zookeeper: bool,
     at: Stamp,
     /// Znodes that the remaining operations may remove as subtrees, count for a new quota, or
@@ -103,7 +104,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// All operations; after an error, what those before did is still there.
+    /// Executes all operations. After an error, the caller must undo the earlier ones.
     fn all(mut self, steps: &[Step], held: bool) -> Result<Outcome, OpError> {
         let mut results = Vec::with_capacity(steps.len());
         let (mut value, max) = (0, results_bytes_max(&self.state.parameters));
@@ -111,7 +112,7 @@ impl<'a> Run<'a> {
             let result = self.step(step);
             let result =
                 result.map_err(|cause| OpError::InTxn { index, cause: Box::new(cause) })?;
-            // At once: what a page of each operation takes is beyond any bound.
+            // Check after each operation: a page for every operation could exhaust memory.
             value += in_txn_bytes(&result);
             if value > max {
                 return Err(OpError::Limit { limit: LimitName::ResultBytes, value, max });
@@ -122,7 +123,7 @@ impl<'a> Run<'a> {
         Ok(Outcome::Txn { held, results })
     }
 
-    /// One operation; if it fails, it has changed nothing.
+    /// Executes one operation. If it fails, it has changed nothing.
     fn step(&mut self, step: &Step) -> Result<Outcome, OpError> {
         let version = self.version(&step.op);
         let (state, who) = (&mut *self.state, &self.actor.who);
@@ -184,8 +185,8 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// The version that the node must be at, as wide as it is kept: whoever sees the lower half of
-    /// it means all of it.
+    /// Returns the expected version as 64 bits. For a ZooKeeper client, a match of the low 32 bits
+    /// counts as a match of the whole version.
     fn version(&self, op: &Op) -> Option<u64> {
         let (path, asked) = match op {
             Op::Set { path, version, .. }
@@ -204,7 +205,7 @@ impl<'a> Run<'a> {
         own.filter(|&own| narrow(own) == narrow(asked)).or(Some(asked))
     }
 
-    /// The bound is that of the transaction, whatever is left of it.
+    /// Rewrites a subtree limit error to report the transaction's limit instead of its remainder.
     fn of_txn(&self, error: OpError) -> OpError {
         match error {
             OpError::Limit { limit: LimitName::SubtreeNodes, .. } => {
@@ -327,7 +328,7 @@ impl<'a> Run<'a> {
         outcome
     }
 
-    /// The transaction has happened; one that only read takes no zxid.
+    /// Commits the transaction. A read-only transaction consumes no zxid.
     fn commit(self) {
         if self.wrote {
             self.state.zxid = self.at.zxid;
@@ -335,7 +336,8 @@ impl<'a> Run<'a> {
     }
 }
 
-/// The error of the first guard that does not hold; one that may not be asked is refused.
+/// Returns the error of the first guard that is not satisfied. Fails if `who` may not read a
+/// guarded znode.
 fn failed_guard(tree: &Tree, txn: &Txn, who: &Identities) -> Result<Option<OpError>, OpError> {
     for (index, guard) in (0..).zip(txn.guards()) {
         if !holds(tree, guard, (who, txn.is_for_zookeeper()))? && !Mutant::GuardIgnored.active() {
@@ -365,7 +367,7 @@ fn holds(
     })
 }
 
-/// A counter as ZooKeeper's clients see it.
+/// Truncates a counter to the 32 bits that ZooKeeper clients see.
 fn narrow(counter: u64) -> u32 {
     counter as u32
 }
@@ -383,7 +385,7 @@ fn number(stat: &Stat, field: Field) -> u64 {
     }
 }
 
-/// The reply must fit into the window of kept replies beside others: half of it, at most.
+/// Returns the maximum size of the results: half the reply window, to leave space for others.
 fn results_bytes_max(parameters: &Parameters) -> u64 {
     parameters.window_bytes_max / 2
 }

@@ -1,4 +1,4 @@
-//! The whole state of a replica, as a value: a clone is O(1), and keeps what was.
+//! The whole state of a replica as a persistent value.
 
 use std::fmt;
 
@@ -15,13 +15,13 @@ use crate::{
     release::Release,
 };
 
-/// The whole state at one moment; a clone is O(1), and the last one to go may be dear to drop.
+/// The whole state at one point in time. Cloning is O(1); dropping the last clone can be slow.
 #[derive(Clone)]
 pub(crate) struct Frozen {
     pub(super) parameters: Parameters,
-    /// The least strict that each limit was: what is here may be more than is allowed now.
+    /// The most permissive value that each limit has had. Existing state may exceed current limits.
     pub(super) widest: Parameters,
-    /// What a later one changes is not in force yet.
+    /// The release whose rules are active.
     pub(super) release: Release,
     /// Set by the first entry that names a store, which is the first one with commands.
     pub(super) lineage: Lineage,
@@ -35,7 +35,7 @@ pub(crate) struct Frozen {
 }
 
 impl Frozen {
-    /// What everything comes to; O(1).
+    /// Returns the digest of the whole state, in O(1).
     pub(crate) fn digest(&self) -> Digest {
         let head = digest::Head {
             parameters: &self.parameters,
@@ -52,7 +52,7 @@ impl Frozen {
         digest::digest(&head, self.sums())
     }
 
-    /// What everything but the parameters comes to.
+    /// Returns a digest that omits the parameters.
     pub(super) fn mark(&self) -> u64 {
         let numbers = [self.zxid.as_u64(), self.clock_us, self.wall_ms, self.sessions.next_id()];
         digest::mark(numbers, self.sums())
@@ -62,12 +62,11 @@ impl Frozen {
         [self.tree.sum, self.sessions.sum(), self.history.sum()]
     }
 
-    /// The last transaction.
+    /// Returns the zxid of the latest transaction.
     pub(crate) fn zxid(&self) -> Zxid {
         self.zxid
     }
 
-    /// Of which history its zxids are.
     pub(crate) fn lineage(&self) -> Lineage {
         self.lineage
     }

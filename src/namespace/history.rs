@@ -1,13 +1,13 @@
-//! The last changes, from which a watch resumes and the past is read (docs/design/watches.md, "The
-//! history").
+//! The history of recent changes, for resuming watches and for historical reads
+//! (docs/design/watches.md, "The history").
 //!
-//! Replicated state: trimmed at apply, by count and bytes only, so that every replica can resume
-//! the same watches.
+//! The history is replicated state. It is trimmed during apply, by count and size only, so every
+//! replica can resume the same watches.
 //!
 //! Invariants:
-//! - Changes are in the order in which they happened, and all lie after the floor.
-//! - The changes of one transaction are all here, or none of them is.
-//! - What they hold is enough to take them back, newest first.
+//! - Changes are in the order in which they were applied, and all are after the floor.
+//! - Either all changes of a transaction are retained, or none.
+//! - The changes hold enough information to be undone, newest first.
 
 use std::{hint::black_box, sync::Arc};
 
@@ -27,30 +27,30 @@ use crate::{
     path::Path,
 };
 
-/// One change of one node: what there is to tell of it, and what takes it back; a clone is O(1).
+/// A change to one znode, with the data to report it and to undo it. Cloning is O(1).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Change {
     pub(crate) zxid: Zxid,
-    /// Without a kind it changed the node's quota, and no watch tells of it.
+    /// `None` for a quota change, which watches do not report.
     pub(crate) kind: Option<EventKind>,
     pub(crate) path: Path,
-    /// What was replaced or deleted.
+    /// The value that was replaced or deleted.
     pub(super) before: Option<Value>,
-    /// What was made, or what replaced it. Shared with the tree, or with the next change.
+    /// The new value, shared with the tree or with the next change.
     pub(super) after: Option<Value>,
-    /// The node's own, which a change of the node leaves alone.
+    /// The znode's own child-list metadata, which this change does not affect.
     pub(super) listing: Listing,
-    /// How many children it has; of a deletion, had before the operation.
+    /// The number of children. For a deletion, the number before the operation.
     pub(super) children: u64,
-    /// Of a creation or a deletion: what it changed in the parent, before it did.
+    /// For a creation or deletion, the parent's previous state.
     pub(super) parent: Parent,
-    /// Of a deletion, or without a kind: the quota before.
+    /// For a deletion or a quota change, the previous quota.
     pub(super) metered: Option<Box<Metered>>,
-    /// What it comes to in the digest.
+    /// The change's contribution to the digest.
     pub(super) hash: u64,
 }
 
-/// What the children change in a node, beside the list of them.
+/// The fields of a parent that creating or deleting a child changes, apart from the child names.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Parent {
     pub(super) listing: Listing,
@@ -58,7 +58,7 @@ pub(super) struct Parent {
 }
 
 impl Change {
-    /// What a watch tells of it, unless no watch does.
+    /// Returns the watch event for this change, or `None` for a quota change.
     pub(crate) fn event(&self, detail: Detail) -> Option<Event> {
         let kind = self.kind?;
         let value = self.after.as_ref().or(self.before.as_ref())?;
@@ -89,12 +89,12 @@ impl Change {
             && self.after.as_ref().is_some_and(|value| value.lifetime() != Lifetime::Unlimited)
     }
 
-    /// With its hash, given that of the path, and those of the node and its data before.
+    /// Sets the hash, from the hash of the path and the previous hashes of the znode and its data.
     pub(super) fn hashed(self, path: u64, before: [u64; 2]) -> Self {
         Self { hash: digest::of_change(path, before, &self), ..self }
     }
 
-    /// What it counts for against `history_bytes_max`: itself, and what only it keeps alive.
+    /// Returns the size that counts against `history_bytes_max`: the change and the old value.
     fn weight(&self) -> u64 {
         let before = self.before.as_ref().map_or(0, |value| {
             let acl = value.kept_acl().map_or(0, KeptAcl::bytes);
@@ -104,7 +104,7 @@ impl Change {
     }
 }
 
-/// The last changes; a clone is O(1).
+/// The most recent changes. Cloning is O(1).
 #[derive(Clone)]
 pub(super) struct History {
     changes: Vector<Change>,
@@ -114,26 +114,26 @@ pub(super) struct History {
 }
 
 impl History {
-    /// No change, and none before `floor` to resume from.
+    /// Creates an empty history that starts at `floor`.
     pub(super) fn new(floor: Zxid) -> Self {
         Self { changes: Vector::new(), bytes: 0, floor, sum: Sum::default() }
     }
 
-    /// Adds the newest change; [`trim`](Self::trim) follows when its transaction is complete.
+    /// Appends a change. Call [`trim`](Self::trim) once its transaction is complete.
     pub(super) fn push(&mut self, change: Change) {
         self.bytes += change.weight();
         self.sum.add(change.hash);
         self.changes.push_back(change);
     }
 
-    /// Adds what happened before all that is here, as a snapshot tells it.
+    /// Prepends an older change, when decoding a snapshot.
     pub(super) fn push_front(&mut self, change: Change) {
         self.bytes += change.weight();
         self.sum.add(change.hash);
         self.changes.push_front(change);
     }
 
-    /// Drops the oldest transactions until the bounds are kept.
+    /// Drops the oldest transactions until the history is within its limits.
     pub(super) fn trim(&mut self, parameters: &Parameters) {
         while !self.fits(parameters) {
             let Some(oldest) = self.changes.pop_front() else {
@@ -155,7 +155,8 @@ impl History {
         self.sum.remove(change.hash);
     }
 
-    /// Reads what the oldest changes hold: they go when others come, which then get their memory.
+    /// Prefetches the oldest changes, which the next commands will evict and whose memory they
+    /// reuse.
     pub(super) fn look_ahead(&self, count: usize) {
         let mut oldest = Vec::with_capacity(count);
         oldest.extend(self.changes.leaves().flatten().take(count));
@@ -169,44 +170,42 @@ impl History {
         black_box(freed.fold(0, |all, value| all ^ value.look_ahead()));
     }
 
-    /// What the changes come to.
+    /// Returns the history's contribution to the digest.
     pub(super) fn sum(&self) -> Sum {
         self.sum
     }
 
-    /// Whether the bounds are kept.
+    /// Returns whether the history is within its limits.
     pub(super) fn fits(&self, parameters: &Parameters) -> bool {
         self.changes.len() as u64 <= parameters.history_count_max
             && self.bytes <= parameters.history_bytes_max
     }
 
-    /// The last transaction that is not held completely.
+    /// Returns the latest zxid whose changes are not retained.
     pub(super) fn floor(&self) -> Zxid {
         self.floor
     }
 
-    /// How many changes are held.
     pub(super) fn len(&self) -> usize {
         self.changes.len()
     }
 
-    /// The change at this place, from 0, counted from the newest one back.
+    /// Returns the change at `index`, counting back from the newest at 0.
     pub(super) fn get_back(&self, index: usize) -> Option<&Change> {
         let index = self.changes.len().checked_sub(index + 1)?;
         self.changes.get(index)
     }
 
-    /// The oldest change.
     pub(super) fn first(&self) -> Option<&Change> {
         self.changes.front()
     }
 
-    /// The changes after `zxid`, newest first.
+    /// Returns the changes after `zxid`, newest first.
     pub(super) fn back_to(&self, zxid: Zxid) -> impl Iterator<Item = &Change> {
         self.changes.iter().rev().take_while(move |change| change.zxid > zxid)
     }
 
-    /// The changes after `zxid`, or the floor if that lies below it.
+    /// Returns the changes after `zxid`, or the floor as an error if `zxid` is below it.
     pub(super) fn after(&self, zxid: Zxid) -> Result<impl Iterator<Item = &Change>, Zxid> {
         if zxid < self.floor && !Mutant::WatchGap.active() {
             return Err(self.floor);
@@ -214,10 +213,10 @@ impl History {
         Ok(self.changes.focus().narrow(self.first_after(zxid)..).into_iter())
     }
 
-    /// Changes the oldest change as a broken memory would.
+    /// Simulates memory corruption of the oldest change.
     #[cfg(test)]
     pub(super) fn corrupt(&mut self) {
-        self.changes.front_mut().expect("there is one").hash ^= 1;
+        self.changes.front_mut().expect("the history is not empty").hash ^= 1;
     }
 
     fn first_after(&self, zxid: Zxid) -> usize {
@@ -234,7 +233,7 @@ impl History {
     }
 }
 
-/// About what a change takes in memory beyond its path's text.
+/// The approximate memory use of a change, excluding its path.
 const CHANGE_BYTES: u64 = 192;
-/// About what it takes to keep a value, beyond its path, its data and its list.
+/// The approximate memory use of a value, excluding its path, data and ACL.
 const VALUE_BYTES: u64 = 128;

@@ -1,13 +1,13 @@
-//! Leases: what ephemeral nodes live with. Each session is one; it may be granted more.
+//! Leases, which own ephemeral znodes. Each session is a lease, and can be granted additional ones.
 //!
-//! A lease that was granted has a time to live, a deadline and keep-alives of its own, and belongs
-//! to its session: it goes where that is attached, and ends with it at the latest. Sessions and
-//! leases have ids of one sequence, so that a node's owner needs no other name.
+//! An additional lease has its own TTL, deadline and keep-alives. It belongs to its session: it
+//! moves with the session's attachment, and ends no later than the session. Sessions and leases
+//! share one id sequence, so a single id identifies a znode's owner.
 //!
 //! Invariants:
-//! - A session lists exactly the leases that name it, and all of them are younger than it is.
-//! - A lease's `ephemerals` are exactly the nodes that name it as their owner; a session's `owned`
-//!   counts its own and those of its leases.
+//! - A session lists exactly the leases that refer to it, and all of them are newer than it.
+//! - A lease's `ephemerals` are exactly the znodes that have it as their owner. A session's `owned`
+//!   counts its own ephemeral znodes and those of its leases.
 
 use std::{iter, mem, ops::Bound, sync::Arc, time::Duration};
 
@@ -21,22 +21,22 @@ use crate::{
     op::{LeaseStat, LimitName, OpError},
 };
 
-/// A lease beside its session's own; its id is the map's key.
+/// An additional lease. Its id is the key in the map.
 #[derive(Clone)]
 pub(super) struct Lease {
     pub(super) session: SessionId,
     pub(super) ttl_us: u64,
     pub(super) deadline_us: u64,
-    /// The attachment of the newest keep-alive, or of the grant; the next one's numbers begin anew.
+    /// The epoch of the newest keep-alive, or of the grant. Keep-alive numbers restart each epoch.
     pub(super) epoch: u64,
-    /// The number of the newest keep-alive of that attachment.
+    /// The number of the newest keep-alive in that epoch.
     pub(super) keep_alive: u64,
     pub(super) granted: Zxid,
     pub(super) ephemerals: OrdSet<Arc<str>>,
 }
 
 impl Sessions {
-    /// Grants a lease to a session that lives; gives its time to live, too.
+    /// Grants a lease to a live session. Returns its id and the granted TTL.
     pub(super) fn grant(
         &mut self,
         id: SessionId,
@@ -76,14 +76,14 @@ impl Sessions {
         Ok((lease, ttl_us))
     }
 
-    /// Puts a lease that its session lists.
+    /// Inserts a lease that its session already lists.
     pub(super) fn insert_lease(&mut self, id: LeaseId, lease: Lease) {
         self.by_deadline.insert((lease.deadline_us, id));
         self.sum.add(digest::of_lease(id, &lease));
         self.leases.insert(id, Arc::new(lease));
     }
 
-    /// Ends a lease; gives its session, and its ephemeral nodes in path order.
+    /// Removes a lease. Returns its session, and its ephemeral znodes in path order.
     pub(super) fn remove_lease(&mut self, id: LeaseId) -> Option<(SessionId, OrdSet<Arc<str>>)> {
         let (session, ephemerals) = self.take_lease(id)?;
         if let Some(owner) = self.by_id.get_mut(&session).map(triomphe::Arc::make_mut) {
@@ -93,7 +93,7 @@ impl Sessions {
         Some((session, ephemerals))
     }
 
-    /// Takes a lease out that its session still lists.
+    /// Like `remove_lease`, but does not update the session.
     pub(super) fn take_lease(&mut self, id: LeaseId) -> Option<(SessionId, OrdSet<Arc<str>>)> {
         let lease = self.leases.remove(&id)?;
         self.sum.remove(digest::of_lease(id, &lease));
@@ -101,7 +101,7 @@ impl Sessions {
         Some((lease.session, lease.ephemerals.clone()))
     }
 
-    /// Renews a lease if the keep-alive is the newest of the attachment in force.
+    /// Renews a lease if the keep-alive is the newest of the current attachment.
     pub(super) fn keep_lease_alive(&mut self, id: LeaseId, item: &KeepAlive, base_us: u64) -> bool {
         let attached = self.get(item.session).is_some_and(|it| it.epoch == item.epoch);
         let newest = self.lease(id).is_some_and(|lease| {
@@ -121,7 +121,8 @@ impl Sessions {
         true
     }
 
-    /// Refuses a lease that is none of this session's, and one ephemeral node too many.
+    /// Returns the owner for a new ephemeral znode. Fails if the lease does not belong to the
+    /// session, or if the session has reached its limit of ephemeral znodes.
     pub(super) fn check_owner(
         &self,
         session: SessionId,
@@ -142,16 +143,16 @@ impl Sessions {
         Ok(lease)
     }
 
-    /// Lists an ephemeral node with its lease.
+    /// Adds an ephemeral znode to its lease.
     pub(super) fn own(&mut self, id: LeaseId, path: &Arc<str>) {
-        // The digest has the node, which names its owner.
+        // No digest update is needed: the znode's own hash covers its owner.
         self.change_owner(id, |ephemerals, owned| {
             ephemerals.insert(Arc::clone(path));
             *owned += 1;
         });
     }
 
-    /// Takes an ephemeral node off its lease's list.
+    /// Removes an ephemeral znode from its lease.
     pub(super) fn disown(&mut self, id: LeaseId, path: &str) {
         self.change_owner(id, |ephemerals, owned| {
             ephemerals.remove(path);
@@ -171,12 +172,12 @@ impl Sessions {
         }
     }
 
-    /// A lease beside its session's own.
+    /// Returns an additional lease.
     pub(super) fn lease(&self, id: LeaseId) -> Option<&Lease> {
         self.leases.get(&id).map(|lease| &**lease)
     }
 
-    /// What is to be known of a session's own lease, or another one, at this time.
+    /// Returns the state at `clock_us` of a session's own lease or an additional one.
     pub(super) fn lease_stat(&self, id: LeaseId, clock_us: u64) -> Option<LeaseStat> {
         let (session, ttl_us, deadline_us, nodes) = match (self.get(id.session()), self.lease(id)) {
             (Some(it), _) => (id.session(), it.ttl_us, it.deadline_us, it.ephemerals.len()),
@@ -192,13 +193,13 @@ impl Sessions {
         })
     }
 
-    /// The ephemeral nodes of a session's own lease, or another one.
+    /// Returns the ephemeral znodes of a session's own lease or an additional one.
     pub(super) fn ephemerals(&self, id: LeaseId) -> Option<&OrdSet<Arc<str>>> {
         let own = self.get(id.session()).map(|it| &it.ephemerals);
         own.or_else(|| self.lease(id).map(|it| &it.ephemerals))
     }
 
-    /// All leases after one, the sessions' own among them, by id.
+    /// Returns the ids of all leases after `after`, in order, including the sessions' own.
     pub(super) fn leases_after(&self, after: Option<LeaseId>) -> impl Iterator<Item = LeaseId> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
         let first = after.map_or(Bound::Unbounded, |it| Bound::Excluded(it.session()));
@@ -213,18 +214,19 @@ impl Sessions {
         })
     }
 
-    /// How many leases there are beside the sessions' own.
+    /// Returns the number of additional leases.
     pub(super) fn leases(&self) -> usize {
         self.leases.len()
     }
 
-    /// The sessions and leases whose deadline is `clock_us` or earlier, earliest first: at most
-    /// `max`, and no more than own `nodes_max` nodes, but at least one.
+    /// Returns the sessions and leases whose deadline is at or before `clock_us`, earliest first.
+    /// Stops at `max`, or when together they would own more than `nodes_max` znodes, but always
+    /// includes the first.
     pub(super) fn due(&self, clock_us: u64, max: usize, nodes_max: u64) -> Vec<LeaseId> {
         let mut nodes = 0;
         let mut due = Vec::new();
         for (deadline_us, id) in self.by_deadline.iter().take(max) {
-            // With a session its leases go.
+            // A session's count includes its leases, which end with it.
             let owned = self.get(id.session()).map(|it| it.owned);
             let owned = owned.or_else(|| self.lease(*id).map(|it| it.ephemerals.len() as u64));
             nodes += owned.unwrap_or(0);
@@ -238,7 +240,7 @@ impl Sessions {
 }
 
 impl Session {
-    /// The first lease after `id`, or of all.
+    /// Returns the first lease after `id`, or the first lease if `id` is `None`.
     pub(super) fn lease_after(&self, id: Option<LeaseId>) -> Option<LeaseId> {
         let start = id.map_or(std::ops::Bound::Unbounded, std::ops::Bound::Excluded);
         self.leases.range((start, std::ops::Bound::Unbounded)).next().copied()

@@ -1,4 +1,4 @@
-//! Pages of children.
+//! Paged listing of children.
 
 use std::ops::Bound;
 
@@ -8,18 +8,18 @@ use crate::{
 };
 
 impl Tree {
-    /// A page of a node's children, for somebody who may read `parent`.
+    /// Returns one page of children. The caller must have checked that `parent` is readable.
     ///
-    /// Children that may not be read are only names, and only where all children are asked for.
-    /// It ends after `limit` children, before the one that would pass [`List::BYTES_MAX`] unless it
-    /// is the first, or when it has looked at [`LOOKS_MAX`] of them.
+    /// Unreadable children are listed by name only, and only for `Children::All`. The page ends
+    /// after `limit` children, before a child other than the first would exceed
+    /// [`List::BYTES_MAX`], or after [`LOOKS_MAX`] children were examined.
     pub(super) fn list(
         &self,
         parent: &Znode,
         list: &List,
         may_read: impl Fn(&str, &Znode) -> bool,
     ) -> Page {
-        // Every child's path starts so, and is longer.
+        // The common prefix of all child paths.
         let mut path = if list.path.is_root() { "/".into() } else { format!("{}/", list.path) };
         let base = path.len();
         let mut page = Page { children: Vec::new(), resume: None, stat: parent.stat() };
@@ -52,7 +52,7 @@ impl Tree {
     ) -> Option<Child> {
         let mut child = Child { name: name.to_string(), stat: None, data: None };
         if list.only == Children::All && !list.with_stat && !list.with_data {
-            // Names alone need no look at the child.
+            // Listing only names needs no lookup of the child.
             return Some(child);
         }
         let znode = self.get(path)?;
@@ -69,7 +69,7 @@ impl Tree {
     }
 }
 
-/// Where the page begins.
+/// Returns the lower bound of the page's names.
 fn start(list: &List) -> Bound<&str> {
     match &list.after {
         Some(after) if *after >= list.prefix => Bound::Excluded(after),
@@ -77,15 +77,15 @@ fn start(list: &List) -> Bound<&str> {
     }
 }
 
-/// What a child counts for against [`List::BYTES_MAX`], and in a reply that is kept.
+/// Returns the size of a child that counts against [`List::BYTES_MAX`] and the reply window.
 pub(super) fn child_bytes(child: &Child) -> usize {
     let stat = child.stat.map_or(0, |_| STAT_BYTES);
     CHILD_BYTES + child.name.len() + stat + child.data.as_ref().map_or(0, |data| data.len())
 }
 
-/// About what a child takes in memory beyond its name, stat and data.
+/// The approximate memory use of a child, excluding its name, stat and data.
 const CHILD_BYTES: usize = 64;
-/// About what a stat takes.
+/// The approximate memory use of a stat.
 const STAT_BYTES: usize = 128;
-/// Children that one page looks at to find those that are asked for.
+/// The maximum number of children that are examined for one page.
 const LOOKS_MAX: usize = 8 * List::LIMIT_MAX as usize;

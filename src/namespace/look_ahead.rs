@@ -3,9 +3,8 @@
 use crate::{command::Command, namespace::Namespace, op::Op};
 
 impl Namespace {
-    /// Reads what these commands will need, and changes nothing. A processor fetches from memory at
-    /// once what does not depend on each other, and waits for each where one change follows the
-    /// other.
+    /// Prefetches the memory that these commands will need, without changing anything. The CPU
+    /// overlaps independent loads, whereas applying the commands would stall on each in turn.
     pub(crate) fn look_ahead<'a>(&self, commands: impl Iterator<Item = &'a Command>) {
         let ops = commands.filter_map(|it| match it {
             Command::SessionTxn { txn, .. } | Command::PlainTxn { txn, .. } => Some(txn.ops()),
@@ -19,7 +18,7 @@ impl Namespace {
             Op::Create { path, .. } => Some(path.as_str()),
             _ => None,
         });
-        // More would not stay in its caches until they are needed.
+        // More would be evicted from the CPU cache before they are used.
         let mut ahead = [""; PATHS_AHEAD];
         let count = ahead.iter_mut().zip(paths).map(|(place, path)| *place = path).count();
         if count > 1 {
@@ -29,5 +28,5 @@ impl Namespace {
     }
 }
 
-/// Nodes that are read ahead at once.
+/// The maximum number of znodes that are prefetched at once.
 const PATHS_AHEAD: usize = 32;

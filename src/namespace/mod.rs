@@ -1,13 +1,14 @@
-//! The replicated state machine: a tree of znodes, the sessions, and the last changes.
+//! The replicated state machine: the tree of znodes, the sessions and the history of changes.
 //!
-//! Pure and deterministic: the same commands give the same state, byte for byte, on every replica.
-//! There is no clock (time comes in with each entry), no randomness, no IO, and no map is iterated
-//! in hash order. It knows nothing of raft, of members and of other nodes.
+//! It is pure and deterministic: the same commands produce byte-identical state on every replica.
+//! It has no clock (each entry carries the time), no randomness and no I/O, and never iterates over
+//! a map in hash order. It is independent of Raft and of the cluster's membership.
 //!
-//! Invariants, on top of those that the parts state:
-//! - A command that fails changes neither the tree nor the set of sessions, and takes no zxid.
-//! - All that one command changed carries one zxid.
-//! - Every part is persistent (structural sharing), so that a view or a frozen state is O(1).
+//! Invariants, in addition to those of the submodules:
+//! - A failed command changes neither the tree nor the set of sessions, and consumes no zxid.
+//! - All changes of one command have the same zxid.
+//! - All data structures are persistent (structural sharing), so taking a view or freezing the
+//!   state is O(1).
 
 mod access;
 #[cfg(feature = "driver")]
@@ -87,21 +88,21 @@ use self::{
 
 /// The state of one replica.
 ///
-/// It is fed entries in log order: [`begin_entry`](Self::begin_entry), then each command to
-/// [`apply_telling`](Self::apply_telling).
+/// Entries are applied in log order: call [`begin_entry`](Self::begin_entry), then
+/// [`apply_telling`](Self::apply_telling) for each command.
 pub(crate) struct Namespace {
     state: Frozen,
-    /// Of the command that is being applied.
+    /// The changes of the command that is being applied.
     changes: Vec<Change>,
     #[cfg(any(test, fuzzing))]
     told: Vec<Change>,
-    /// No access control list was replaced after this transaction. Not part of the state: after a
-    /// restart it may be later than it need be.
+    /// No ACL was replaced after this zxid. It is not replicated, and may be later than necessary
+    /// after a restart.
     lists_replaced: Zxid,
 }
 
 impl Namespace {
-    /// The state before the first command: the root, no session, zxid 0.
+    /// Creates the initial state: only the root, no sessions, and zxid 0.
     pub(crate) fn new(parameters: Parameters) -> Self {
         Self::thaw(Frozen {
             parameters,
@@ -118,7 +119,7 @@ impl Namespace {
         })
     }
 
-    /// The state goes on from here.
+    /// Resumes from a frozen state.
     pub(crate) fn thaw(state: Frozen) -> Self {
         Self {
             lists_replaced: state.zxid,
@@ -129,11 +130,12 @@ impl Namespace {
         }
     }
 
-    /// Moves the clocks before the commands of an entry (docs/design/sessions.md, "Replicated
-    /// time").
+    /// Advances the clocks before an entry's commands are applied (docs/design/sessions.md,
+    /// "Replicated time").
     ///
-    /// One advance is at most an election timeout. The wall clock is the leader's, which may have
-    /// been wrong before and decides nothing; the first release never let it go back.
+    /// One advance is at most an election timeout. The wall clock is the leader's; it affects no
+    /// decision, and may go back to correct an earlier error. Under the rules of the first release
+    /// it never goes back.
     pub(crate) fn begin_entry(&mut self, advance_us: u64, wall_ms: u64) {
         let state = &mut self.state;
         let advance_us = advance_us.min(state.parameters.advance_us_max);
@@ -142,7 +144,7 @@ impl Namespace {
         state.wall_ms = wall_ms.max(least_ms);
     }
 
-    /// Applies a command, and keeps its changes for a test to look at.
+    /// Applies a command and records its changes for tests.
     #[cfg(any(test, fuzzing))]
     pub(crate) fn apply(&mut self, command: Command) -> Applied {
         let mut told = std::mem::take(&mut self.told);
@@ -151,8 +153,8 @@ impl Namespace {
         applied
     }
 
-    /// Applies one command; checks are made here, alike on every replica. What it has changed, if
-    /// anything, is shown to `tell` on its way into the history.
+    /// Validates and applies one command. Its changes, if any, are passed to `notify` before they
+    /// move to the history.
     pub(crate) fn apply_telling(
         &mut self,
         command: &Command,
@@ -166,7 +168,7 @@ impl Namespace {
         applied
     }
 
-    /// Moves those of a command into the history.
+    /// Moves the current command's changes to the history.
     fn keep_changes(&mut self) {
         let Frozen { history, parameters, .. } = &mut self.state;
         self.changes.drain(..).for_each(|change| history.push(change));
@@ -236,15 +238,15 @@ impl Namespace {
         }
     }
 
-    /// What the commands have changed since the last call.
+    /// Returns the changes since the last call.
     #[cfg(any(test, fuzzing))]
     pub(crate) fn drain_changes(&mut self) -> Vec<Change> {
         std::mem::take(&mut self.told)
     }
 
-    /// How much somebody may learn of a change (docs/design/watches.md, "Who may learn of a
-    /// change"): who could read the node under every list of its transaction and, if that very node
-    /// still lives, can now.
+    /// Returns the detail in which `who` may see a change, or `None` if it is hidden
+    /// (docs/design/watches.md, "Who may learn of a change"). `who` must be able to read the znode
+    /// under every ACL that it had in the transaction and, if the same znode still exists, now.
     pub(crate) fn learns(
         &self,
         lists: &Lists<'_>,
@@ -252,12 +254,12 @@ impl Namespace {
         who: &Identities,
     ) -> Option<Detail> {
         let then = lists.allow(change, who)?;
-        // Most changes are told at once: a node's list is what it was then.
+        // Most changes are delivered before any ACL is replaced, so the lookup can be skipped.
         (change.zxid > self.lists_replaced || self.state.tree.shows(change, who)).then_some(then)
     }
 
-    /// The list of the parent of a change's node; of one that has gone with its child, the last.
-    /// Without one, everything is granted to everybody.
+    /// Returns the ACL of the changed znode's parent, or its last ACL if the same transaction
+    /// deleted it. `None` means an open ACL.
     pub(crate) fn acl_above<'a>(&'a self, lists: &Lists<'a>, change: &Change) -> Option<&'a Acl> {
         let above = change.path.parent_str()?;
         match self.state.tree.get(above) {
@@ -266,68 +268,64 @@ impl Namespace {
         }
     }
 
-    /// Who a session is, as the attachment in force has it.
+    /// Returns the identities of a session's current attachment.
     ///
     /// # Errors
     ///
-    /// [`OpError::SessionEnded`], or [`OpError::Moved`] when another attachment is in force.
+    /// Returns [`OpError::SessionEnded`], or [`OpError::Moved`] if `epoch` is not the current one.
     pub(crate) fn identities(&self, id: SessionId, epoch: u64) -> Result<&Identities, OpError> {
         self.state.sessions.identities(id, epoch)
     }
 
-    /// The tree as it is now, for somebody who may see everything; O(1).
+    /// Returns a superuser's view of the current tree, in O(1).
     pub(crate) fn view(&self) -> View {
         let Frozen { lineage, zxid, clock_us, tree, sessions, .. } = &self.state;
         View::new((*lineage, *zxid, *clock_us), tree.clone(), sessions.clone())
     }
 
-    /// The tree as it is now, and as it was; O(1).
+    /// Returns the current tree and its history, in O(1).
     pub(crate) fn past(&self) -> Past {
         Past::new(self.view(), self.state.history.clone())
     }
 
-    /// Everything as it is now; O(1).
+    /// Returns a copy of the whole state, in O(1).
     pub(crate) fn freeze(&self) -> Frozen {
         self.state.clone()
     }
 
-    /// What everything comes to; O(1).
+    /// Returns the digest of the whole state, in O(1).
     pub(crate) fn digest(&self) -> Digest {
         self.state.digest()
     }
 
-    /// What everything but the parameters comes to; cheaper, for it is asked after each
-    /// transaction.
+    /// Returns a digest that omits the parameters, and is cheap enough for every transaction.
     pub(crate) fn mark(&self) -> u64 {
         self.state.mark()
     }
 
-    /// The last transaction.
+    /// Returns the zxid of the latest transaction.
     pub(crate) fn zxid(&self) -> Zxid {
         self.state.zxid
     }
 
-    /// Of which history its zxids are.
     pub(crate) fn lineage(&self) -> Lineage {
         self.state.lineage
     }
 
-    /// The replicated clock.
     pub(crate) fn clock_us(&self) -> u64 {
         self.state.clock_us
     }
 
-    /// The release whose rules are in force.
+    /// Returns the release whose rules are active.
     pub(crate) fn release(&self) -> Release {
         self.state.release
     }
 
-    /// What all replicas agreed on.
     pub(crate) fn parameters(&self) -> &Parameters {
         &self.state.parameters
     }
 
-    /// How many sessions live.
+    /// Returns the number of live sessions.
     pub(crate) fn sessions(&self) -> usize {
         self.state.sessions.len()
     }
@@ -340,29 +338,30 @@ impl Namespace {
         std::time::Duration::from_micros(sessions.chain(leases).max().unwrap_or(0))
     }
 
-    /// How many znodes there are, the root included, and how many of them have an owner.
+    /// Returns the number of znodes, including the root, and the number of ephemeral znodes.
     pub(crate) fn znodes(&self) -> (usize, u64) {
         (self.state.tree.len(), self.state.tree.weight.owned)
     }
 
-    /// Bytes of all paths and data.
+    /// Returns the total size of all paths and data.
     pub(crate) fn tree_bytes(&self) -> u64 {
         self.state.tree.weight.bytes
     }
 
-    /// Whether anything waits for the clock.
+    /// Returns whether any deadline is pending on the replicated clock.
     pub(crate) fn has_deadlines(&self) -> bool {
         !self.state.sessions.is_empty() || self.state.tree.has_deadlines()
     }
 
-    /// The sessions and leases whose deadline is `clock_us` or earlier, earliest first: at most
-    /// `max`, and no more than own the nodes of one session, but at least one.
+    /// Returns the sessions and leases whose deadline is at or before `clock_us`, earliest first.
+    /// Stops at `max`, or when together they would own more than `ephemerals_max` znodes, but
+    /// always includes the first.
     pub(crate) fn due(&self, clock_us: u64, max: usize) -> Vec<LeaseId> {
         self.state.sessions.due(clock_us, max, self.state.parameters.ephemerals_max)
     }
 
-    /// The nodes that may be removed at `clock_us`, each with the transaction that created it:
-    /// those that waited longest first, at most `max`.
+    /// Returns the path and `czxid` of up to `max` znodes that can be reaped at `clock_us`,
+    /// earliest deadline first.
     pub(crate) fn due_nodes(&self, clock_us: u64, max: usize) -> Vec<(Path, Zxid)> {
         let tree = &self.state.tree;
         let named = |path: &Arc<str>| {
@@ -372,37 +371,37 @@ impl Namespace {
         tree.due(clock_us).take(max).filter_map(named).collect()
     }
 
-    /// A session, if it lives.
     pub(crate) fn session(&self, id: SessionId) -> Option<SessionState> {
         self.state.sessions.get(id).map(|it| it.state(id))
     }
 
-    /// Whose a lease beside the session's own is, and its time to live.
+    /// Returns the session and the TTL of an additional lease.
     pub(crate) fn lease(&self, id: LeaseId) -> Option<(SessionId, u64)> {
         self.state.sessions.lease(id).map(|it| (it.session, it.ttl_us))
     }
 
-    /// The kept reply to a session's command (docs/design/requests.md, "When a snapshot is
-    /// installed").
+    /// Returns the cached reply to a session's command (docs/design/requests.md, "When a snapshot
+    /// is installed").
     pub(crate) fn cached_reply(&self, id: SessionId, seq: u64) -> Option<Reply> {
         self.state.sessions.get(id)?.cached(seq).cloned()
     }
 
-    /// The last transaction whose changes are no longer all kept: a watch resumes from here on.
+    /// Returns the oldest zxid from which a watch can resume. All later changes are retained.
     pub(crate) fn history_floor(&self) -> Zxid {
         self.state.history.floor()
     }
 
-    /// The changes after `zxid`, in order; starts in O(log n).
+    /// Returns the changes after `zxid`, in order. Finding the first takes O(log n).
     ///
     /// # Errors
     ///
-    /// The floor, when `zxid` lies below it.
+    /// Returns the history floor if `zxid` is below it.
     pub(crate) fn history_after(&self, zxid: Zxid) -> Result<impl Iterator<Item = &Change>, Zxid> {
         self.state.history.after(zxid)
     }
 
-    /// What is beyond a new limit stays; only the history is shortened at once.
+    /// Sets new limits. Existing state that exceeds them is kept, except that the history is
+    /// trimmed.
     fn set_limits(&mut self, limits: &Parameters) {
         let state = &mut self.state;
         state.parameters = limits.with_intervals_of(&state.parameters);
@@ -434,7 +433,7 @@ impl Namespace {
         }
     }
 
-    /// Also gives the epoch of the attachment that this one ended.
+    /// Opens a session. Also returns the epoch of the attachment that this replaced, if any.
     fn open_session(
         &mut self,
         origin: &Origin,
@@ -461,13 +460,13 @@ impl Namespace {
         Applied::KeepAlives { accepted, refused }
     }
 
-    /// When the next transaction happens.
+    /// Returns the zxid and times of the next transaction.
     fn stamp(&self) -> Stamp {
         let Frozen { zxid, wall_ms, clock_us, .. } = self.state;
         Stamp { zxid: zxid.next(), wall_ms, clock_us }
     }
 
-    /// What the TTL of a session or a lease is added to.
+    /// Returns the time to which a TTL is added to get the deadline of a session or lease.
     fn deadline_base(&self) -> u64 {
         self.state.parameters.deadline_base(self.state.clock_us)
     }
@@ -486,10 +485,10 @@ impl Namespace {
     }
 }
 
-/// What a broken memory does: nothing that is counted notices.
+/// Simulated memory corruption, which bypasses the incremental digest.
 #[cfg(any(test, feature = "sim"))]
 impl Namespace {
-    /// A time that decides nothing, so that nobody is told anything else before it is found.
+    /// Corrupts a timestamp that affects no decision, so that no reply differs before detection.
     pub(crate) fn corrupt_time(&mut self) {
         self.state.tree.corrupt_time();
     }
@@ -520,7 +519,7 @@ impl fmt::Debug for Namespace {
     }
 }
 
-/// What a command did, and whom to tell.
+/// The result of a command, and the recipient of its reply.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum Applied {
     /// A session's transaction, or its close.
@@ -534,29 +533,29 @@ pub(crate) enum Applied {
     },
     /// A transaction outside any session.
     Plain { origin: Origin, reply: Reply },
-    /// A session was opened or attached, or was not.
+    /// The result of opening or attaching a session.
     Session {
         origin: Origin,
         zxid: Zxid,
         result: Result<SessionState, OpError>,
-        /// The epoch of the attachment that this one ended.
+        /// The epoch of the attachment that this one replaced.
         moved_from: Option<u64>,
     },
-    /// Keep-alives; a refused one names no attachment in force, or is not the newest.
+    /// A batch of keep-alives. A refused one has a stale epoch or is not the newest.
     KeepAlives { accepted: Vec<KeepAlive>, refused: Vec<KeepAlive> },
-    /// The session and its ephemeral nodes are gone; `epoch` is that of its last attachment.
+    /// The session expired and its ephemeral znodes were deleted. `epoch` is its last epoch.
     Expired { session: SessionId, epoch: u64 },
-    /// The lease of this session and its ephemeral nodes are gone.
+    /// An additional lease expired and its ephemeral znodes were deleted.
     LeaseExpired { lease: LeaseId, session: SessionId },
-    /// The deadline has moved, or the session or lease has ended before.
+    /// The deadline was extended, or the session or lease had already ended.
     NotExpired { lease: LeaseId },
-    /// The node is gone.
+    /// The container or TTL znode was deleted.
     Reaped { path: Path },
-    /// The node is gone already, another one, or not due.
+    /// The znode was already deleted, was recreated, or is not due.
     NotReaped { path: Path },
-    /// The cluster's limits or rules are what an administrator has asked for.
+    /// An administrator's change to the limits or the active release was applied.
     Administered { origin: Origin },
-    /// The command is not for this state machine.
+    /// The command has no reply.
     Nothing,
 }
 

@@ -1,27 +1,28 @@
-//! The names of a node's children, in byte order.
+//! The names of a znode's children, in byte order.
 //!
-//! Persistent, and hardly larger than the names: they stand one after the other in runs of text,
-//! each with a slash behind it, which no name has. A change copies one run. Runs that have become
-//! short stay apart until they are empty: what they take is little beside the nodes that they name.
+//! A persistent set that is barely larger than the names. They are concatenated into runs, each
+//! name followed by a slash, which cannot occur in a name. A change copies one run. Short runs are
+//! not merged, only removed when empty, because their overhead is small compared with the znodes.
 
 use std::{cmp::Ordering, ops::Bound, sync::Arc};
 
 use imbl::OrdMap;
 
-/// An ordered set of names; a clone is O(1).
+/// A sorted set of names. Cloning is O(1).
 #[derive(Clone, Debug, Default)]
 pub(super) struct Names {
     count: usize,
     /// All names before the first key of `rest`.
     first: Arc<str>,
-    /// The others. Invariant: no run is empty, and its names are at or after its key, and before
-    /// the next one.
+    /// The other runs. Invariant: no run is empty, and its names sort at or after its key and
+    /// before the next key.
     rest: OrdMap<Arc<str>, Arc<str>>,
 }
 
 impl Names {
-    /// Adds a name, if it is not there.
+    /// Inserts a name if it is absent.
     pub(super) fn insert(&mut self, name: &str) {
+        debug_assert!(!name.contains('/'), "a name must not contain the separator");
         let (key, run) = self.home(name);
         let Err(at) = search(run, name) else {
             return;
@@ -32,7 +33,7 @@ impl Names {
         if text.len() <= RUN_BYTES_MAX || text.len() == name.len() + 1 {
             return self.put(key, &text);
         }
-        // Names that come in order leave full runs behind them.
+        // When appending, split before the new name, so that sorted inserts leave full runs.
         let cut = if end == text.len() { at } else { middle(&text) };
         let (left, right) = text.split_at(cut);
         self.put(key, left);
@@ -40,7 +41,7 @@ impl Names {
         self.rest.insert(Arc::from(first), Arc::from(right));
     }
 
-    /// Takes a name away, if it is there.
+    /// Removes a name if it is present.
     pub(super) fn remove(&mut self, name: &str) {
         let (key, run) = self.home(name);
         if let Ok(at) = search(run, name) {
@@ -51,18 +52,16 @@ impl Names {
         }
     }
 
-    /// How many there are.
     pub(super) fn len(&self) -> usize {
         self.count
     }
 
-    /// The last one.
     pub(super) fn last(&self) -> Option<&str> {
         let run = self.rest.get_max().map_or(&self.first, |(_, run)| run);
         run.split_terminator('/').next_back()
     }
 
-    /// Those from a place on, in order.
+    /// Returns the names from `start`, in order.
     pub(super) fn from(&self, start: Bound<&str>) -> impl Iterator<Item = &str> {
         let name = match start {
             Bound::Included(name) | Bound::Excluded(name) => name,
@@ -78,18 +77,18 @@ impl Names {
         run[at..].split_terminator('/').chain(rest.flat_map(|(_, run)| run.split_terminator('/')))
     }
 
-    /// The first run, which may be empty though there are others.
+    /// Returns the first run, which may be empty even if there are others.
     pub(super) fn first_run(&self) -> &Arc<str> {
         &self.first
     }
 
-    /// The run after the one that ends with this name.
+    /// Returns the run after the one that ends with `last`.
     pub(super) fn run_after(&self, last: &str) -> Option<&Arc<str>> {
         let after = (Bound::Excluded(last), Bound::Unbounded);
         self.rest.range::<_, str>(after).next().map(|(_, run)| run)
     }
 
-    /// The run where a name is or would be, and its key unless it is the first.
+    /// Returns the run in which `name` belongs, and its key unless it is the first run.
     fn home(&self, name: &str) -> (Option<&Arc<str>>, &Arc<str>) {
         match self.rest.get_prev(name) {
             Some((key, run)) => (Some(key), run),
@@ -107,10 +106,10 @@ impl Names {
     }
 }
 
-/// Where a name begins in a run, or would.
+/// Returns the offset of `name` in `run`, or the offset at which to insert it as an error.
 fn search(run: &str, name: &str) -> Result<usize, usize> {
     let (run, name) = (run.as_bytes(), name.as_bytes());
-    // Both are where a name begins, or the end.
+    // Both bounds are at the start of a name or at the end of the run.
     let (mut low, mut high) = (0, run.len());
     while low < high {
         let middle = low + (high - low) / 2;
@@ -126,8 +125,8 @@ fn search(run: &str, name: &str) -> Result<usize, usize> {
     Err(low)
 }
 
-/// Where the name begins that lies across the middle of a run of several, or the one after it: not
-/// at the start.
+/// Returns a nonzero offset at which to split a run of several names: the start of the name that
+/// spans the middle, or of the next one.
 fn middle(run: &str) -> usize {
     let bytes = run.as_bytes();
     let half = bytes.len() / 2;
@@ -136,8 +135,8 @@ fn middle(run: &str) -> usize {
     before.or_else(after).unwrap_or(half)
 }
 
-/// Bytes of a run of several names; with its counts it is one of the small pieces that allocators
-/// keep at hand.
+/// The maximum size of a run of several names. With its reference counts, it fits the small size
+/// classes that allocators cache.
 const RUN_BYTES_MAX: usize = 960;
 
 #[cfg(test)]
@@ -151,7 +150,7 @@ mod tests {
         assert_eq!(names.last(), model.last().map(String::as_str));
         let all: Vec<&str> = names.from(Bound::Unbounded).collect();
         assert_eq!(all, model.iter().map(String::as_str).collect::<Vec<_>>());
-        // As a walk goes through them.
+        // Iterate run by run, as `Walk` does.
         let (mut run, mut seen) = (Some(names.first_run()), Vec::new());
         while let Some(text) = run {
             seen.extend(text.split_terminator('/'));
@@ -160,7 +159,7 @@ mod tests {
         assert_eq!(seen, all);
     }
 
-    /// Names of all lengths that come and go in any order, looked at from everywhere.
+    /// Inserts and removes names of all lengths in random order, and iterates from any position.
     #[test]
     fn it_is_an_ordered_set() {
         let mut draw = 1u64;

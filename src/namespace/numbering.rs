@@ -1,6 +1,6 @@
-//! The names of nodes to be made: sequential ones have a number of their parent's.
+//! Naming of new znodes. Sequential znodes are numbered from a counter in their parent.
 //!
-//! Invariant: the counter only grows, so no number comes twice until 32 bits of it have.
+//! Invariant: the counter only increases, so no number repeats until its low 32 bits wrap.
 
 use std::fmt;
 
@@ -10,17 +10,17 @@ use crate::{
     path::{Path, PathPrefix},
 };
 
-/// How a sequential node is numbered.
+/// The numbering scheme of a sequential znode.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Numbering {
-    /// By the parent's counter, or the next number after it that is free.
+    /// The parent's counter, or the next number after it whose name is free.
     Free,
-    /// As by ZooKeeper: by the lower 32 bits of the counter, with a sign, free or not.
+    /// As in ZooKeeper: the low 32 bits of the counter as a signed number, even if that is taken.
     Signed,
 }
 
 impl Tree {
-    /// The path of a node to be made, and the parent's counter after it.
+    /// Returns the path of a new znode, and the parent's next counter value.
     pub(super) fn named(
         &self,
         prefix: &PathPrefix,
@@ -30,21 +30,21 @@ impl Tree {
         let sequence = parent.listing().next_sequence;
         match numbering {
             Some(Numbering::Free) => self.next_free(prefix, (sequence, parent.children())),
-            // A cast to fewer bits wraps, and so does ZooKeeper's counter.
+            // The cast wraps, like ZooKeeper's counter.
             Some(Numbering::Signed) => Ok((numbered(prefix, sequence as i32)?, sequence + 1)),
-            // As in ZooKeeper, the number is that of all children that were ever made.
+            // As in ZooKeeper, non-sequential children also advance the counter.
             None => Ok((checked(prefix.as_str())?, sequence + 1)),
         }
     }
 
-    /// The next free name, and the counter after it. A number that somebody took by name is
-    /// skipped, for else it would be in the way for ever.
+    /// Returns the next free name and the counter value after it. Explicitly created names are
+    /// skipped, because they would otherwise block the sequence forever.
     fn next_free(
         &self,
         prefix: &PathPrefix,
         (mut sequence, children): (u64, u64),
     ) -> Result<(Path, u64), OpError> {
-        // Each name that somebody made by hand is met once: the counter stays behind it.
+        // Each existing child is skipped at most once, because the counter moves past it.
         for _ in 0..=children {
             let path = numbered(prefix, sequence)?;
             sequence += 1;
@@ -60,7 +60,8 @@ fn numbered(prefix: &PathPrefix, sequence: impl fmt::Display) -> Result<Path, Op
     checked(&format!("{}{sequence:010}", prefix.as_str()))
 }
 
-/// Only a number can make it wrong, which is too long then: the codec has checked the prefix.
+/// Validates a path. The codec has checked the prefix, so the only possible error is that the
+/// sequence number makes it too long.
 fn checked(text: &str) -> Result<Path, OpError> {
     Path::new(text).map_err(|_| limit(LimitName::PathBytes, text.len(), Path::BYTES_MAX))
 }

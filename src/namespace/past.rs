@@ -1,4 +1,4 @@
-//! The tree as it was, at every zxid that the history still reaches.
+//! Historical reads of the tree, at any zxid that the history retains.
 
 use std::{collections::BTreeSet, fmt};
 
@@ -15,11 +15,11 @@ use crate::{
     path::Path,
 };
 
-/// The tree now, and at every zxid that is retained.
+/// The current tree and its retained history, for reading the tree at an earlier zxid.
 ///
-/// Cheap to make and to clone. Going back is done where it is asked for, on any thread, and takes
-/// time with the number of changes since; what comes of it is a [`View`] like any other. Holding
-/// one keeps the history alive, so let it go after use.
+/// Creating and cloning are cheap. Rewinding runs on the calling thread, takes time proportional to
+/// the number of later changes, and produces an ordinary [`View`]. A `Past` keeps the history in
+/// memory, so drop it after use.
 ///
 /// ```no_run
 /// # use quorate::{Past, Zxid};
@@ -32,6 +32,7 @@ use crate::{
 /// # Ok(())
 /// # }
 /// ```
+#[doc(alias("history", "MVCC"))]
 #[derive(Clone)]
 pub struct Past {
     now: View,
@@ -43,46 +44,46 @@ impl Past {
         Self { now, history }
     }
 
-    /// The same for somebody else.
+    /// Applies the permissions of `who` instead.
     pub(crate) fn seen_by(self, who: Identities) -> Self {
         Self { now: self.now.seen_by(who), ..self }
     }
 
-    /// The oldest zxid that is retained.
+    /// Returns the oldest zxid that can be read.
     pub fn oldest(&self) -> Zxid {
         self.history.floor()
     }
 
-    /// The last transaction.
+    /// Returns the zxid of the latest transaction.
     pub fn newest(&self) -> Zxid {
         self.now.zxid()
     }
 
-    /// The tree as it is now.
+    /// Returns a view of the tree at the latest transaction.
     pub fn now(&self) -> &View {
         &self.now
     }
 
-    /// The tree as it was after one transaction.
+    /// Returns a view of the tree as it was after the transaction `zxid`.
     ///
     /// # Errors
     ///
-    /// [`PastError`] when the history does not reach it.
+    /// Returns a [`PastError`] if `zxid` is outside the retained history.
     pub fn at(&self, zxid: Zxid) -> Result<View, PastError> {
         self.check(zxid)?;
         Ok(self.back(self.now.clone().into_past(), zxid, |_| {}))
     }
 
-    /// The nodes that differ between two transactions, whichever is the earlier, in path order.
+    /// Returns the znodes that differ between two zxids, in path order. `from` may be later than
+    /// `to`.
     ///
-    /// A node differs whose data or access control list was replaced, though it be by the same, or
-    /// that is another one: a parent whose list of children alone has changed is told of by them.
-    /// One that whoever looks may not read at one of the two, or today if it still lives, is
-    /// passed over.
+    /// A znode differs if it was created, deleted or recreated, or if its data or ACL was set, even
+    /// to the same value. A parent is not reported if only its children changed. A znode is skipped
+    /// if the caller may not read it at either zxid or, if it still exists, now.
     ///
     /// # Errors
     ///
-    /// [`PastError`] when the history does not reach one of them.
+    /// Returns a [`PastError`] if either zxid is outside the retained history.
     pub fn diff(&self, from: Zxid, to: Zxid) -> Result<Diff, PastError> {
         self.check(from)?;
         self.check(to)?;
@@ -106,7 +107,7 @@ impl Past {
         Ok(())
     }
 
-    /// Goes back, and tells of each node that it changes.
+    /// Rewinds `view` to `zxid`, calling `visit` with the path of each undone change.
     fn back(&self, mut view: View, zxid: Zxid, mut tell: impl FnMut(&Path)) -> View {
         let newest = view.zxid();
         for change in self.history.back_to(zxid).skip_while(|change| change.zxid > newest) {
@@ -124,44 +125,44 @@ impl fmt::Debug for Past {
     }
 }
 
-/// Why a zxid cannot be read.
+/// The reason that a zxid cannot be read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum PastError {
-    /// It lies before the history.
-    #[error("{zxid} is no longer retained; the oldest zxid that can be read is {oldest}")]
+    /// The zxid is older than the retained history.
+    #[error("zxid {zxid} is no longer retained; the oldest zxid that can be read is {oldest}")]
     Compacted {
-        /// What was to be read.
+        /// The requested zxid.
         zxid: Zxid,
-        /// The oldest that can be.
+        /// The oldest zxid that can be read.
         oldest: Zxid,
     },
-    /// This node has not applied it.
-    #[error("{zxid} lies ahead: this node has applied {applied}")]
+    /// This member has not applied the zxid yet.
+    #[error("zxid {zxid} has not been applied yet; this member is at zxid {applied}")]
     Behind {
-        /// What was to be read.
+        /// The requested zxid.
         zxid: Zxid,
-        /// What the node has applied.
+        /// The latest zxid that this member has applied.
         applied: Zxid,
     },
 }
 
-/// The nodes that differ between two zxids; each is looked up when it is asked for.
+/// An iterator over the znodes that differ between two zxids. Each znode is looked up lazily.
 #[derive(Clone)]
 pub struct Diff {
     before: View,
     after: View,
-    /// That may differ, and were not looked at yet.
+    /// The remaining paths that may differ.
     paths: BTreeSet<Path>,
 }
 
 impl Diff {
-    /// The tree at the first zxid.
+    /// Returns a view of the tree at the first zxid.
     pub fn before(&self) -> &View {
         &self.before
     }
 
-    /// The tree at the second zxid.
+    /// Returns a view of the tree at the second zxid.
     pub fn after(&self) -> &View {
         &self.after
     }
@@ -195,35 +196,35 @@ impl fmt::Debug for Diff {
     }
 }
 
-/// A node that differs between two zxids.
+/// A znode that differs between two zxids.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Difference {
-    /// The node.
+    /// The path of the znode.
     pub path: Path,
-    /// In what it differs.
+    /// The kind of difference.
     pub kind: DifferenceKind,
-    /// The node at the first zxid, if it was there.
+    /// The znode at the first zxid, if it existed.
     pub before: Option<Content>,
-    /// The node at the second zxid, if it was there.
+    /// The znode at the second zxid, if it existed.
     pub after: Option<Content>,
 }
 
-/// In what a node differs between two zxids.
+/// The way in which a znode differs between two zxids.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 #[non_exhaustive]
 pub enum DifferenceKind {
-    /// It is there only at the second.
+    /// The znode exists only at the second zxid.
     Created,
-    /// It is there only at the first.
+    /// The znode exists only at the first zxid.
     Deleted,
-    /// It is another node of the same path: deleted, and made anew.
+    /// The znode was deleted, and another was created at the same path.
     Recreated,
-    /// It is the same node.
+    /// The same znode exists at both zxids, but was modified.
     Changed {
-        /// Its data was replaced.
+        /// Whether its data was set.
         data: bool,
-        /// Its access control list was replaced.
+        /// Whether its ACL was set.
         acl: bool,
     },
 }

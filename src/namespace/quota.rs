@@ -1,9 +1,9 @@
-//! Quotas: how much a subtree holds, and how much it may.
+//! Quotas: usage tracking and enforcement for subtrees.
 //!
-//! Usage is kept only where a quota is set, so that a tree without quotas pays nothing. A path may
-//! have several quotas above it, and all hold.
+//! Usage is tracked only where a quota is set, so a tree without quotas has no overhead. Quotas can
+//! be nested, and all of them apply.
 //!
-//! Invariant: the usage of each quota is that of the nodes at and below its path.
+//! Invariant: the usage of each quota is that of the znodes at and below its path.
 
 use std::{iter, ops::Bound, sync::Arc};
 
@@ -20,7 +20,7 @@ use crate::{
     path::Path,
 };
 
-/// A quota, and what it counts.
+/// A quota and its current usage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Metered {
     pub(super) quota: Quota,
@@ -28,8 +28,8 @@ pub(super) struct Metered {
 }
 
 impl Tree {
-    /// Sets or takes away a quota; counts what is there, at most `max` nodes. Where there is no
-    /// node there is no quota to take away, and no change.
+    /// Sets or removes a quota, counting at most `max` existing znodes. Removing the quota of a
+    /// missing znode succeeds without a change.
     pub(super) fn set_quota(
         &mut self,
         path: &Path,
@@ -40,7 +40,7 @@ impl Tree {
         if quota.is_some() {
             self.existing(path)?;
         }
-        // Whom a subtree is granted to does not set its bounds.
+        // Check the parent, so that a subtree's users cannot change their own quota.
         let above = parent(path.as_str()).unwrap_or("/");
         if let Some(znode) = self.get(above) {
             znode.require(above, who, Rights::ADMIN)?;
@@ -74,7 +74,7 @@ impl Tree {
         Ok(Some(change.hashed(hash, [0, 0])))
     }
 
-    /// Puts a quota in the place of the one before, which it gives.
+    /// Replaces the quota at `path`, and returns the previous one.
     pub(super) fn meter(&mut self, path: &Arc<str>, metered: Option<Metered>) -> Option<Metered> {
         let before = match metered {
             Some(metered) => {
@@ -89,13 +89,13 @@ impl Tree {
         before
     }
 
-    /// The quota of a node, if it has one.
+    /// Returns the quota that is set on this znode, if any.
     pub(super) fn metered(&self, path: &str) -> Option<&Metered> {
         self.quotas.get(path)
     }
 
-    /// Refuses what would add so much to the node or below it, if a hard bound would be passed. How
-    /// much there is, is only for those who may read the node with the quota.
+    /// Fails if adding `added` at `path` would exceed a hard quota. The error reveals the usage
+    /// only if `who` may read the znode that has the quota.
     pub(super) fn check_quotas(
         &self,
         path: &str,
@@ -125,7 +125,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Counts what came to the node or below it, and what went.
+    /// Updates the usage of all quotas at or above `path`.
     pub(super) fn count(&mut self, path: &str, came: Usage, went: Usage) {
         if self.quotas.is_empty() {
             return;
@@ -135,7 +135,7 @@ impl Tree {
             if let Some(metered) = self.quotas.get_mut(above) {
                 self.sum.remove(digest::of_quota(above, metered));
                 let usage = &mut metered.usage;
-                // Nothing goes that did not come, unless a snapshot tells so of the past.
+                // Only an inconsistent history in a snapshot could make this saturate.
                 usage.nodes = usage.nodes.saturating_add(came.nodes).saturating_sub(went.nodes);
                 usage.bytes = usage.bytes.saturating_add(came.bytes).saturating_sub(went.bytes);
                 self.sum.add(digest::of_quota(above, metered));
@@ -143,16 +143,16 @@ impl Tree {
         }
     }
 
-    /// The paths at and above `path` that have a quota, deepest first.
+    /// Returns the paths at and above `path` that have a quota, deepest first.
     ///
-    /// Levels where no quota is near are jumped over: a path may have 2,048 of them.
+    /// Levels without a nearby quota are skipped, because a path can have thousands of levels.
     fn metered_above<'a>(&self, path: &'a str) -> impl Iterator<Item = &'a str> {
         let mut next = Some(path);
         iter::from_fn(move || {
             while let Some(at) = next {
                 #[cfg(test)]
                 tests::LOOKS.set(tests::LOOKS.get() + 1);
-                // All that lie above it come before it.
+                // Every ancestor of a path sorts before it.
                 let (nearest, _) = self.quotas.get_prev(at)?;
                 if **nearest == *at || **nearest == *"/" || super::tree::is_below(at, nearest) {
                     let found = &path[..nearest.len()];
@@ -165,7 +165,7 @@ impl Tree {
         })
     }
 
-    /// Each write counts in every quota above it, so there are few above each other.
+    /// Limits the nesting depth, because each write updates every enclosing quota.
     fn check_nesting(&self, path: &Path) -> Result<(), OpError> {
         let above = |path: &str| self.metered_above(path).count();
         let start = (Bound::Excluded(path.as_str()), Bound::Unbounded);
@@ -197,7 +197,7 @@ impl Tree {
     }
 }
 
-/// The lowest path at or above `path` whose text begins the other's, too.
+/// Returns the deepest path at or above `path` that is a string prefix of `other`.
 fn common<'a>(path: &'a str, other: &str) -> &'a str {
     let (path_bytes, other) = (path.as_bytes(), other.as_bytes());
     let same = path_bytes.iter().zip(other).take_while(|(one, two)| one == two).count();
@@ -208,15 +208,15 @@ fn common<'a>(path: &'a str, other: &str) -> &'a str {
     &path[..end.max(1)]
 }
 
-/// Quotas above each other.
+/// The maximum nesting depth of quotas.
 pub(super) const QUOTAS_NESTED_MAX: u64 = 8;
 
-/// One node with so many bytes of data.
+/// Returns the usage of one znode with `bytes` of data.
 pub(super) fn node(bytes: usize) -> Usage {
     Usage { nodes: 1, bytes: bytes as u64 }
 }
 
-/// So many bytes of data.
+/// Returns the usage of `bytes` of additional data.
 pub(super) fn data(bytes: usize) -> Usage {
     Usage { nodes: 0, bytes: bytes as u64 }
 }
@@ -229,11 +229,11 @@ pub(super) mod tests {
     use crate::namespace::tests::model::commands::tight;
 
     thread_local! {
-        /// How often a quota was looked for.
+        /// The number of quota lookups.
         pub(in crate::namespace) static LOOKS: Cell<u64> = const { Cell::new(0) };
     }
 
-    /// Whatever the names, and wherever quotas are: as if every level were looked at.
+    /// Compares the search with a check of every level, for various names and quota positions.
     #[test]
     fn every_quota_above_a_path_is_found() {
         let names = ["a", "a-", "a b", "b", "a\u{e9}", "a\u{ea}"];

@@ -1,4 +1,4 @@
-//! One replica's state machine for benchmarks: commands in, without a log and without a codec.
+//! A standalone state machine for benchmarks, without a log or a codec.
 
 use crate::{
     command::{Command, KeepAlive},
@@ -12,7 +12,7 @@ use crate::{
     path::Path,
 };
 
-/// The state machine alone, for the benchmarks of this crate; no part of its promises.
+/// The state machine on its own, for this crate's benchmarks. Not part of the stable API.
 #[derive(Debug)]
 pub struct Replica {
     namespace: Namespace,
@@ -20,18 +20,18 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// An empty tree under the default limits.
+    /// Creates an empty tree with the default limits.
     ///
     /// # Errors
     ///
-    /// Never, unless the defaults contradict each other.
+    /// Fails only if the default configuration is invalid.
     pub fn new() -> Result<Self, ConfigError> {
         let config = Config::founding(ClusterId::named("bench"), NODE, [NODE]).build()?;
         let origin = Origin { node: NODE, boot_nonce: 0, counter: 0 };
         Ok(Self { namespace: Namespace::new(config.parameters()), origin })
     }
 
-    /// Opens a session with a secret made of `number`.
+    /// Opens a session with a secret derived from `number`.
     pub fn open_session(&mut self, number: u64) -> Option<SessionId> {
         let secret = Secret::from_bytes(u128::from(number).to_le_bytes()).hash();
         let (origin, identities) = (self.origin, Identities::none());
@@ -42,7 +42,8 @@ impl Replica {
         }
     }
 
-    /// Applies a session's next transaction, all before it acknowledged; whether it succeeded.
+    /// Applies a session's next transaction and acknowledges all earlier ones. Returns whether it
+    /// succeeded.
     pub fn apply(&mut self, session: SessionId, seq: u64, txn: Txn) -> bool {
         let acked = seq.saturating_sub(1);
         let command = Command::SessionTxn { session, epoch: 1, seq, acked, txn };
@@ -51,8 +52,8 @@ impl Replica {
         matches!(applied, Applied::Sequenced { reply, .. } if reply.result.is_ok())
     }
 
-    /// Applies a session's next transactions, numbered from `seq` on, as those of one entry; how
-    /// many succeeded.
+    /// Applies a session's next transactions as one entry, numbered from `seq`. Returns the number
+    /// that succeeded.
     pub fn apply_entry(&mut self, session: SessionId, seq: u64, txns: Vec<Txn>) -> usize {
         let acked = seq.saturating_sub(1);
         let command = |(seq, txn)| Command::SessionTxn { session, epoch: 1, seq, acked, txn };
@@ -65,7 +66,7 @@ impl Replica {
         applied.filter(|succeeded| *succeeded).count()
     }
 
-    /// Replaces a node's data in the tree alone: no session, no history.
+    /// Sets a znode's data directly in the tree, bypassing sessions and the history.
     pub fn set_in_tree(&mut self, path: Path, data: &[u8]) -> bool {
         let state = &mut self.namespace.state;
         let at = Stamp { zxid: state.zxid, wall_ms: 0, clock_us: 0 };
@@ -75,7 +76,7 @@ impl Replica {
             .is_ok()
     }
 
-    /// Renews sessions in one entry; how many were.
+    /// Renews sessions in one entry. Returns the number of accepted keep-alives.
     pub fn keep_alives(&mut self, sessions: &[SessionId], number: u64) -> usize {
         let item = |&session| KeepAlive { session, lease: None, epoch: 1, number, acked: 0 };
         self.namespace.begin_entry(1, 0);
@@ -85,7 +86,7 @@ impl Replica {
         }
     }
 
-    /// The tree as it is now.
+    /// Returns a view of the current tree.
     pub fn view(&self) -> View {
         self.namespace.view()
     }
@@ -97,5 +98,5 @@ impl Replica {
 
 const NODE: NodeId = match NodeId::new(1) {
     Some(id) => id,
-    None => panic!("1 is an id"),
+    None => panic!("1 is a valid member id"),
 };

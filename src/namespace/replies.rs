@@ -1,4 +1,4 @@
-//! The replies that a session keeps until its client has them.
+//! The replies that a session caches until its client acknowledges them.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -6,9 +6,10 @@ use imbl::Vector;
 
 use crate::op::{Outcome, Reply};
 
-/// A queue of replies; a clone is O(1).
+/// A queue of replies. Cloning is O(1).
 ///
-/// Most are small, and go after a few more writes. Those take no allocation: a clone copies them.
+/// Most replies are small and are acknowledged within a few writes. These are stored inline,
+/// without their own allocation, and are copied by a clone.
 #[derive(Clone, Default)]
 pub(super) struct Replies {
     older: Vector<Arc<Reply>>,
@@ -19,6 +20,7 @@ pub(super) struct Replies {
 impl Replies {
     pub(super) fn push(&mut self, reply: Reply) {
         use Outcome::{Created, Deleted, Set};
+        debug_assert!(self.newest.len() <= NEWEST_MAX, "too many inline replies");
         if !matches!(reply.result, Ok(Created { .. } | Set { .. } | Deleted)) {
             self.older.extend(self.newest.drain(..).chain([reply]).map(Arc::new));
             return;
@@ -35,12 +37,12 @@ impl Replies {
         }
     }
 
-    /// Gives back the memory that no reply takes.
+    /// Frees unused capacity.
     pub(super) fn shrink(&mut self) {
         self.newest.shrink_to_fit();
     }
 
-    /// Counted from the oldest.
+    /// Returns the reply at `index`, counting from the oldest.
     pub(super) fn get(&self, index: usize) -> Option<&Reply> {
         match index.checked_sub(self.older.len()) {
             Some(index) => self.newest.get(index),

@@ -1,4 +1,4 @@
-//! The state of a cluster that begins with a backup (docs/design/snapshots.md, "Backups").
+//! The initial state of a cluster restored from a backup (docs/design/snapshots.md, "Backups").
 
 use std::sync::Arc;
 
@@ -55,14 +55,14 @@ impl Namespace {
     pub(crate) fn into_restored(mut self, kind: RestoreKind) -> Result<Self, &'static str> {
         let next_id = self.state.sessions.next_id() + RESTORE_JUMP;
         if LeaseId::new(next_id).is_none() {
-            return Err("it has no ids for sessions left");
+            return Err("session ids are exhausted");
         }
         self.state.zxid = Zxid::new(self.state.zxid.as_u64() + RESTORE_JUMP);
         while let Some((id, _)) = self.state.sessions.after(None) {
             self.end_session(id);
         }
         if self.state.zxid.as_u64() >= COUNTER_MAX - 2 * CLOCK_JUMP_MAX {
-            return Err("it has no zxids left");
+            return Err("zxids are exhausted");
         }
         let state = &mut self.state;
         let parent = Some(state.lineage).filter(|&lineage| lineage != Lineage::NONE);

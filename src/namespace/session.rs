@@ -1,10 +1,10 @@
-//! Sessions: leases on the replicated clock, and exactly-once execution in sequence.
+//! Sessions: leases on the replicated clock, with exactly-once, in-order execution.
 //!
-//! Their rules: docs/design/sessions.md.
+//! See docs/design/sessions.md for the rules.
 //!
 //! Invariants:
-//! - A session keeps exactly the replies to the numbers after `acked`, up to `last_seq`.
-//! - A session's `ephemerals` are exactly the nodes that name its own lease as their owner.
+//! - A session caches exactly the replies to the sequence numbers after `acked`, up to `last_seq`.
+//! - A session's `ephemerals` are exactly the znodes whose owner is the session's own lease.
 
 use std::sync::Arc;
 
@@ -23,39 +23,39 @@ use crate::{
     release::Release,
 };
 
-/// The opening of a node where a session was opened.
+/// The member and boot on which a session was opened.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Opener {
     pub(super) node: NodeId,
     pub(super) boot_nonce: u64,
 }
 
-/// One session; its id is the map's key.
+/// The state of a session. Its id is the key in the map.
 #[derive(Clone)]
 pub(super) struct Session {
     pub(super) secret: SecretHash,
     pub(super) ttl_us: u64,
     pub(super) deadline_us: u64,
     pub(super) epoch: u64,
-    /// The number of the last command that was applied.
+    /// The sequence number of the last applied command.
     pub(super) last_seq: u64,
-    /// Every reply up to this number has reached the client. Invariant: at most `last_seq`.
+    /// The client has all replies up to this sequence number. Invariant: at most `last_seq`.
     pub(super) acked: u64,
     /// The number of the newest keep-alive of this attachment.
     pub(super) keep_alive: u64,
     pub(super) opened: Zxid,
-    /// Where it was opened under the epoch in force; `None` once it was attached.
+    /// The origin of the open that created the current epoch. `None` after an attach.
     pub(super) opener: Option<Opener>,
-    /// `None` for nobody in particular.
+    /// `None` for an anonymous client.
     who: Option<Arc<Who>>,
     pub(super) ephemerals: OrdSet<Arc<str>>,
-    /// Beside the session's own.
+    /// The session's additional leases.
     pub(super) leases: OrdSet<LeaseId>,
-    /// Ephemeral nodes of the session and of its leases.
+    /// The number of ephemeral znodes of the session and its leases.
     pub(super) owned: u64,
     replies: Replies,
     reply_bytes: u64,
-    /// Of the replies that are kept.
+    /// The digest of the cached replies.
     kept: Sum,
 }
 
@@ -81,7 +81,7 @@ impl Session {
         }
     }
 
-    /// As they were handed in with the attachment.
+    /// Returns the identities of the current attachment.
     pub(super) fn identities(&self) -> &Identities {
         self.who.as_ref().map_or(&NOBODY, |who| &who.identities)
     }
@@ -92,13 +92,13 @@ impl Session {
         self.who = somebody.then(who).map(Arc::new);
     }
 
-    /// What they come to in the digest.
+    /// Returns the identities' contribution to the digest.
     pub(super) fn identities_hash(&self) -> u64 {
         self.who.as_ref().map_or(0, |who| who.hash)
     }
 
-    /// What becomes of a command (docs/design/sessions.md, "Sequence numbers"). A close has no
-    /// window: it keeps no reply.
+    /// Decides whether to execute a command (docs/design/sessions.md, "Sequence numbers"). A close
+    /// has no `window`, because its reply is not cached.
     pub(super) fn admit(
         &mut self,
         id: SessionId,
@@ -133,7 +133,7 @@ impl Session {
         }
     }
 
-    /// Drops the replies that have reached the client.
+    /// Drops the cached replies up to `acked`.
     pub(super) fn acknowledge(&mut self, acked: u64) {
         let acked = acked.min(self.last_seq);
         while self.acked < acked {
@@ -146,14 +146,14 @@ impl Session {
         }
     }
 
-    /// Takes a keep-alive. A session that only lives needs no room for replies.
+    /// Records a keep-alive, and frees unused reply capacity, which an idle session does not need.
     pub(super) fn kept_alive(&mut self, number: u64, acked: u64) {
         self.keep_alive = number;
         self.acknowledge(acked);
         self.replies.shrink();
     }
 
-    /// Keeps the reply to the next number.
+    /// Consumes the next sequence number and caches its reply.
     pub(super) fn record(&mut self, reply: Reply) {
         if Mutant::RepliesDropped.active() {
             self.acknowledge(self.last_seq);
@@ -162,7 +162,7 @@ impl Session {
         self.restore(reply);
     }
 
-    /// Keeps the reply to a number that is consumed already.
+    /// Caches the reply to a sequence number that is already consumed.
     pub(super) fn restore(&mut self, reply: Reply) {
         self.reply_bytes += weight(&reply);
         let seq = self.acked + self.replies.len() as u64 + 1;
@@ -170,7 +170,7 @@ impl Session {
         self.replies.push(reply);
     }
 
-    /// The kept reply to a number.
+    /// Returns the cached reply to `seq`.
     pub(super) fn cached(&self, seq: u64) -> Option<&Reply> {
         let index = seq.checked_sub(self.acked)?.checked_sub(1)?;
         self.replies.get(usize::try_from(index).ok()?)
@@ -211,7 +211,7 @@ impl Session {
                 max: parameters.window_count_max,
             });
         }
-        // The reply is not known yet, so there must be room for the largest.
+        // The reply is not known yet, so the largest possible one must fit.
         let bytes = self.reply_bytes + room_bytes;
         if bytes > parameters.window_bytes_max {
             return Admission::Refuse(OpError::Limit {
@@ -223,40 +223,40 @@ impl Session {
         Admission::Next
     }
 
-    /// Changes the oldest kept reply as a broken memory would.
+    /// Simulates memory corruption of the oldest cached reply.
     #[cfg(test)]
     pub(super) fn corrupt(&mut self) {
-        let reply = self.replies.oldest_mut().expect("there is one");
+        let reply = self.replies.oldest_mut().expect("a reply is cached");
         reply.zxid = Zxid::new(reply.zxid.as_u64() ^ 1);
     }
 }
 
-/// Identities, and what they come to in the digest, worked out once.
+/// A session's identities with their precomputed hash.
 struct Who {
     identities: Identities,
     hash: u64,
 }
 
-/// The replies that a client may still ask for.
+/// The inputs for checking a command against the session's reply window.
 #[derive(Clone, Copy)]
 pub(super) struct ReplyWindow {
-    /// All up to this one have reached it.
+    /// The client has all replies up to this sequence number.
     pub(super) acked: u64,
-    /// What the reply to its next command may take.
+    /// The maximum size of the command's reply.
     pub(super) room_bytes: u64,
 }
 
-/// What becomes of a sequenced command.
+/// The decision on a sequenced command.
 pub(super) enum Admission {
-    /// It is the next one.
+    /// The command is next in sequence and is executed.
     Next,
-    /// It was applied before.
+    /// The command was already applied.
     Cached(Reply),
-    /// It has no effect, and its number is not consumed.
+    /// The command has no effect, and its sequence number is not consumed.
     Refuse(OpError),
 }
 
-/// A session as the node sees it.
+/// A summary of a session, for the `Node`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SessionState {
     pub(crate) id: SessionId,
@@ -268,19 +268,19 @@ pub(crate) struct SessionState {
     pub(crate) acked: u64,
     /// The newest keep-alive of this attachment.
     pub(crate) keep_alive: u64,
-    /// Replies that are kept, and what they count for.
+    /// The number of cached replies. `window_bytes` is their size.
     pub(crate) window_count: u64,
     pub(crate) window_bytes: u64,
 }
 
-/// Room that the largest reply to a transaction needs.
+/// Returns the size of the largest possible reply to `txn`.
 pub(super) fn room_bytes(txn: &Txn, parameters: &Parameters) -> u64 {
     let path = txn.path_bytes().max(Release::FIRST_PATH_BYTES_MAX) as u64;
     let results = if txn.is_verbose() { parameters.window_bytes_max / 2 } else { 0 };
     REPLY_BYTES + path.max(results)
 }
 
-/// What a reply counts for against `window_bytes_max`.
+/// Returns the size of a reply that counts against `window_bytes_max`.
 fn weight(reply: &Reply) -> u64 {
     let bytes = match &reply.result {
         Ok(outcome) => outcome_bytes(outcome),
@@ -289,12 +289,12 @@ fn weight(reply: &Reply) -> u64 {
     REPLY_BYTES + bytes
 }
 
-/// What the outcome of one operation of a transaction counts for.
+/// Returns the size of one operation's outcome within a transaction's results.
 pub(super) fn in_txn_bytes(outcome: &Outcome) -> u64 {
     REPLY_BYTES + outcome_bytes(outcome)
 }
 
-/// What an outcome counts for beyond the reply that it stands in.
+/// Returns the size of an outcome, excluding the fixed size of a reply.
 pub(super) fn outcome_bytes(outcome: &Outcome) -> u64 {
     match outcome {
         Outcome::Created { path, .. } => path.as_str().len() as u64,
@@ -336,7 +336,7 @@ fn error_bytes(error: &OpError) -> u64 {
 }
 
 static NOBODY: Identities = Identities::none();
-/// About what a reply takes in memory beyond its path's text.
+/// The approximate memory use of a reply, excluding its path.
 const REPLY_BYTES: u64 = 192;
-/// The epoch of a session that was never attached elsewhere.
+/// The epoch of a newly opened session.
 pub(super) const FIRST_EPOCH: u64 = 1;

@@ -1,6 +1,6 @@
-//! All sessions: which there are, by what they are found, and when they end.
+//! The set of sessions, with indexes by secret and by deadline.
 //!
-//! Their rules: docs/design/sessions.md.
+//! See docs/design/sessions.md for the rules.
 //!
 //! Invariant: `by_deadline` has one entry for each session and each lease, `by_secret` one for each
 //! session, and no other.
@@ -22,7 +22,7 @@ use crate::{
     op::{Identities, LimitName, OpError, Reply},
 };
 
-/// All sessions; a clone is O(1).
+/// All sessions and leases. Cloning is O(1).
 #[derive(Clone)]
 pub(super) struct Sessions {
     pub(super) by_id: OrdMap<SessionId, triomphe::Arc<Session>>,
@@ -39,7 +39,7 @@ impl Sessions {
         Self::starting_at(1)
     }
 
-    /// No session; the next one, or lease, gets the id `next`.
+    /// Creates an empty set in which the next session or lease gets the id `next`.
     pub(super) fn starting_at(next: u64) -> Self {
         Self {
             by_id: OrdMap::new(),
@@ -51,7 +51,7 @@ impl Sessions {
         }
     }
 
-    /// Makes a session, attached with epoch 1.
+    /// Creates a session, attached with epoch 1.
     pub(super) fn open(
         &mut self,
         secret: SecretHash,
@@ -78,21 +78,23 @@ impl Sessions {
         Ok(state)
     }
 
-    /// Changes the oldest kept reply of a session as a broken memory would.
+    /// Simulates memory corruption of a session's oldest cached reply.
     #[cfg(test)]
     pub(super) fn corrupt(&mut self, id: SessionId) {
-        triomphe::Arc::make_mut(self.by_id.get_mut(&id).expect("it lives")).corrupt();
+        triomphe::Arc::make_mut(self.by_id.get_mut(&id).expect("the session exists")).corrupt();
     }
 
-    /// The answer to a repeated open: the same session, renewed. Repeated elsewhere, or
-    /// in a later opening of the node, it attaches the session there under the next epoch, for two
-    /// origins never share one; then it also gives the epoch that ended.
+    /// Handles a retried open by renewing the existing session.
+    ///
+    /// A retry from another member, or from a later boot, attaches the session there with the next
+    /// epoch, because two origins never share an epoch. In that case the previous epoch is also
+    /// returned.
     ///
     /// # Errors
     ///
-    /// [`OpError::Moved`] if the session was attached since, for then the repeat is a late one;
-    /// [`OpError::OtherIdentities`] if it would be the same attachment with other identities: which
-    /// of two openings comes first is nobody's choice, so neither replaces those of the other.
+    /// Returns [`OpError::Moved`] if the session has been attached since, which makes the retry
+    /// stale. Returns [`OpError::OtherIdentities`] if it is the same attachment with different
+    /// identities: the order of two opens is arbitrary, so neither may override the other.
     pub(super) fn reopen(
         &mut self,
         id: SessionId,
@@ -120,7 +122,7 @@ impl Sessions {
         Ok((session.state(id), (!same).then_some(epoch)))
     }
 
-    /// Attaches a session under a greater epoch, and renews it; also gives the epoch that ended.
+    /// Attaches a session with a greater epoch and renews it. Also returns the previous epoch.
     pub(super) fn attach(
         &mut self,
         id: SessionId,
@@ -146,7 +148,7 @@ impl Sessions {
         Ok((session.state(id), old))
     }
 
-    /// Who a session is, if this attachment is the one in force.
+    /// Returns a session's identities if `epoch` is its current epoch.
     pub(super) fn identities(&self, id: SessionId, epoch: u64) -> Result<&Identities, OpError> {
         let session = self.get(id).ok_or(OpError::SessionEnded { session: id })?;
         if session.epoch != epoch {
@@ -155,7 +157,7 @@ impl Sessions {
         Ok(session.identities())
     }
 
-    /// Renews a session or a lease if the keep-alive is the newest of the attachment in force
+    /// Renews a session or a lease if the keep-alive is the newest of the current attachment
     /// (docs/design/sessions.md, "Keep-alives").
     pub(super) fn keep_alive(&mut self, item: &KeepAlive, base_us: u64) -> bool {
         if let Some(lease) = item.lease {
@@ -170,7 +172,7 @@ impl Sessions {
         newest
     }
 
-    /// What becomes of a command of a session; see [`Session::admit`].
+    /// Decides whether to execute a session's command; see [`Session::admit`].
     pub(super) fn admit(
         &mut self,
         id: SessionId,
@@ -183,8 +185,8 @@ impl Sessions {
         admission.unwrap_or(Admission::Refuse(OpError::SessionEnded { session: id }))
     }
 
-    /// The same for a transaction, and whose it is. If it is the next command, the sum is without
-    /// the session until its reply is [recorded](Self::record).
+    /// Like `admit` for a transaction, and also returns the session's identities. If the command is
+    /// admitted, the digest excludes the session until the reply is [recorded](Self::record).
     pub(super) fn begin(
         &mut self,
         id: SessionId,
@@ -205,7 +207,7 @@ impl Sessions {
         (admission, session.identities().clone())
     }
 
-    /// Keeps the reply to a transaction that was [begun](Self::begin), and thereby consumes its
+    /// Caches the reply to a transaction that was [begun](Self::begin), and consumes its sequence
     /// number.
     pub(super) fn record(&mut self, id: SessionId, reply: Reply) {
         if let Some(session) = self.by_id.get_mut(&id).map(triomphe::Arc::make_mut) {
@@ -214,7 +216,7 @@ impl Sessions {
         }
     }
 
-    /// Ends a session with its leases; gives the ephemeral nodes of all in path order.
+    /// Removes a session and its leases. Returns all their ephemeral znodes in path order.
     pub(super) fn remove(&mut self, id: SessionId) -> OrdSet<Arc<str>> {
         let Some(session) = self.by_id.remove(&id) else {
             return OrdSet::new();
@@ -227,7 +229,7 @@ impl Sessions {
         leases.fold(own, |all, (_, ephemerals)| all.union(ephemerals))
     }
 
-    /// Puts a session that is not there yet.
+    /// Inserts a session that does not exist yet.
     pub(super) fn insert(&mut self, id: SessionId, session: Session) {
         self.by_deadline.insert((session.deadline_us, id.lease()));
         self.by_secret.insert(session.secret, id);
@@ -235,7 +237,7 @@ impl Sessions {
         self.by_id.insert(id, triomphe::Arc::new(session));
     }
 
-    /// Changes a session, and keeps the sum.
+    /// Modifies a session and updates the digest.
     pub(super) fn change<T>(
         &mut self,
         id: SessionId,
@@ -248,7 +250,7 @@ impl Sessions {
         Some(result)
     }
 
-    /// What the sessions come to.
+    /// Returns the contribution of sessions and leases to the digest.
     pub(super) fn sum(&self) -> Sum {
         self.sum
     }
@@ -269,7 +271,7 @@ impl Sessions {
         self.by_id.len()
     }
 
-    /// The id of the next session or lease.
+    /// Returns the id that the next session or lease will get.
     pub(super) fn next_id(&self) -> u64 {
         self.next
     }
@@ -280,7 +282,7 @@ impl Sessions {
         Some(id)
     }
 
-    /// The first session after `id`, or of all.
+    /// Returns the first session after `id`, or the first session if `id` is `None`.
     pub(super) fn after(&self, id: Option<SessionId>) -> Option<(SessionId, &Session)> {
         let start = id.map_or(Bound::Unbounded, Bound::Excluded);
         self.by_id
@@ -304,7 +306,7 @@ impl Sessions {
         self.sum.add(digest::of_session(id, session));
     }
 
-    /// The indexes, for a test that makes them anew.
+    /// Returns the indexes, for a test that rebuilds them.
     #[cfg(any(test, fuzzing))]
     #[expect(clippy::type_complexity, reason = "two lists, for one test")]
     pub(super) fn indexes(&self) -> (Vec<(u64, LeaseId)>, Vec<(SecretHash, SessionId)>) {

@@ -1,11 +1,11 @@
-//! All nodes, by their path.
+//! The map from paths to znodes.
 //!
 //! A persistent hash table that grows and shrinks by one bucket at a time (linear hashing, Litwin
-//! 1980), so that no insertion takes long. Nodes have their paths, so a slot is hardly more than
-//! the node: a trie of fixed arrays takes four times as much beside it.
+//! 1980), so no insertion is slow. Znodes contain their paths, so a slot is barely larger than the
+//! znode; a trie of fixed arrays has four times the overhead.
 //!
-//! It is never iterated, so nothing depends on where a node is: the hash has a seed of its own in
-//! each process, which nobody who chooses paths knows.
+//! The table is never iterated, so its layout does not affect the state. Each process uses a random
+//! hash seed, so clients cannot choose colliding paths.
 
 use std::{hash::BuildHasher, hint::black_box, iter};
 
@@ -15,17 +15,17 @@ use triomphe::Arc;
 
 use crate::namespace::znode::Znode;
 
-/// Nodes by path; a clone is O(1).
+/// Znodes by path. Cloning is O(1).
 #[derive(Clone)]
 pub(super) struct Table {
-    /// Invariant: there is one.
+    /// Invariant: not empty.
     buckets: Vector<Bucket>,
     len: usize,
     hasher: RandomState,
 }
 
-/// Slots in the order of their hashes, then some free ones. Hashes are spread evenly, so one says
-/// about where its slot is, and a look-up reads a line of memory or two.
+/// Slots sorted by hash, followed by free slots. Hashes are uniform, so a hash predicts the
+/// position of its slot, and a lookup reads one or two cache lines.
 #[derive(Clone)]
 struct Bucket(Arc<[Slot]>);
 
@@ -41,7 +41,7 @@ impl Table {
         Self { buckets, len: 0, hasher: RandomState::default() }
     }
 
-    /// Puts a node in the place of the one with its path, if there is one.
+    /// Inserts a znode, replacing any with the same path.
     pub(super) fn insert(&mut self, znode: Znode) {
         let hash = self.hash(znode.path_bytes());
         let bucket = self.bucket_mut(hash);
@@ -83,8 +83,8 @@ impl Table {
         bucket.0[bucket.find(hash, path.as_bytes())?].znode.as_ref()
     }
 
-    /// Reads the nodes of these paths, each step for all of them before the next one. The loops
-    /// that wait for memory are short, so that a processor has many rounds of them under way.
+    /// Prefetches the znodes at `paths`, doing each step for all paths before the next step. The
+    /// loops are short, so that the CPU can have many cache misses in flight.
     pub(super) fn look_ahead(&self, paths: &[&str]) {
         let hashes = paths.iter().map(|path| self.hash(path.as_bytes()));
         let buckets: Vec<_> = hashes.map(|hash| (hash, self.bucket(hash))).collect();
@@ -111,8 +111,8 @@ impl Table {
         (hash ^ (hash >> 32)) as u32
     }
 
-    /// The bucket of a hash: by as many of its bits as number all buckets, or one less where that
-    /// one is not there yet.
+    /// Returns the bucket index of a hash: its low bits, or one bit fewer if that bucket does not
+    /// exist yet.
     fn place(&self, hash: u32) -> usize {
         let (count, hash) = (self.buckets.len(), hash as usize);
         let half = count.next_power_of_two() / 2;
@@ -129,7 +129,7 @@ impl Table {
         &mut self.buckets[place]
     }
 
-    /// Adds a bucket, for half of what is in another one.
+    /// Adds a bucket by splitting an existing one.
     fn split(&mut self) {
         let count = self.buckets.len();
         let bit = (count + 1).next_power_of_two() / 2;
@@ -139,7 +139,7 @@ impl Table {
         self.buckets.push_back(Bucket::new(moves));
     }
 
-    /// Puts the last bucket back into the one that it came from.
+    /// Merges the last bucket into the one that it was split from.
     fn join(&mut self) {
         let count = self.buckets.len() - 1;
         let bit = (count + 1).next_power_of_two() / 2;
@@ -156,7 +156,7 @@ impl Table {
 }
 
 impl Bucket {
-    /// Of slots that are in order.
+    /// Creates a bucket from sorted slots.
     fn new(slots: Vec<Slot>) -> Self {
         Self(slots.into_iter().chain(iter::repeat_n(Slot::FREE, ROOM)).collect())
     }
@@ -171,7 +171,7 @@ impl Bucket {
         slots[0] = Slot { znode: Some(znode), hash };
     }
 
-    /// Takes out the slots that are in use.
+    /// Removes and returns the occupied slots.
     fn drain(&mut self) -> impl Iterator<Item = Slot> {
         self.slots_mut().iter_mut().map(Slot::take).filter(|slot| slot.znode.is_some())
     }
@@ -180,7 +180,7 @@ impl Bucket {
         if !self.0.is_unique() {
             self.0 = self.0.iter().cloned().collect();
         }
-        Arc::get_mut(&mut self.0).expect("nobody else has it")
+        Arc::get_mut(&mut self.0).expect("the bucket is not shared")
     }
 
     fn find(&self, hash: u32, path: &[u8]) -> Option<usize> {
@@ -190,21 +190,21 @@ impl Bucket {
         Some(first + alike.position(|slot| slot.znode.as_ref().is_some_and(has_path))?)
     }
 
-    /// The first slot whose hash is not below this one.
+    /// Returns the index of the first slot whose hash is at least `hash`.
     fn first_from(&self, hash: u32) -> usize {
         let (before, after) = self.0.split_at(self.guess(hash));
         let back = before.iter().rev().take_while(|slot| slot.hash >= hash).count();
         before.len() - back + after.iter().take_while(|slot| slot.hash < hash).count()
     }
 
-    /// By the high bits of the hash: the low ones have chosen the bucket.
+    /// Estimates a slot's index from the high bits of its hash. The low bits select the bucket.
     fn guess(&self, hash: u32) -> usize {
         ((u64::from(hash) * self.0.len() as u64) >> u32::BITS) as usize
     }
 }
 
 impl Slot {
-    /// No hash is greater.
+    /// Has the maximum hash, so that free slots sort last.
     const FREE: Self = Self { znode: None, hash: u32::MAX };
 
     fn take(&mut self) -> Self {
@@ -212,9 +212,9 @@ impl Slot {
     }
 }
 
-/// Nodes in a bucket, on average.
+/// The average number of znodes per bucket.
 const FILL: usize = 16;
-/// Slots by which a full bucket grows.
+/// The number of slots by which a full bucket grows.
 const ROOM: usize = 2;
 
 #[cfg(test)]

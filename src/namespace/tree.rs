@@ -1,12 +1,12 @@
 //! The tree of znodes.
 //!
-//! A persistent hash table of nodes by their full paths, and in each node the ordered names of its
-//! children. The table is never iterated: whoever walks the tree goes from a node to its children,
-//! in byte order.
+//! A persistent hash table maps full paths to znodes, and each znode holds the sorted names of its
+//! children. The table is never iterated: traversals go from a znode to its children, in byte
+//! order.
 //!
 //! Invariants:
-//! - `due` has one entry for each node with a [`Znode::deadline`], and no other.
-//! - The root exists. Every other node's parent exists, is not ephemeral, and lists it.
+//! - `due` has one entry for each znode with a [`Znode::deadline`], and no other.
+//! - The root exists. Every other znode's parent exists, is not ephemeral, and lists it.
 //! - An operation that fails has changed nothing.
 
 use std::sync::Arc;
@@ -32,26 +32,26 @@ use crate::{
     path::{Path, PathPrefix},
 };
 
-/// All znodes; a clone is O(1).
+/// All znodes. Cloning is O(1).
 #[derive(Clone)]
 pub(super) struct Tree {
     nodes: Table,
-    /// The nodes that the cluster is to remove, by the moment from which on it may.
+    /// The znodes that the cluster will reap, ordered by deadline.
     due: OrdSet<(u64, Arc<str>)>,
-    /// How long a container lives after its last child has gone.
+    /// The delay before an empty container is reaped.
     grace_us: u64,
-    /// By the path of the topmost node.
+    /// Quotas by the path of the subtree's root.
     pub(super) quotas: OrdMap<Arc<str>, Metered>,
-    /// Whether hard quotas refuse nothing.
+    /// Whether hard quotas are treated as soft.
     pub(super) quotas_only_warn: bool,
-    /// Of every node, and every quota.
+    /// The digest of all znodes and quotas.
     pub(super) sum: Sum,
-    /// Of every node.
+    /// Totals over all znodes.
     pub(super) weight: Weight,
 }
 
 impl Tree {
-    /// The root alone.
+    /// Creates a tree with only the root.
     pub(super) fn new(parameters: &Parameters) -> Self {
         let mut tree = Self::empty(parameters);
         let value = Value::new("/", Attributes::default(), Some(&[]));
@@ -59,7 +59,7 @@ impl Tree {
         tree
     }
 
-    /// No node at all: the start of a decoder, which ends with a root or not at all.
+    /// Creates a tree without a root, for the decoder, which either adds one or fails.
     pub(super) fn empty(parameters: &Parameters) -> Self {
         Self {
             nodes: Table::new(),
@@ -72,7 +72,7 @@ impl Tree {
         }
     }
 
-    /// Containers that are empty already wait for the new time, too.
+    /// Applies new limits. A new grace period also applies to containers that are already empty.
     pub(super) fn set_limits(&mut self, parameters: &Parameters) {
         self.quotas_only_warn = parameters.quotas_only_warn != 0;
         let grace_us = parameters.container_grace_us;
@@ -85,7 +85,7 @@ impl Tree {
         self.due = due.collect();
     }
 
-    /// Not even a root: what a client outside the cluster has.
+    /// Creates the rootless placeholder for a remote client.
     #[cfg(feature = "driver")]
     pub(super) fn absent() -> Self {
         Self {
@@ -99,7 +99,7 @@ impl Tree {
         }
     }
 
-    /// Puts a node that its parent lists, or that is the root; gives the hash of its path.
+    /// Inserts the root, or a znode that its parent already lists. Returns the hash of its path.
     pub(super) fn place(&mut self, znode: Znode) -> u64 {
         let path = znode.path();
         if let Some(deadline_us) = znode.deadline(self.grace_us) {
@@ -113,7 +113,7 @@ impl Tree {
         hash
     }
 
-    /// Makes a node below an existing parent, and lists it there.
+    /// Creates a znode under an existing parent.
     pub(super) fn create(
         &mut self,
         new: &New<'_>,
@@ -174,7 +174,7 @@ impl Tree {
         Ok((Outcome::Created { path, stat }, change.hashed(hash, [0, 0])))
     }
 
-    /// Replaces a node's data.
+    /// Sets a znode's data.
     pub(super) fn set(
         &mut self,
         path: Path,
@@ -183,8 +183,8 @@ impl Tree {
         who: &Identities,
         at: Stamp,
     ) -> Result<(Outcome, Change), OpError> {
-        // All that is there is read before anything is taken for a change: a processor reads ahead,
-        // but waits at each step of a way that it takes.
+        // Read everything before borrowing mutably: the CPU can overlap plain reads, but stalls at
+        // each step of a copy-on-write path.
         let znode = self.existing(&path)?;
         znode.require(path.as_str(), who, Rights::WRITE)?;
         if let Write::Set { version } = write {
@@ -221,7 +221,7 @@ impl Tree {
         Ok((Outcome::Set { stat }, change.hashed(hash, [znode_hash, data_hash])))
     }
 
-    /// Removes a node without children, and its parent's mention of it.
+    /// Deletes a childless znode and removes it from its parent's children.
     pub(super) fn delete(
         &mut self,
         path: &Path,
@@ -232,7 +232,7 @@ impl Tree {
         if path.is_root() {
             return Err(OpError::Root);
         }
-        // Whether there is one is for those who may delete it.
+        // Check the permission first, so that the error does not reveal whether the znode exists.
         self.require_delete(path.as_str(), who)?;
         let znode = self.existing(path)?;
         znode.check_version(path, version, who)?;
@@ -243,7 +243,7 @@ impl Tree {
         Ok((Outcome::Deleted, self.remove_leaf(Arc::clone(path.shared()), at)))
     }
 
-    /// Removes a node and all below it, at most `max` nodes; each after those below it.
+    /// Deletes a subtree of at most `max` znodes, children first.
     pub(super) fn delete_tree(
         &mut self,
         path: &Path,
@@ -269,7 +269,7 @@ impl Tree {
             }
             paths.push(Arc::from(next.path()));
         }
-        // Above what is deleted, only the topmost node's parent changes, and what quotas count.
+        // Outside the subtree, only the parent of its root and the quota usage change.
         let mut went = Usage::default();
         let removed = |path: Arc<str>| {
             let above = parent(&path).and_then(|parent| self.get(parent));
@@ -285,7 +285,7 @@ impl Tree {
         Ok(changes)
     }
 
-    /// Removes a node that has no children, whoever owns it.
+    /// Removes a childless znode without checking its owner or permissions.
     pub(super) fn remove_leaf(&mut self, path: Arc<str>, at: Stamp) -> Change {
         let above = self.unlist(&path, at);
         let change = self.take_out(path, above, at);
@@ -294,7 +294,7 @@ impl Tree {
         change
     }
 
-    /// The nodes that may be removed at `clock_us`, those that waited longest first.
+    /// Returns the znodes that can be reaped at `clock_us`, earliest deadline first.
     pub(super) fn due(&self, clock_us: u64) -> impl Iterator<Item = &Arc<str>> {
         self.due
             .iter()
@@ -302,12 +302,12 @@ impl Tree {
             .map(|(_, path)| path)
     }
 
-    /// Whether any node waits to be removed.
+    /// Returns whether any znode is scheduled to be reaped.
     pub(super) fn has_deadlines(&self) -> bool {
         !self.due.is_empty()
     }
 
-    /// Whether this very node may be removed at `clock_us`.
+    /// Returns whether the znode at `path` was created at `czxid` and can be reaped at `clock_us`.
     pub(super) fn is_due(&self, path: &Path, czxid: Zxid, clock_us: u64) -> bool {
         self.get(path.as_str()).is_some_and(|znode| {
             znode.czxid == czxid
@@ -315,24 +315,23 @@ impl Tree {
         })
     }
 
-    /// The node at `path`.
     pub(super) fn get(&self, path: &str) -> Option<&Znode> {
         self.nodes.get(path)
     }
 
-    /// Reads the nodes of these paths; see [`Namespace::look_ahead`].
+    /// Prefetches the znodes at `paths`; see [`Namespace::look_ahead`].
     ///
     /// [`Namespace::look_ahead`]: crate::namespace::Namespace::look_ahead
     pub(super) fn look_ahead(&self, paths: &[&str]) {
         self.nodes.look_ahead(paths);
     }
 
-    /// How many nodes there are, the root included.
+    /// Returns the number of znodes, including the root.
     pub(super) fn len(&self) -> usize {
         self.nodes.len()
     }
 
-    /// Changes a node, and keeps the list of deadlines.
+    /// Modifies a znode, and updates the deadline index and the digest.
     pub(super) fn change<T>(
         &mut self,
         path: &str,
@@ -341,7 +340,8 @@ impl Tree {
         self.change_hashed(path, digest::of_path(path), change).map(|(result, _)| result)
     }
 
-    /// As [`change`](Self::change), given the hash of the path; also gives the node's hash before.
+    /// Like [`change`](Self::change), given the path's hash. Also returns the znode's previous
+    /// hash.
     pub(super) fn change_hashed<T>(
         &mut self,
         path: &str,
@@ -372,18 +372,18 @@ impl Tree {
         Some((result, hash_before))
     }
 
-    /// What takes back no change: to be [put back](Self::put_back) after them; O(1).
+    /// Saves the indexes that `undo` does not restore, for [`put_back`](Self::put_back), in O(1).
     pub(super) fn indexes(&self) -> Indexes {
         Indexes { due: self.due.clone(), quotas: self.quotas.clone(), sum: self.sum }
     }
 
-    /// As it was, once the changes since were [taken back](Self::undo).
+    /// Restores the saved indexes after all later changes were [undone](Self::undo).
     pub(super) fn put_back(&mut self, Indexes { due, quotas, sum }: Indexes) {
         (self.due, self.quotas, self.sum) = (due, quotas, sum);
     }
 
-    /// Takes back the last change, in a tree that is only looked at: what is kept up for those that
-    /// go on, deadlines and the sum, stays as it is.
+    /// Undoes the latest change. The deadline index and the digest are not updated, so the tree is
+    /// only fit for reading until they are restored.
     pub(super) fn undo(&mut self, change: &Change) {
         let path = change.path.shared();
         let bytes = |value: &Option<Value>| value.as_ref().map_or(0, |it| it.data().len());
@@ -415,7 +415,7 @@ impl Tree {
         }
     }
 
-    /// The parent, as it was before but for the list of its children.
+    /// Restores the parent's previous state, except for the names of its children.
     fn restore_parent(&mut self, change: &Change) -> Option<&mut Znode> {
         let above = self.nodes.get_mut(change.path.parent_str()?)?;
         *above.listing_mut() = change.parent.listing;
@@ -429,21 +429,21 @@ impl Tree {
         self.meter(change.path.shared(), change.metered.as_deref().copied());
     }
 
-    /// Changes when the root's data was set as a broken memory would.
+    /// Simulates memory corruption of the root's modification time.
     #[cfg(any(test, feature = "sim"))]
     pub(super) fn corrupt_time(&mut self) {
         self.change("/", |root| root.value = root.value.with(|it| it.mtime_ms ^= 1));
     }
 
-    /// Changes data as a broken memory would.
+    /// Simulates memory corruption of a znode's data.
     #[cfg(test)]
     pub(super) fn corrupt(&mut self, path: &str, data: &[u8]) {
-        let znode = self.nodes.get_mut(path).expect("it is there");
+        let znode = self.nodes.get_mut(path).expect("the znode exists");
         znode.value = Value::new(path, Attributes::clone(&znode.value), Some(data));
     }
 
-    /// Takes a node out whose children are gone, as far as itself goes; its parent, which was like
-    /// this before, still lists it or does no more. Quotas above it still count it.
+    /// Removes a childless znode from the table. `above` is its parent's previous state. The caller
+    /// must update the parent's children and the usage of enclosing quotas.
     fn take_out(&mut self, path: Arc<str>, above: Parent, at: Stamp) -> Change {
         let znode = self.nodes.remove(&path).unwrap_or_default();
         if let Some(deadline_us) = znode.deadline(self.grace_us) {
@@ -455,7 +455,7 @@ impl Tree {
         hashes.into_iter().for_each(|hash| self.sum.remove(hash));
         self.weight.change(None, Some(&znode.value));
         let metered = self.meter(&path, None);
-        // What was below it has gone before it.
+        // Its descendants were removed first, so the usage is that of the znode alone.
         let metered =
             metered.map(|it| Metered { usage: quota::node(znode.data().len()), quota: it.quota });
         let change = Change {
@@ -473,7 +473,7 @@ impl Tree {
         change.hashed(hash, hashes)
     }
 
-    /// Takes a node off its parent's list; gives what the parent was before.
+    /// Removes a znode from its parent's children. Returns the parent's previous state.
     fn unlist(&mut self, path: &str, at: Stamp) -> Parent {
         let Some(parent) = parent(path) else {
             return Parent::default();
@@ -490,7 +490,7 @@ impl Tree {
         unlisted.unwrap_or_default()
     }
 
-    /// How many nodes lie below a node, at most `max`, and whether there are more.
+    /// Counts a znode's descendants, up to `max`. The flag is `true` if there are more.
     pub(super) fn descendants(&self, path: &Path, max: u64) -> Option<(u64, bool)> {
         if path.is_root() {
             let all = (self.len() as u64).checked_sub(1)?;
@@ -508,29 +508,29 @@ impl Tree {
     }
 }
 
-/// What a tree keeps up beside its nodes.
+/// The data that a tree maintains in addition to its znodes.
 pub(super) struct Indexes {
     due: OrdSet<(u64, Arc<str>)>,
     quotas: OrdMap<Arc<str>, Metered>,
     sum: Sum,
 }
 
-/// A node to be made.
+/// The parameters of a znode to be created.
 pub(super) struct New<'a> {
     pub(super) prefix: &'a PathPrefix,
-    /// How the number behind the prefix is chosen; none if the prefix is the path.
+    /// The numbering of a sequential znode, or `None` if the prefix is the whole path.
     pub(super) numbering: Option<Numbering>,
-    /// None if it is null.
+    /// `None` for null data.
     pub(super) data: Option<&'a [u8]>,
     pub(super) owner: Option<LeaseId>,
     pub(super) lifetime: Lifetime,
-    /// Without it, the parent's.
+    /// `None` to inherit the parent's ACL.
     pub(super) acl: Option<&'a Acl>,
     /// Whether it is created even above a hard quota. It still counts towards the usage.
     pub(super) ignores_quotas: bool,
 }
 
-/// The text of the path above, or `None` for the root.
+/// Returns the parent path, or `None` for the root.
 pub(super) fn parent(path: &str) -> Option<&str> {
     match path.rfind('/') {
         _ if path.len() == 1 => None,
@@ -539,17 +539,17 @@ pub(super) fn parent(path: &str) -> Option<&str> {
     }
 }
 
-/// The last part of a path.
+/// Returns the last component of a path.
 fn name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or_default()
 }
 
-/// Whether `path` lies below `top`, which is not the root.
+/// Returns whether `path` is a descendant of `top`, which must not be the root.
 pub(super) fn is_below(path: &str, top: &str) -> bool {
     path.strip_prefix(top).is_some_and(|rest| rest.starts_with('/'))
 }
 
-/// The parent of a checked path is a path.
+/// Wraps the parent of a validated path, which is itself valid.
 pub(super) fn checked(parent: &str) -> Path {
     Path::from_shared_checked(Arc::from(parent))
 }

@@ -1,4 +1,4 @@
-//! Reading the tree at one zxid, on any thread.
+//! Point-in-time reads of the tree, from any thread.
 
 use std::{fmt, ops::Bound, sync::Arc};
 
@@ -11,14 +11,14 @@ use crate::{
     path::Path,
 };
 
-/// The tree as it was after one transaction, as somebody may see it.
+/// An immutable copy of the tree at one zxid, read with the permissions of a set of identities.
 ///
-/// [`Node::view`](crate::node::Node::view) sees everything. One for a session, or for identities,
-/// refuses what they had no right to read at that transaction with [`OpError::NoAuth`], as
+/// The view from [`Node::view`](crate::node::Node::view) bypasses ACLs. A view for a session or for
+/// identities returns [`OpError::NoAuth`] for znodes that they could not read at that zxid, as
 /// [`Node::read`](crate::node::Node::read) does.
 ///
-/// Cheap to make and to clone, and it never changes: it shares its structure with the tree that
-/// goes on. Holding one keeps what was deleted since alive.
+/// Creating and cloning are cheap, because a view shares its structure with the live tree. Znodes
+/// that are deleted later stay in memory until the view is dropped.
 #[derive(Clone)]
 pub struct View {
     lineage: Lineage,
@@ -26,20 +26,20 @@ pub struct View {
     clock_us: u64,
     tree: Tree,
     sessions: Sessions,
-    /// Who looks.
+    /// The identities that ACLs are checked against.
     who: Identities,
-    /// Of the past, for whom not everything is shown: a node that still lives is read only by those
-    /// who may read it today, too.
+    /// The current tree, if this is a historical view for a non-superuser. A znode that still
+    /// exists must also be readable under its current ACL.
     today: Option<Tree>,
 }
 
 impl View {
-    /// The most nodes that [`owned`](Self::owned) looks at.
+    /// The maximum number of znodes that one call to [`owned`](Self::owned) examines.
     pub const OWNED_MAX: usize = 1024;
-    /// The most leases that [`leases`](Self::leases) gives.
+    /// The maximum number of leases that one call to [`leases`](Self::leases) returns.
     pub const LEASES_MAX: usize = 1024;
 
-    /// What nobody is refused anything of.
+    /// Creates a view with superuser permissions.
     pub(super) fn new(
         (lineage, zxid, clock_us): (Lineage, Zxid, u64),
         tree: Tree,
@@ -49,32 +49,32 @@ impl View {
         Self { lineage, zxid, clock_us, tree, sessions, who, today: None }
     }
 
-    /// What a client outside the cluster has instead of the tree: each look is refused.
+    /// Creates the placeholder for a remote client, which has no tree. Reads of znodes fail.
     #[cfg(feature = "driver")]
     pub(crate) fn absent(lineage: Lineage, zxid: Zxid) -> Self {
         let (tree, sessions) = (Tree::absent(), Sessions::new());
         Self { lineage, zxid, clock_us: 0, tree, sessions, who: Identities::none(), today: None }
     }
 
-    /// The node that a walk comes to next, and whether whoever looks may read it.
+    /// Returns the next znode of `walk`, and whether the caller may read it.
     #[cfg(feature = "driver")]
     pub(super) fn step(&self, walk: &mut crate::namespace::walk::Walk) -> Option<(&Znode, bool)> {
         let znode = walk.next(&self.tree)?;
         Some((znode, self.may_read(znode.path(), znode)))
     }
 
-    /// The same for somebody else.
+    /// Returns this view with the permissions of `who`.
     pub(crate) fn seen_by(mut self, who: Identities) -> Self {
         self.show_to(who);
         self
     }
 
-    /// From here on it shows what somebody else may see.
+    /// Switches to the permissions of `who`.
     pub(crate) fn show_to(&mut self, who: Identities) {
         self.who = who;
     }
 
-    /// The same for a session, with the identities that it has in this very state.
+    /// Returns this view with the identities that the session has at the view's zxid.
     #[cfg(feature = "driver")]
     pub(crate) fn seen_by_session(
         self,
@@ -85,7 +85,7 @@ impl View {
         Ok(self.seen_by(who))
     }
 
-    /// Goes back before a change, which is the last one that it shows.
+    /// Undoes `change`, which must be the latest change in this view.
     pub(super) fn undo(&mut self, change: &Change) {
         let path = change.path.shared();
         if let Some(owner) = change.after.as_ref().and_then(|value| value.owner) {
@@ -97,54 +97,55 @@ impl View {
         self.tree.undo(change);
     }
 
-    /// Before its first step back: from here on it is of the past.
+    /// Marks the view as historical. Must be called before the first `undo`.
     pub(super) fn into_past(self) -> Self {
         let today = (!self.who.is_super()).then(|| self.tree.clone());
         Self { today, ..self }
     }
 
-    /// Says what it shows.
+    /// Sets the zxid that the view reports.
     pub(super) fn at(self, zxid: Zxid) -> Self {
         Self { zxid, ..self }
     }
 
-    /// Who looks.
+    /// Returns the identities that ACLs are checked against.
     pub fn identities(&self) -> &Identities {
         &self.who
     }
 
-    /// The last transaction that it shows.
+    /// Returns the zxid of the latest transaction in this view.
     pub fn zxid(&self) -> Zxid {
         self.zxid
     }
 
-    /// Of which history its zxids are.
+    /// Returns the lineage that the view's zxids belong to.
     pub fn lineage(&self) -> Lineage {
         self.lineage
     }
 
-    /// The node, and whether whoever looks may read it.
+    /// Returns the znode, and whether the caller may read it.
     pub(super) fn znode(&self, path: &Path) -> Option<(&Znode, bool)> {
         let znode = self.tree.get(path.as_str())?;
         Some((znode, self.may_read(path.as_str(), znode)))
     }
 
-    /// A node's data and stat.
+    /// Returns a znode's data and stat.
     ///
     /// # Errors
     ///
-    /// [`OpError::NoNode`], and [`OpError::NoAuth`] without [`Rights::READ`].
+    /// Returns [`OpError::NoNode`] if the znode does not exist, or [`OpError::NoAuth`] if the
+    /// caller lacks [`Rights::READ`].
     pub fn read(&self, path: &Path) -> Result<(Bytes, Stat), OpError> {
         let znode = self.readable(path)?;
         Ok((znode.shared_data(), znode.stat()))
     }
 
-    /// A node's stat, or `None` if there is no such node.
+    /// Returns a znode's stat, or `None` if the znode does not exist.
     ///
     /// # Errors
     ///
-    /// [`OpError::NoAuth`] without [`Rights::READ`] on a node that is there, as in ZooKeeper from
-    /// 3.9.2 on.
+    /// Returns [`OpError::NoAuth`] if the znode exists and the caller lacks [`Rights::READ`], as in
+    /// ZooKeeper 3.9.2 and later.
     pub fn stat(&self, path: &Path) -> Result<Option<Stat>, OpError> {
         match self.tree.get(path.as_str()) {
             Some(_) => self.readable(path).map(|znode| Some(znode.stat())),
@@ -153,7 +154,7 @@ impl View {
         }
     }
 
-    /// A page of a node's children, as it is asked for.
+    /// Returns one page of a znode's children.
     ///
     /// ```no_run
     /// # use quorate::{OpError, Path, View};
@@ -169,23 +170,24 @@ impl View {
     /// # }
     /// ```
     ///
-    /// Who may read a node may know the names of its children. A child comes with its stat and
-    /// data only to those who may read it, too.
+    /// Permission to read the parent is enough to list the names. A child's stat and data are
+    /// included only if the caller may also read that child.
     ///
     /// # Errors
     ///
-    /// [`OpError::NoNode`], and [`OpError::NoAuth`] without [`Rights::READ`].
+    /// Returns [`OpError::NoNode`] if the znode does not exist, or [`OpError::NoAuth`] if the
+    /// caller lacks [`Rights::READ`].
     pub fn list(&self, list: &List) -> Result<Page, OpError> {
         let parent = self.readable(&list.path)?;
         Ok(self.tree.list(parent, list, |path, znode| self.may_read(path, znode)))
     }
 
-    /// A node's access control list and its stat.
+    /// Returns a znode's ACL and stat. Password hashes are masked without [`Rights::ADMIN`].
     ///
     /// # Errors
     ///
-    /// [`OpError::NoNode`], and [`OpError::NoAuth`] with neither [`Rights::READ`] nor
-    /// [`Rights::ADMIN`]; without the latter the hashes in the list are masked.
+    /// Returns [`OpError::NoNode`] if the znode does not exist, or [`OpError::NoAuth`] if the
+    /// caller has neither [`Rights::READ`] nor [`Rights::ADMIN`].
     pub fn acl(&self, path: &Path) -> Result<(Acl, Stat), OpError> {
         if self.today.is_some() || self.is_absent() {
             self.readable(path)?;
@@ -193,55 +195,56 @@ impl View {
         self.tree.acl(path, &self.who)
     }
 
-    /// The quota that is set on a node, and what it counts; `None` if none is set on this one.
+    /// Returns the quota that is set on this znode and its usage, or `None` if it has no quota.
     ///
     /// # Errors
     ///
-    /// [`OpError::NoNode`], and [`OpError::NoAuth`] without [`Rights::READ`].
+    /// Returns [`OpError::NoNode`] if the znode does not exist, or [`OpError::NoAuth`] if the
+    /// caller lacks [`Rights::READ`].
     pub fn quota(&self, path: &Path) -> Result<Option<(Quota, Usage)>, OpError> {
         self.readable(path)?;
         Ok(self.tree.metered(path.as_str()).map(|metered| (metered.quota, metered.usage)))
     }
 
-    /// How many nodes lie below a node, itself not counted, and whether there are more: it stops
-    /// at `max`.
+    /// Counts a znode's descendants, up to `max`. The flag is `true` if there are more.
     ///
-    /// Counting takes time as the subtree grows, and is done where it is asked for: the tree keeps
-    /// no such counts, so that no write pays for them at every level above it.
+    /// Counting runs on the calling thread and takes time proportional to the count. The tree does
+    /// not store these counts, because every create and delete would have to update all ancestors.
     ///
     /// # Errors
     ///
-    /// [`OpError::NoNode`], and [`OpError::NoAuth`] without [`Rights::READ`].
+    /// Returns [`OpError::NoNode`] if the znode does not exist, or [`OpError::NoAuth`] if the
+    /// caller lacks [`Rights::READ`].
     pub fn descendants(&self, path: &Path, max: u64) -> Result<(u64, bool), OpError> {
         self.readable(path)?;
         let count = self.tree.descendants(path, max);
         count.ok_or_else(|| OpError::NoNode { path: path.clone() })
     }
 
-    /// Whether a lease was granted in this state or before, whatever became of it.
+    /// Returns whether the lease was ever granted, even if it has since ended.
     #[cfg(feature = "sim")]
     pub(crate) fn has_begun(&self, lease: LeaseId) -> bool {
         lease.as_u64() < self.sessions.next_id()
     }
 
-    /// The replicated clock.
+    /// Returns the replicated clock.
     #[cfg(feature = "sim")]
     pub(crate) fn clock(&self) -> std::time::Duration {
         std::time::Duration::from_micros(self.clock_us)
     }
 
-    /// What is to be known of a session's own lease, or another one; `None` if there is no such
-    /// lease.
+    /// Returns the state of a session's own lease or an additional one, or `None` if it does not
+    /// exist.
     pub fn lease(&self, lease: LeaseId) -> Option<LeaseStat> {
         self.sessions.lease_stat(lease, self.clock_us)
     }
 
-    /// A page of all leases, those of the sessions themselves among them, by id: the next
-    /// [`LEASES_MAX`](Self::LEASES_MAX) after `after`. It is for whoever sees everything.
+    /// Returns up to [`LEASES_MAX`](Self::LEASES_MAX) leases with ids greater than `after`, in id
+    /// order. This includes the sessions' own leases.
     ///
     /// # Errors
     ///
-    /// [`OpError::NoAuth`] for somebody else.
+    /// Returns [`OpError::NoAuth`] unless the caller is a superuser.
     pub fn leases(&self, after: Option<LeaseId>) -> Result<Vec<LeaseStat>, OpError> {
         if !self.who.is_super() {
             return Err(OpError::NoAuth { path: Path::root(), right: Rights::ADMIN });
@@ -250,13 +253,14 @@ impl View {
         Ok(ids.filter_map(|id| self.lease(id)).collect())
     }
 
-    /// A page of the ephemeral nodes of a lease: those after `after` that may be read, of the next
-    /// [`OWNED_MAX`](Self::OWNED_MAX) ones.
+    /// Returns one page of a lease's ephemeral znodes. It examines the next
+    /// [`OWNED_MAX`](Self::OWNED_MAX) paths after `after`, and omits those that the caller may not
+    /// read.
     ///
     /// # Errors
     ///
-    /// [`OpError::NoLease`] if there is no such lease; a view of the [`Past`](crate::Past) knows
-    /// the leases that live now.
+    /// Returns [`OpError::NoLease`] if the lease does not exist. A view from [`Past`](crate::Past)
+    /// has the current set of leases, not the historical one.
     pub fn owned(&self, lease: LeaseId, after: Option<&Path>) -> Result<Owned, OpError> {
         let ephemerals = self.sessions.ephemerals(lease).ok_or(OpError::NoLease { lease })?;
         let start = after.map_or(Bound::Unbounded, |after| Bound::Excluded(after.as_str()));
@@ -268,7 +272,7 @@ impl View {
         Ok(Owned { paths, resume: last.filter(|_| rest.next().is_some()) })
     }
 
-    /// Whether whoever looks has all of these rights on a node, or there is no such node.
+    /// Returns `true` if the caller has all of `rights` on the znode, or the znode does not exist.
     pub fn allows(&self, path: &Path, rights: Rights) -> bool {
         self.tree.get(path.as_str()).is_none_or(|znode| {
             znode.allows(&self.who, rights)
@@ -287,7 +291,7 @@ impl View {
         Err(OpError::NoAuth { path: path.clone(), right: Rights::READ })
     }
 
-    /// Whether it is none at all: every tree has a root.
+    /// Returns whether this is a remote client's placeholder. Every real tree has a root.
     fn is_absent(&self) -> bool {
         self.tree.get("/").is_none()
     }
@@ -299,7 +303,7 @@ impl View {
     }
 }
 
-/// Two views of one cluster are the same if they show the same transaction to the same people.
+/// Two views of one cluster are equal if they have the same zxid and the same identities.
 impl PartialEq for View {
     fn eq(&self, other: &Self) -> bool {
         self.zxid == other.zxid && self.who == other.who

@@ -1,40 +1,40 @@
-//! Walking a tree depth-first, children in byte order.
+//! Depth-first traversal of a tree, with children in byte order.
 
 use std::sync::Arc;
 
 use crate::namespace::{tree::Tree, znode::Znode};
 
-/// A place in a tree that does not change meanwhile: a frozen one, or one that is borrowed.
+/// A cursor in a tree, which must not change during the traversal.
 ///
-/// It looks up each node once, and takes the names of children run by run, so that a step takes no
-/// longer where the list is long.
+/// Each znode is looked up once, and child names are read run by run, so the cost of a step does
+/// not depend on the number of children.
 #[derive(Debug)]
 pub(super) struct Walk {
-    /// Of the node that was reached last.
+    /// The path of the most recently visited znode.
     path: String,
-    /// From the top down: where it is at each depth.
+    /// The position at each depth, from the top down.
     levels: Vec<Level>,
 }
 
 #[derive(Debug)]
 struct Level {
-    /// Bytes of the path of the node whose children these are.
+    /// The length of the parent's path.
     parent: usize,
     run: Arc<str>,
-    /// Where the next name begins, and where the one before it did.
+    /// The offset of the next name in `run`. `last` is that of the previous name.
     next: usize,
     last: usize,
 }
 
 impl Walk {
-    /// All below a node; not the node itself.
+    /// Starts a traversal of the descendants of `znode`, excluding `znode` itself.
     pub(super) fn below(znode: &Znode) -> Self {
         let mut walk = Self { path: znode.path().to_string(), levels: Vec::new() };
         walk.enter(znode);
         walk
     }
 
-    /// The next node; `None` after the last.
+    /// Returns the next znode, or `None` at the end.
     pub(super) fn next<'a>(&mut self, tree: &'a Tree) -> Option<&'a Znode> {
         loop {
             let level = self.levels.last_mut()?;

@@ -1,18 +1,18 @@
-//! What a tree comes to as ZooKeeper counts it, kept up with each change.
+//! Incrementally maintained tree statistics, as ZooKeeper reports them.
 
 use crate::namespace::znode::Value;
 
-/// Of all nodes.
+/// Totals over all znodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Weight {
-    /// Bytes of paths and data.
+    /// The total size of paths and data.
     pub(super) bytes: u64,
-    /// Nodes that have an owner.
+    /// The number of ephemeral znodes.
     pub(super) owned: u64,
 }
 
 impl Weight {
-    /// A node has this value now, and had that one.
+    /// Updates the totals for a znode whose value changed from `was` to `now`.
     pub(super) fn change(&mut self, now: Option<&Value>, was: Option<&Value>) {
         let length = |it: &Value| (it.path_bytes().len() + it.data().len()) as u64;
         let bytes = |it: Option<&Value>| it.map_or(0, length);

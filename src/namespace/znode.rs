@@ -1,4 +1,4 @@
-//! One node of the tree: what it is, and what it counts.
+//! The in-memory representation of a znode.
 
 use std::{
     fmt,
@@ -18,24 +18,24 @@ use crate::{
     time::as_micros,
 };
 
-/// One node; a clone is O(1).
+/// A znode. Cloning is O(1).
 #[derive(Clone, Default)]
 pub(super) struct Znode {
-    /// Shared with the history, which keeps it when it is replaced: it is never changed in place.
+    /// Never modified in place, because it is shared with the history.
     pub(super) value: Value,
-    /// None as long as its children have changed nothing, for most nodes never have any.
+    /// `None` until the znode's children change. Most znodes never have any.
     family: Option<triomphe::Arc<Family>>,
 }
 
-/// What the children of a node make of it.
+/// The children of a znode and their metadata.
 #[derive(Clone)]
 struct Family {
     listing: Listing,
     names: Names,
 }
 
-/// What a node is apart from its children, in one piece of memory: its path, its data and its
-/// attributes. Most of a cluster's memory is made of these.
+/// A znode's path, data and attributes, in a single allocation. These account for most of a
+/// member's memory.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Value(ThinArc<Header, u8>);
 
@@ -47,7 +47,7 @@ struct Header {
     null: bool,
 }
 
-/// What a node is apart from its path, its data and its children.
+/// The metadata of a znode that does not depend on its children.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Attributes {
     pub(super) czxid: Zxid,
@@ -55,35 +55,35 @@ pub(super) struct Attributes {
     pub(super) ctime_ms: u64,
     pub(super) mtime_ms: u64,
     pub(super) version: u64,
-    /// Invariant: an owner lives, and has this node among its own.
+    /// Invariant: the owner exists and lists this znode among its ephemerals.
     pub(super) owner: Option<LeaseId>,
-    /// What few nodes have. Invariant: none that says nothing.
+    /// Rarely used attributes. Invariant: `None` if they all have their default values.
     pub(super) special: Option<Arc<Special>>,
 }
 
-/// What changes with the children, beside the list of them.
+/// The metadata of a znode's list of children.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Listing {
     pub(super) pzxid: Zxid,
     pub(super) cversion: u64,
-    /// The number of the next sequential child; never goes back.
+    /// The number of the next sequential child. It never decreases.
     pub(super) next_sequence: u64,
 }
 
-/// What few nodes have.
+/// Attributes that few znodes have.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Special {
     pub(super) acl: Option<KeptAcl>,
-    /// Changes of the list.
+    /// The number of changes to the ACL.
     pub(super) aversion: u64,
     pub(super) lifetime: Lifetime,
-    /// From when on the lifetime counts, on the replicated clock: of a container, since its last
-    /// child has gone; else since the data was replaced.
+    /// The start of the lifetime on the replicated clock: for a container, the deletion of its last
+    /// child; otherwise the last change to the data.
     pub(super) since_us: u64,
 }
 
 impl Special {
-    /// `None` if it says nothing.
+    /// Returns `None` if all attributes have their default values.
     pub(super) fn new(
         acl: Option<KeptAcl>,
         aversion: u64,
@@ -97,7 +97,7 @@ impl Special {
 }
 
 impl Znode {
-    /// A node without children.
+    /// Creates a znode without children.
     pub(super) fn new(value: Value, listing: Listing) -> Self {
         let mut znode = Self { value, family: None };
         if znode.listing() != listing {
@@ -121,12 +121,12 @@ impl Znode {
         }
     }
 
-    /// Lists a child.
+    /// Adds the name of a child.
     pub(super) fn list(&mut self, name: &str) {
         self.family_mut().names.insert(name);
     }
 
-    /// Lists a child no more.
+    /// Removes the name of a child.
     pub(super) fn unlist(&mut self, name: &str) {
         self.family_mut().names.remove(name);
     }
@@ -147,7 +147,7 @@ impl Znode {
         triomphe::Arc::make_mut(self.family.get_or_insert_with(family))
     }
 
-    /// Its value once its data is replaced.
+    /// Returns the value that the znode has after its data is set.
     pub(super) fn replaced(
         &self,
         path: &str,
@@ -173,17 +173,17 @@ impl Znode {
         Value::new(path, attributes, data)
     }
 
-    /// The lifetime starts anew.
+    /// Restarts the lifetime at `clock_us`.
     pub(super) fn count_from(&mut self, clock_us: u64) {
         self.value = self.value.with(|it| it.count_from(clock_us));
     }
 
-    /// What a change of its children will change.
+    /// Returns the fields that creating or deleting a child changes.
     pub(super) fn as_parent(&self) -> Parent {
         Parent { listing: self.listing(), since_us: self.since_us() }
     }
 
-    /// From when on the cluster may remove the node, if it may.
+    /// Returns the time from which the cluster may reap the znode, if any.
     pub(super) fn deadline(&self, grace_us: u64) -> Option<u64> {
         let special = self.special.as_ref()?;
         if self.children() > 0 {
@@ -191,7 +191,7 @@ impl Znode {
         }
         let after_us = match special.lifetime {
             Lifetime::Unlimited => return None,
-            // It is left alone until it had a child.
+            // A container that never had a child is not reaped.
             Lifetime::Container if self.listing().cversion == 0 => return None,
             Lifetime::Container => grace_us,
             Lifetime::Ttl(ttl) => as_micros(ttl),
@@ -199,7 +199,6 @@ impl Znode {
         Some(special.since_us.saturating_add(after_us))
     }
 
-    /// What is told of the node.
     pub(super) fn stat(&self) -> Stat {
         self.value.stat(self.listing(), self.children())
     }
@@ -209,17 +208,16 @@ impl Znode {
         self.family.as_ref().map_or_else(unchanged, |family| family.listing)
     }
 
-    /// How many children it has.
     pub(super) fn children(&self) -> u64 {
         self.names().map_or(0, |names| names.len() as u64)
     }
 
-    /// The names of its children, if it had any.
+    /// Returns the names of the children, or `None` if the znode never had any.
     pub(super) fn names(&self) -> Option<&Names> {
         self.family.as_ref().map(|family| &family.names)
     }
 
-    /// The names of its children from a place on, in order.
+    /// Returns the names of the children from `start`, in order.
     pub(super) fn names_from(&self, start: Bound<&str>) -> impl Iterator<Item = &str> {
         self.names().into_iter().flat_map(move |names| names.from(start))
     }
@@ -234,12 +232,12 @@ impl Deref for Znode {
 }
 
 impl Value {
-    /// Copies the path and the data, which is none if it is null.
+    /// Creates a value by copying the path and the data. `None` is null data.
     pub(super) fn new(path: &str, attributes: Attributes, data: Option<&[u8]>) -> Self {
         let null = data.is_none();
         let path_bytes = u16::try_from(path.len()).expect("a path has at most 65,535 bytes");
         let (data, header) = (data.unwrap_or_default(), Header { attributes, path_bytes, null });
-        // They are put together on the stack if they have room there.
+        // Concatenate them on the stack if they fit.
         let (mut few, length) = ([0; 512], path.len() + data.len());
         if let Some(bytes) = few.get_mut(..length) {
             let (front, back) = bytes.split_at_mut(path.len());
@@ -251,7 +249,7 @@ impl Value {
         Self(ThinArc::from_header_and_slice(header, &bytes))
     }
 
-    /// The same with other attributes.
+    /// Returns a copy with modified attributes.
     pub(super) fn with(&self, change: impl FnOnce(&mut Attributes)) -> Self {
         let mut header = self.header().clone();
         change(&mut header.attributes);
@@ -266,8 +264,7 @@ impl Value {
         &self.0.slice[..self.header().path_bytes.into()]
     }
 
-    /// Reads a part of each line of memory that it takes, up to the 32nd: a processor sees by
-    /// itself that somebody reads on.
+    /// Prefetches up to 32 cache lines of the value. The hardware prefetcher handles the rest.
     pub(super) fn look_ahead(&self) -> u64 {
         let bytes = &self.0.slice[..self.0.slice.len().min(32 * 64)];
         let last = bytes.last().copied().unwrap_or(0);
@@ -275,23 +272,23 @@ impl Value {
         self.look_at_count() ^ u64::from(lines)
     }
 
-    /// Reads what it takes to drop it, unless this is the last one.
+    /// Prefetches the reference count, which is all that dropping a shared value touches.
     pub(super) fn look_at_count(&self) -> u64 {
         ThinArc::strong_count(&self.0) as u64
     }
 
-    /// What is read of it: of null, nothing.
+    /// Returns the data. Null data is empty.
     pub(super) fn data(&self) -> &[u8] {
         &self.0.slice[self.header().path_bytes.into()..]
     }
 
-    /// The same, or none if it is null.
+    /// Returns the data, or `None` if it is null.
     pub(super) fn payload(&self) -> Option<&[u8]> {
         (!self.header().null).then(|| self.data())
     }
 
-    /// The same as [`data`](Self::data), for whoever keeps it: shared, unless that would keep more
-    /// alive than it is.
+    /// Returns the [`data`](Self::data) as `Bytes`. Small data is copied, because sharing it would
+    /// keep a larger path and header alive.
     pub(super) fn shared_data(&self) -> Bytes {
         let data = self.data();
         match data.len() {
@@ -303,7 +300,7 @@ impl Value {
         }
     }
 
-    /// What is told of a node that is this, with so many children.
+    /// Returns the stat of a znode with this value and the given children.
     pub(super) fn stat(&self, listing: Listing, children: u64) -> Stat {
         Stat {
             czxid: self.czxid,
@@ -348,7 +345,7 @@ impl fmt::Debug for Value {
     }
 }
 
-/// The data of a value, for whoever shares it.
+/// An adapter that lets `Bytes` share a value's data.
 struct Payload(Value);
 
 impl AsRef<[u8]> for Payload {
@@ -362,17 +359,17 @@ impl Attributes {
         self.special.as_ref().map_or(Lifetime::Unlimited, |it| it.lifetime)
     }
 
-    /// Changes of the list.
+    /// Returns the number of changes to the ACL.
     pub(super) fn aversion(&self) -> u64 {
         self.special.as_ref().map_or(0, |it| it.aversion)
     }
 
-    /// From when on the lifetime counts; 0 if there is none.
+    /// Returns the start of the lifetime, or 0 if the lifetime is unlimited.
     pub(super) fn since_us(&self) -> u64 {
         self.special.as_ref().map_or(0, |it| it.since_us)
     }
 
-    /// The lifetime starts anew.
+    /// Restarts the lifetime at `clock_us`.
     pub(super) fn count_from(&mut self, clock_us: u64) {
         if let Some(special) = self.special.as_mut() {
             Arc::make_mut(special).since_us = clock_us;
@@ -395,7 +392,7 @@ pub(super) enum Write {
     Put,
 }
 
-/// When a transaction happens.
+/// The zxid and times of a transaction.
 #[derive(Clone, Copy)]
 pub(super) struct Stamp {
     pub(super) zxid: Zxid,
@@ -403,7 +400,7 @@ pub(super) struct Stamp {
     pub(super) clock_us: u64,
 }
 
-/// The payload in an allocation of its own; none for an empty one.
+/// Copies `data` into its own allocation. Empty data does not allocate.
 pub(super) fn own(data: &[u8]) -> Bytes {
     if data.is_empty() {
         return Bytes::new();

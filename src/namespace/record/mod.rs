@@ -1,6 +1,6 @@
-//! The records of a snapshot, from and to the state's own types.
+//! Conversions between the state's types and snapshot records.
 //!
-//! One way to write each value: the decoder writes what it has read once more and compares.
+//! Each value has exactly one encoding: the decoder re-encodes every record and compares the bytes.
 
 mod reply;
 
@@ -131,7 +131,7 @@ fn before_to_record(change: &Change) -> Option<proto::ZnodeRecord> {
     Some(record)
 }
 
-/// The list in a record: none of those that grant everything to everybody, or their setter.
+/// Decodes a stored ACL, which must not be open or contain `Principal::Auth`. Empty means open.
 pub(super) fn kept_acl(bytes: &Bytes) -> Option<Option<Acl>> {
     if bytes.is_empty() {
         return Some(None);
@@ -201,7 +201,7 @@ pub(super) fn path(bytes: &[u8]) -> Option<Path> {
     Path::from_bytes(bytes).ok()
 }
 
-/// What is above [`CreateMode::TTL_MAX`](crate::CreateMode::TTL_MAX) was refused.
+/// [`CreateMode::TTL_MAX`](crate::CreateMode::TTL_MAX) in milliseconds.
 const TTL_MS_MAX: u64 = (1 << 40) - 1;
 
 #[cfg(test)]
@@ -216,8 +216,8 @@ mod tests {
         record::put_delimited,
     };
 
-    /// The bootstrap snapshot of three founders, with the digest in its end. Release 0.1.0 wrote
-    /// these bytes, and founders agree on their checksum.
+    /// Pins the bootstrap snapshot of three founders, including its digest. Release 0.1.0 wrote
+    /// these bytes, and founders must agree on their checksum.
     #[test]
     fn a_cluster_begins_with_the_same_bytes_in_every_release() {
         let mut members = BytesMut::new();

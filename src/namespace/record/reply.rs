@@ -1,4 +1,4 @@
-//! Replies that are kept for a retry, as records and back.
+//! Conversions between cached replies and snapshot records.
 
 use std::time::Duration;
 
@@ -53,7 +53,7 @@ pub(crate) fn reply_from_record(record: proto::ReplyRecord) -> Option<Reply> {
     Some(Reply { zxid: Zxid::new(record.zxid), result })
 }
 
-/// An outcome in a transaction's results, or one that a single write does not have.
+/// Encodes an outcome that is part of a transaction's results, or has no short form.
 fn outcome_to_record(outcome: &Outcome) -> proto::OutcomeRecord {
     use outcome_record::Kind as Record;
     let kind = match outcome {
@@ -94,17 +94,17 @@ fn outcome_to_record(outcome: &Outcome) -> proto::OutcomeRecord {
             }
             Some(Record::Txn(proto::TxnOutcome { held: *held, results: bytes.into() }))
         }
-        // The reply that ends a session is not kept.
+        // The reply to closing a session is not cached.
         Outcome::Closed => None,
     };
     proto::OutcomeRecord { kind }
 }
 
-/// `alone` if it stands in no transaction's results.
+/// Decodes an outcome. `alone` is `true` unless it is part of a transaction's results.
 fn outcome_from_record(record: proto::OutcomeRecord, alone: bool) -> Option<Outcome> {
     use outcome_record::Kind as Record;
     Some(match record.kind? {
-        // These have a shorter form when they stand alone.
+        // Outside a transaction's results, these use the short form.
         Record::Created(_) | Record::Set(_) | Record::Deleted(_) if alone => return None,
         Record::Created(record) => {
             Outcome::Created { path: path(&record.path)?, stat: stat_from_record(&record.stat?)? }
@@ -140,7 +140,7 @@ fn outcome_from_record(record: proto::OutcomeRecord, alone: bool) -> Option<Outc
                     proto::OutcomeRecord::decode_length_delimited(&mut record.results).ok()?;
                 results.push(outcome_from_record(result, false)?);
             }
-            // A transaction stands in no other's results.
+            // Transactions do not nest.
             alone.then_some(Outcome::Txn { held: record.held, results })?
         }
     })
@@ -221,7 +221,7 @@ fn error_to_record(error: &OpError) -> proto::OpErrorRecord {
         OpError::BadSecret { session } => plain(12, session.as_u64(), 0),
         OpError::Gap { expected, actual } => plain(13, *expected, *actual),
         OpError::AlreadyAcknowledged { seq } => plain(14, *seq, 0),
-        // Never decided at apply.
+        // The state machine never returns this error.
         OpError::NoView { path } => with_path(21, path, 0, 0),
         OpError::NoAuth { path, right } => with_path(15, path, right.bits().into(), 0),
         OpError::InvalidAcl { path } => with_path(16, path, 0, 0),
@@ -284,7 +284,7 @@ fn error_from_record(record: &proto::OpErrorRecord) -> Option<OpError> {
     })
 }
 
-/// The name that a limit has on disk for ever.
+/// Returns the on-disk name of a limit, which must never change.
 pub(crate) fn limit_name(limit: LimitName) -> &'static str {
     match limit {
         LimitName::PayloadBytes => "payload_bytes",
@@ -388,7 +388,7 @@ mod tests {
         }
     }
 
-    /// What a single write does not give: alone, and in a transaction's results.
+    /// Returns the outcomes without a short form, both alone and in a transaction's results.
     fn longer(stat: Stat) -> Vec<Result<Outcome, OpError>> {
         let child = |name: &str, stat, data| Child { name: name.into(), stat, data };
         let children = vec![

@@ -1,6 +1,6 @@
-//! What a snapshot's records mean, one after the other, up to the state that they make.
+//! Validates a snapshot's records in order, and builds the state from them.
 //!
-//! Nothing is taken on trust: order, parents, counts, owners, limits.
+//! The input is untrusted: order, parents, counts, owners and limits are all checked.
 
 use std::sync::Arc;
 
@@ -35,19 +35,19 @@ use crate::{
     release::Release,
 };
 
-/// What was read after the head. Errors say what is wrong with the record.
+/// The state decoded so far. Errors describe the problem with the current record.
 pub(super) struct Body {
     pub(super) state: Frozen,
     pub(super) members: Bytes,
     pub(super) removed: Bytes,
     pub(super) head_crc: u32,
     pub(super) part: Part,
-    /// The session whose replies are read.
+    /// The session whose leases and replies are being read.
     session: Option<(SessionId, Session)>,
     session_last: u64,
-    /// The node that was read last, and those above it.
+    /// The most recently read znode and its ancestors.
     open: Vec<Open>,
-    /// The tree before the changes that were read.
+    /// The tree with all changes read so far undone.
     past: Option<Tree>,
 }
 
@@ -55,7 +55,7 @@ impl Body {
     pub(super) fn new(
         head: proto::SnapshotHead,
     ) -> Result<(Self, proto::SnapshotHead), &'static str> {
-        let parameters = head.parameters.ok_or("it has no parameters")?;
+        let parameters = head.parameters.ok_or("the head has no parameters")?;
         let parameters = Parameters::from_record(parameters);
         let widest = head.widest.map_or(parameters, Parameters::from_record);
         check(
@@ -63,17 +63,20 @@ impl Body {
                 && widest.are_possible()
                 && widest == widest.widest(&parameters)
                 && head.widest.is_none_or(|_| widest != parameters),
-            "its parameters are not valid",
+            "the parameters are not valid",
         )?;
         check(
             head.zxid < COUNTER_MAX
                 && head.clock_us < COUNTER_MAX
                 && (1..=1 << 56).contains(&head.next_session),
-            "its counters are not valid",
+            "the head's counters are not valid",
         )?;
-        check(head.history_floor <= head.zxid, "its history starts after its end")?;
+        check(head.history_floor <= head.zxid, "the history starts after the last zxid")?;
         let release = Release::of_told(head.release);
-        check(head.version == version_under(release), "its version is not that of its release")?;
+        check(
+            head.version == version_under(release),
+            "the format version does not match the release",
+        )?;
         let lineage = match &head.lineage[..] {
             [] => Some(Lineage::NONE),
             bytes => {
@@ -82,16 +85,19 @@ impl Body {
         };
         let predecessors = Lineage::decode_list(&head.predecessors);
         let ancestry = Ancestry {
-            predecessors: predecessors.ok_or("its predecessors are not valid")?.into(),
+            predecessors: predecessors.ok_or("the predecessors are not valid")?.into(),
             awaited_voters: head.awaited_voters,
         };
-        check(!ancestry.is_restored() || release >= Release::V0_3, "its release has no ancestry")?;
+        check(
+            !ancestry.is_restored() || release >= Release::V0_3,
+            "a restored cluster must use the rules of release 0.3 or later",
+        )?;
         let body = Self {
             state: Frozen {
                 parameters,
                 widest,
                 release,
-                lineage: lineage.ok_or("its lineage is not valid")?,
+                lineage: lineage.ok_or("the lineage is not valid")?,
                 ancestry,
                 zxid: Zxid::new(head.zxid),
                 clock_us: head.clock_us,
@@ -100,7 +106,7 @@ impl Body {
                 sessions: Sessions::starting_at(head.next_session),
                 history: History::new(Zxid::new(head.history_floor)),
             },
-            // Copies, for a slice would keep the whole chunk alive.
+            // Copy, because a slice would keep the whole chunk alive.
             members: own(&head.members),
             removed: own(&head.removed),
             head_crc: 0,
@@ -126,7 +132,7 @@ impl Body {
             Kind::Change(_) => Part::Changes,
             Kind::End(_) => Part::End,
         };
-        check(part >= self.part && self.part != Part::End, "it is out of order")?;
+        check(part >= self.part && self.part != Part::End, "the record is out of order")?;
         if self.part == Part::Sessions && part > Part::Sessions {
             self.close_session()?;
         }
@@ -166,8 +172,8 @@ impl Body {
         let secret = record.secret_hash[..]
             .try_into()
             .map(SecretHash)
-            .map_err(|_| "the session's secret has not 32 bytes")?;
-        check(state.sessions.with_secret(secret).is_none(), "two sessions have one secret")?;
+            .map_err(|_| "the session's secret hash must be 32 bytes long")?;
+        check(state.sessions.with_secret(secret).is_none(), "two sessions have the same secret")?;
         let deadline_us_max =
             state.clock_us.saturating_add(parameters.tick_us).saturating_add(record.ttl_us);
         check(
@@ -181,7 +187,7 @@ impl Body {
         )?;
         check(
             (1..=state.zxid.as_u64()).contains(&record.opened_zxid),
-            "the session's transaction is not valid",
+            "the session's zxid is not valid",
         )?;
         let opened = Zxid::new(record.opened_zxid);
         let mut session = Session::new(secret, record.ttl_us, record.deadline_us, opened);
@@ -208,7 +214,7 @@ impl Body {
         let state = &mut self.state;
         let (session_id, session) = self.session.as_mut().ok_or("the lease has no session")?;
         let id = LeaseId::new(record.lease).ok_or("the lease's id is not valid")?;
-        check(record.session == session_id.as_u64(), "the lease is of another session")?;
+        check(record.session == session_id.as_u64(), "the lease belongs to another session")?;
         check(session.window_count() == 0, "a lease comes after a reply")?;
         check(
             id > session_id.lease()
@@ -230,12 +236,9 @@ impl Body {
                 && record.deadline_us <= deadline_us_max,
             "the lease's times are not valid",
         )?;
-        check((1..=session.epoch).contains(&record.epoch), "the lease's attachment is not valid")?;
+        check((1..=session.epoch).contains(&record.epoch), "the lease's epoch is not valid")?;
         let granted = Zxid::new(record.granted_zxid);
-        check(
-            granted > session.opened && granted <= state.zxid,
-            "the lease's transaction is not valid",
-        )?;
+        check(granted > session.opened && granted <= state.zxid, "the lease's zxid is not valid")?;
         let lease = Lease {
             session: *session_id,
             ttl_us: record.ttl_us,
@@ -256,7 +259,7 @@ impl Body {
     ) -> Result<proto::CachedReply, &'static str> {
         let parameters = &self.state.widest;
         let (id, session) = self.session.as_mut().ok_or("the reply has no session")?;
-        check(record.session == id.as_u64(), "the reply is of another session")?;
+        check(record.session == id.as_u64(), "the reply belongs to another session")?;
         check(
             record.seq == session.acked + session.window_count() + 1
                 && record.seq <= session.last_seq,
@@ -265,14 +268,14 @@ impl Body {
         let reply = record.reply.and_then(reply_from_record).ok_or("the reply is not valid")?;
         check(
             reply.zxid >= session.opened && reply.zxid <= self.state.zxid,
-            "the reply's transaction is not valid",
+            "the reply's zxid is not valid",
         )?;
         let again = cached_to_record(*id, record.seq, &reply);
         session.restore(reply);
         check(
             session.window_count() <= parameters.window_count_max
                 && session.window_bytes() <= parameters.window_bytes_max,
-            "the session keeps more replies than the cluster allows",
+            "the session caches more replies than the cluster allows",
         )?;
         Ok(again)
     }
@@ -283,7 +286,7 @@ impl Body {
         };
         check(
             session.acked + session.window_count() == session.last_seq,
-            "the session before lacks replies",
+            "the previous session lacks replies",
         )?;
         if Mutant::RepliesNotRestored.active() {
             session.acknowledge(session.last_seq);
@@ -298,33 +301,33 @@ impl Body {
         &mut self,
         record: proto::ZnodeRecord,
     ) -> Result<proto::ZnodeRecord, &'static str> {
-        let path = path(&record.path).ok_or("the node's path is not valid")?;
+        let path = path(&record.path).ok_or("the znode's path is not valid")?;
         let stat = record
             .stat
             .as_ref()
             .and_then(stat_from_record)
-            .ok_or("the node's stat is not valid")?;
+            .ok_or("the znode's stat is not valid")?;
         let is_root = path.is_root();
         self.check_stat(&stat, &record, is_root)?;
         let placed = (self.state.tree.len() + self.open.len()) as u64;
-        check(placed < self.state.widest.nodes_max, "there are more nodes than allowed")?;
+        check(placed < self.state.widest.nodes_max, "there are more znodes than allowed")?;
         if is_root {
             check(self.open.is_empty() && self.state.tree.len() == 0, "there is a second root")?;
         } else {
             while self.open.last().map(|open| open.znode.path()) != path.parent_str() {
-                check(!self.open.is_empty(), "the node's parent is missing")?;
+                check(!self.open.is_empty(), "the znode's parent is missing")?;
                 self.close_znode()?;
             }
-            let parent = self.open.last_mut().ok_or("the first node is no root")?;
-            check(parent.znode.owner.is_none(), "an ephemeral node has a child")?;
+            let parent = self.open.last_mut().ok_or("the first znode is not the root")?;
+            check(parent.znode.owner.is_none(), "an ephemeral znode has a child")?;
             let last = parent.znode.names().and_then(Names::last);
-            check(last.is_none_or(|last| last < path.name()), "the node is out of order")?;
+            check(last.is_none_or(|last| last < path.name()), "the znode is out of order")?;
             parent.znode.list(path.name());
         }
         if let Some(owner) = stat.owner {
             self.state.sessions.own(owner, path.shared());
         }
-        let acl = kept_acl(&record.acl).ok_or("the node's list is not valid")?;
+        let acl = kept_acl(&record.acl).ok_or("the znode's ACL is not valid")?;
         let acl_again = acl.as_ref().map(acl_to_bytes).unwrap_or_default();
         let acl = acl.and_then(KeptAcl::new);
         let special = Special::new(acl, stat.aversion, stat.lifetime, record.since_us);
@@ -337,7 +340,7 @@ impl Body {
         let znode = Znode::new(value, listing_of(&stat, record.next_sequence));
         let quota = record.quota.as_ref().map(quota_from_record);
         let (nodes, bytes) = (record.usage_nodes, record.usage_bytes);
-        check(quota.is_some() || (nodes, bytes) == (0, 0), "the node's usage is not valid")?;
+        check(quota.is_some() || (nodes, bytes) == (0, 0), "the znode's usage is not valid")?;
         self.open.push(Open {
             children: stat.children,
             usage: quota::node(znode.data().len()),
@@ -359,52 +362,52 @@ impl Body {
             stat.data_length == bytes
                 && bytes <= state.widest.payload_bytes_max
                 && !(stat.null && bytes > 0),
-            "the node's data is not valid",
+            "the znode's data is not valid",
         )?;
         check(
             stat.czxid <= stat.mzxid.min(stat.pzxid)
                 && stat.mzxid.max(stat.pzxid) <= state.zxid
                 && (stat.czxid == Zxid::ZERO) == is_root,
-            "the node's transactions are not valid",
+            "the znode's zxids are not valid",
         )?;
         let counters = [stat.version, stat.cversion, stat.aversion, record.next_sequence];
         check(
             counters.into_iter().all(|counter| counter < COUNTER_MAX),
-            "the node's counters are not valid",
+            "the znode's counters are not valid",
         )?;
         check(
             record.since_us <= state.clock_us
                 && (record.since_us == 0 || stat.lifetime != Lifetime::Unlimited)
                 && (stat.lifetime == Lifetime::Unlimited || (stat.owner.is_none() && !is_root)),
-            "the node's lifetime is not valid",
+            "the znode's lifetime is not valid",
         )?;
         let Some(owner) = stat.owner else {
             return Ok(());
         };
         let lease = state.sessions.lease(owner);
         let id = lease.map_or(owner.session(), |lease| lease.session);
-        let session = state.sessions.get(id).ok_or("the node's owner is missing")?;
-        // A lease may own what its own transaction made.
+        let session = state.sessions.get(id).ok_or("the znode's owner is missing")?;
+        // A lease can own znodes that were created in the transaction that granted it.
         let since = lease.map_or(session.opened.next(), |lease| lease.granted);
         check(
             since <= stat.czxid && stat.children == 0 && !is_root,
-            "the ephemeral node is not valid",
+            "the ephemeral znode is not valid",
         )?;
         check(
             session.owned < state.widest.ephemerals_max,
-            "a session has more ephemeral nodes than the cluster allows",
+            "a session has more ephemeral znodes than the cluster allows",
         )
     }
 
-    /// All below the last open node was read.
+    /// Finishes the innermost open znode, once all its descendants have been read.
     fn close_znode(&mut self) -> Result<(), &'static str> {
         if let Some(open) = self.open.pop() {
             check(
                 open.znode.children() == open.children,
-                "a node before has another number of children",
+                "a previous znode has the wrong number of children",
             )?;
             if let Some(metered) = open.metered {
-                check(metered.usage == open.usage, "a node before has another usage")?;
+                check(metered.usage == open.usage, "a previous znode has the wrong quota usage")?;
                 self.state.tree.meter(&Arc::from(open.znode.path()), Some(metered));
             }
             if let Some(parent) = self.open.last_mut() {
@@ -416,7 +419,7 @@ impl Body {
         Ok(())
     }
 
-    /// Takes a change back in the tree that all changes after it were taken back in.
+    /// Validates a change and undoes it in `past`, where all later changes are already undone.
     fn take_change(
         &mut self,
         record: &proto::ChangeRecord,
@@ -425,7 +428,7 @@ impl Body {
         let next = state.history.first().map_or(state.zxid, |change| change.zxid).as_u64();
         check(
             record.zxid > state.history.floor().as_u64() && record.zxid <= next,
-            "the change's transaction is not valid",
+            "the change's zxid is not valid",
         )?;
         let past = self.past.get_or_insert_with(|| state.tree.clone());
         let change = taken_back(record, past, state.clock_us, &state.widest)?;
@@ -446,23 +449,23 @@ impl Body {
         check(
             (again.sessions, again.leases, again.znodes, again.changes)
                 == (record.sessions, record.leases, record.znodes, record.changes),
-            "its counts are not those of the snapshot",
+            "the record counts do not match the snapshot",
         )?;
-        check(again.head_crc == record.head_crc, "its head is not that of the snapshot")?;
+        check(again.head_crc == record.head_crc, "the checksum of the head does not match")?;
         let unseen = Mutant::RepliesNotRestored.active() || Mutant::DeadlinesNotRestored.active();
-        check(again == *record || unseen, "its digest is not that of the snapshot")?;
-        check(again.znodes > 0, "there is no root")?;
+        check(again == *record || unseen, "the digest does not match the decoded state")?;
+        check(again.znodes > 0, "there is not the root")?;
         Ok(*record)
     }
 }
 
-/// A node below which more may follow.
+/// A znode for which more descendants may follow.
 struct Open {
-    /// How many its stat says; those that came are in the node.
+    /// The number of children according to the stat. Those read so far are listed in `znode`.
     children: u64,
-    /// Of the node, and of those below it that came.
+    /// The usage of the znode and its descendants read so far.
     usage: Usage,
-    /// What its quota says.
+    /// The recorded quota and usage.
     metered: Option<Metered>,
     znode: Znode,
 }

@@ -1,7 +1,7 @@
-//! Changes in a snapshot: each is checked against the tree that it is taken back in.
+//! Decoding of history records. Each change is validated against the tree in which it is undone.
 //!
-//! A record says no more than what was before. What it says twice, as the stat of a node that is
-//! there, is compared when the record is written once more.
+//! A record stores only the state before the change. Redundant fields, such as the stat of an
+//! existing znode, are verified when the record is re-encoded and compared.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ use crate::{
     proto,
 };
 
-/// The change that a record tells of, taken back in `past`, where it is the last one.
+/// Decodes a change and undoes it in `past`, where it must be the latest change.
 pub(super) fn taken_back(
     record: &proto::ChangeRecord,
     past: &mut Tree,
@@ -40,7 +40,7 @@ pub(super) fn taken_back(
     let before = record.before.as_ref().unwrap_or(&empty);
     check(
         before.data.len() as u64 <= parameters.payload_bytes_max && before.since_us <= clock_us,
-        "the node before the change is not valid",
+        "the znode before the change is not valid",
     )?;
     let (zxid, kind) = match record.kind {
         0 => (Zxid::new(record.zxid), Some(EventKind::Created)),
@@ -87,7 +87,7 @@ pub(super) fn taken_back(
 }
 
 fn present<'a>(path: &Path, past: &'a Tree) -> Result<&'a Znode, &'static str> {
-    past.get(path.as_str()).ok_or("the changed node is missing")
+    past.get(path.as_str()).ok_or("the changed znode is missing")
 }
 
 fn created(change: &mut Change, past: &Tree) -> Result<(), &'static str> {
@@ -97,7 +97,7 @@ fn created(change: &mut Change, past: &Tree) -> Result<(), &'static str> {
     check(
         (znode.czxid, znode.mzxid, znode.version, znode.aversion()) == (zxid, zxid, 0, 0)
             && (znode.listing(), znode.children()) == (listing, 0),
-        "the created node had another past",
+        "the created znode is not in its initial state",
     )?;
     change.after = Some(znode.value.clone());
     change.listing = listing;
@@ -110,26 +110,26 @@ fn deleted(
     past: &Tree,
 ) -> Result<(), &'static str> {
     let stat = before.stat.as_ref().and_then(stat_from_record);
-    let stat = stat.ok_or("the deleted node's stat is not valid")?;
+    let stat = stat.ok_or("the deleted znode's stat is not valid")?;
     let above = change.path.parent_str().and_then(|parent| past.get(parent));
-    let above = above.ok_or("the deleted node's parent is missing")?;
+    let above = above.ok_or("the deleted znode's parent is missing")?;
     check(
         past.get(change.path.as_str()).is_none() && above.owner.is_none(),
-        "the deleted node has no place",
+        "the deleted znode still exists or has an ephemeral parent",
     )?;
     check(
         stat.czxid != Zxid::ZERO
             && stat.czxid <= stat.mzxid.min(stat.pzxid)
             && stat.mzxid.max(stat.pzxid) <= change.zxid,
-        "the deleted node's transactions are not valid",
+        "the deleted znode's zxids are not valid",
     )?;
     let counters = [stat.version, stat.cversion, stat.aversion, before.next_sequence];
     check(
         counters.into_iter().all(|counter| counter < COUNTER_MAX)
             && (stat.lifetime == Lifetime::Unlimited || stat.owner.is_none()),
-        "the deleted node is not valid",
+        "the deleted znode is not valid",
     )?;
-    let acl = kept_acl(&before.acl).ok_or("the deleted node's list is not valid")?;
+    let acl = kept_acl(&before.acl).ok_or("the deleted znode's ACL is not valid")?;
     let acl = acl.and_then(KeptAcl::new);
     let special = Special::new(acl, stat.aversion, stat.lifetime, before.since_us);
     let special = special.map(|special| shared(special, above));
@@ -139,7 +139,7 @@ fn deleted(
     Ok(())
 }
 
-/// Data or the list was replaced: the rest is as it is now.
+/// Decodes a change of the data or the ACL. All other fields come from the current znode.
 fn replaced(
     change: &mut Change,
     kind: EventKind,
@@ -148,22 +148,25 @@ fn replaced(
 ) -> Result<(), &'static str> {
     let znode = present(&change.path, past)?;
     let stat = record.stat.as_ref().and_then(stat_from_record);
-    let stat = stat.ok_or("the changed node's stat is not valid")?;
+    let stat = stat.ok_or("the changed znode's stat is not valid")?;
     let now = &znode.value;
     let mut before = Attributes::clone(now);
     if kind == EventKind::AclChanged {
-        let acl = kept_acl(&record.acl).ok_or("the changed node's list is not valid")?;
+        let acl = kept_acl(&record.acl).ok_or("the changed znode's ACL is not valid")?;
         let acl = acl.and_then(KeptAcl::new);
         let special = Special::new(acl, stat.aversion, now.lifetime(), now.since_us());
         before.special = special.map(Arc::new);
         change.before = Some(now.with(|it| *it = before));
-        check(stat.aversion.checked_add(1) == Some(now.aversion()), "a list was replaced before")?;
+        check(
+            stat.aversion.checked_add(1) == Some(now.aversion()),
+            "the ACL versions are not consecutive",
+        )?;
     } else {
-        check(!stat.null || record.data.is_empty(), "null data has bytes")?;
+        check(!stat.null || record.data.is_empty(), "null data must be empty")?;
         (before.mzxid, before.mtime_ms, before.version) = (stat.mzxid, stat.mtime_ms, stat.version);
         if (stat.lifetime, now.lifetime()) == (Lifetime::Container, Lifetime::Unlimited) {
             // A put made the container persistent. No other write changes a lifetime.
-            check(now.owner.is_none(), "an ephemeral node was a container")?;
+            check(now.owner.is_none(), "an ephemeral znode was a container")?;
             before.set_lifetime(Lifetime::Container, record.since_us);
         } else if before.since_us() != record.since_us {
             before.count_from(record.since_us);
@@ -174,7 +177,7 @@ fn replaced(
             stat.version.checked_add(1) == Some(now.version)
                 && now.mzxid == change.zxid
                 && (now.czxid..=change.zxid).contains(&stat.mzxid),
-            "the data was replaced before",
+            "the data versions or zxids are inconsistent",
         )?;
     }
     change.after = Some(znode.value.clone());
@@ -183,7 +186,7 @@ fn replaced(
     Ok(())
 }
 
-/// What the parent was before a node came or went.
+/// Decodes the parent's state from before a child was created or deleted.
 fn parent(
     record: &proto::ChangeRecord,
     path: &Path,
@@ -191,7 +194,7 @@ fn parent(
     clock_us: u64,
 ) -> Result<Parent, &'static str> {
     let above = path.parent_str().and_then(|parent| past.get(parent));
-    let now = above.ok_or("the changed node's parent is missing")?.as_parent();
+    let now = above.ok_or("the changed znode's parent is missing")?.as_parent();
     let listing = Listing {
         pzxid: Zxid::new(record.parent_pzxid),
         cversion: record.parent_cversion,
@@ -202,12 +205,12 @@ fn parent(
             && listing.cversion <= now.listing.cversion
             && listing.next_sequence <= now.listing.next_sequence
             && record.parent_since_us <= clock_us,
-        "the changed node's parent had another past",
+        "the changed znode's parent has an inconsistent history",
     )?;
     Ok(Parent { listing, since_us: record.parent_since_us })
 }
 
-/// With its hash, when it is taken back.
+/// Sets the hash of a change that has already been undone in `past`.
 fn hashed(change: Change, past: &Tree) -> Change {
     let hash = digest::of_path(change.path.as_str());
     let znode = past.get(change.path.as_str()).filter(|_| change.before.is_some());

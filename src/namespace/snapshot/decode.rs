@@ -1,8 +1,7 @@
-//! Reading a snapshot from bytes that may be anything.
+//! Snapshot decoding from untrusted bytes.
 //!
-//! Nothing is taken on trust: lengths, sums, and that the bytes are the canonical ones; what the
-//! records mean is for [`Body`]. Memory beyond the state itself is bounded by one record and one
-//! chunk.
+//! This module checks lengths, checksums and that the encoding is canonical; [`Body`] validates the
+//! content of the records. Apart from the state, it buffers at most one record and one chunk.
 
 use std::fmt;
 
@@ -24,12 +23,12 @@ use crate::{
     release::Release,
 };
 
-/// Reads a snapshot, fed piece by piece; the first error is final.
+/// An incremental snapshot decoder. The first error is permanent.
 pub(crate) struct Decoder {
-    /// Whose snapshot it is to be; none of another.
+    /// The cluster that the snapshot must belong to, or `None` to accept any.
     cluster: Option<ClusterId>,
     pending: BytesMut,
-    /// A record as this release writes it.
+    /// A buffer for re-encoding a record.
     scratch: Vec<u8>,
     record: u64,
     body: Option<Box<Body>>,
@@ -37,12 +36,12 @@ pub(crate) struct Decoder {
 }
 
 impl Decoder {
-    /// Before the first byte of a snapshot of this cluster.
+    /// Creates a decoder for a snapshot of `cluster`.
     pub(crate) fn new(cluster: ClusterId) -> Self {
         Self::of(Some(cluster))
     }
 
-    /// Before the first byte of a backup, of whichever cluster.
+    /// Creates a decoder for a backup of any cluster.
     pub(crate) fn of_backup() -> Self {
         Self::of(None)
     }
@@ -58,11 +57,11 @@ impl Decoder {
         }
     }
 
-    /// Takes the next bytes, cut anywhere.
+    /// Decodes the next bytes. The input may be split at any position.
     ///
     /// # Errors
     ///
-    /// [`SnapshotError`]; from then on every call gives the same one.
+    /// Returns a [`SnapshotError`] if the bytes are invalid. All later calls return the same error.
     pub(crate) fn feed(&mut self, bytes: Bytes) -> Result<(), SnapshotError> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
@@ -73,11 +72,11 @@ impl Decoder {
         result
     }
 
-    /// The state, and `members` and `removed` as they were given to the encoder.
+    /// Returns the state, and the `members` and `removed` that were passed to the encoder.
     ///
     /// # Errors
     ///
-    /// [`SnapshotError`], also when the bytes end too early.
+    /// Returns a [`SnapshotError`] if the snapshot is invalid or truncated.
     pub(crate) fn finish(self) -> Result<(Namespace, Bytes, Bytes), SnapshotError> {
         if let Some(error) = self.failed {
             return Err(error);
@@ -96,17 +95,14 @@ impl Decoder {
             let kind = proto::SnapshotRecord::decode(raw.slice(start..))
                 .ok()
                 .and_then(|it| it.kind)
-                .ok_or(SnapshotError::Record {
-                    record,
-                    what: "its bytes are no record of this release",
-                })?;
+                .ok_or(SnapshotError::Record { record, what: "this release cannot decode it" })?;
             let again = self.take(kind)?;
             self.scratch.clear();
             put_delimited(&mut self.scratch, &again);
             if self.scratch != raw {
                 return Err(SnapshotError::Record {
                     record,
-                    what: "its bytes are not the canonical ones",
+                    what: "its encoding is not canonical",
                 });
             }
             if let (0, Some(body)) = (self.record, &mut self.body) {
@@ -117,7 +113,7 @@ impl Decoder {
         Ok(())
     }
 
-    /// The next whole record behind its length, and where it starts.
+    /// Splits off the next complete record with its length prefix. Also returns the prefix's size.
     fn split_record(&mut self) -> Result<Option<(Bytes, usize)>, SnapshotError> {
         let Some((bytes, start)) = self.peek_length()? else {
             return Ok(None);
@@ -129,7 +125,7 @@ impl Decoder {
         if bytes > max {
             return Err(SnapshotError::TooLong { record: self.record, bytes, max });
         }
-        // One that no memory can hold never comes to its end.
+        // Saturating is safe: a record of that size can never be complete.
         let end = usize::try_from(bytes).unwrap_or(usize::MAX).saturating_add(start);
         if self.pending.len() < end {
             return Ok(None);
@@ -151,7 +147,7 @@ impl Decoder {
         Err(SnapshotError::Record { record: self.record, what: "its length is not valid" })
     }
 
-    /// Takes one record; gives it back as this release writes it.
+    /// Processes one record and returns its canonical form.
     fn take(&mut self, kind: Kind) -> Result<proto::SnapshotRecord, SnapshotError> {
         let at_record = |what| SnapshotError::Record { record: self.record, what };
         let again = match (&mut self.body, kind) {
@@ -166,7 +162,7 @@ impl Decoder {
                 let cluster = head.cluster[..]
                     .try_into()
                     .map(ClusterId::from_bytes)
-                    .map_err(|_| at_record("the cluster's id has not 16 bytes"))?;
+                    .map_err(|_| at_record("the cluster's id must be 16 bytes long"))?;
                 if let Some(expected) = self.cluster.filter(|&it| it != cluster) {
                     return Err(SnapshotError::Cluster { expected, actual: cluster });
                 }
@@ -192,5 +188,5 @@ impl fmt::Debug for Decoder {
     }
 }
 
-/// Bytes of the longest length.
+/// The maximum size of a length prefix.
 const LENGTH_BYTES_MAX: usize = 5;

@@ -1,4 +1,4 @@
-//! Writing a snapshot while the state goes on.
+//! Incremental snapshot encoding, concurrent with further commands.
 
 use std::fmt;
 
@@ -20,23 +20,23 @@ use crate::{
     record::put_delimited,
 };
 
-/// Writes a frozen state, chunk by chunk.
+/// An encoder that writes a frozen state chunk by chunk.
 ///
-/// A call writes at most one record more than its chunk takes, and the chunks are slices of one
-/// byte stream: wherever they are cut, the bytes are the same.
+/// Each call encodes at most one record beyond its chunk. The chunks are slices of one byte stream,
+/// which does not depend on the chunk sizes.
 pub(crate) struct Encoder {
     state: Frozen,
     next: Next,
     pending: BytesMut,
-    /// The record that is written: numbers go byte by byte into it, for which a `BytesMut` takes
-    /// several times as long.
+    /// The record being encoded. Varints are written byte by byte, which is several times slower
+    /// with a `BytesMut`.
     record: Vec<u8>,
     changes_written: usize,
     head_crc: u32,
 }
 
 impl Encoder {
-    /// Starts at the first byte. `members` and `removed` are as in `SnapshotHead`.
+    /// Creates an encoder. `members` and `removed` are as in `SnapshotHead`.
     pub(crate) fn new(state: Frozen, cluster: ClusterId, members: Bytes, removed: Bytes) -> Self {
         let head = proto::SnapshotHead {
             version: version_under(state.release),
@@ -66,10 +66,10 @@ impl Encoder {
         Self { state, next, pending, record, changes_written: 0, head_crc }
     }
 
-    /// The next bytes: exactly `bytes_max`, fewer at the end, and `None` after it.
+    /// Returns the next `bytes_max` bytes, fewer for the last chunk, and then `None`.
     pub(crate) fn next_chunk(&mut self, bytes_max: usize) -> Option<Bytes> {
         let bytes_max = bytes_max.max(1);
-        // Room for the chunk and most records that end behind it, at once.
+        // Reserve once for the chunk and a typical record that extends past its end.
         let room = bytes_max.min(ROOM_BYTES_MAX) + RECORD_BYTES;
         self.pending.reserve(room.saturating_sub(self.pending.len()));
         while self.pending.len() < bytes_max && self.put_next() {
@@ -84,12 +84,12 @@ impl Encoder {
     }
 
     #[cfg(test)]
-    /// The state that is written, to be dropped where it delays nobody.
+    /// Returns the state, so that the caller can drop it off the critical path.
     pub(crate) fn into_state(self) -> Frozen {
         self.state
     }
 
-    /// Writes the next record, if there is one, or finds out where that is.
+    /// Encodes the next record or advances to the next section. Returns `false` at the end.
     fn put_next(&mut self) -> bool {
         let (out, state) = (&mut self.record, &self.state);
         self.next = match &mut self.next {
@@ -160,7 +160,7 @@ impl fmt::Debug for Encoder {
     }
 }
 
-/// Where the next record is found.
+/// The position of the next record.
 #[derive(Debug)]
 enum Next {
     /// The first session after this one.
@@ -170,9 +170,9 @@ enum Next {
     /// This reply of this session.
     Reply(SessionId, u64),
     Root,
-    /// The next of the nodes below the root.
+    /// The next descendant of the root.
     Znode(Walk),
-    /// The next of the changes, newest first.
+    /// The next change, newest first.
     Change,
     Nothing,
 }
@@ -182,7 +182,7 @@ fn put(out: &mut Vec<u8>, kind: Kind) {
 }
 
 const ROOT: &str = "/";
-/// Room that is made at once; a larger chunk grows to its size.
+/// The maximum initial reservation. The buffer grows for larger chunks.
 const ROOM_BYTES_MAX: usize = 1 << 20;
-/// What most records take at most.
+/// A size that most records stay below.
 const RECORD_BYTES: usize = 4 << 10;

@@ -1,10 +1,10 @@
-//! The state as bytes: a snapshot, written and read in pieces.
+//! The snapshot format, with an incremental encoder and decoder.
 //!
-//! A snapshot is a sequence of length-delimited `SnapshotRecord`s: the head, the sessions in
-//! ascending order, each with its leases and its kept replies, the znodes depth-first with
-//! children in byte order, the last changes, newest first, and the end with counts. The encoding
-//! is canonical: the same state gives the same bytes, and the decoder refuses any other bytes for
-//! it. A checksum is the business of whoever stores or sends the bytes.
+//! A snapshot is a sequence of length-delimited `SnapshotRecord`s: the head; the sessions in
+//! ascending order, each with its leases and cached replies; the znodes, depth-first with children
+//! in byte order; the history, newest first; and an end record with counts. The encoding is
+//! canonical: a state has exactly one encoding, and the decoder rejects any other. The code that
+//! stores or sends the bytes is responsible for checksumming them.
 
 mod body;
 mod change;
@@ -17,61 +17,61 @@ use crate::{config::Parameters, id::ClusterId, op::Acl, path::Path, release::Rel
 
 pub(crate) use self::{decode::Decoder, encode::Encoder};
 
-/// Why bytes are not a snapshot that this member can take.
+/// The reason that a snapshot cannot be decoded.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub(crate) enum SnapshotError {
-    /// The snapshot was made by a later release.
+    /// The snapshot was written by a later release.
     #[error(
         "the snapshot has format version {version}; this release reads up to {}: install the \
          release that wrote it, or a later one",
         SNAPSHOT_VERSION
     )]
     Version {
-        /// Its version.
+        /// The format version of the snapshot.
         version: u32,
     },
-    /// The state is under rules that this release does not know.
-    #[error("the snapshot needs release {release} or a later one: install that")]
+    /// The state uses the rules of a later release.
+    #[error("the snapshot needs release {release} or a later one; upgrade this member")]
     Release {
-        /// Whose rules they are.
+        /// The required release.
         release: Release,
     },
-    /// The snapshot is of another cluster.
-    #[error("the snapshot is of cluster {actual}, not {expected}")]
+    /// The snapshot belongs to another cluster.
+    #[error("the snapshot belongs to cluster {actual}, but this member belongs to {expected}")]
     Cluster {
-        /// The member's cluster.
+        /// The id of this member's cluster.
         expected: ClusterId,
-        /// The snapshot's.
+        /// The cluster id in the snapshot.
         actual: ClusterId,
     },
-    /// A record is longer than any that a member writes.
+    /// A record exceeds the maximum size.
     #[error("record {record} of the snapshot has {bytes} bytes; the limit is {max}")]
     TooLong {
-        /// Which record, from 0.
+        /// The zero-based index of the record.
         record: u64,
-        /// Its length.
+        /// The size of the record, in bytes.
         bytes: u64,
-        /// The limit.
+        /// The maximum allowed size, in bytes.
         max: u64,
     },
-    /// A record is no record, or says what no member would say.
+    /// A record is malformed or inconsistent with the rest of the snapshot.
     #[error("record {record} of the snapshot is not valid: {what}")]
     Record {
-        /// Which record, from 0.
+        /// The zero-based index of the record.
         record: u64,
-        /// What is wrong.
+        /// A description of the problem.
         what: &'static str,
     },
-    /// The bytes end before the snapshot does.
-    #[error("the snapshot ends after record {record}, before its end")]
+    /// The snapshot is truncated.
+    #[error("the snapshot is truncated after {record} records")]
     Truncated {
-        /// How many records there were.
+        /// The number of complete records.
         record: u64,
     },
 }
 
-/// The longest record after the head: a node, a change of one, or a reply that is kept.
+/// Returns the maximum size of a record after the head: a znode, a change or a cached reply.
 fn record_bytes_max(parameters: &Parameters) -> u64 {
     let longest = parameters.payload_bytes_max.max(parameters.window_bytes_max);
     longest + 2 * (Path::BYTES_MAX + Acl::BYTES_MAX) as u64 + 1024
@@ -81,8 +81,8 @@ fn check(holds: bool, what: &'static str) -> Result<(), &'static str> {
     if holds { Ok(()) } else { Err(what) }
 }
 
-/// The format of a state under the rules of this release: members of the first one can read what is
-/// under theirs.
+/// Returns the format version for a state under the rules of `release`. While the first release's
+/// rules are active, its members must be able to read the snapshot.
 fn version_under(release: Release) -> u32 {
     match release {
         Release::FIRST => 1,
@@ -92,7 +92,7 @@ fn version_under(release: Release) -> u32 {
 
 /// The newest version of the snapshot format.
 const SNAPSHOT_VERSION: u32 = 2;
-/// The longest head; the ids of removed members are in it.
+/// The maximum size of the head, which includes the ids of removed members.
 const HEAD_BYTES_MAX: u64 = 16 << 20;
-/// Above any counter that grows by one; what is below cannot overflow.
+/// An upper bound for counters, low enough that incrementing them cannot overflow.
 pub(super) const COUNTER_MAX: u64 = 1 << 62;

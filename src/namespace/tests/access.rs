@@ -1,4 +1,4 @@
-//! Rights and quotas: every operation, alone and inside a transaction, as every kind of principal.
+//! Tests of ACLs and quotas for every operation and principal, alone and in a transaction.
 
 use super::*;
 use crate::op::{

@@ -1,4 +1,4 @@
-//! The digest covers the whole state, and follows each change of it (docs/design/divergence.md,
+//! Tests that the digest covers the whole state and tracks every change (docs/design/divergence.md,
 //! "The digest").
 
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The history: what a change was, the tree at any retained zxid, and what it costs.
+//! Tests of the history: recorded changes, historical reads and size limits.
 
 use super::*;
 use crate::op::{Acl, Detail, Event, Filter, Grant, Principal, Rights};

@@ -1,4 +1,4 @@
-//! Leases beside a session's own: granted and revoked in its sequence, kept alive each by itself.
+//! Tests of additional leases: grants, revocation and independent keep-alives.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Nodes that the cluster removes: containers, and nodes with a time to live.
+//! Tests of reaping containers and TTL znodes.
 
 use std::time::Duration;
 

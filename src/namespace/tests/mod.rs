@@ -1,4 +1,4 @@
-//! The promises of the state machine, one by one.
+//! Tests of the state machine's guarantees.
 #![cfg_attr(fuzzing, allow(unused, reason = "fuzzers take the model alone"))]
 
 mod access;

@@ -1,4 +1,4 @@
-//! Snapshots: the same state gives the same bytes, and other bytes give a typed error.
+//! Tests that snapshots are canonical, and that invalid bytes give a typed error.
 
 use std::time::Duration;
 
@@ -253,14 +253,14 @@ fn an_impossible_state_is_refused() {
         ("out of order", |it| head(it, |it| it.next_session = 2)),
         ("16 bytes", |it| head(it, |it| it.cluster = Bytes::new())),
         ("32 bytes", |it| session(it, |it| it.secret_hash = Bytes::new())),
-        ("one secret", |records| {
+        ("same secret", |records| {
             session(records, |it| it.secret_hash = Bytes::from_static(&[1; 32]));
         }),
         ("times", |it| session(it, |it| it.ttl_us = 0)),
         ("times", |it| session(it, |it| it.deadline_us = u64::MAX)),
         ("counters", |it| session(it, |it| it.epoch = 0)),
         ("counters", |it| session(it, |it| it.acked = 9)),
-        ("transaction", |it| session(it, |it| it.opened_zxid = 0)),
+        ("zxid is", |it| session(it, |it| it.opened_zxid = 0)),
         ("canonical", |it| session(it, |it| it.opener_node = 0)),
         ("lacks replies", |it| session(it, |it| it.last_seq += 1)),
         ("is not valid", |it| reply(it, |it| it.reply = None)),
@@ -275,21 +275,21 @@ fn an_impossible_state_is_refused() {
         ("number of children", |it| stat(it, "/d", |it| it.children = 3)),
         ("owner is missing", |it| stat(it, "/e", |it| it.owner = 9)),
         ("ephemeral", |it| stat(it, "/d", |it| it.owner = 1)),
-        ("transactions", |it| stat(it, "/d", |it| it.mzxid = 1)),
-        ("node's data", |it| stat(it, "/full", |it| it.null = true)),
+        ("zxids are", |it| stat(it, "/d", |it| it.mzxid = 1)),
+        ("znode's data", |it| stat(it, "/full", |it| it.null = true)),
         ("change's kind", |it| change(it, |it| it.kind = 5)),
         ("change's path", |it| change(it, |it| it.path = Bytes::new())),
-        ("node is missing", |it| change(it, |it| it.path = "/none".into())),
-        ("had another past", |it| change(it, |it| it.path = "/d".into())),
-        ("parent had another past", |it| change(it, |it| it.parent_cversion = 99)),
-        ("parent had another past", |it| change(it, |it| it.parent_since_us = 99)),
+        ("znode is missing", |it| change(it, |it| it.path = "/none".into())),
+        ("initial state", |it| change(it, |it| it.path = "/d".into())),
+        ("inconsistent history", |it| change(it, |it| it.parent_cversion = 99)),
+        ("inconsistent history", |it| change(it, |it| it.parent_since_us = 99)),
         ("canonical", |it| change(it, |it| it.before = Some(proto::ZnodeRecord::default()))),
-        ("deleted node's stat", |it| change(it, |it| it.kind = 2)),
-        ("changed node's stat", |it| change(it, |it| it.kind = 1)),
-        ("data was replaced before", |it| change(it, |it| replaced(it, 1))),
-        ("a list was replaced before", |it| change(it, |it| replaced(it, 3))),
-        ("deleted node has no place", |it| change(it, |it| replaced(it, 2))),
-        ("change's transaction", |it| change(it, |it| it.zxid = 99)),
+        ("deleted znode's stat", |it| change(it, |it| it.kind = 2)),
+        ("changed znode's stat", |it| change(it, |it| it.kind = 1)),
+        ("data versions", |it| change(it, |it| replaced(it, 1))),
+        ("ACL versions", |it| change(it, |it| replaced(it, 3))),
+        ("deleted znode still exists", |it| change(it, |it| replaced(it, 2))),
+        ("change's zxid", |it| change(it, |it| it.zxid = 99)),
     ];
     refuses(&fixture.ns, &edits);
 }
@@ -360,10 +360,10 @@ fn an_impossible_lease_is_refused() {
             head(records, |it| it.parameters.iter_mut().for_each(edit));
         }),
         ("times", |it| leased(it, |it| it.deadline_us = u64::MAX)),
-        ("attachment", |it| leased(it, |it| it.epoch = 2)),
-        ("transaction", |it| leased(it, |it| it.granted_zxid = 1)),
-        ("ephemeral node is not", |it| leased(it, |it| it.granted_zxid = 5)),
-        ("more ephemeral nodes", |records| {
+        ("epoch", |it| leased(it, |it| it.epoch = 2)),
+        ("zxid is", |it| leased(it, |it| it.granted_zxid = 1)),
+        ("ephemeral znode is not", |it| leased(it, |it| it.granted_zxid = 5)),
+        ("more ephemeral znodes", |records| {
             let edit = |it: &mut proto::ParametersRecord| it.ephemerals_max = 1;
             head(records, |it| it.parameters.iter_mut().for_each(edit));
         }),

@@ -1,4 +1,4 @@
-//! The tree: ZooKeeper's rules for nodes, guards, sequences, listing, limits; and the history.
+//! Tests of ZooKeeper's znode rules, guards, sequence numbers, listing, limits and the history.
 
 use super::*;
 use crate::op::{Check, Guard, List};

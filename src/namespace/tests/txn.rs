@@ -1,4 +1,4 @@
-//! Transactions: all or nothing, in order, in one zxid.
+//! Tests that transactions are atomic, run in order and have one zxid.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Walks meet every node once, wherever lists are cut.
+//! Tests that a traversal visits every znode once, however the child names are split into runs.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What only ZooKeeper's clients ask for: null data, and counters of 32 bits.
+//! Tests of behaviour specific to ZooKeeper clients: null data and 32-bit counters.
 
 use super::*;
 use crate::op::{Acl, Body, Check, Guard, OpError, Step};

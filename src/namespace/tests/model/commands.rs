@@ -1,4 +1,4 @@
-//! Random commands that mostly make sense in the model's state.
+//! Generates random commands, most of which are valid in the model's state.
 
 use std::time::Duration;
 

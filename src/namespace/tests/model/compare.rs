@@ -1,4 +1,4 @@
-//! The state machine beside the model: everything that there is to look at is the same.
+//! Compares all observable state of the state machine with the model.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! Leases beside a session's own, and the nodes that leases own.
+//! The model's additional leases and their ephemeral znodes.
 
 use std::time::Duration;
 

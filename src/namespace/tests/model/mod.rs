@@ -1,4 +1,4 @@
-//! A naive second implementation, with plain sorted maps and no cleverness, to compare with.
+//! A simple reference model of the state machine, built on sorted maps.
 
 pub(in crate::namespace) mod commands;
 pub(in crate::namespace) mod compare;

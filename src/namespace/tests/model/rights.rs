@@ -1,4 +1,4 @@
-//! Who may do what, and how much: access control lists, what errors tell, and quotas.
+//! The model's ACLs, quotas and redaction of errors.
 
 use super::{Change, Model, before};
 use crate::{

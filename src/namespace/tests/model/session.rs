@@ -1,4 +1,4 @@
-//! Sessions: how they are opened and attached, which numbers they take, and how they end.
+//! The model's sessions: opening, attaching, sequence numbers, closing and expiry.
 
 use std::collections::BTreeMap;
 

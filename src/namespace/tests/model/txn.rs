@@ -1,4 +1,4 @@
-//! Transactions: everything is copied first, and put back if something is refused.
+//! The model's transactions, which copy the whole state and restore it on failure.
 
 use bytes::Bytes;
 
