@@ -72,7 +72,7 @@ impl Namespace {
 struct Run<'a> {
     state: &'a mut Frozen,
     changes: &'a mut Vec<Change>,
-    lists_replaced: &'a mut Zxid,
+    acls_replaced: &'a mut Zxid,
     actor: &'a Actor,
     /// Whether counters are 32 bits wide, as for ZooKeeper clients.
     zookeeper: bool,
@@ -89,12 +89,12 @@ struct Run<'a> {
 impl<'a> Run<'a> {
     fn new(namespace: &'a mut Namespace, (actor, zookeeper): (&'a Actor, bool)) -> Self {
         let at = namespace.stamp();
-        let Namespace { state, changes, lists_replaced, .. } = namespace;
+        let Namespace { state, changes, acls_replaced, .. } = namespace;
         let nodes_left = state.parameters.subtree_nodes_max;
         Self {
             state,
             changes,
-            lists_replaced,
+            acls_replaced,
             actor,
             zookeeper,
             at,
@@ -147,7 +147,7 @@ impl<'a> Run<'a> {
             Op::DeleteTree { path } => self.delete_tree(path),
             Op::SetAcl { path, acl, .. } => {
                 let set = state.tree.set_acl(path, acl, version, who, self.at)?;
-                *self.lists_replaced = self.at.zxid;
+                *self.acls_replaced = self.at.zxid;
                 Ok(self.changed(set))
             }
             Op::Grant { ttl } => self.grant(*ttl),

@@ -98,7 +98,7 @@ pub(crate) struct Namespace {
     told: Vec<Change>,
     /// No ACL was replaced after this zxid. It is not replicated, and may be later than necessary
     /// after a restart.
-    lists_replaced: Zxid,
+    acls_replaced: Zxid,
 }
 
 impl Namespace {
@@ -122,7 +122,7 @@ impl Namespace {
     /// Resumes from a frozen state.
     pub(crate) fn thaw(state: Frozen) -> Self {
         Self {
-            lists_replaced: state.zxid,
+            acls_replaced: state.zxid,
             state,
             changes: Vec::new(),
             #[cfg(any(test, fuzzing))]
@@ -158,11 +158,11 @@ impl Namespace {
     pub(crate) fn apply_telling(
         &mut self,
         command: &Command,
-        tell: impl FnOnce(&[Change], &Self),
+        notify: impl FnOnce(&[Change], &Self),
     ) -> Applied {
-        let applied = self.carry_out(command);
+        let applied = self.dispatch(command);
         if !self.changes.is_empty() {
-            tell(&self.changes, self);
+            notify(&self.changes, self);
             self.keep_changes();
         }
         applied
@@ -175,7 +175,7 @@ impl Namespace {
         history.trim(parameters);
     }
 
-    fn carry_out(&mut self, command: &Command) -> Applied {
+    fn dispatch(&mut self, command: &Command) -> Applied {
         if matches!(command, Command::PlainTxn { .. } | Command::OpenSession { .. }) {
             // A restored cluster that has served a client is in service.
             self.state.ancestry.awaited_voters = None;
@@ -255,7 +255,7 @@ impl Namespace {
     ) -> Option<Detail> {
         let then = lists.allow(change, who)?;
         // Most changes are delivered before any ACL is replaced, so the lookup can be skipped.
-        (change.zxid > self.lists_replaced || self.state.tree.shows(change, who)).then_some(then)
+        (change.zxid > self.acls_replaced || self.state.tree.shows(change, who)).then_some(then)
     }
 
     /// Returns the ACL of the changed znode's parent, or its last ACL if the same transaction

@@ -108,11 +108,11 @@ impl Past {
     }
 
     /// Rewinds `view` to `zxid`, calling `visit` with the path of each undone change.
-    fn back(&self, mut view: View, zxid: Zxid, mut tell: impl FnMut(&Path)) -> View {
+    fn back(&self, mut view: View, zxid: Zxid, mut visit: impl FnMut(&Path)) -> View {
         let newest = view.zxid();
         for change in self.history.back_to(zxid).skip_while(|change| change.zxid > newest) {
             view.undo(change);
-            tell(&change.path);
+            visit(&change.path);
         }
         view.at(zxid)
     }

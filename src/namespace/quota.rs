@@ -126,7 +126,7 @@ impl Tree {
     }
 
     /// Updates the usage of all quotas at or above `path`.
-    pub(super) fn count(&mut self, path: &str, came: Usage, went: Usage) {
+    pub(super) fn count(&mut self, path: &str, added: Usage, removed: Usage) {
         if self.quotas.is_empty() {
             return;
         }
@@ -136,8 +136,8 @@ impl Tree {
                 self.sum.remove(digest::of_quota(above, metered));
                 let usage = &mut metered.usage;
                 // Only an inconsistent history in a snapshot could make this saturate.
-                usage.nodes = usage.nodes.saturating_add(came.nodes).saturating_sub(went.nodes);
-                usage.bytes = usage.bytes.saturating_add(came.bytes).saturating_sub(went.bytes);
+                usage.nodes = usage.nodes.saturating_add(added.nodes).saturating_sub(removed.nodes);
+                usage.bytes = usage.bytes.saturating_add(added.bytes).saturating_sub(removed.bytes);
                 self.sum.add(digest::of_quota(above, metered));
             }
         }

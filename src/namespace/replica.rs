@@ -36,7 +36,7 @@ impl Replica {
         let secret = Secret::from_bytes(u128::from(number).to_le_bytes()).hash();
         let (origin, identities) = (self.origin, Identities::none());
         let command = Command::OpenSession { origin, secret, ttl_us: 0, identities };
-        match self.carry_out(&command) {
+        match self.apply_command(&command) {
             Applied::Session { result, .. } => result.ok().map(|state| state.id),
             _ => None,
         }
@@ -48,7 +48,7 @@ impl Replica {
         let acked = seq.saturating_sub(1);
         let command = Command::SessionTxn { session, epoch: 1, seq, acked, txn };
         self.namespace.look_ahead([&command].into_iter());
-        let applied = self.carry_out(&command);
+        let applied = self.apply_command(&command);
         matches!(applied, Applied::Sequenced { reply, .. } if reply.result.is_ok())
     }
 
@@ -60,7 +60,7 @@ impl Replica {
         let commands: Vec<_> = (seq..).zip(txns).map(command).collect();
         self.namespace.look_ahead(commands.iter());
         let applied = commands.iter().map(|command| {
-            let applied = self.carry_out(command);
+            let applied = self.apply_command(command);
             matches!(applied, Applied::Sequenced { reply, .. } if reply.result.is_ok())
         });
         applied.filter(|succeeded| *succeeded).count()
@@ -80,7 +80,7 @@ impl Replica {
     pub fn keep_alives(&mut self, sessions: &[SessionId], number: u64) -> usize {
         let item = |&session| KeepAlive { session, lease: None, epoch: 1, number, acked: 0 };
         self.namespace.begin_entry(1, 0);
-        match self.carry_out(&Command::KeepAlives(sessions.iter().map(item).collect())) {
+        match self.apply_command(&Command::KeepAlives(sessions.iter().map(item).collect())) {
             Applied::KeepAlives { accepted, .. } => accepted.len(),
             _ => 0,
         }
@@ -91,7 +91,7 @@ impl Replica {
         self.namespace.view()
     }
 
-    fn carry_out(&mut self, command: &Command) -> Applied {
+    fn apply_command(&mut self, command: &Command) -> Applied {
         self.namespace.apply_telling(command, |_, _| {})
     }
 }

@@ -83,13 +83,13 @@ impl Session {
 
     /// Returns the identities of the current attachment.
     pub(super) fn identities(&self) -> &Identities {
-        self.who.as_ref().map_or(&NOBODY, |who| &who.identities)
+        self.who.as_ref().map_or(&ANONYMOUS, |who| &who.identities)
     }
 
     pub(super) fn set_identities(&mut self, identities: Identities) {
-        let somebody = !identities.as_slice().is_empty();
+        let has_identities = !identities.as_slice().is_empty();
         let who = || Who { hash: digest::of_identities(&identities), identities };
-        self.who = somebody.then(who).map(Arc::new);
+        self.who = has_identities.then(who).map(Arc::new);
     }
 
     /// Returns the identities' contribution to the digest.
@@ -335,7 +335,7 @@ fn error_bytes(error: &OpError) -> u64 {
     }
 }
 
-static NOBODY: Identities = Identities::none();
+static ANONYMOUS: Identities = Identities::none();
 /// The approximate memory use of a reply, excluding its path.
 const REPLY_BYTES: u64 = 192;
 /// The epoch of a newly opened session.

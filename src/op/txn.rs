@@ -326,7 +326,7 @@ impl Txn {
     pub(crate) fn bytes(&self) -> usize {
         let guard = |it: &Guard| it.path.as_str().len() + it.check.data_bytes();
         let op = |it: &Op| {
-            it.name_bytes().iter().sum::<usize>() + it.data_bytes() + first_list_bytes(it)
+            it.name_bytes().iter().sum::<usize>() + it.data_bytes() + initial_acl_bytes(it)
         };
         self.guards.iter().map(guard).chain(self.ops().map(op)).fold(0, usize::saturating_add)
     }
@@ -360,10 +360,10 @@ impl Txn {
             return op_excess(&step.op, payload_max);
         }
         let guards = self.guards.iter().map(|guard| guard.check.data_bytes());
-        let lists = self.ops().map(first_list_bytes);
+        let acls = self.ops().map(initial_acl_bytes);
         let data = self.ops().map(Op::data_bytes);
         // Operations can share one payload buffer, so the sum can overflow.
-        let bytes = guards.chain(lists).chain(data).fold(0, usize::saturating_add);
+        let bytes = guards.chain(acls).chain(data).fold(0, usize::saturating_add);
         above(LimitName::Guards, self.guards.len(), Self::GUARDS_MAX as u64)
             .or_else(|| above(LimitName::Operations, self.ops().count(), ops_max))
             .or_else(|| self.ops().find_map(|op| op_excess(op, payload_max)))
@@ -382,7 +382,7 @@ fn steps(ops: impl IntoIterator<Item = Op>) -> Vec<Step> {
 }
 
 /// Returns the size of the ACL that a create specifies.
-fn first_list_bytes(op: &Op) -> usize {
+fn initial_acl_bytes(op: &Op) -> usize {
     match op {
         Op::Create { acl: Some(acl), .. } => acl.bytes(),
         _ => 0,
