@@ -1,4 +1,4 @@
-//! Which cluster is asked, and who asks.
+//! Connection and authentication options, and parsers for argument values.
 
 use std::path::{Path, PathBuf};
 
@@ -8,43 +8,44 @@ use quorate::{client::Client, tcp::ClusterSecret};
 use crate::ended::Ended;
 
 #[derive(Args)]
-#[command(next_help_heading = "The cluster")]
+#[command(next_help_heading = "Global options")]
 pub(crate) struct Cluster {
-    /// Where members listen for each other; one is enough
+    /// Peer addresses of members (not ZooKeeper client ports); one is enough
     #[arg(long, global = true, value_name = "HOST:PORT,..", value_delimiter = ',')]
     #[arg(env = "QUORATE_CONNECT", default_value = "127.0.0.1:7001")]
     connect: Vec<String>,
-    /// A client secret of the cluster, or the members' secret
+    /// File with a client secret, or with the secret of the members
     #[arg(long, global = true, value_name = "FILE", env = "QUORATE_SECRET_FILE")]
     secret_file: Option<PathBuf>,
-    /// A certificate of the members' authorities, in PEM; goes with the next three
+    /// TLS certificate in PEM format, issued by a CA that the members trust; requires --key,
+    /// --authorities and --cluster
     #[arg(long, global = true, value_name = "FILE", env = "QUORATE_CERTIFICATE")]
     certificate: Option<PathBuf>,
-    /// Its key
+    /// Private key for --certificate, in PEM format
     #[arg(long, global = true, value_name = "FILE", env = "QUORATE_KEY")]
     key: Option<PathBuf>,
-    /// The authorities
+    /// Trusted CA certificates, in PEM format
     #[arg(long, global = true, value_name = "FILE", env = "QUORATE_AUTHORITIES")]
     authorities: Option<PathBuf>,
-    /// The name of the cluster; members of other clusters are rejected
+    /// Name of the cluster; members of other clusters are rejected
     #[arg(long, global = true, value_name = "NAME", env = "QUORATE_CLUSTER")]
     cluster: Option<String>,
-    /// A user, as lists of rights know them; goes with the next one
+    /// User name for ACL checks; requires --password-file
     #[arg(long, global = true, value_name = "NAME", env = "QUORATE_USER")]
     user: Option<String>,
-    /// The user's password
+    /// File with the password for --user
     #[arg(long, global = true, value_name = "FILE", env = "QUORATE_PASSWORD_FILE")]
     password_file: Option<PathBuf>,
-    /// Options by their names, `connect = host:port`; for `serve`, ZooKeeper's zoo.cfg
+    /// File with default options, such as `connect = host:port`; for `serve`, a ZooKeeper zoo.cfg
     #[arg(long, global = true, value_name = "FILE", env = "QUORATE_CONFIG")]
     pub(crate) config: Option<PathBuf>,
-    /// Print JSON: one value a line
+    /// Print JSON, one value per line
     #[arg(long, global = true)]
     pub(crate) json: bool,
 }
 
 impl Cluster {
-    /// The handles of a client outside the cluster.
+    /// Starts a remote client with these options.
     pub(crate) fn client(&self) -> Result<Client, Ended> {
         let addresses = self.connect.iter().map(|it| it.trim()).filter(|it| !it.is_empty());
         let mut connect = Client::connect(addresses);
@@ -75,12 +76,12 @@ impl Cluster {
         }
         #[cfg(not(feature = "tls"))]
         if self.certificate.is_some() {
-            return Err(Ended::usage("--certificate needs the feature `tls`"));
+            return Err(Ended::usage("--certificate requires a build with the `tls` feature"));
         }
         connect.start().map_err(Ended::usage)
     }
 
-    /// What members prove to each other, as the server's options.
+    /// Returns the secret and TLS options as arguments for the server.
     pub(crate) fn trust(&self) -> Vec<String> {
         let files = [
             ("--secret-file", &self.secret_file),
@@ -98,16 +99,16 @@ impl Cluster {
         other: &str,
         value: Option<&'a T>,
     ) -> Result<&'a T, Ended> {
-        value.ok_or_else(|| Ended::usage(format!("{option} needs {other}")))
+        value.ok_or_else(|| Ended::usage(format!("{option} requires {other}")))
     }
 }
 
-/// A path of the tree.
+/// Parses a znode path.
 pub(crate) fn path(text: &str) -> Result<quorate::Path, String> {
-    text.parse::<quorate::Path>().map_err(|error| error.to_string())
+    text.parse::<quorate::Path>().map_err(|error| format!("invalid path {text:?}: {error}"))
 }
 
-/// A time as people type it: `30s`, `1.5 min`, `500ms`; seconds without a unit.
+/// Parses a duration such as `30s`, `1.5 min` or `500ms`. The default unit is seconds.
 pub(crate) fn time(text: &str) -> Result<std::time::Duration, String> {
     let unit_at = text.find(char::is_alphabetic).unwrap_or(text.len());
     let (count, unit) = text.split_at(unit_at);
@@ -116,20 +117,21 @@ pub(crate) fn time(text: &str) -> Result<std::time::Duration, String> {
         "ms" => 0.001,
         "m" | "min" | "minutes" => 60.0,
         "h" | "hours" => 3_600.0,
-        _ => return Err("a time is `30s`, `500ms` or `2min`".to_owned()),
+        _ => return Err("must be a duration such as `30s`, `500ms` or `2min`".to_owned()),
     };
     let count: Option<f64> = count.trim().parse().ok();
     let time = count.map(|count| std::time::Duration::try_from_secs_f64(count * seconds));
-    time.and_then(Result::ok).ok_or_else(|| "a time is `30s`, `500ms` or `2min`".to_owned())
+    time.and_then(Result::ok)
+        .ok_or_else(|| "must be a duration such as `30s`, `500ms` or `2min`".to_owned())
 }
 
-/// A directory that is there.
+/// Checks that `path` is an existing directory.
 pub(crate) fn directory(path: &Path) -> Result<&Path, Ended> {
     match path.metadata() {
         Ok(metadata) if metadata.is_dir() => Ok(path),
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(Ended::failed(format!("{}: {error}", path.display())))
         }
-        _ => Err(Ended::failed(format!("{}: there is no such directory", path.display()))),
+        _ => Err(Ended::failed(format!("{}: no such directory", path.display()))),
     }
 }

@@ -1,10 +1,10 @@
-//! How a command ends that does not do what it was asked for.
+//! Command failures and their exit codes.
 
 use std::{fmt, process::ExitCode};
 
 use quorate::{OpError, client::Error, node::SubmitError};
 
-/// Why, and the exit code that tells it to scripts.
+/// An error message, with the exit code that classifies the error for scripts.
 #[derive(Debug)]
 pub(crate) struct Ended {
     code: u8,
@@ -20,12 +20,12 @@ impl Ended {
         Self { code: 2, why: why.to_string() }
     }
 
-    /// The lock was not had in time, or is lost.
+    /// Creates the error for a lock that was lost, or was not acquired in time.
     pub(crate) fn not_held(why: impl fmt::Display) -> Self {
         Self { code: 124, why: why.to_string() }
     }
 
-    /// The command cannot be run, as shells say it.
+    /// Creates the error for a command that cannot be executed. `code` follows shell conventions.
     pub(crate) fn not_run(code: u8, why: impl fmt::Display) -> Self {
         Self { code, why: why.to_string() }
     }

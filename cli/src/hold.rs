@@ -1,5 +1,5 @@
-//! Commands that run while a lock is held, or where the leadership is: leader election for programs
-//! in any language.
+//! The `lock` and `lead` commands, which provide locks and leader election to programs in any
+//! language.
 
 use std::{
     env,
@@ -30,9 +30,10 @@ use crate::{
 
 #[derive(Args)]
 pub(crate) struct Lock {
+    /// Path of the lock
     #[arg(value_parser = path)]
     path: Path,
-    /// Give up if it is not had by then
+    /// Fail if the lock is not acquired within this time
     #[arg(long, value_name = "TIME", value_parser = time)]
     wait: Option<Duration>,
     #[command(flatten)]
@@ -41,6 +42,7 @@ pub(crate) struct Lock {
 
 #[derive(Args)]
 pub(crate) struct Lead {
+    /// Path of the election
     #[arg(value_parser = path)]
     path: Path,
     #[command(flatten)]
@@ -49,18 +51,18 @@ pub(crate) struct Lead {
 
 #[derive(Args)]
 struct Run {
-    /// How long the lock outlives a machine that is lost
+    /// Session timeout: the time until the lock or leadership is released if this machine fails
     #[arg(long, value_name = "TIME", value_parser = time, default_value = "20s")]
     ttl: Duration,
-    /// What to run; its environment has QUORATE_TOKEN, the fencing token
+    /// Command to run; it receives the fencing token in the environment variable QUORATE_TOKEN
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
 }
 
-/// How a command has ended.
+/// The reason why the child process exited.
 enum Over {
     Itself(ExitStatus),
-    /// It was ended, since the lock could not be kept.
+    /// It was terminated because the lock was lost or about to expire.
     Lost,
 }
 
@@ -71,7 +73,7 @@ impl Lock {
         let until = self.wait.map(|wait| Instant::now() + wait);
         let Some(guard) = acquire(session.lock(&self.path), &stop, until)? else {
             close(session);
-            return Err(Ended::not_held(format!("{} was not had in time", self.path)));
+            return Err(Ended::not_held(format!("timed out waiting for lock {}", self.path)));
         };
         let over = self.run.hold(&client, guard.token().as_u64(), || guard.state(), &stop)?;
         match over {
@@ -82,14 +84,14 @@ impl Lock {
             Over::Lost => {
                 // The cluster is probably unreachable. If it is not, the exit waits for the close.
                 drop(session.close());
-                Err(Ended::not_held(format!("{} is lost, and the command ended", self.path)))
+                Err(Ended::not_held(format!("lost lock {}; the command was terminated", self.path)))
             }
         }
     }
 }
 
 impl Lead {
-    /// Runs the command whenever this machine leads, until it is told to stop.
+    /// Runs the command whenever this process is the leader, until SIGTERM or SIGINT.
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Ended> {
         let (client, stop, mut told) = (cluster.client()?, stop()?, String::new());
         while !stop.load(Ordering::Acquire) {
@@ -97,7 +99,7 @@ impl Lead {
                 Ok(()) => told.clear(),
                 Err(ended) if ended.to_string() != told => {
                     told = ended.to_string();
-                    eprintln!("{told}; it is tried again");
+                    eprintln!("{told}; retrying");
                 }
                 Err(_) => {}
             }
@@ -112,9 +114,9 @@ impl Lead {
         close(session);
         match over? {
             Some(Over::Itself(status)) if !stop.load(Ordering::Acquire) => {
-                Err(Ended::failed(format!("the command has ended: {status}")))
+                Err(Ended::failed(format!("the command exited ({status})")))
             }
-            Some(Over::Lost) => Err(Ended::failed("the leadership is lost, and the command ended")),
+            Some(Over::Lost) => Err(Ended::failed("lost leadership; the command was terminated")),
             _ => Ok(()),
         }
     }
@@ -128,13 +130,14 @@ impl Lead {
         let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
         let won: Option<LeaderGuard> = acquire(session.campaign(&self.path, name), stop, None)?;
         let Some(guard) = won else { return Ok(None) };
-        eprintln!("this machine leads, with token {}", guard.token());
+        eprintln!("elected leader with fencing token {}", guard.token());
         self.run.hold(client, guard.token().as_u64(), || guard.state(), stop).map(Some)
     }
 }
 
 impl Run {
-    /// Runs the command as long as the lock is held. It has ended before anybody else can have it.
+    /// Runs the command while the lock is held, and kills it before another session can acquire the
+    /// lock.
     fn hold(
         &self,
         client: &Client,
@@ -152,7 +155,7 @@ impl Run {
         loop {
             let status = child.try_wait().map_err(Ended::failed)?;
             if let Some(status) = status {
-                // What it has started and left behind has no lock.
+                // Kill any remaining descendants, which would otherwise run without the lock.
                 let _ = own_group.then(|| kill_process_group(pid, Signal::KILL));
                 return Ok(if late { Over::Lost } else { Over::Itself(status) });
             }
@@ -171,7 +174,8 @@ impl Run {
         }
     }
 
-    /// A command without a terminal has a process group, so that all of it can be ended.
+    /// Spawns the command. Without a terminal it gets its own process group, so that its
+    /// descendants can be signalled too.
     fn start(&self, token: u64) -> Result<(Child, bool), Ended> {
         let own = env::current_exe().map_err(Ended::failed)?;
         let mut command = Command::new(own);
@@ -185,7 +189,7 @@ impl Run {
     }
 }
 
-/// Waits for a lock. None, if it is to stop first, or the time is over.
+/// Waits for a lock. Returns `None` if `stop` is set or the deadline passes first.
 fn acquire<T>(
     mut asked: Acquire<T>,
     stop: &AtomicBool,
@@ -202,7 +206,7 @@ fn acquire<T>(
     }
 }
 
-/// Nobody has to wait for the session to expire, if somebody can be told.
+/// Closes the session if the cluster is reachable, so that waiters need not wait for its expiry.
 fn close(session: Session) {
     let _ = session.close().wait_timeout(CLOSE_MAX);
 }
@@ -222,7 +226,7 @@ fn pause(stop: &AtomicBool, time: Duration) {
     }
 }
 
-/// As shells have it: 128 and the signal, if one has ended the command.
+/// Returns the child's exit code, or 128 plus the number of the signal that killed it.
 fn exit_code(status: ExitStatus) -> ExitCode {
     let code = status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0));
     ExitCode::from(u8::try_from(code).unwrap_or(1))
@@ -230,5 +234,5 @@ fn exit_code(status: ExitStatus) -> ExitCode {
 
 const CLOSE_MAX: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_millis(20);
-/// Between two terms: so that a command that fails at once does not keep the cluster busy.
+/// The delay between terms, so that a command that fails immediately does not overload the cluster.
 const PAUSE: Duration = Duration::from_secs(1);

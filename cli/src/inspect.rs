@@ -1,4 +1,4 @@
-//! What a stopped member has on its disk.
+//! The `inspect` command, which prints and verifies the store of a stopped member.
 
 use std::{
     fs::File,
@@ -27,9 +27,9 @@ use crate::{
 
 #[derive(Args)]
 pub(crate) struct Inspect {
-    /// The member's data directory; it is read into memory
+    /// Data directory of the member; the whole store is read into memory
     dir: PathBuf,
-    /// Each entry of the log, too
+    /// Also list each log entry
     #[arg(long)]
     entries: bool,
 }
@@ -37,7 +37,7 @@ pub(crate) struct Inspect {
 impl Inspect {
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Ended> {
         let dir = directory(&self.dir)?;
-        // Of a member that runs, files change while they are read.
+        // A running member would change the files while they are being read.
         let _held = lock(dir)?;
         let (mut log, restored, owner) = open(dir)?;
         verify(&mut log).map_err(Ended::failed)?;
@@ -85,9 +85,9 @@ fn named(path: &Path, error: io::Error) -> Ended {
     Ended::failed(format!("{}: {error}", path.display()))
 }
 
-/// Opens a copy in memory: an opening writes.
+/// Opens an in-memory copy of the store, because opening a store writes to it.
 fn open(dir: &Path) -> Result<(Wal, Restored, (ClusterId, NodeId)), Ended> {
-    let (mut cluster, mut node) = (ClusterId::named(""), NodeId::new(1).expect("not 0"));
+    let (mut cluster, mut node) = (ClusterId::named(""), NodeId::new(1).expect("1 is a valid id"));
     let (files, copy) = (read(dir)?, Path::new("/store"));
     loop {
         let fs = MemoryFs::new();
@@ -96,7 +96,7 @@ fn open(dir: &Path) -> Result<(Wal, Restored, (ClusterId, NodeId)), Ended> {
             fs.put(&copy.join(name), bytes);
         }
         match Wal::open(Arc::new(fs), copy, cluster, node) {
-            // Its own say is what is wanted.
+            // Retry with the ids that the store reports.
             Err(WalError::OtherCluster { found, .. }) if found != cluster => cluster = found,
             Err(WalError::OtherNode { found, .. }) if found != node => node = found,
             Err(error) => return Err(Ended::failed(error)),
@@ -122,12 +122,12 @@ fn read(dir: &Path) -> Result<Vec<(String, Vec<u8>)>, Ended> {
     }
     let (dir, below) = (dir.display(), dir.join("quorate"));
     Err(Ended::failed(match below.join(MANIFEST).exists() {
-        true => format!("{dir}: there is no store here; there is one in {}", below.display()),
-        false => format!("{dir}: there is no store, for it would have a file {MANIFEST}"),
+        true => format!("{dir}: no store found, but there is one in {}", below.display()),
+        false => format!("{dir}: no store found ({MANIFEST} is missing)"),
     }))
 }
 
-/// Reads back all that is at rest. The opening has read the log and the newest snapshot.
+/// Scrubs all files of the store. Opening it has already read the log and the newest snapshot.
 fn verify(log: &mut Wal) -> Result<(), WalError> {
     let status = log.status();
     let bytes = status.bytes + status.snapshot_bytes;
@@ -151,7 +151,7 @@ fn facts(
         ("cluster", cluster.to_string()),
         ("member", node.to_string()),
         ("store", restored.store.to_string()),
-        // This opening was one of the copy.
+        // Exclude the boot that opened the copy.
         ("openings", (restored.boot.counter - 1).to_string()),
         ("log", format!("{} bytes in {} segments", log.bytes, log.segments)),
         ("entries", entries),
@@ -175,5 +175,5 @@ fn facts(
 
 const LOCK: &str = "LOCK";
 const MANIFEST: &str = "MANIFEST";
-/// About as much as one look at what is at rest reads.
+/// The approximate number of bytes that one scrub step reads.
 const PIECE_BYTES: u64 = 1 << 20;

@@ -1,4 +1,4 @@
-//! `quorate`: a cluster from the command line. docs/command-line.md is its manual.
+//! The `quorate` command-line tool. See docs/command-line.md for its manual.
 
 mod cluster;
 mod ended;
@@ -20,7 +20,7 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use cluster::Cluster;
 use ended::Ended;
 
-/// A cluster of quorate from the command line
+/// Inspect, use and operate a quorate cluster
 #[derive(Parser)]
 #[command(name = "quorate", version, max_term_width = 100)]
 struct Arguments {
@@ -32,33 +32,33 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// How the cluster is, as one of its members knows it
+    /// Show the cluster status, as seen by one member
     Status(status::Status),
     /// List the members
     Members(status::Members),
     /// Print the value of a znode
     Get(tree::Get),
-    /// Write the value of a znode, which is made if there is none
+    /// Set the value of a znode, creating it if it does not exist
     Set(tree::Set),
     /// List the children of a znode
     Ls(tree::List),
-    /// Remove a znode
+    /// Delete a znode
     Rm(tree::Remove),
-    /// Tell of each change of a znode, or of all below it
+    /// Print each change to a znode or subtree
     Watch(tree::Watch),
     /// Run a command while holding a lock
     Lock(hold::Lock),
-    /// Keep a command running on one of the machines that call this
+    /// Join a leader election, and run a command while this process is the leader
     Lead(hold::Lead),
-    /// Write all that the cluster has into a file
+    /// Write a backup of the cluster's state to a file
     Backup(store::Backup),
-    /// Print and verify the store of a stopped member, and change nothing
+    /// Print and verify the store of a stopped member, without modifying it
     Inspect(inspect::Inspect),
-    /// Begin a new cluster in an empty directory with a backup
+    /// Restore a backup into an empty directory, to start a new cluster
     Restore(store::Restore),
-    /// Let a cluster go on after a majority was lost for good
+    /// Force the recovery of a cluster that has permanently lost its quorum
     Rescue(rescue::Rescue),
-    /// Serve ZooKeeper's clients
+    /// Run a server for ZooKeeper clients
     Serve(serve::Serve),
     #[command(hide = true)]
     Supervised(supervised::Supervised),
@@ -96,11 +96,11 @@ fn run() -> Result<ExitCode, Ended> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// A flag counts before the environment, and that before the file of `--config`.
+/// Parses the arguments. Flags override the environment, which overrides the `--config` file.
 fn parse() -> Result<Arguments, Ended> {
     let arguments = Arguments::parse();
     let Some(file) = arguments.cluster.config.as_deref() else { return Ok(arguments) };
-    // That of a server has ZooKeeper's own names.
+    // For `serve`, the file is a zoo.cfg with ZooKeeper's keys.
     if matches!(arguments.command, Command::Serve(_)) {
         return Ok(arguments);
     }
@@ -108,7 +108,7 @@ fn parse() -> Result<Arguments, Ended> {
     for (name, value) in properties::read(file)? {
         let known = command.get_arguments().any(|it| it.get_long() == Some(&name));
         if !known || name == "config" {
-            return Err(Ended::usage(format!("{}: there is no option `{name}`", file.display())));
+            return Err(Ended::usage(format!("{}: unknown option `{name}`", file.display())));
         }
         let id = name.replace('-', "_");
         command = command.mut_arg(id, |argument| argument.default_value(value));

@@ -1,4 +1,4 @@
-//! What is told: plain text for people, JSON for scripts, and the bytes themselves for a pipe.
+//! Output formatting: plain text for terminals, JSON for scripts, and raw bytes for pipes.
 
 use std::io::{self, IsTerminal as _, Write as _};
 
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::ended::Ended;
 
-/// Text from elsewhere, which cannot steer a terminal.
+/// Escapes control and bidirectional characters, so that untrusted text is safe on a terminal.
 pub(crate) fn plain(text: &str) -> String {
     let steers = |it: char| {
         it.is_control() && !matches!(it, '\n' | '\t')
@@ -22,12 +22,12 @@ pub(crate) fn plain(text: &str) -> String {
     shown
 }
 
-/// The same, on one line.
+/// Escapes like [`plain`], and also escapes newlines and tabs.
 pub(crate) fn line(text: &str) -> String {
     plain(text).replace('\n', "\\n").replace('\t', "\\t")
 }
 
-/// A value: as it is into a pipe or a file, and as text on a terminal.
+/// Prints a value: unchanged to a pipe or file, and as escaped text to a terminal.
 pub(crate) fn data(data: &[u8]) -> Result<(), Ended> {
     let mut out = io::stdout().lock();
     if out.is_terminal() {
@@ -38,7 +38,7 @@ pub(crate) fn data(data: &[u8]) -> Result<(), Ended> {
     told(out.write_all(data).and_then(|()| out.flush()))
 }
 
-/// One line, at once: whoever reads may want no more.
+/// Prints and flushes one line, since the reader may be waiting for only this line.
 pub(crate) fn say(line: &str) -> Result<(), Ended> {
     let mut out = io::stdout().lock();
     told(writeln!(out, "{line}").and_then(|()| out.flush()))
@@ -46,13 +46,13 @@ pub(crate) fn say(line: &str) -> Result<(), Ended> {
 
 fn told(result: io::Result<()>) -> Result<(), Ended> {
     match result {
-        // Whoever read it has seen enough.
+        // The reader has closed the pipe, as `head` does.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => std::process::exit(0),
-        result => result.map_err(|error| Ended::failed(format!("standard output: {error}"))),
+        result => result.map_err(|error| Ended::failed(format!("cannot write to stdout: {error}"))),
     }
 }
 
-/// Columns as wide as what is in them; the last one is not filled up.
+/// Prints a table with aligned columns. The last column is not padded.
 pub(crate) fn table(heads: &[&str], rows: &[Vec<String>]) -> Result<(), Ended> {
     let heads: Vec<String> = heads.iter().map(|it| (*it).to_owned()).collect();
     let widths = (0..heads.len()).map(|column| {
@@ -67,7 +67,7 @@ pub(crate) fn table(heads: &[&str], rows: &[Vec<String>]) -> Result<(), Ended> {
     Ok(())
 }
 
-/// Bytes: `text`, or `base64` if they are none.
+/// Encodes data as `text` if it is valid UTF-8, and as `base64` otherwise.
 pub(crate) fn json_data(data: &[u8]) -> Value {
     match std::str::from_utf8(data) {
         Ok(text) => json!({ "text": text }),
@@ -88,7 +88,7 @@ pub(crate) fn json_stat(stat: &Stat) -> Value {
     })
 }
 
-/// How long a znode lives.
+/// Returns the name of the znode's kind, which determines its lifetime.
 pub(crate) fn kind(stat: &Stat) -> &'static str {
     match (stat.owner, &stat.lifetime) {
         (Some(_), _) => "ephemeral",

@@ -1,21 +1,21 @@
-//! Files of `name = value`, as ZooKeeper's `zoo.cfg` is one.
+//! A parser for files of `name = value` lines, such as ZooKeeper's `zoo.cfg`.
 
 use std::path::Path;
 
 use crate::ended::Ended;
 
-/// The lines of a file, in their order.
+/// Reads the names and values of a file, in order.
 pub(crate) fn read(file: &Path) -> Result<Vec<(String, String)>, Ended> {
     let named = |why: &dyn std::fmt::Display| Ended::usage(format!("{}: {why}", file.display()));
     let bytes = std::fs::read(file).map_err(|error| named(&error))?;
-    let text = String::from_utf8(bytes).map_err(|_| named(&"it is not UTF-8 text"))?;
-    parse(&text).map_err(|line| named(&format!("line {line} is no `name = value`")))
+    let text = String::from_utf8(bytes).map_err(|_| named(&"the file must be UTF-8 text"))?;
+    parse(&text).map_err(|line| named(&format!("line {line} must have the form `name = value`")))
 }
 
-/// Gives the number of a line that cannot be read.
+/// Parses `text`. The error is the number of the first invalid line.
 fn parse(text: &str) -> Result<Vec<(String, String)>, usize> {
     let mut found = Vec::new();
-    // A byte order mark is what some editors begin a file with.
+    // Some editors start a file with a byte order mark.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     for (at, line) in text.lines().enumerate() {
         let line = line.trim();

@@ -14,10 +14,11 @@ use crate::{cluster::directory, ended::Ended};
 
 #[derive(Args)]
 pub(crate) struct Rescue {
-    /// The data directory of the running survivor that has the most recent log
+    /// Data directory of the running survivor that has the most recent log
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// The addresses of all members that can never return
+    /// Addresses of all permanently lost members. If one of them is only partitioned, this causes
+    /// split brain
     #[arg(required = true, value_name = "HOST:PORT", value_delimiter = ',')]
     lost: Vec<String>,
 }
@@ -71,7 +72,7 @@ fn follow(result: &Path, request: &str) -> Result<(), Ended> {
                 return Ok(());
             }
             ["refused", _, detail, ..] => {
-                return Err(Ended::failed(format!("no rescue: {detail}")));
+                return Err(Ended::failed(format!("rescue refused: {detail}")));
             }
             [_, _, detail, ..] if detail != shown => {
                 eprintln!("{detail}");

@@ -1,4 +1,4 @@
-//! How a cluster is, and who belongs to it.
+//! The `status` and `members` commands.
 
 use std::collections::BTreeSet;
 
@@ -109,7 +109,7 @@ impl Members {
     }
 }
 
-/// What somebody should look at.
+/// Returns the problems that need an operator's attention.
 fn troubles(status: &node::Status) -> Vec<String> {
     let mut troubles = Vec::new();
     troubles.extend(status.waiting.as_ref().map(|it| it.to_string()));

@@ -18,24 +18,24 @@ use crate::{cluster::Cluster, ended::Ended};
 
 #[derive(Args)]
 pub(crate) struct Backup {
-    /// A new file. All data is in it, and hashes that stand for passwords
+    /// File to create. It will contain all data, including password hashes
     file: PathBuf,
 }
 
 impl Backup {
-    /// The file is there once all of it is.
+    /// Writes the backup. The file appears under its name only when it is complete.
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Ended> {
         let named = |error| Ended::failed(format!("{}: {error}", self.file.display()));
         if self.file.exists() {
-            let why = io::Error::new(io::ErrorKind::AlreadyExists, "it is there already");
+            let why = io::Error::new(io::ErrorKind::AlreadyExists, "the file already exists");
             return Err(named(why));
         }
         let client = cluster.client()?;
-        eprintln!("asking for the state of the cluster");
+        eprintln!("requesting a snapshot of the cluster's state");
         let image = client.image().wait().map_err(|error| match error.op() {
             Some(OpError::NoAuth { .. }) => Ended::failed(
-                "a backup has all data in it, so only a superuser of the members may take one: \
-                 say who with --user and --password-file",
+                "permission denied: a backup contains all data, so it requires a superuser; \
+                 authenticate with --user and --password-file",
             ),
             _ => error.into(),
         })?;
@@ -51,35 +51,35 @@ impl Backup {
         }
         out.sync_all().map_err(named)?;
         std::fs::rename(&part, &self.file).map_err(named)?;
-        eprintln!("{bytes} bytes, up to transaction {}", image.zxid());
+        eprintln!("wrote {bytes} bytes, up to transaction {}", image.zxid());
         Ok(())
     }
 }
 
 #[derive(Args)]
 pub(crate) struct Restore {
-    /// What `backup` has written
+    /// File written by `quorate backup`
     backup: PathBuf,
-    /// The name of the new cluster, as its members have it; another one than before keeps old
-    /// members out. That of `serve` is always `zookeeper`
+    /// Name of the new cluster, as configured on its members. A new name keeps members of the old
+    /// cluster out. With `serve`, it must be `zookeeper`
     #[arg(long, default_value = "zookeeper")]
     name: String,
-    /// An empty directory, or none yet: the data of the first member
+    /// Data directory of the first member; must be empty or not exist
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// The number of that member; `Member` begins with 1
+    /// Id of the first member; a `Member` cluster starts with 1
     #[arg(long, default_value = "1")]
     id: u64,
 }
 
 impl Restore {
     pub(crate) fn run(&self) -> Result<(), Ended> {
-        let id = NodeId::new(self.id).ok_or_else(|| Ended::usage("--id is 1 or more"))?;
+        let id = NodeId::new(self.id).ok_or_else(|| Ended::usage("--id must be at least 1"))?;
         let unreadable = |error| Ended::failed(format!("{}: {error}", self.data.display()));
         if !is_empty(&self.data).map_err(unreadable)? {
             let dir = self.data.display();
             return Err(Ended::failed(format!(
-                "{dir} is not empty: a backup needs a new directory"
+                "{dir} is not empty: a backup must be restored into a new directory"
             )));
         }
         let named = |error| Ended::failed(format!("{}: {error}", self.backup.display()));

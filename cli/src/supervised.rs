@@ -1,5 +1,5 @@
-//! The process that becomes the command of `lock` and `lead`: it ends with the one that has the
-//! lock, whatever ends that.
+//! The hidden `supervised` command, which executes the child of `lock` or `lead`. On Linux, the
+//! child is killed when the lock holder exits for any reason.
 
 use std::{ffi::OsString, io, os::unix::process::CommandExt as _, process::Command};
 
@@ -9,7 +9,7 @@ use crate::ended::Ended;
 
 #[derive(Args)]
 pub(crate) struct Supervised {
-    /// The process that has the lock
+    /// Process id of the lock holder
     #[arg(long)]
     holder: u32,
     #[arg(trailing_var_arg = true, required = true)]
@@ -17,7 +17,7 @@ pub(crate) struct Supervised {
 }
 
 impl Supervised {
-    /// Does not return, unless the command cannot be run.
+    /// Replaces this process with the command. Returns only on failure.
     pub(crate) fn run(&self) -> Ended {
         #[cfg(target_os = "linux")]
         {
@@ -25,13 +25,13 @@ impl Supervised {
             if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
                 return Ended::not_run(125, error);
             }
-            // It may have ended before that.
+            // The holder may have exited before the death signal was set.
             if getppid().is_none_or(|it| it.as_raw_nonzero().get() as u32 != self.holder) {
-                return Ended::not_run(125, "whoever has the lock has ended");
+                return Ended::not_run(125, "the process that held the lock has exited");
             }
         }
         let Some((program, arguments)) = self.command.split_first() else {
-            return Ended::usage("there is no command");
+            return Ended::usage("no command was given");
         };
         let error = Command::new(program).args(arguments).exec();
         let code = if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 };

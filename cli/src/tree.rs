@@ -1,4 +1,4 @@
-//! Znodes: to read, write, list, remove and watch them.
+//! The `get`, `set`, `ls`, `rm` and `watch` commands.
 
 use std::{
     io::{self, IsTerminal as _, Read as _},
@@ -18,6 +18,7 @@ use crate::{cluster::Cluster, cluster::path, ended::Ended, print};
 
 #[derive(Args)]
 pub(crate) struct Get {
+    /// Path of the znode
     #[arg(value_parser = path)]
     path: Path,
 }
@@ -38,14 +39,15 @@ impl Get {
 
 #[derive(Args)]
 pub(crate) struct Set {
+    /// Path of the znode
     #[arg(value_parser = path)]
     path: Path,
-    /// The value; standard input, if there is neither this nor --file
+    /// New value; read from standard input if neither this nor --file is given
     value: Option<String>,
-    /// The value is in this file
+    /// Read the value from this file
     #[arg(long, short, conflicts_with = "value")]
     file: Option<PathBuf>,
-    /// Only if this is its version, as `get --json` tells it
+    /// Fail unless the znode has this version, as shown by `get --json`
     #[arg(long, value_name = "N")]
     version: Option<u64>,
 }
@@ -70,18 +72,19 @@ impl Set {
 fn read_input() -> Result<Vec<u8>, Ended> {
     let (mut input, mut data) = (io::stdin().lock(), Vec::new());
     if input.is_terminal() {
-        eprintln!("the value ends with Ctrl-D:");
+        eprintln!("enter the value, then press Ctrl-D:");
     }
     let read = input.read_to_end(&mut data);
-    read.map_err(|error| Ended::failed(format!("standard input: {error}")))?;
+    read.map_err(|error| Ended::failed(format!("cannot read from stdin: {error}")))?;
     Ok(data)
 }
 
 #[derive(Args)]
 pub(crate) struct List {
+    /// Path of the parent znode
     #[arg(value_parser = path, default_value = "/")]
     path: Path,
-    /// A table with versions, sizes and kinds
+    /// Print a table with the version, size and kind of each child
     #[arg(long, short)]
     long: bool,
 }
@@ -124,12 +127,13 @@ impl List {
 
 #[derive(Args)]
 pub(crate) struct Remove {
+    /// Path of the znode
     #[arg(value_parser = path)]
     path: Path,
-    /// With all that is below it
+    /// Also delete all descendants
     #[arg(long, short)]
     recursive: bool,
-    /// Only if this is its version, as `get --json` tells it
+    /// Fail unless the znode has this version, as shown by `get --json`
     #[arg(long, value_name = "N", conflicts_with = "recursive")]
     version: Option<u64>,
 }
@@ -153,26 +157,25 @@ impl Remove {
 
 #[derive(Args)]
 pub(crate) struct Watch {
+    /// Path of the znode
     #[arg(value_parser = path)]
     path: Path,
-    /// All that is below it, too
+    /// Also watch all descendants
     #[arg(long, short)]
     recursive: bool,
 }
 
 impl Watch {
-    /// Goes on until it is stopped: no change is left out, or it says that some were.
+    /// Prints every change until the process is stopped, and warns if any were missed.
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Ended> {
         let (client, mut from) = (cluster.client()?, None);
         if client.exists(&self.path, Consistency::Linearizable).wait()?.is_none() {
-            eprintln!("there is no node {} yet", self.path);
+            eprintln!("znode {} does not exist yet", self.path);
         }
         loop {
             match self.tell(&client, cluster.json, &mut from) {
                 Err(Lost::History) => {
-                    eprintln!(
-                        "warning: too much has happened meanwhile; changes are left out here"
-                    );
+                    eprintln!("warning: the watch fell too far behind; some changes were missed");
                     from = None;
                 }
                 Err(Lost::All(ended)) => return Err(ended),
@@ -216,7 +219,7 @@ impl Watch {
 }
 
 enum Lost {
-    /// What comes next is not known any more.
+    /// The next changes are no longer in the history.
     History,
     All(Ended),
 }
@@ -239,5 +242,5 @@ fn kind(kind: EventKind) -> &'static str {
     }
 }
 
-/// Events that may wait to be printed.
+/// The maximum number of events that wait to be printed.
 const BUFFER: u32 = 1_024;

@@ -1,4 +1,4 @@
-//! The server for ZooKeeper's clients, with the `zoo.cfg` and the `myid` that an operator has.
+//! The `serve` command: a server for ZooKeeper clients that reads an existing `zoo.cfg` and `myid`.
 
 #[path = "../../../examples/zookeeper_server/server/mod.rs"]
 mod server;
@@ -14,7 +14,7 @@ use zoo_cfg::ZooCfg;
 #[derive(Args)]
 #[command(after_help = AFTER_HELP)]
 pub(crate) struct Serve {
-    /// Options of the server itself; they count before the environment, and that before zoo.cfg
+    /// Server options. They override the environment, which overrides zoo.cfg
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "OPTION")]
     options: Vec<String>,
 }
@@ -25,7 +25,7 @@ impl Serve {
         if self.options.iter().any(|it| it == "--help" || it == "-h") {
             return crate::print::say(&usage);
         }
-        // What stands behind an option of the server is read by nobody before.
+        // clap does not parse a `--config` that follows a server option.
         let behind = take(&mut self.options, "--config")?;
         let config = behind.as_deref().map(Path::new).or(cluster.config.as_deref());
         let mut all = Vec::new();
@@ -46,7 +46,7 @@ impl Serve {
     }
 }
 
-/// Takes an option with its value out of those that another one reads.
+/// Removes the option `name` from the server's options, and returns its value.
 fn take(options: &mut Vec<String>, name: &str) -> Result<Option<String>, Ended> {
     let is_it =
         |it: &String| it == name || it.strip_prefix(name).is_some_and(|it| it.starts_with('='));
@@ -55,11 +55,11 @@ fn take(options: &mut Vec<String>, name: &str) -> Result<Option<String>, Ended> 
     match option.split_once('=') {
         Some((_, value)) => Ok(Some(value.to_owned())),
         None if at < options.len() => Ok(Some(options.remove(at))),
-        None => Err(Ended::usage(format!("{name} needs a value"))),
+        None => Err(Ended::usage(format!("{name} requires a value"))),
     }
 }
 
 const AFTER_HELP: &str = "\
-Alone, with a zoo.cfg:     quorate serve --config /etc/zookeeper/conf/zoo.cfg
-Alone, without one:        quorate serve --id 1 --client 127.0.0.1:2181 --data DIR
-All options of the server: quorate serve -- --help";
+Start with a zoo.cfg:      quorate serve --config /etc/zookeeper/conf/zoo.cfg
+Start a standalone server: quorate serve --id 1 --client 127.0.0.1:2181 --data DIR
+List all server options:   quorate serve -- --help";

@@ -1,19 +1,19 @@
-//! `zoo.cfg`: each key is used, or named with what it means here.
+//! Translates `zoo.cfg` into server options. Each key is either applied or reported in a remark.
 
 use std::{collections::BTreeMap, path::Path};
 
 use super::{Ended, properties};
 
-/// What a `zoo.cfg` comes to.
+/// A translated `zoo.cfg`.
 #[derive(Debug, Default)]
 pub(super) struct ZooCfg {
-    /// Options of the server, and their values.
+    /// Server options, each followed by its value.
     pub(super) options: Vec<String>,
-    /// What an operator should know of the rest.
+    /// Messages for the operator about the remaining keys.
     pub(super) remarks: Vec<String>,
 }
 
-/// A line `server.N`.
+/// A `server.N` line.
 #[derive(Debug)]
 struct Server {
     host: String,
@@ -38,11 +38,11 @@ impl ZooCfg {
         };
         Self::of(&lines, &data, id).map_err(|why| {
             let id_file = id_file.display();
-            named(why.unwrap_or_else(|| format!("{id_file} has to hold the number of this server")))
+            named(why.unwrap_or_else(|| format!("{id_file} must contain the id of this server")))
         })
     }
 
-    /// `None` as the error: this server is one of several, and does not know which.
+    /// Translates the lines. Fails with `None` if there are `server.N` lines but `id` is missing.
     fn of(lines: &[(String, String)], data: &str, id: Option<u64>) -> Result<Self, Option<String>> {
         let (mut cfg, mut servers, mut unused) = (Self::default(), BTreeMap::new(), Vec::new());
         let (mut port, mut secure_port) = (None, None);
@@ -56,7 +56,7 @@ impl ZooCfg {
                 "secureClientPort" => secure_port = Some(value),
                 "secureClientPortAddress" => secure_address = value,
                 "quorumListenOnAllIPs" => on_all = value == "true",
-                // 0 stands for no bound.
+                // 0 means unlimited.
                 "maxClientCnxns" | "maxCnxns" if value == "0" => {}
                 "ssl.clientAuth" => {
                     cfg.set(
@@ -73,7 +73,7 @@ impl ZooCfg {
                 }
                 name if name.starts_with("server.") => {
                     let id = name["server.".len()..].parse::<u64>().ok().filter(|it| *it > 0);
-                    let wrong = || Some(format!("{name}={value}: it is server.N=HOST:PORT:PORT"));
+                    let wrong = || Some(format!("{name}={value}: N in server.N must be 1 or more"));
                     servers.insert(id.ok_or_else(wrong)?, server(name, value)?);
                 }
                 name => match SAME.iter().find(|it| it.0 == name) {
@@ -84,7 +84,7 @@ impl ZooCfg {
         }
         let id = if servers.is_empty() { id.unwrap_or(1) } else { id.ok_or(None)? };
         cfg.set("--id", &id.to_string());
-        // ZooKeeper's own files stay beside it.
+        // Use a subdirectory, so that ZooKeeper's own files are left untouched.
         cfg.set("--data", &format!("{}/quorate", data.trim_end_matches('/')));
         let own = servers.get(&id);
         match (port, own.and_then(|it| it.client.clone())) {
@@ -97,7 +97,7 @@ impl ZooCfg {
         }
         if !servers.is_empty() {
             let own =
-                own.ok_or_else(|| Some(format!("there is no server.{id}, which myid names")))?;
+                own.ok_or_else(|| Some(format!("myid is {id}, but there is no server.{id}")))?;
             let host = if on_all { ANY } else { &own.host };
             cfg.set("--peer", &format!("{host}:{}", own.peer_port));
             cfg.set("--peers", &list(&servers, |it| Some(format!("{}:{}", it.host, it.peer_port))));
@@ -126,20 +126,20 @@ impl ZooCfg {
         match ELSEWHERE.iter().find(matches) {
             Some((_, "")) => unused.push(name.to_owned()),
             Some((_, what)) => self.remarks.push(format!("{name}: {what}")),
-            None => self.remarks.push(format!("{name} is not known, and left out")),
+            None => self.remarks.push(format!("ignoring unknown key {name}")),
         }
     }
 }
 
-/// What a server does without that has no address for others.
-const ALONE: &str = "ZooKeeper's clients are served, and `quorate status` and the other commands \
-    have no port to ask; `server.1=127.0.0.1:2888:3888` gives them one";
+/// The remark for a server without a peer address.
+const ALONE: &str = "ZooKeeper clients are served, but `quorate status` and the other commands \
+    need a peer port; add `server.1=127.0.0.1:2888:3888` to open one";
 
-/// `HOST:PORT:PORT[:participant][;[HOST:]PORT]`.
+/// Parses `HOST:PORT:PORT[:participant][;[HOST:]PORT]`.
 fn server(name: &str, value: &str) -> Result<Server, Option<String>> {
     let wrong = |why: &str| Some(format!("{name}={value}: {why}"));
     if value.contains('|') {
-        return Err(wrong("a server has one address here"));
+        return Err(wrong("multiple addresses per server are not supported"));
     }
     let (peers, client) = value.split_once(';').map_or((value, None), |it| (it.0, Some(it.1)));
     let (peers, role) = match peers.rsplit_once(':') {
@@ -147,9 +147,9 @@ fn server(name: &str, value: &str) -> Result<Server, Option<String>> {
         _ => (peers, "participant"),
     };
     if role != "participant" {
-        return Err(wrong("an observer joins a cluster that is there: start it with --join"));
+        return Err(wrong("an observer must join an existing cluster: start it with --join"));
     }
-    let form = || wrong("it is HOST:PORT:PORT");
+    let form = || wrong("must have the form HOST:PORT:PORT");
     let (rest, _election) = peers.rsplit_once(':').ok_or_else(form)?;
     let (host, port) = rest.rsplit_once(':').ok_or_else(form)?;
     let peer_port = port.parse().map_err(|_| form())?;
@@ -167,7 +167,7 @@ fn list(servers: &BTreeMap<u64, Server>, of: impl Fn(&Server) -> Option<String>)
 }
 
 const ANY: &str = "0.0.0.0";
-/// Keys that are options of the server, with the same values.
+/// Keys that map directly to a server option.
 const SAME: &[(&str, &str)] = &[
     ("tickTime", "--tick-ms"),
     ("minSessionTimeout", "--session-min-ms"),
@@ -179,7 +179,7 @@ const SAME: &[(&str, &str)] = &[
     ("4lw.commands.whitelist", "--words"),
     ("DigestAuthenticationProvider.superDigest", "--super-digest"),
 ];
-/// Others, and what takes their place; none for those that nobody misses.
+/// Ignored keys, each with an explanation. It is empty for keys that need no replacement.
 const ELSEWHERE: &[(&str, &str)] = &[
     ("initLimit", ""),
     ("syncLimit", ""),
@@ -198,18 +198,18 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("fsync.*", ""),
     ("snapshot.*", ""),
     ("peerType", ""),
-    ("dataLogDir", "log and snapshots are in one directory, below dataDir"),
-    ("admin.*", "there is no port for HTTP: ask four-letter words"),
-    ("metricsProvider.*", "`mntr` has the numbers, under ZooKeeper's names"),
-    ("skipACL", "rights always hold"),
-    ("forceSync", "each write is synced"),
-    ("authProvider.*", "there is `digest`, `ip` and `x509`"),
-    ("group.*", "each server has one vote, and there are no groups"),
-    ("weight.*", "each server has one vote"),
-    ("sslQuorum", "members prove themselves by --secret-file or --certificate"),
-    ("ssl.quorum.*", "members prove themselves by --secret-file or --certificate"),
-    ("quorum.auth.*", "members prove themselves by --secret-file or --certificate"),
-    ("ssl.*", "give --certificate, --key and --authorities, each a PEM file"),
+    ("dataLogDir", "ignored; the log and snapshots share one directory under dataDir"),
+    ("admin.*", "ignored; there is no AdminServer, so use the four-letter words"),
+    ("metricsProvider.*", "ignored; `mntr` reports metrics under ZooKeeper's names"),
+    ("skipACL", "ignored; ACLs are always enforced"),
+    ("forceSync", "ignored; every write is synced"),
+    ("authProvider.*", "ignored; the supported schemes are `digest`, `ip` and `x509`"),
+    ("group.*", "ignored; each server has one vote, and there are no groups"),
+    ("weight.*", "ignored; each server has one vote"),
+    ("sslQuorum", "ignored; members authenticate with --secret-file or --certificate"),
+    ("ssl.quorum.*", "ignored; members authenticate with --secret-file or --certificate"),
+    ("quorum.auth.*", "ignored; members authenticate with --secret-file or --certificate"),
+    ("ssl.*", "ignored; pass PEM files with --certificate, --key and --authorities"),
 ];
 
 #[cfg(test)]
