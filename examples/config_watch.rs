@@ -1,5 +1,5 @@
-//! An application keeps a copy of `/config` by a watch alone, through the end of the leader, and
-//! proves that it missed nothing: what an event says was there before it is what the copy has.
+//! Mirrors `/config` using only a watch, across a leader failure. To verify that it missed no
+//! change, it compares the previous state in each event with its own copy.
 //!
 //! `cargo run --release --example config_watch`
 
@@ -26,11 +26,11 @@ fn run() -> Outcome<()> {
     let mut nodes = start_cluster(data.path())?;
     let config: Path = "/config".parse()?;
     nodes[0].client().create(&config, "", CreateMode::Persistent).wait()?;
-    let leader = nodes[0].client().status().wait()?.leader.ok_or("nobody leads just now")?;
+    let leader = nodes[0].client().status().wait()?.leader.ok_or("the cluster has no leader")?;
     let leading = nodes.remove(leader.as_u64() as usize - 1);
     let (here, there) = (leading.client().clone(), nodes[0].client());
     let session = nodes[1].client().open_session(Duration::from_secs(10)).wait()?;
-    println!("Node {leader} leads. A writer at another node keeps changing /config.");
+    println!("Member {leader} is the leader. A writer on another member keeps changing /config.");
 
     let (tell, told) = mpsc::channel();
     thread::scope(|scope| {
@@ -38,45 +38,46 @@ fn run() -> Outcome<()> {
         let after = |writes| told.iter().take(writes).last().ok_or("the writer failed");
         after(100)?;
 
-        // The copy begins with the tree as it was when the watch was armed.
+        // The copy starts from the tree as it was when the watch was registered.
         let list = List::of(config.clone()).with_data().with_stat();
         let watch = Watch::of(Filter::Subtree(config), 1024);
         let watch = Watch { detail: Detail::BeforeAndAfter, ..watch };
         let mut watcher = here.watch_with(watch.clone()).wait()?;
         let (tree, armed) = (by_path(watcher.view().list(&list)?), watcher.view().zxid());
-        println!("There an application copies its {} nodes, at zxid {armed}.", tree.len());
+        println!("An application on the leader copies {} znodes at zxid {armed}.", tree.len());
         let mut copy = Mirror { tree, seen: armed, changes: Vec::new() };
         copy.follow(&mut watcher, after(300)?)?;
 
         let stopped = there.now();
         leading.stop();
-        let end = copy.follow(&mut watcher, Zxid::new(u64::MAX)).expect_err("its node is gone");
+        let end =
+            copy.follow(&mut watcher, Zxid::new(u64::MAX)).expect_err("its member has stopped");
         let before = copy.changes.len();
-        println!("{before} changes later node {leader} is stopped. The watch ends: {end}.");
+        println!("After {before} changes, member {leader} is stopped. The watch ends: {end}.");
 
-        // The application is slow to come back, and the world goes on without it.
+        // Writes continue while the application is disconnected.
         let meanwhile = after(100)?;
         let mut watcher = there.watch_with(Watch { from: Some(copy.seen), ..watch }).wait()?;
-        println!("It goes on at another after {:.1?}.", there.now().saturating_sub(stopped));
+        println!("It resumes on another member after {:.1?}.", there.now().saturating_sub(stopped));
         copy.follow(&mut watcher, meanwhile)?;
         let through = copy.changes.len() - before;
-        println!("It is told of {through} changes that were made meanwhile.");
+        println!("It receives the {through} changes that were made in the meantime.");
         after(300)?;
         drop(told); // the writer stops
         let (unknown, mut acked) = writer.join().map_err(|_| "the writer failed")?;
         copy.follow(&mut watcher, acked[acked.len() - 1])?;
         acked.retain(|zxid| *zxid > armed);
         assert!(acked.iter().all(|it| copy.changes.contains(it)), "no write is missing");
-        assert!(copy.changes.len() <= acked.len() + unknown, "nothing is there that is no write");
+        assert!(copy.changes.len() <= acked.len() + unknown, "every change is from a write");
         assert_eq!(copy.tree, by_path(there.list(list, Consistency::Linearizable).wait()?));
-        println!("It sees {} more.", copy.changes.len() - before - through);
+        println!("It receives {} more.", copy.changes.len() - before - through);
         println!("{} writes were acknowledged; {unknown} have an unknown outcome.", acked.len());
-        println!("Its copy is what a linearizable read shows: nothing was missed.");
+        println!("Its copy matches a linearizable read: nothing was missed.");
         Ok(())
     })
 }
 
-/// A copy of what is below `/config`, and the transactions of its changes.
+/// A copy of the znodes under `/config`, and the zxids of the changes applied to it.
 struct Mirror {
     tree: BTreeMap<String, (bytes::Bytes, Stat)>,
     seen: Zxid,
@@ -84,11 +85,12 @@ struct Mirror {
 }
 
 impl Mirror {
-    /// Takes the changes up to this transaction, each on top of what was there before it.
+    /// Applies the changes up to `until`, and checks the previous state in each against the copy.
     fn follow(&mut self, watcher: &mut Watcher, until: Zxid) -> Outcome<()> {
         while self.seen < until {
-            let changes = watcher.next_timeout(Duration::from_secs(10)).ok_or("nothing came")??;
-            assert!(changes.zxid > self.seen, "no change is told twice");
+            let changes =
+                watcher.next_timeout(Duration::from_secs(10)).ok_or("no change within 10 s")??;
+            assert!(changes.zxid > self.seen, "no change is delivered twice");
             self.seen = changes.zxid;
             for event in changes.events {
                 let path = event.path.to_string();
@@ -97,7 +99,7 @@ impl Mirror {
                     None => self.tree.remove(&path),
                 };
                 let before = event.before.map(|it| (it.data, it.stat));
-                assert_eq!(had, before, "no change of {} is left out", event.path);
+                assert_eq!(had, before, "no change of {} is skipped", event.path);
                 self.changes.push(self.seen);
             }
         }
@@ -110,13 +112,13 @@ fn by_path(page: Page) -> BTreeMap<String, (bytes::Bytes, Stat)> {
     page.children.into_iter().filter_map(node).collect()
 }
 
-/// Creates, sets and deletes five nodes, over and over, as long as somebody listens. Returns how
-/// many writes have an unknown outcome, and the acknowledged ones.
+/// Creates, sets and deletes five znodes until the receiver is dropped. Returns the number of
+/// writes with an unknown outcome, and the zxids of the acknowledged ones.
 fn keep_writing(session: &Session, tell: mpsc::Sender<Zxid>) -> (usize, Vec<Zxid>) {
     let (mut acked, mut n) = (Vec::new(), 0);
     loop {
         let (key, turn) = (n % 5, n / 5);
-        let path = format!("/config/{key}").parse().expect("a legal path");
+        let path = format!("/config/{key}").parse().expect("the path is valid");
         let answer = match turn % (key + 3) {
             0 => session.create(&path, n.to_string(), CreateMode::Persistent),
             turn if turn == key + 2 => session.delete(&path, None),
@@ -135,7 +137,7 @@ fn keep_writing(session: &Session, tell: mpsc::Sender<Zxid>) -> (usize, Vec<Zxid
     }
 }
 
-/// Three nodes on a network in memory: `examples/quickstart.rs` has them on TCP.
+/// Starts three members on an in-memory network. See `examples/quickstart.rs` for TCP.
 fn start_cluster(data: &std::path::Path) -> Outcome<Vec<Driver>> {
     let (cluster, network) = (ClusterId::named("config"), MemoryNetwork::new());
     let ids = [1, 2, 3].map(|id| NodeId::new(id).expect("ids start at 1"));

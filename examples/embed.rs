@@ -1,5 +1,5 @@
-//! An application with its own loop: it drives the `Node` by hand, with no driver, no thread and
-//! no handle. Three nodes pass bytes; whoever leads the election vanishes, and another takes over.
+//! Drives `Node` from the application's own event loop, without a driver, threads or client
+//! handles. Three members exchange messages. The election's winner fails, and another takes over.
 //!
 //! `cargo run --example embed`
 
@@ -29,17 +29,17 @@ impl Member {
         let fs = Arc::new(MemoryFs::new()); // `OsFs` keeps it on disk
         let (wal, restored) = Wal::open(fs, "data".as_ref(), cluster, id)?;
         let mut node = Node::open(Config::founding(cluster, id, ids).build()?, restored)?;
-        let (secret, ttl) = (Secret::from_bytes([id.as_u64() as u8; 16]), TTL); // random in earnest
+        let (secret, ttl) = (Secret::from_bytes([id.as_u64() as u8; 16]), TTL); // use random bytes
         node.submit(Request::OpenSession { secret, ttl, identities: Identities::none() })?;
         let (election, last) = (Election::new(Layout::Curator, "/app/leader".parse()?), None);
         let renew_at = Duration::ZERO;
         Ok(Self { node, wal, election, last, renew_at })
     }
 
-    /// Feeds the node, and drains it. A node is ticked only when it is drained.
+    /// Delivers frames to the node and drains its output. A node must be drained before a tick.
     fn turn(&mut self, now: Now, frames: Frames) -> Result<Vec<Message>, Box<dyn Error>> {
         for (from, message) in frames {
-            let _ = self.node.step(from, message.bytes); // a bad frame is refused and counted
+            let _ = self.node.step(from, message.bytes); // an invalid frame is rejected and counted
         }
         let due = self.last.filter(|_| now.mono >= self.renew_at);
         if let Some(Seq { session, epoch, seq: acked, .. }) = due {
@@ -48,10 +48,10 @@ impl Member {
         }
         let mut messages = Vec::new();
         while let Some(ready) = self.node.ready() {
-            messages.extend(ready.messages); // may leave at once
+            messages.extend(ready.messages); // can be sent immediately
             if let Some((write, token)) = ready.write {
                 self.wal.persist(&write)?; // one fsync
-                messages.extend(self.node.persisted(token)?); // these exist only from here on
+                messages.extend(self.node.persisted(token)?); // only sent after the fsync
             }
             ready.outputs.into_iter().for_each(|output| self.deliver(output));
             self.act()?;
@@ -60,13 +60,13 @@ impl Member {
         Ok(messages)
     }
 
-    /// Feeds the election with what the node says.
+    /// Passes an output of the node to the election.
     fn deliver(&mut self, output: Output) {
         let input = match output {
             Output::Session { result: Ok(attached), .. } => {
                 let (session, epoch, seq) = (attached.session, attached.epoch, attached.last_seq);
                 self.last = Some(Seq { session, epoch, seq, acked: seq });
-                let id = [session.as_u64() as u8; 16]; // random in earnest
+                let id = [session.as_u64() as u8; 16]; // use random bytes
                 self.election.campaign(id, "my address".into());
                 Input::Renewed(attached.until)
             }
@@ -82,13 +82,13 @@ impl Member {
         self.election.handle(input);
     }
 
-    /// Does what the election asks for.
+    /// Performs the actions that the election requests.
     fn act(&mut self) -> Result<(), Box<dyn Error>> {
         while let Some(action) = self.election.action() {
             let (view, zxid) = (self.node.view(), self.node.status().zxid);
             match action {
                 Action::Submit(txn) => {
-                    let last = self.last.as_mut().ok_or("it campaigns in a session")?;
+                    let last = self.last.as_mut().ok_or("cannot campaign without a session")?;
                     (last.seq, last.acked) = (last.seq + 1, last.seq);
                     self.node.submit(Request::SessionTxn { seq: *last, txn })?;
                 }
@@ -105,7 +105,7 @@ impl Member {
                 Action::Watch { filter, from } => {
                     self.node.watch(Watch { from: Some(from), ..Watch::of(filter, 1000) })?;
                 }
-                _ => {} // a watch that is not dropped costs little, and tells nothing wrong
+                _ => {} // a watch that is never cancelled is cheap and harmless
             }
         }
         Ok(())
@@ -124,7 +124,7 @@ fn run() -> Result<(), Box<dyn Error>> {
     let mut members: Vec<Member> = members.collect::<Result<_, _>>()?;
     let mut wire: Frames = Vec::new();
     for step in 1..4_000 {
-        let mono = Duration::from_millis(50) * step; // virtual: nobody waits
+        let mono = Duration::from_millis(50) * step; // simulated time
         let frames = std::mem::take(&mut wire);
         for member in &mut members {
             let id = member.node.status().id;
@@ -134,15 +134,15 @@ fn run() -> Result<(), Box<dyn Error>> {
         }
         let leads = |it: &Member| matches!(it.election.state(mono), State::Held { .. });
         if let Some(at) = members.iter().position(leads) {
-            let leader = members.remove(at); // it vanishes; the others wait for its lease to end
+            let leader = members.remove(at); // it fails; the others wait for its lease to expire
             let (id, fence) = (leader.node.status().id, leader.election.fence());
-            println!("after {mono:?} node {id} leads, fenced by {fence:?}");
+            println!("after {mono:?} member {id} is the leader, fenced by {fence:?}");
             if members.len() == 1 {
                 return Ok(());
             }
         }
     }
-    Err("nobody was elected".into())
+    Err("no leader was elected".into())
 }
 
 type Frames = Vec<(NodeId, Message)>;

@@ -1,5 +1,5 @@
-//! Three nodes in one process, on loopback TCP and temporary directories. They elect, lock and
-//! write; then the leader is stopped, and nothing that was acknowledged is lost.
+//! Runs three members in one process, using loopback TCP and temporary directories. They elect a
+//! leader, take a lock and write. Then the leader is stopped, and no acknowledged write is lost.
 //!
 //! `cargo run --release --example quickstart`
 
@@ -25,23 +25,25 @@ fn main() -> ExitCode {
 fn run() -> Outcome<()> {
     let data = tempfile::tempdir()?;
     let mut nodes = start_cluster(data.path())?;
-    println!("Three nodes are up, each with its own log under {:?}.", data.path());
+    println!("Three members are up, each with its own log under {:?}.", data.path());
 
-    // An instance of the application lives beside each node, and holds a session there.
+    // Each member has an instance of the application, which holds a session on it.
     let sessions = open_sessions(&nodes)?;
     let leader = leader_of(nodes[0].client())?.as_u64() as usize - 1;
     let (first, second, third) = (leader, (leader + 1) % 3, (leader + 2) % 3);
 
-    // Two of them stand for election; the third watches who leads.
+    // Two instances campaign in an election, and the third observes it.
     let election = "/app/leader".parse()?;
     let chief = sessions[first].campaign(&election, "the first").wait()?;
     let (node, token) = (leader + 1, chief.token());
-    println!("Node {node} leads the cluster; the instance there leads, too, with token {token}.");
+    println!(
+        "Member {node} is the Raft leader. Its instance wins the election with token {token}."
+    );
     let standby = sessions[second].campaign(&election, "the second");
     let mut leaders = sessions[third].client().observe(&election);
-    println!("The third instance sees {:?} lead.", leaders.next().ok_or("closed")??.proposal);
+    println!("The third instance sees leader {:?}.", leaders.next().ok_or("closed")??.proposal);
 
-    // A lock: its guard tells by the clock alone whether it is still held.
+    // A lock guard needs only the local clock to determine whether the lock is still held.
     let lock = sessions[third].lock(&"/locks/report".parse()?).wait()?;
     if let State::Held { token, until } = lock.state() {
         let left = until.saturating_sub(sessions[third].client().now());
@@ -50,9 +52,9 @@ fn run() -> Outcome<()> {
     lock.release().wait()?;
 
     let written = write_acknowledged(&sessions[first], 1_000)?;
-    println!("{written} writes were acknowledged: each is on the disks of at least two nodes.");
+    println!("{written} writes were acknowledged: each is on the disks of at least two members.");
 
-    println!("Now node {node} is stopped; the session of its instance has to run out.");
+    println!("Stopping member {node}. The session of its instance must expire first.");
     let stopped = sessions[third].client().now();
     nodes.remove(leader).stop();
     println!("  its instance sees: {:?}", chief.state());
@@ -61,26 +63,26 @@ fn run() -> Outcome<()> {
     let took = sessions[third].client().now().saturating_sub(stopped);
     println!("The second instance took over after {took:.1?}.");
     println!("  its token is {} (before: {token})", successor.token());
-    assert!(successor.token() > token, "a token grows with each leader");
-    println!("The third instance sees {:?} lead.", leaders.next().ok_or("closed")??.proposal);
+    assert!(successor.token() > token, "each leader has a higher token");
+    println!("The third instance sees leader {:?}.", leaders.next().ok_or("closed")??.proposal);
 
     let survivor = sessions[third].client();
     for n in 0..written {
         let path = format!("/orders/{n}").parse()?;
         let (order, _) = survivor.get(&path, Consistency::Linearizable).wait()?;
-        assert_eq!(order, format!("order {n}"), "what was acknowledged is there");
+        assert_eq!(order, format!("order {n}"), "an acknowledged write is never lost");
     }
-    println!("All {written} acknowledged writes are there; node {} leads.", leader_of(survivor)?);
+    println!("All {written} acknowledged writes survived; member {} leads.", leader_of(survivor)?);
     Ok(())
 }
 
-/// Three nodes that know each other's addresses.
+/// Starts three members that know each other's addresses.
 fn start_cluster(data: &Path) -> Outcome<Vec<Driver>> {
     let cluster = ClusterId::named("quickstart");
     let ids = [1, 2, 3].map(|id| NodeId::new(id).expect("ids start at 1"));
     let mut members = Vec::new();
     for id in ids {
-        // Everything that arrives for a node arrives in its inbox.
+        // All input for a member goes through its inbox.
         let inbox = Inbox::new();
         let transport = TcpTransport::bind(id, cluster, "127.0.0.1:0", inbox.clone())?;
         members.push((id, transport, inbox));
@@ -98,7 +100,7 @@ fn start_cluster(data: &Path) -> Outcome<Vec<Driver>> {
     Ok(nodes)
 }
 
-/// A session at each node; it waits until the cluster has a leader.
+/// Opens a session on each member, which waits until the cluster has a leader.
 fn open_sessions(nodes: &[Driver]) -> Outcome<Vec<Session>> {
     let open = |node: &Driver| node.client().open_session(Duration::from_secs(2));
     let opening: Vec<_> = nodes.iter().map(open).collect();
@@ -106,7 +108,8 @@ fn open_sessions(nodes: &[Driver]) -> Outcome<Vec<Session>> {
     Ok(opened.collect::<Result<_, _>>()?)
 }
 
-/// Pipelined: a session's writes take effect exactly once, in order, whoever leads.
+/// Pipelines `count` writes. A session's writes apply exactly once and in order, even if the leader
+/// changes.
 fn write_acknowledged(session: &Session, count: usize) -> Outcome<usize> {
     session.create(&"/orders".parse()?, "", CreateMode::Persistent).wait()?;
     let mut answers = Vec::new();
@@ -121,5 +124,5 @@ fn write_acknowledged(session: &Session, count: usize) -> Outcome<usize> {
 }
 
 fn leader_of(client: &Client) -> Outcome<NodeId> {
-    Ok(client.status().wait()?.leader.ok_or("nobody leads just now")?)
+    Ok(client.status().wait()?.leader.ok_or("the cluster has no leader")?)
 }

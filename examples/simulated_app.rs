@@ -1,9 +1,9 @@
-//! A job scheduler on a lock, with a mistake, and the simulator that finds it.
+//! Uses the simulator to find a bug in a lock-based job scheduler.
 //!
-//! Each member runs a worker. Whoever holds the lock takes the next job, runs it, and writes down
-//! that it did. The first version looks at its lock before the job; while that runs the lease can
-//! end, another worker takes the same job, and it is done twice. In the second version the cluster
-//! refuses what a stale holder writes, by the lock's fencing token.
+//! Each member runs a worker. The lock holder takes the next job, runs it, and records its
+//! completion. The first version checks the lock only before the job. The lease can expire while
+//! the job runs, so that another worker completes the same job again. The second version uses the
+//! lock's fencing token, so the cluster rejects the write of a stale holder.
 //!
 //! `cargo run --release --features sim --example simulated_app`
 
@@ -17,19 +17,19 @@ use quorate::{
     sim::{Application, Cluster, FaultKind, Faults, Instance, Plan, Violation, search},
 };
 
-/// Which job was written down by how many workers: what the test looks at.
+/// The number of workers that recorded each job, which the invariant checks.
 type Ledger = Rc<RefCell<BTreeMap<u64, u32>>>;
 
-/// A worker. Each step waits for one thing.
+/// The state of a worker. Each state waits for one event.
 enum Step {
     Start,
     Opening(Completion<Session>),
     Locking(Acquire<LockGuard>),
-    /// Looks which job is next.
+    /// Reading the number of the next job.
     Looking(LockGuard, Completion<(bytes::Bytes, quorate::Stat)>),
-    /// Runs it, until then.
+    /// Running the job until the given time.
     Running(LockGuard, u64, Duration),
-    /// Writes down that it is done.
+    /// Recording the job's completion.
     Writing(LockGuard, u64, Completion<Written>),
 }
 
@@ -40,13 +40,13 @@ struct Worker {
 }
 
 impl Worker {
-    /// The end of a job: the next one is the one after it.
+    /// Records the completion of `job` by advancing the job counter.
     fn write(&self, guard: &LockGuard, job: u64, at: &Instance<'_>) -> Completion<Written> {
         let (path, data) = (next_job(), (job + 1).to_string().into());
         let txn = Txn::new(Op::Set { path, data, version: None });
         match self.fenced {
             true => guard.txn(txn),
-            // The mistake: "I looked before I began, it is mine."
+            // The bug: this assumes that the lock is still held because it was before the job.
             false => at.client.txn(txn),
         }
     }
@@ -57,7 +57,7 @@ impl Application for Worker {
         let look = |at: &Instance<'_>| at.client.get(&next_job(), Consistency::Linearizable);
         self.step = match std::mem::replace(&mut self.step, Step::Start) {
             Step::Start => {
-                // Whoever comes first makes the node; for the others it is there.
+                // The first worker creates the znode. For the others, this fails harmlessly.
                 drop(at.client.create(&next_job(), "1", CreateMode::Persistent));
                 Step::Opening(at.client.open_session(Duration::from_secs(2)))
             }
@@ -115,13 +115,13 @@ fn run(plan: &Plan, fenced: bool) -> Result<(), Violation> {
         .plan(plan)
         .faults(faults)
         .application(move |_| Worker { fenced, ledger: Rc::clone(&shared), step: Step::Start })
-        .invariant("each job is written down once", move |_| {
+        .invariant("each job is recorded once", move |_| {
             let ledger = looked_at.borrow();
             let twice = ledger.iter().find(|(_, workers)| **workers > 1);
             twice.map_or(Ok(()), |(job, _)| Err(format!("job {job} was done twice")))
         })
         .build()
-        .expect("the defaults are possible");
+        .expect("the defaults are valid");
     cluster.run_for(Duration::from_secs(60))
 }
 

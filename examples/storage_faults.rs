@@ -1,15 +1,16 @@
-//! Every crash point and every damaged byte of a member's storage.
+//! Tests a member's storage at every crash point and with every byte corrupted.
 //!
 //! `cargo run --release --example storage_faults -- --every-point`
 //!
-//! A run of 2,000 operations is recorded. Then it is replayed, and the power goes at each boundary
-//! of the disk's work, with each prefix of what was not synced kept, and again at each boundary of
-//! the recovery; the same for a member that follows. Then each bit of a log, a snapshot and a
-//! manifest flips, each byte is where a file ends, sectors and batches change places, and each bit
-//! of the state in a snapshot flips before its checksum is made.
+//! A run of 2,000 operations is recorded. It is replayed with a power failure at each I/O boundary,
+//! keeping each prefix of the unsynced data, and with a second failure at each boundary of the
+//! recovery. The same is done for a follower. Then each bit of a log, a snapshot and a manifest is
+//! flipped, each file is truncated at each byte, sectors and batches are swapped, and each bit of
+//! the state in a snapshot is flipped before its checksum is computed.
 //!
-//! Options: `--every-point` for all of it, else `--stride N` (20) for every N-th; `--threads N`
-//! (2); `--only alone`, `follower` or `damage`. It panics where something is lost or wrong.
+//! Options: `--every-point` tests all cases, and `--stride N` (default 20) every Nth; `--threads N`
+//! (default 2); `--only alone`, `follower` or `damage`. The program panics if data is lost or
+//! wrong.
 
 #[path = "../tests/storage/damage.rs"]
 mod damage;
@@ -67,7 +68,7 @@ fn main() -> ExitCode {
         for segment_bytes in [68 << 10, 4096] {
             let store = || Store::of(&script, segment_bytes, 64 << 10);
             damage("at rest", &store(), stride, threads);
-            damage("opened since", &store().sealed(), stride, threads);
+            damage("after reopening", &store().sealed(), stride, threads);
         }
     }
     ExitCode::SUCCESS
@@ -85,8 +86,8 @@ fn crash(name: &str, plan: Plan, stride: u64, threads: u64) {
         sum.lock().expect("no panic").add(&report);
     });
     let sum = sum.into_inner().expect("no panic");
-    println!("  {} boundaries, every {stride}.: {} images opened", sum.boundaries, sum.images);
-    println!("  {} images of crashed recoveries, {} nodes made", sum.again, sum.nodes);
+    println!("  {} boundaries, stride {stride}: {} images opened", sum.boundaries, sum.images);
+    println!("  {} images of crashed recoveries, {} nodes opened", sum.again, sum.nodes);
 }
 
 fn damage(when: &str, store: &Store, stride: u64, threads: u64) {
@@ -100,12 +101,15 @@ fn damage(when: &str, store: &Store, stride: u64, threads: u64) {
         sum.lock().expect("no panic")[1].add(&state);
     });
     for (what, count) in ["files", "state"].iter().zip(sum.into_inner().expect("no panic")) {
-        print!("  {what}: {} cases, {} refused, {} whole", count.cases, count.refused, count.whole);
-        println!(", {} cut and told, {} torn", count.cut, count.torn);
+        print!(
+            "  {what}: {} cases, {} rejected, {} intact",
+            count.cases, count.refused, count.whole
+        );
+        println!(", {} truncated and reported, {} torn", count.cut, count.torn);
     }
 }
 
-/// Runs the shares of a piece of work on threads, and shows how far they are.
+/// Splits the work across threads, and shows its progress.
 fn shared(name: &str, all: u64, threads: u64, work: impl Fn((u64, u64), &AtomicU64) + Sync) {
     let (done, over, started) = (AtomicU64::new(0), AtomicBool::new(false), clock());
     println!("{name}");
@@ -121,13 +125,13 @@ fn shared(name: &str, all: u64, threads: u64, work: impl Fn((u64, u64), &AtomicU
         let bar = scope.spawn(|| progress(&done, &over, all));
         let ended: Vec<_> = workers.into_iter().map(|it| it.join()).collect();
         over.store(true, Ordering::Relaxed);
-        bar.join().expect("it prints");
-        assert!(ended.iter().all(Result::is_ok), "something is lost or wrong: see above");
+        bar.join().expect("the progress thread does not panic");
+        assert!(ended.iter().all(Result::is_ok), "data was lost or wrong: see above");
     });
     println!("  in {:.1} s", (clock() - started).as_secs_f64());
 }
 
-/// A bar on a terminal, else a line for each tenth.
+/// Shows a progress bar on a terminal, and otherwise prints a line for every 10%.
 fn progress(done: &AtomicU64, over: &AtomicBool, all: u64) {
     let mut told = 0;
     while !over.load(Ordering::Relaxed) {
@@ -143,7 +147,7 @@ fn progress(done: &AtomicU64, over: &AtomicBool, all: u64) {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "it measures how long it takes")]
+#[expect(clippy::disallowed_methods, reason = "measures the elapsed time")]
 fn clock() -> Instant {
     Instant::now()
 }

@@ -1,10 +1,10 @@
-//! What a server answers, and what can go wrong before it does.
+//! Pending responses and request errors.
 
 use std::{fmt, sync::mpsc::Receiver};
 
 use quorate::zookeeper::{ErrorCode, OpCode, Response};
 
-/// An answer that is under way.
+/// The pending response to a request in flight.
 pub(crate) struct Answer {
     op: OpCode,
     packet: Receiver<Vec<u8>>,
@@ -12,21 +12,21 @@ pub(crate) struct Answer {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Error {
-    /// The connection ended before the answer: the request may have been done.
+    /// The connection closed before the response arrived. The request may have been applied.
     Lost,
-    /// With the number of an [`ErrorCode`].
+    /// The server rejected the request with this [`ErrorCode`] number.
     Refused(i32),
-    /// What came does not answer the request.
+    /// The response cannot be decoded, or does not match the request.
     Malformed,
 }
 
 impl Answer {
-    /// Of a request of this kind, whose packet will come here.
+    /// Creates the pending response to an `op` request, which will arrive on `packet`.
     pub(crate) fn new(op: OpCode, packet: Receiver<Vec<u8>>) -> Self {
         Self { op, packet }
     }
 
-    /// Waits for it, and takes of it what is wanted.
+    /// Waits for the response, and extracts a value from it with `what`.
     pub(crate) fn take<T>(self, what: impl FnOnce(Response<'_>) -> Option<T>) -> Result<T, Error> {
         let packet = self.packet.recv().map_err(|_| Error::Lost)?;
         match Response::decode(Some(self.op), &packet) {
@@ -48,10 +48,10 @@ impl fmt::Display for Error {
         match self {
             Self::Lost => f.write_str("the connection was lost"),
             Self::Refused(code) => match ErrorCode::from_number(*code) {
-                Some(name) => write!(f, "the server refused with {name:?}"),
-                None => write!(f, "the server refused with error {code}"),
+                Some(name) => write!(f, "the request failed with {name:?}"),
+                None => write!(f, "the request failed with error {code}"),
             },
-            Self::Malformed => f.write_str("the answer cannot be read"),
+            Self::Malformed => f.write_str("malformed response"),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! A client of ZooKeeper for many threads, which share its connection. One that has ended is
-//! replaced when somebody next asks.
+//! A ZooKeeper client whose connection is shared between threads. A closed connection is replaced
+//! on the next request.
 
 use std::{
     io,
@@ -16,9 +16,9 @@ use crate::{
 };
 
 pub(crate) struct Client {
-    /// Host and port of each.
+    /// The `host:port` address of each server.
     servers: Vec<String>,
-    /// What stands before every path: `/app` of `host:2181/app`, else nothing.
+    /// The chroot prefix of every path: `/app` for `host:2181/app`, otherwise empty.
     root: String,
     auth: Option<(String, String)>,
     connection: Mutex<Option<Connection>>,
@@ -31,7 +31,7 @@ impl Client {
         let hosts = hosts.split([',', ';', ' ']).filter(|it| !it.is_empty());
         let servers: Vec<_> = hosts.map(with_port).collect::<io::Result<_>>()?;
         if servers.is_empty() {
-            return Err(io::Error::other("a list of HOST:PORT names the servers"));
+            return Err(io::Error::other("the server list must contain at least one HOST:PORT"));
         }
         let client = Self {
             servers,
@@ -44,13 +44,13 @@ impl Client {
         Ok(client)
     }
 
-    /// A path as the servers know it.
+    /// Returns `path` with the chroot prefix.
     pub(crate) fn at(&self, path: &str) -> String {
         let below = if path == "/" && !self.root.is_empty() { "" } else { path };
         format!("{}{below}", self.root)
     }
 
-    /// Sends a request, behind all that were sent before it.
+    /// Sends a request, ordered after all earlier ones.
     pub(crate) fn ask(&self, request: &Request<'_>) -> Result<Answer, Error> {
         let mut connection = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(answer) = connection.as_mut().and_then(|it| it.ask(request)) {
@@ -60,13 +60,13 @@ impl Client {
         connection.as_mut().and_then(|it| it.ask(request)).ok_or(Error::Lost)
     }
 
-    /// What is asked next is not answered with less than anybody was told before.
+    /// Ensures that later reads see every write that was acknowledged before this call.
     pub(crate) fn sync(&self) -> Result<(), Error> {
         let path = self.at("/");
         self.ask(&Request::Sync(PathRecord { path: &path }))?.take(|_| Some(()))
     }
 
-    /// Tries all servers, for as long as a session lives.
+    /// Tries each server in turn, for up to one session timeout.
     fn open(&self) -> io::Result<Connection> {
         let auth = self.auth.as_ref().map(|(scheme, proof)| (&**scheme, &**proof));
         let begun = Instant::now();
@@ -86,14 +86,14 @@ impl Client {
     }
 }
 
-/// A server listens at 2181 if nothing else is said.
+/// Appends the default port 2181 if `host` has no port.
 fn with_port(host: &str) -> io::Result<String> {
     match host.rsplit_once(':') {
         Some((name, port)) if !name.is_empty() && port.parse::<u16>().is_ok() => {
             Ok(host.to_owned())
         }
         Some(_) if !host.ends_with(']') => {
-            Err(io::Error::other(format!("`{host}` is not of the form HOST:PORT")))
+            Err(io::Error::other(format!("invalid address `{host}`: must be HOST:PORT")))
         }
         _ => Ok(format!("{host}:2181")),
     }

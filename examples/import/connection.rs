@@ -1,5 +1,4 @@
-//! A session of ZooKeeper on one connection: requests go out one behind the other, and their
-//! answers come back in the same order.
+//! A ZooKeeper session on one connection. Requests are pipelined, and responses arrive in order.
 
 use std::{
     io::{self, Read as _, Write as _},
@@ -15,14 +14,14 @@ use crate::answer::Answer;
 
 pub(crate) struct Connection {
     socket: TcpStream,
-    /// The number of the newest request.
+    /// The xid of the most recent request.
     xid: i32,
-    /// Takes those who wait for an answer, in the order of their requests, as long as it lives.
+    /// The queue of response channels, in request order. It closes with the connection.
     asked: Sender<Sender<Vec<u8>>>,
 }
 
 impl Connection {
-    /// Opens a session at `HOST:PORT`, and proves an identity.
+    /// Opens a session at `HOST:PORT`, and authenticates if `auth` is given.
     pub(crate) fn open(server: &str, auth: Option<(&str, &str)>) -> io::Result<Self> {
         let mut socket = Err(io::ErrorKind::NotFound.into());
         for address in server.to_socket_addrs()? {
@@ -43,7 +42,7 @@ impl Connection {
         send(&mut socket, |out| hello.encode(out))?;
         let packet = receive(&mut socket)?;
         if ConnectResponse::decode(&packet).map_or(0, |it| it.timeout) == 0 {
-            return Err(io::Error::other("it opens no session"));
+            return Err(io::Error::other("the server refused to open a session"));
         }
         if let Some((scheme, proof)) = auth {
             let auth = AuthPacket { kind: 0, scheme, auth: Some(proof.as_bytes()) };
@@ -52,7 +51,7 @@ impl Connection {
             if Response::decode(Some(OpCode::Auth), &packet).map_or(-1, |it| it.0.err) != 0 {
                 return Err(io::Error::new(
                     io::ErrorKind::PermissionDenied,
-                    "the identity is refused",
+                    "authentication failed",
                 ));
             }
         }
@@ -62,7 +61,7 @@ impl Connection {
         Ok(Self { socket, xid: 0, asked })
     }
 
-    /// Sends a request; `None`, and nothing is sent, if the connection has ended.
+    /// Sends a request. Returns `None` without sending if the connection is closed.
     pub(crate) fn ask(&mut self, request: &Request<'_>) -> Option<Answer> {
         let (sender, packet) = channel();
         self.asked.send(sender).ok()?;
@@ -75,7 +74,7 @@ impl Connection {
 }
 
 impl Drop for Connection {
-    /// Ends the session, unless the connection has ended.
+    /// Closes the session if the connection is still open.
     fn drop(&mut self) {
         if let Some(closed) = self.ask(&Request::CloseSession) {
             let _ = closed.take(|_| Some(()));
@@ -83,17 +82,17 @@ impl Drop for Connection {
     }
 }
 
-/// Hands the answers to those who wait, until the connection ends: then they have lost theirs.
+/// Dispatches responses until the connection closes, which fails all pending requests.
 fn answer(mut socket: TcpStream, waiting: &Receiver<Sender<Vec<u8>>>) {
     while let Ok(packet) = receive(&mut socket) {
         let Ok(sender) = waiting.try_recv() else { break };
-        // Some do not want to know.
+        // The caller may have dropped the receiver.
         let _ = sender.send(packet);
     }
     let _ = socket.shutdown(Shutdown::Both);
 }
 
-/// Writes a packet behind its length.
+/// Writes a length-prefixed packet.
 fn send(socket: &mut TcpStream, encode: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
     let mut out = vec![0; 4];
     encode(&mut out);
@@ -115,6 +114,6 @@ fn receive(socket: &mut TcpStream) -> io::Result<Vec<u8>> {
     }
 }
 
-/// Also how long a server may say nothing: then the connection ends.
+/// The session timeout, which is also the timeout of the socket.
 pub(crate) const SESSION_TIMEOUT: Duration = Duration::from_secs(30);
 const XID_OF_AUTH: i32 = -4;

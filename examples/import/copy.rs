@@ -1,4 +1,4 @@
-//! The first walk: whatever is missing or differs is written.
+//! The first pass, which writes every znode that is missing or differs.
 
 use crate::{
     answer::Error,
@@ -9,7 +9,7 @@ use crate::{
     write::{self, make, set},
 };
 
-/// Copies a node, and gives the names of its children.
+/// Copies a znode, and returns the names of its children.
 pub(crate) fn copy(ends: &Ends, path: &str) -> Result<Vec<String>, Error> {
     let Some(source) = ends.from.node(path)? else {
         ends.tally.count(Found::Gone);
@@ -36,7 +36,7 @@ pub(crate) fn copy(ends: &Ends, path: &str) -> Result<Vec<String>, Error> {
     Ok(children)
 }
 
-/// Makes the target's node like the source's; `false` if it was.
+/// Updates the target znode to match the source. Returns `false` if it already matched.
 fn amend(ends: &Ends, path: &str, source: &Node, target: &Node) -> Result<bool, Error> {
     let mut sets = sets(target.version, source.version, ends.counters_max);
     if sets == 0 && source.data != target.data {
@@ -51,14 +51,14 @@ fn amend(ends: &Ends, path: &str, source: &Node, target: &Node) -> Result<bool, 
     Ok(sets > 0 || listed)
 }
 
-/// How often a node at a version is to be written until it is at another one.
+/// Returns the number of writes that raise a version from `from` to `to`.
 fn sets(from: i32, to: i32, counters_max: usize) -> usize {
     let sets = usize::try_from(i64::from(to) - i64::from(from)).unwrap_or(0);
-    // One that is too far behind gets its data, and no version.
+    // If the gap is too large, only the data is copied and the version is not matched.
     if sets > counters_max { 0 } else { sets }
 }
 
-/// Sets the list so often that its version is as high; `false` if it was.
+/// Sets the ACL until its version matches the source. Returns `false` if nothing was written.
 fn set_acl(ends: &Ends, path: &str, source: &Node, from: i32) -> Result<bool, Error> {
     let times = sets(from, source.aversion, ends.counters_max);
     for _ in 0..times {

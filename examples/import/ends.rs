@@ -1,4 +1,4 @@
-//! Where the tree is, and where it is to be.
+//! The source and the target of an import.
 
 use crate::{
     answer::Error,
@@ -11,19 +11,19 @@ use crate::{
 pub(crate) struct Ends {
     pub(crate) from: Source,
     pub(crate) to: Client,
-    /// Counters further behind are left as they are.
+    /// Counters that are behind by more than this are not raised.
     pub(crate) counters_max: usize,
     pub(crate) tally: Tally,
 }
 
 pub(crate) enum Source {
     Server(Client),
-    /// As files tell it, which does not change.
+    /// An immutable tree that was read from ZooKeeper's files.
     Files(Tree),
 }
 
 impl Ends {
-    /// What both read next is not older than what anybody was told before.
+    /// Ensures that later reads on both sides see every write acknowledged before this call.
     pub(crate) fn sync(&self) -> Result<(), Error> {
         if let Source::Server(client) = &self.from {
             client.sync()?;
@@ -40,7 +40,7 @@ impl Source {
         }
     }
 
-    /// The names of a node's children.
+    /// Returns the names of a znode's children.
     pub(crate) fn children(&self, node: &Node, path: &str) -> Result<Vec<String>, Error> {
         match self {
             Self::Server(client) => node.children(client, path),
@@ -51,8 +51,8 @@ impl Source {
         }
     }
 
-    /// Whether a copy is certainly of another kind. ZooKeeper's servers tell a container, and what
-    /// has a time to live, like any other node; its files do not.
+    /// Returns `true` if a copy is certainly of a different kind. ZooKeeper's servers report
+    /// container and TTL znodes as persistent, but its files distinguish them.
     pub(crate) fn differs(&self, kind: Kind, copy: Kind) -> bool {
         let hidden = kind == Kind::Persistent && matches!(self, Self::Server(_));
         kind != copy && copy != Kind::Persistent && !hidden

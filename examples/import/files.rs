@@ -1,5 +1,4 @@
-//! Finds and reads the files of a ZooKeeper: its newest snapshot that is whole, and the log after
-//! it.
+//! Reads ZooKeeper's data files: the newest intact snapshot, and the transaction log after it.
 
 use std::{
     fs::{self, File},
@@ -16,12 +15,12 @@ use crate::{
     tree::Tree,
 };
 
-/// Reads the tree of a server that does not run: `data` is its folder of snapshots, or one of them,
-/// which then counts alone; `log` that of its log.
+/// Reads the tree of a stopped server. `data` is its snapshot directory, or a single snapshot, in
+/// which case no log is replayed. `log` is its log directory.
 ///
 /// # Errors
 ///
-/// What is missing or damaged, and what helps.
+/// Fails if a required file is missing or corrupt.
 pub(crate) fn read(data: &Path, log: Option<&Path>) -> Result<Tree, String> {
     if data.is_file() {
         return snapshot(data).map_err(|error| format!("{}: {error}", data.display()));
@@ -36,18 +35,18 @@ pub(crate) fn read(data: &Path, log: Option<&Path>) -> Result<Tree, String> {
     for (zxid, file) in numbered(data, "snapshot.")?.into_iter().rev() {
         match snapshot(&file) {
             Ok(tree) => return replay_logs(tree, zxid, &logs),
-            // ZooKeeper, too, goes on with the one before it.
-            Err(error) => eprintln!("{} is passed over: {error}", file.display()),
+            // Fall back to the previous snapshot, as ZooKeeper does.
+            Err(error) => eprintln!("skipping {}: {error}", file.display()),
         }
     }
     match logs[0].0 {
-        // The first that there ever was: of a server alone, or of several.
+        // The log starts with the very first zxid of a standalone server or of an ensemble.
         1 | FIRST => replay_logs(Tree::empty(), 0, &logs),
-        _ => Err(format!("{} has no snapshot that is whole", data.display())),
+        _ => Err(format!("{} has no intact snapshot", data.display())),
     }
 }
 
-/// The files with this name and a zxid behind it, in order. Servers put them into `version-2`.
+/// Lists the files named `name` plus a zxid, in zxid order. Servers store them in `version-2`.
 fn numbered(folder: &Path, name: &str) -> Result<Vec<(i64, PathBuf)>, String> {
     let below = folder.join("version-2");
     let folder = if below.is_dir() { &below } else { folder };
@@ -79,7 +78,7 @@ fn snapshot(path: &Path) -> io::Result<Tree> {
     let sum = from.sum();
     match from.long()? == sum {
         true => Ok(tree),
-        false => Err(io::Error::other("its checksum is wrong")),
+        false => Err(io::Error::other("checksum mismatch")),
     }
 }
 
@@ -87,12 +86,12 @@ fn check_head<R: Read>(from: &mut Records<R>, magic: [u8; 4]) -> io::Result<()> 
     let (found, version, _database) = (from.int()?, from.int()?, from.long()?);
     match (found == i32::from_be_bytes(magic), version) {
         (true, 2) => Ok(()),
-        (true, _) => Err(io::Error::other(format!("it is of version {version}, and 2 is known"))),
-        (false, _) => Err(io::Error::other("it is no file of ZooKeeper's")),
+        (true, _) => Err(io::Error::other(format!("unsupported format version {version}"))),
+        (false, _) => Err(io::Error::other("not a ZooKeeper data file")),
     }
 }
 
-/// Does what is in the logs, from `zxid` on.
+/// Replays the transactions after `zxid`.
 fn replay_logs(mut tree: Tree, mut zxid: i64, logs: &[(i64, PathBuf)]) -> Result<Tree, String> {
     let begins = logs.iter().rposition(|it| it.0 <= zxid + 1).unwrap_or(0);
     for (_, path) in &logs[begins..] {
@@ -109,11 +108,11 @@ fn replay_logs(mut tree: Tree, mut zxid: i64, logs: &[(i64, PathBuf)]) -> Result
             if at <= zxid {
                 continue;
             }
-            // Each leader counts from 1 on, above a number of its own.
+            // The counter restarts at 1 in each epoch.
             let wanted = if at & !COUNTER == zxid & !COUNTER { zxid } else { at & !COUNTER } + 1;
             if at != wanted {
                 return Err(format!(
-                    "transactions {wanted:x} to {:x} are missing before {}: are all files there?",
+                    "transactions {wanted:x} to {:x} are missing before {}: check the log files",
                     at - 1,
                     path.display()
                 ));
@@ -126,8 +125,8 @@ fn replay_logs(mut tree: Tree, mut zxid: i64, logs: &[(i64, PathBuf)]) -> Result
     Ok(tree)
 }
 
-/// The next transaction. The end of a file is filled up with zeros; the last one may be torn, and
-/// was acknowledged to nobody then.
+/// Reads the next transaction. A log file is padded with zeros. Its last transaction may be torn,
+/// in which case it was never acknowledged.
 fn next<R: Read>(from: &mut Records<R>) -> io::Result<Option<Vec<u8>>> {
     let mut read = || -> io::Result<_> { Ok((from.long()?, from.buffer()?, from.byte()?)) };
     match read() {
@@ -139,8 +138,8 @@ fn next<R: Read>(from: &mut Records<R>) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-/// Session, number there, zxid, time and kind.
+/// The size of a transaction header: session, cxid, zxid, time and type.
 const HEAD_BYTES: usize = 8 + 4 + 8 + 8 + 4;
-/// The part of a zxid that a leader counts.
+/// The bits of a zxid that count transactions within an epoch.
 const COUNTER: i64 = 0xffff_ffff;
 const FIRST: i64 = 0x1_0000_0001;

@@ -1,20 +1,21 @@
-//! Copies the tree of a ZooKeeper into a cluster of quorate, and compares the two.
+//! Copies a ZooKeeper tree into a quorate cluster, and verifies the copy.
 //!
 //! `cargo run --release --features zookeeper --example import -- --from-data /var/lib/zookeeper \
 //!     --to new:2181 --to-auth digest:super:secret`
 //!
-//! reads the files of a server that has been stopped, or a copy of them; `--from-log DIR` names its
-//! `dataLogDir`. `--from old:2181 --from-auth digest:super:secret` reads a server that runs. That
-//! one does not tell which nodes are containers or have a time to live: they become plain ones.
+//! This reads the files of a stopped server, or a copy of them; `--from-log DIR` names its
+//! `dataLogDir`. `--from old:2181 --from-auth digest:super:secret` reads from a running server
+//! instead. A running server does not report which znodes are containers or have a TTL, so these
+//! become persistent znodes.
 //!
-//! What is there already is compared, and only what differs is written: a second run goes on where
-//! the first was cut off, and takes over what has changed since. `docs/zookeeper.md` says what is
-//! kept. It fails if a node could not be copied, or differs in the end.
+//! Only znodes that are missing or differ are written, so a second run resumes an interrupted
+//! import and picks up later changes. `docs/zookeeper.md` lists the preserved properties. The
+//! import fails if a znode cannot be copied, or still differs at the end.
 
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
-    reason = "a client of two clusters has sockets and threads"
+    reason = "the importer uses sockets and threads"
 )]
 
 mod answer;
@@ -64,7 +65,7 @@ fn run() -> Result<ExitCode, Failure> {
     let counters_max = number("--counters-max", 10_000)?;
     let below = options.get("--below").copied().unwrap_or("/");
     if !below.starts_with('/') {
-        return Err("--below is a path: it begins with a slash".into());
+        return Err(format!("invalid path {below:?} for --below: must start with '/'").into());
     }
     let need = |name| options.get(name).copied().ok_or(format!("{name} is missing: {USAGE}"));
     let from = match (options.get("--from-data"), options.contains_key("--from")) {
@@ -77,7 +78,7 @@ fn run() -> Result<ExitCode, Failure> {
     };
     let to = connect(need("--to")?, options.get("--to-auth").copied())?;
     if below != "/" {
-        // Whatever lies above is not copied, but must be there.
+        // The ancestors are not copied, but must exist.
         let above = below.rsplit_once('/').map_or("", |it| it.0);
         if !above.is_empty() {
             write::make_all(&to, above)?;
@@ -97,13 +98,15 @@ fn run() -> Result<ExitCode, Failure> {
 }
 
 fn connect(servers: &str, auth: Option<&str>) -> Result<Client, Failure> {
-    let auth = auth.map(|it| it.split_once(':').ok_or("an identity is SCHEME:PROOF"));
+    let auth = auth.map(|it| {
+        it.split_once(':').ok_or("--from-auth and --to-auth must have the form SCHEME:CREDENTIALS")
+    });
     let connected = Client::connect(servers, auth.transpose()?);
-    connected.map_err(|error| format!("no session at {servers}: {error}").into())
+    connected.map_err(|error| format!("cannot open a session at {servers}: {error}").into())
 }
 
-const HIDDEN: &str = "ZooKeeper's protocol does not tell which nodes are containers or have a time \
-    to live: those are plain nodes now. Its files do tell it: --from-data DIR";
+const HIDDEN: &str = "ZooKeeper's protocol does not identify container and TTL znodes, so they \
+    were copied as persistent znodes. To preserve them, import its files with --from-data DIR";
 const USAGE: &str = "import [--from HOST:PORT,..] [--from-data DIR [--from-log DIR]] --to \
     HOST:PORT,.. [--from-auth digest:USER:PASSWORD] [--to-auth digest:USER:PASSWORD] \
     [--below PATH] [--window REQUESTS] [--counters-max N]";

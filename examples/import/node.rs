@@ -1,10 +1,10 @@
-//! A node, as the port for clients tells of it, and how to write one.
+//! Reads a znode through the ZooKeeper protocol.
 
 use quorate::zookeeper::{ErrorCode, PathRecord, Request, Response, WatchedRequest};
 
 use crate::{answer::Error, client::Client, rights::Right};
 
-/// What is copied of a node.
+/// The properties of a znode that are copied.
 pub(crate) struct Node {
     pub(crate) data: Vec<u8>,
     pub(crate) acl: Vec<Right>,
@@ -12,13 +12,13 @@ pub(crate) struct Node {
     pub(crate) version: i32,
     pub(crate) aversion: i32,
     pub(crate) has_children: bool,
-    /// How many there ever were: the number of the next sequential one.
+    /// The number of children ever created, which is the next sequence number.
     pub(crate) children_made: i64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
-    /// Or another one that lives on without a session, where a server does not tell.
+    /// Also a container or TTL znode, if the server does not distinguish them.
     Persistent,
     Container,
     Ttl {
@@ -28,10 +28,10 @@ pub(crate) enum Kind {
 }
 
 impl Node {
-    /// Reads it; `None` if there is none.
+    /// Reads the znode at `path`. Returns `None` if it does not exist.
     pub(crate) fn read(client: &Client, path: &str) -> Result<Option<Self>, Error> {
         let path = &*client.at(path);
-        // Both requests are under way before the first answer.
+        // Pipeline the two requests.
         let data = client.ask(&Request::GetData(WatchedRequest { path, watch: false }))?;
         let acl = client.ask(&Request::GetAcl(PathRecord { path }))?;
         let data = data.take(|response| match response {
@@ -57,7 +57,7 @@ impl Node {
         }
     }
 
-    /// The names of its children. The protocol has no pages: a list is one packet.
+    /// Returns the names of the children. The protocol has no paging, so they arrive in one packet.
     pub(crate) fn children(&self, client: &Client, path: &str) -> Result<Vec<String>, Error> {
         if !self.has_children {
             return Ok(Vec::new());
@@ -78,7 +78,7 @@ impl Node {
 }
 
 impl Kind {
-    /// As the owner of an ephemeral node tells it (`EphemeralType`).
+    /// Decodes the kind from the `ephemeralOwner` field (ZooKeeper's `EphemeralType`).
     pub(crate) fn of(owner: i64) -> Self {
         match owner {
             0 => Self::Persistent,
@@ -89,7 +89,7 @@ impl Kind {
     }
 }
 
-/// Whether it is a node like others: `/zookeeper` is each server's own.
+/// Returns `false` for `/zookeeper`, which each cluster maintains itself.
 pub(crate) fn is_copied(parent: &str, name: &str) -> bool {
     (parent, name) != ("/", "zookeeper")
 }

@@ -1,4 +1,4 @@
-//! Reads the records of ZooKeeper's files (jute), and sums them up as it goes.
+//! Reads the jute records in ZooKeeper's files, and computes a running checksum.
 
 use std::io::{self, Read};
 
@@ -16,7 +16,7 @@ impl<R: Read> Records<R> {
         Self { from, sum: Adler32::default() }
     }
 
-    /// Of all that was read so far.
+    /// Returns the checksum of all bytes read so far.
     pub(crate) fn sum(&self) -> i64 {
         self.sum.value()
     }
@@ -40,11 +40,11 @@ impl<R: Read> Records<R> {
         self.array().map(i64::from_be_bytes)
     }
 
-    /// Null data is read as none.
+    /// Reads a buffer. A null buffer is returned as empty.
     pub(crate) fn buffer(&mut self) -> io::Result<Vec<u8>> {
         let length = u64::try_from(self.int()?).unwrap_or(0);
         let mut bytes = Vec::new();
-        // It grows with what is there, and not with what the length claims.
+        // Allocate for the bytes that are present, since the length may be corrupt.
         (&mut self.from).take(length).read_to_end(&mut bytes)?;
         self.sum.add(&bytes);
         match bytes.len() as u64 == length {
@@ -104,5 +104,5 @@ pub(crate) fn sum(bytes: &[u8]) -> i64 {
 }
 
 const PRIME: u32 = 65_521;
-/// As many as never overflow 32 bits.
+/// The largest number of bytes for which the sums cannot overflow 32 bits.
 const CHUNK: usize = 5_552;

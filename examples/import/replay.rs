@@ -1,7 +1,7 @@
-//! What ZooKeeper's files hold: a tree, and transactions that change it.
+//! Decodes ZooKeeper's snapshots, and applies its transactions.
 //!
-//! A snapshot is written while the tree changes, so it may hold what later transactions did. Each
-//! of them can be done again: what is there already, or has gone, changes nothing.
+//! A snapshot is fuzzy: it may include the effects of later transactions. Replay is idempotent, so
+//! creating an existing znode or deleting a missing one has no effect.
 
 use std::{
     collections::HashMap,
@@ -15,7 +15,7 @@ use crate::{
     tree::{Tree, Znode},
 };
 
-/// Reads what a snapshot holds behind its head: sessions, lists of rights, and znodes.
+/// Reads the body of a snapshot: sessions, ACLs and znodes.
 pub(crate) fn read<R: Read>(from: &mut Records<R>) -> io::Result<Tree> {
     for _ in 0..from.int()? {
         let (_session, _timeout) = (from.long()?, from.int()?);
@@ -32,19 +32,19 @@ pub(crate) fn read<R: Read>(from: &mut Records<R>) -> io::Result<Tree> {
         }
         let mut znode = Znode { data: from.buffer()?, ..Znode::default() };
         let acl = lists.get(&from.long()?).cloned();
-        znode.acl = acl.ok_or_else(|| io::Error::other(format!("{path} has no rights")))?;
+        znode.acl = acl.ok_or_else(|| io::Error::other(format!("{path} has an unknown ACL id")))?;
         let (_czxid, _mzxid) = (from.long()?, from.long()?);
         let (_ctime, _mtime) = (from.long()?, from.long()?);
         (znode.version, znode.cversion, znode.aversion) = (from.int()?, from.int()?, from.int()?);
         let (owner, _pzxid) = (from.long()?, from.long()?);
         znode.owner = owner;
         if !tree.insert(path.clone(), znode) {
-            return Err(io::Error::other(format!("nothing is above {path}")));
+            return Err(io::Error::other(format!("the parent of {path} is missing")));
         }
     }
 }
 
-/// Does what a transaction of this kind did. `session` asked for it.
+/// Applies a transaction of type `kind` that `session` submitted.
 pub(crate) fn apply(tree: &mut Tree, session: i64, kind: i32, txn: &[u8]) -> io::Result<()> {
     let from = &mut Records::new(txn);
     match kind {
@@ -76,7 +76,7 @@ pub(crate) fn apply(tree: &mut Tree, session: i64, kind: i32, txn: &[u8]) -> io:
         MULTI => {
             let parts = (0..from.int()?).map(|_| Ok((from.int()?, from.buffer()?)));
             let parts: Vec<_> = parts.collect::<io::Result<_>>()?;
-            // One that failed took the others with it.
+            // If one operation failed, none was applied.
             if parts.iter().all(|it| it.0 != FAILED) {
                 for (kind, txn) in parts.iter().filter(|it| it.0 != MULTI) {
                     apply(tree, session, *kind, txn)?;
@@ -85,7 +85,7 @@ pub(crate) fn apply(tree: &mut Tree, session: i64, kind: i32, txn: &[u8]) -> io:
         }
         CLOSE_SESSION => tree.end(session),
         FAILED | CHECK | CREATE_SESSION => {}
-        _ => return Err(io::Error::other(format!("a transaction of kind {kind} is not known"))),
+        _ => return Err(io::Error::other(format!("unknown transaction type {kind}"))),
     }
     Ok(())
 }
@@ -104,5 +104,5 @@ const DELETE_CONTAINER: i32 = 20;
 const CREATE_TTL: i32 = 21;
 const CREATE_SESSION: i32 = -10;
 const CLOSE_SESSION: i32 = -11;
-/// Stands before the milliseconds, in the place of an owner.
+/// The marker in the owner field of a TTL znode. The low bits hold the TTL in milliseconds.
 const TTL: i64 = 0xff << 56;

@@ -1,10 +1,10 @@
-//! Lists of rights, as two servers tell them.
+//! ACL entries, and their comparison between servers.
 
 use std::net::IpAddr;
 
 use quorate::zookeeper::{AclEntry, Id};
 
-/// Rights of somebody.
+/// An ACL entry.
 #[derive(Clone)]
 pub(crate) struct Right {
     perms: i32,
@@ -18,7 +18,7 @@ impl Right {
         Self { perms: entry.perms, scheme: scheme.to_owned(), id: id.to_owned() }
     }
 
-    /// All of them, for whoever comes.
+    /// Returns the entry that grants all permissions to `world:anyone`.
     pub(crate) fn everybody() -> Self {
         Self { perms: 31, scheme: "world".to_owned(), id: "anyone".to_owned() }
     }
@@ -27,7 +27,7 @@ impl Right {
         AclEntry { perms: self.perms, id: Id { scheme: &self.scheme, id: &self.id } }
     }
 
-    /// An address always with its bits; of other schemes, what stands there.
+    /// Returns the id, with an explicit prefix length if it is an IP address.
     fn plain_id(&self) -> String {
         let (address, bits) = self.id.split_once('/').unwrap_or((&self.id, ""));
         match address.parse::<IpAddr>() {
@@ -40,8 +40,8 @@ impl Right {
     }
 }
 
-/// Whether both grant the same, however the addresses in them are written: quorate tells one
-/// without the bits that it has anyway.
+/// Returns `true` if the ACLs are equal after normalizing IP addresses. quorate omits a prefix
+/// length that covers the whole address.
 pub(crate) fn are_equal(one: &[Right], other: &[Right]) -> bool {
     let grant = |it: &Right| (it.perms, it.scheme.clone(), it.plain_id());
     one.iter().map(grant).eq(other.iter().map(grant))

@@ -1,4 +1,4 @@
-//! The format of `SnappyOutputStream` in Java: a head, and blocks behind their lengths.
+//! Decodes the format of Java's `SnappyOutputStream`: a header, then length-prefixed blocks.
 
 use std::io::{self, Cursor, Read};
 
@@ -13,11 +13,11 @@ impl<R: Read> Snappy<R> {
         from.read_exact(&mut head)?;
         match head.starts_with(MAGIC) {
             true => Ok(Self { from, block: Cursor::default() }),
-            false => Err(io::Error::other("it is not compressed as ZooKeeper does it")),
+            false => Err(io::Error::other("invalid Snappy stream header")),
         }
     }
 
-    /// The next block; an empty one at the end.
+    /// Reads the next block. Returns an empty block at the end of the stream.
     fn next(&mut self) -> io::Result<Vec<u8>> {
         let mut length = [0; 4];
         if self.from.read(&mut length[..1])? == 0 {
@@ -43,5 +43,5 @@ impl<R: Read> Read for Snappy<R> {
 }
 
 const MAGIC: &[u8] = b"\x82SNAPPY\0";
-/// ZooKeeper's have 32 KiB.
+/// ZooKeeper writes blocks of 32 KiB.
 const BLOCK_BYTES_MAX: usize = 1 << 20;

@@ -1,8 +1,8 @@
-//! What became of the nodes, in numbers.
+//! Counters for the summary of an import.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What became of a node.
+/// The outcome for one znode.
 #[derive(Clone, Copy)]
 pub(crate) enum Found {
     Made,
@@ -19,7 +19,7 @@ pub(crate) enum Found {
     Failed,
 }
 
-/// How many nodes of each kind there were.
+/// The number of znodes with each outcome.
 #[derive(Default)]
 pub(crate) struct Tally([AtomicU64; TEXTS.len()]);
 
@@ -28,13 +28,13 @@ impl Tally {
         self.0[found as usize].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts it, and says of which node it is.
+    /// Counts an outcome, and prints it with the znode's path.
     pub(crate) fn report(&self, found: Found, path: &str, what: &str) {
         eprintln!("{path}: {what}");
         self.count(found);
     }
 
-    /// Prints all; `false` if the trees are not equal.
+    /// Prints the summary. Returns `false` if the trees differ.
     pub(crate) fn print(&self) -> bool {
         for (text, count) in TEXTS.iter().zip(&self.0) {
             println!("{text:<44} {:>10}", count.load(Ordering::Relaxed));
@@ -44,17 +44,17 @@ impl Tally {
     }
 }
 
-/// In the order of [`Found`].
+/// The labels, in the order of [`Found`].
 const TEXTS: [&str; 12] = [
     "copied: made",
     "copied: changed",
-    "equal already",
-    "skipped: ephemeral, its session is elsewhere",
+    "already equal",
+    "skipped: ephemeral",
     "skipped: deleted while it was copied",
     "verified: equal",
-    "verified: of these, with another version",
-    "verified: of these, with a lower next number",
-    "verified: of these, of a kind that is not told",
+    "verified: of these, with a different version",
+    "verified: of these, lower sequence number",
+    "verified: of these, kind not reported",
     "differing: see above",
     "only in the target: see above",
     "failed: see above",

@@ -1,4 +1,4 @@
-//! The tree of a ZooKeeper, in memory, as its files tell it.
+//! An in-memory ZooKeeper tree, built from its data files.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -12,9 +12,9 @@ use crate::{
 
 #[derive(Default)]
 pub(crate) struct Tree {
-    /// By path; the root's is empty.
+    /// The znodes by path. The path of the root is empty.
     znodes: HashMap<String, Znode>,
-    /// What each session owns.
+    /// The ephemeral znodes of each session.
     owned: HashMap<i64, BTreeSet<String>>,
 }
 
@@ -24,15 +24,15 @@ pub(crate) struct Znode {
     pub(crate) acl: Arc<Vec<Right>>,
     pub(crate) version: i32,
     pub(crate) aversion: i32,
-    /// How many children were ever made.
+    /// The number of children ever created.
     pub(crate) cversion: i32,
-    /// The session, or what stands in its place for other kinds.
+    /// The owning session, or the marker of a container or TTL znode.
     pub(crate) owner: i64,
     pub(crate) children: BTreeSet<String>,
 }
 
 impl Tree {
-    /// As a server begins.
+    /// Returns the tree of a new server.
     pub(crate) fn empty() -> Self {
         let (acl, mut tree) = (Arc::new(vec![Right::everybody()]), Self::default());
         tree.insert(String::new(), Znode { acl, ..Znode::default() });
@@ -61,7 +61,7 @@ impl Tree {
         self.znodes.get_mut(path.trim_end_matches('/'))
     }
 
-    /// `false` if nothing is above it.
+    /// Inserts a znode. Returns `false` if its parent does not exist.
     pub(crate) fn insert(&mut self, path: String, znode: Znode) -> bool {
         if let Some((above, name)) = path.rsplit_once('/') {
             let Some(parent) = self.znodes.get_mut(above) else {
@@ -76,15 +76,15 @@ impl Tree {
         true
     }
 
-    /// Makes a znode, as a transaction did; its parent had made `cversion` children by then. A
-    /// snapshot that was written later may have it already.
+    /// Replays the creation of a znode, after which its parent had `cversion`. A fuzzy snapshot may
+    /// already contain the znode.
     pub(crate) fn create(&mut self, path: String, znode: Znode, cversion: i32) {
         let above = path.rsplit_once('/').map_or("", |it| it.0).to_owned();
         if self.znodes.contains_key(&path) || !self.insert(path, znode) {
             return;
         }
         if let Some(parent) = self.znodes.get_mut(&above) {
-            // Servers before 3.4 did not write the number down.
+            // Servers before 3.4 did not log the parent's cversion.
             let cversion = if cversion < 0 { parent.cversion + 1 } else { cversion };
             parent.cversion = parent.cversion.max(cversion);
         }
@@ -103,7 +103,7 @@ impl Tree {
         }
     }
 
-    /// A session has ended, and its znodes with it.
+    /// Deletes the ephemeral znodes of a closed session.
     pub(crate) fn end(&mut self, session: i64) {
         for path in self.owned.remove(&session).unwrap_or_default() {
             self.remove(&path);

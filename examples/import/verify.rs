@@ -1,4 +1,4 @@
-//! The second walk: both trees are compared, and counters of children that are behind are raised.
+//! The second pass, which compares the trees and raises sequence counters that are behind.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::{
     write::make_and_remove,
 };
 
-/// Compares a node with its copy, and gives the names of its children.
+/// Compares a znode with its copy, and returns the names of its children.
 pub(crate) fn verify(ends: &Ends, path: &str) -> Result<Vec<String>, Error> {
     let source = ends.from.node(path)?;
     let target = Node::read(&ends.to, path)?;
@@ -20,7 +20,7 @@ pub(crate) fn verify(ends: &Ends, path: &str) -> Result<Vec<String>, Error> {
         return Ok(Vec::new());
     };
     let Some(target) = target else {
-        ends.tally.report(Found::Differing, path, "it is not there");
+        ends.tally.report(Found::Differing, path, "missing in the target");
         return Ok(Vec::new());
     };
     let names = ends.from.children(&source, path)?;
@@ -29,14 +29,14 @@ pub(crate) fn verify(ends: &Ends, path: &str) -> Result<Vec<String>, Error> {
     let differs = |what| ends.tally.report(Found::Differing, path, what);
     match () {
         () if source.data != target.data => differs("its data differs"),
-        () if !rights::are_equal(&source.acl, &target.acl) => differs("its rights differ"),
-        () if ends.from.differs(source.kind, target.kind) => differs("it is of another kind"),
+        () if !rights::are_equal(&source.acl, &target.acl) => differs("its ACL differs"),
+        () if ends.from.differs(source.kind, target.kind) => differs("its kind differs"),
         () => compare_counters(ends, path, &source, &target)?,
     }
     Ok(names)
 }
 
-/// Looks for children that the source has not; those of a session do not matter.
+/// Reports children that exist only in the target, except for ephemeral ones.
 fn find_unknown(
     ends: &Ends,
     path: &str,
@@ -66,12 +66,12 @@ fn compare_counters(ends: &Ends, path: &str, source: &Node, target: &Node) -> Re
     let behind = source.children_made - target.children_made;
     let behind = usize::try_from(behind).unwrap_or(0);
     if behind > ends.counters_max {
-        let what = format!("the next number of a child is {behind} lower, above --counters-max");
+        let what = format!("the sequence number is {behind} behind, more than --counters-max");
         ends.tally.report(Found::LowerSequence, path, &what);
         return Ok(());
     }
     make_and_remove(&ends.to, &join(path, PLACEHOLDER), behind)
 }
 
-/// A child that is made and removed at once, to raise its parent's counter.
+/// The name of a child that is created and deleted to raise its parent's sequence counter.
 const PLACEHOLDER: &str = "quorate-import";

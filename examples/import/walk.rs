@@ -1,4 +1,4 @@
-//! Visits a tree, parents before their children, several nodes at once.
+//! Concurrent tree traversal that visits parents before their children.
 
 use std::{
     sync::{Condvar, Mutex, MutexGuard, PoisonError},
@@ -13,11 +13,11 @@ use crate::{
     tally::{Found, Tally},
 };
 
-/// Visits every node from `root` on, at most `window` at once. `visit` gives the names of the
-/// children to go on with, and may be called again for a node after a lost connection.
+/// Visits every znode from `root` down, at most `window` at a time. `visit` returns the names of
+/// the children to visit next, and may be called again for a znode after a lost connection.
 ///
-/// What waits is at most one list of children for each level and for each visit under way: a tree
-/// may be larger than memory, as long as none of its lists is.
+/// At most one list of children is held per level and per visit in flight, so the tree may be
+/// larger than memory as long as each list fits.
 pub(crate) fn walk(
     what: &str,
     (root, window): (&str, usize),
@@ -40,7 +40,7 @@ pub(crate) fn walk(
     });
 }
 
-/// What is left to be visited, for all threads.
+/// The work queue that the threads share.
 struct Walk<'a> {
     what: &'a str,
     begun: Instant,
@@ -49,7 +49,7 @@ struct Walk<'a> {
 }
 
 struct Nodes {
-    /// Parents, with the names of children that nobody has taken.
+    /// Parents, each with the names of the children that no thread has taken yet.
     waiting: Vec<(String, Vec<String>)>,
     under_way: usize,
     done: usize,
@@ -68,7 +68,7 @@ impl<'a> Walk<'a> {
         self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes a node, once there is one; `None` if all have been visited.
+    /// Waits for the next znode to visit. Returns `None` when all have been visited.
     fn next(&self) -> Option<String> {
         let mut nodes = self.nodes();
         loop {
@@ -102,13 +102,12 @@ impl<'a> Walk<'a> {
             nodes.told = Instant::now();
             let (what, done) = (self.what, nodes.done);
             let rate = done as f64 / self.begun.elapsed().as_secs_f64();
-            println!("{what} {done} nodes of {} that are known, {rate:.0} a second", done + left);
+            println!("{what} {done} nodes of {} found so far, {rate:.0} per second", done + left);
         }
     }
 }
 
-/// Visits a node, and again after a while where another attempt may do better: the connection was
-/// lost, or there was too much to do.
+/// Visits a znode, and retries with backoff after a lost connection or throttling.
 fn attempts(
     path: &str,
     visit: impl Fn(&str) -> Result<Vec<String>, Error>,
@@ -131,6 +130,6 @@ pub(crate) fn join(parent: &str, name: &str) -> String {
     }
 }
 
-/// Together about as long as a session lives.
+/// The delays of this many attempts add up to about one session timeout.
 const ATTEMPTS: u32 = 16;
 const TELL_EVERY: Duration = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! How nodes are written: by transactions, and so often that their counters are as high.
+//! Writes znodes in transactions, repeating writes until their counters match the source.
 
 use quorate::zookeeper::{
     AclEntry, CreateRequest, CreateTtlRequest, ErrorCode, Id, OpCode, PartResponse, Request,
@@ -12,7 +12,7 @@ use crate::{
     rights::Right,
 };
 
-/// Makes a node like `source`, and writes its data so often that its version is as high.
+/// Creates a copy of `source`, and sets its data `sets` times to raise its version.
 pub(crate) fn make(client: &Client, path: &str, source: &Node, sets: usize) -> Result<(), Error> {
     let path = &*client.at(path);
     let data = Some(if sets == 0 { &*source.data } else { &[] });
@@ -31,12 +31,12 @@ pub(crate) fn make(client: &Client, path: &str, source: &Node, sets: usize) -> R
     commit(client, [create].into_iter().chain(data_sets(path, &source.data, sets)))
 }
 
-/// Writes a node's data so many times.
+/// Sets a znode's data `times` times.
 pub(crate) fn set(client: &Client, path: &str, data: &[u8], times: usize) -> Result<(), Error> {
     commit(client, data_sets(&client.at(path), data, times))
 }
 
-/// The data itself comes last.
+/// Returns `times` requests, of which only the last carries the data.
 fn data_sets<'a>(path: &'a str, data: &'a [u8], times: usize) -> impl Iterator<Item = Request<'a>> {
     (0..times).rev().map(move |left| {
         let data = Some(if left == 0 { data } else { &[] });
@@ -49,14 +49,14 @@ pub(crate) fn set_acl(client: &Client, path: &str, acl: &[Right]) -> Result<(), 
     client.ask(&Request::SetAcl(SetAclRequest { path, acl, version: -1 }))?.take(|_| Some(()))
 }
 
-/// Makes and removes a child so many times: the parent counts on.
+/// Creates and deletes a child `times` times, to raise its parent's sequence counter.
 pub(crate) fn make_and_remove(client: &Client, path: &str, times: usize) -> Result<(), Error> {
     let path = &*client.at(path);
     let pair = |_| [open(path), Request::Delete(VersionRequest { path, version: -1 })];
     commit(client, (0..times).flat_map(pair))
 }
 
-/// Makes a node and all above it, where they are not there.
+/// Creates a znode and its ancestors if they do not exist.
 pub(crate) fn make_all(client: &Client, path: &str) -> Result<(), Error> {
     let ends = path.match_indices('/').map(|it| it.0).skip(1).chain([path.len()]);
     for end in ends {
@@ -68,13 +68,13 @@ pub(crate) fn make_all(client: &Client, path: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// To make a node of which nothing is known.
+/// Returns a request that creates an empty znode with an open ACL.
 fn open(path: &str) -> Request<'_> {
     let acl = vec![AclEntry { perms: 31, id: Id { scheme: "world", id: "anyone" } }];
     Request::Create(OpCode::Create, CreateRequest { path, data: Some(&[]), acl, flags: 0 })
 }
 
-/// Does all, in transactions of as many as any cluster takes in one (`Limits::txn_ops_max`).
+/// Commits `ops` in transactions that are small enough for any cluster (`Limits::txn_ops_max`).
 fn commit<'a>(client: &Client, ops: impl Iterator<Item = Request<'a>>) -> Result<(), Error> {
     let mut ops = ops.peekable();
     while ops.peek().is_some() {
@@ -90,7 +90,7 @@ fn commit<'a>(client: &Client, ops: impl Iterator<Item = Request<'a>>) -> Result
     Ok(())
 }
 
-/// Why a part of a transaction was refused; others fail only with it.
+/// Returns the error code of the operation that caused a transaction to fail.
 fn reason(part: &PartResponse<'_>) -> Option<i32> {
     let with_another = [ErrorCode::Ok.number(), ErrorCode::RuntimeInconsistency.number()];
     match part {

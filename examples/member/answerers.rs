@@ -1,4 +1,4 @@
-//! Threads that wait for answers.
+//! A pool of threads that wait for responses.
 
 use std::thread::Builder;
 
@@ -6,8 +6,8 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// As many as there were requests at once. They live on, for glibc can crash where a thread ends
-/// while it is being detached.
+/// A pool that grows to the peak number of concurrent requests. Its threads keep running, because
+/// glibc can crash if a thread exits while it is being detached.
 pub(crate) struct Answerers {
     jobs: Sender<Job>,
     next: Receiver<Job>,
@@ -19,7 +19,7 @@ impl Answerers {
         Self { jobs, next }
     }
 
-    /// False if there is no thread for it.
+    /// Runs `job` on an idle or new thread. Returns `false` if no thread can be spawned.
     pub(crate) fn run(&self, job: Job) -> bool {
         let Err(busy) = self.jobs.try_send(job) else {
             return true;

@@ -1,9 +1,10 @@
-//! One member of a cluster in a process of its own, with a console on its standard input.
+//! Runs one member of a cluster, with a console on standard input.
 //!
 //! `cargo run --example member -- --id 1 --listen 127.0.0.1:7001 --data quorate-1 \
 //!     --peers 1=127.0.0.1:7001,2=127.0.0.1:7002,3=127.0.0.1:7003`
 //!
-//! Requests are answered as they complete; one that starts with `#17` is answered with `#17`.
+//! Responses are printed as requests complete. If a request starts with a tag such as `#17`, so
+//! does its response.
 
 mod answerers;
 mod requests;
@@ -52,16 +53,16 @@ fn run() -> Result<(), Failure> {
     while driver.is_running() && typing() {
         waits.look();
     }
-    driver.stop().map_or(Ok(()), |why| Err(format!("the node has ended: {why}").into()))
+    driver.stop().map_or(Ok(()), |why| Err(format!("the member has stopped: {why}").into()))
 }
 
-/// Opens the node that the arguments describe.
+/// Starts the member that the arguments describe.
 fn start() -> Result<Driver, Failure> {
     let arguments: Vec<String> = env::args().skip(1).collect();
     let options: BTreeMap<_, _> = arguments.chunks_exact(2).map(|it| (&*it[0], &*it[1])).collect();
     let option = |name| options.get(name).copied().ok_or(format!("{name} is missing: {USAGE}"));
     let id = option("--id")?.trim().parse().ok().and_then(NodeId::new);
-    let id = id.ok_or("--id takes a number from 1 on")?;
+    let id = id.ok_or("--id must be a positive integer")?;
     let (cluster, peers) = (ClusterId::named("member"), parse_peers(option("--peers")?)?);
     let inbox = Inbox::new();
     let trust = trust::options(&options)?;
@@ -90,7 +91,7 @@ impl Console {
         Self { client, opening, session: None, locks: Arc::default(), answerers }
     }
 
-    /// Takes a line; false when it was the last.
+    /// Handles one line of input. Returns `false` if the console should exit.
     fn take(&mut self, line: &str) -> bool {
         let mut words: Vec<&str> = line.split_whitespace().collect();
         let has_id = words.first().is_some_and(|it| it.starts_with('#'));
@@ -103,7 +104,7 @@ impl Console {
         self.answerers.run(Box::new(move || answer(&id, wait())))
     }
 
-    /// The session of this console; a new one is opened when the old one is over.
+    /// Returns the console's session, and opens a new one if the previous one has ended.
     pub(crate) fn session(&mut self) -> Result<&Session, Failure> {
         self.session.take_if(|it| it.over().is_some());
         if self.session.is_none() {
@@ -118,7 +119,7 @@ impl Console {
     }
 }
 
-/// One line, whatever it says.
+/// Prints a result as exactly one line.
 fn answer(id: &str, result: Result<String, Failure>) {
     let line = match result {
         Ok(text) => format!("{id}ok {text}\n"),
@@ -132,7 +133,7 @@ fn answer(id: &str, result: Result<String, Failure>) {
             format!("{id}error {kind}: {}\n", error.to_string().replace('\n', " "))
         }
     };
-    // Whoever reads it may be gone; then nobody misses it.
+    // Ignore the error if the reader has closed the pipe.
     let _ = io::stdout().write_all(line.as_bytes());
 }
 

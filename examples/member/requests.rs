@@ -1,4 +1,4 @@
-//! What can be asked of the console.
+//! The console's commands.
 
 use std::sync::Arc;
 
@@ -11,11 +11,11 @@ use quorate::{
 
 use crate::{Console, Failure};
 
-/// Waits for an answer, on a thread of its own.
+/// A closure that waits for a response. It runs on a separate thread.
 pub(crate) type Wait = Box<dyn FnOnce() -> Result<String, Failure> + Send>;
 
 impl Console {
-    /// Submits a request; the answer is to be waited for elsewhere.
+    /// Submits a request, and returns a closure that waits for its response.
     pub(crate) fn submit(&mut self, id: &str, words: &[&str]) -> Result<Wait, Failure> {
         let data = words.get(2).copied().unwrap_or_default().to_owned();
         Ok(match *words {
@@ -37,8 +37,8 @@ impl Console {
             ["delete", path, version] => {
                 written(self.session()?.delete(&path.parse()?, Some(version.parse()?)))
             }
-            // Outside of the session, as others would do that were handed the token: it takes
-            // effect only while the lock is still the one that was acquired here.
+            // Write outside the session, like a third party that was given the fencing token. The
+            // write applies only while the lock that was acquired here is still held.
             ["fenced", path, _, lock] => {
                 let op = Op::Set { path: path.parse()?, data: data.into(), version: None };
                 let fence =
@@ -76,7 +76,7 @@ impl Console {
                     (status.role, status.term, status.applied, status.zxid);
                 format!("{role:?} leader={leader} term={term} applied={applied} zxid={zxid}")
             }),
-            // Alike on all members that have applied the same entry.
+            // Equal on all members that have applied the same entry.
             ["checksum"] => answered(self.client.image(), |image| {
                 format!("{} {:08x}", image.index(), image.checksum())
             }),
@@ -126,6 +126,6 @@ fn watch(client: &Client, path: Path, id: String) -> Wait {
     })
 }
 
-const HELP: &str = "ask: create PATH DATA [ephemeral] [sequential] | set PATH DATA [VERSION] | \
+const HELP: &str = "usage: create PATH DATA [ephemeral] [sequential] | set PATH DATA [VERSION] | \
     get PATH | delete PATH [VERSION] | ls PATH | watch PATH | lock PATH | unlock PATH | \
     fenced PATH DATA LOCK | status | checksum | quit";

@@ -1,4 +1,4 @@
-//! What members prove to each other.
+//! Options for authentication between members.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ pub(crate) fn options(given: &BTreeMap<&str, &str>) -> Result<TcpOptions, Failur
                 let own = quorate::tls::Certificates::from_files(certificate, key, authorities)?;
                 Some(quorate::tls::MemberCertificates::new(own, "member")?)
             }
-            _ => return Err("--certificate, --key and --authorities need each other".into()),
+            _ => return Err("--certificate, --key and --authorities must be given together".into()),
         };
     }
     Ok(options)

@@ -1,4 +1,4 @@
-//! Says on standard error what a member waits for, and for whom.
+//! Reports on standard error why a member is waiting, and for which peers.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use quorate::{
     node::Status,
 };
 
-/// What was said last.
+/// A status poller that remembers the last reported reason.
 pub(crate) struct Waits {
     client: Client,
     asked: Option<Completion<Status>>,
@@ -21,14 +21,14 @@ impl Waits {
         Self { client, asked: None, next, said: None }
     }
 
-    /// Looks once a second, and speaks when there is something new; call it often.
+    /// Polls the status once per second, and prints the reason when it changes. Call this often.
     pub(crate) fn look(&mut self) {
         if let Some(Ok(status)) = self.asked.as_mut().and_then(Completion::try_take) {
             self.asked = None;
             let now = status.waiting.map(|it| it.to_string());
             match (&self.said, &now) {
                 (said, Some(text)) if said.as_ref() != Some(text) => eprintln!("{text}"),
-                (Some(_), None) => eprintln!("the wait is over"),
+                (Some(_), None) => eprintln!("no longer waiting"),
                 _ => {}
             }
             self.said = now;

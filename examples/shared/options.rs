@@ -1,12 +1,12 @@
-//! The command line, and numbers on it, as people type them.
+//! A minimal parser for command-line options and numbers.
 
 use std::{collections::BTreeMap, str::FromStr};
 
-/// Values by the options of `usage` that they belong to: `--name value` or `--name=value`.
+/// Parses `--name value` and `--name=value` for the options that appear in `usage`.
 ///
 /// # Errors
 ///
-/// What is wrong, and the usage.
+/// Fails if an option is unknown or has no value. The message includes `usage`.
 pub(crate) fn options<'a>(
     arguments: &'a [String],
     usage: &str,
@@ -26,12 +26,12 @@ pub(crate) fn options<'a>(
     Ok(options)
 }
 
-/// A whole number: `10000`, or `10_000`.
+/// Parses an integer such as `10000` or `10_000`.
 ///
 /// # Errors
 ///
-/// For anything else, and for one that is out of range.
+/// Fails if `text` is not an integer, or is out of range.
 pub(crate) fn number<T: FromStr>(option: &str, text: &str) -> Result<T, String> {
     let digits = text.trim().replace('_', "");
-    digits.parse().map_err(|_| format!("{option} takes a whole number, not `{text}`"))
+    digits.parse().map_err(|_| format!("{option} must be a non-negative integer, not `{text}`"))
 }

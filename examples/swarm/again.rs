@@ -1,4 +1,4 @@
-//! A run that failed: made small, and made again.
+//! Shrinks and reproduces a failed run.
 
 use std::{
     any::Any,
@@ -14,11 +14,11 @@ use quorate::sim::{
 
 use crate::options::Options;
 
-/// Why a run failed.
+/// The cause of a failed run.
 pub(super) enum Failure {
-    /// A promise was broken.
+    /// An invariant was violated.
     Broken(Violation),
-    /// It panicked, and said this.
+    /// The run panicked with this message.
     Panicked(Plan, String),
 }
 
@@ -26,13 +26,13 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Broken(violation) => write!(f, "{violation}"),
-            // What faults there were is lost with the run.
-            Self::Panicked(plan, said) => write!(f, "seed {} panics: {said}", plan.seed()),
+            // The list of injected faults is lost in a panic.
+            Self::Panicked(plan, said) => write!(f, "seed {} panicked: {said}", plan.seed()),
         }
     }
 }
 
-/// One run. A panic is a failure like another one: nothing of a run outlives it.
+/// Runs one plan. A panic is treated as an ordinary failure, because no state outlives a run.
 pub(super) fn attempt(swarm: &Swarm, plan: &Plan) -> Result<Report, Failure> {
     match panic::catch_unwind(AssertUnwindSafe(|| swarm.run(plan))) {
         Ok(result) => result.map_err(Failure::Broken),
@@ -40,7 +40,7 @@ pub(super) fn attempt(swarm: &Swarm, plan: &Plan) -> Result<Report, Failure> {
     }
 }
 
-/// One run, as a violation says that it is to be repeated.
+/// Reproduces a run from the plan that a violation printed.
 pub(super) fn again(swarm: &Swarm, text: &str) -> ExitCode {
     let plan = text.parse().map_err(|error: PlanError| error.to_string());
     match plan.and_then(|plan| swarm.run(&plan).map_err(|violation| violation.to_string())) {
@@ -55,23 +55,23 @@ pub(super) fn again(swarm: &Swarm, text: &str) -> ExitCode {
     }
 }
 
-/// Makes it small, and shows it with the command that repeats it.
+/// Shrinks a failure, and prints it with the command that reproduces it.
 pub(super) fn fail(swarm: &Swarm, options: &Options, failure: Failure) -> ExitCode {
     println!("\n{failure}");
     let plan = match failure {
         Failure::Broken(violation) => {
-            println!("\nmaking it small ..");
+            println!("\nshrinking ...");
             let smallest = shrink(violation, |plan| swarm.run(plan).map(drop));
             println!("{smallest}");
             smallest.plan
         }
         Failure::Panicked(plan, _) => plan,
     };
-    println!("\nthe whole command:\n  {}", command(options, &plan));
+    println!("\nto reproduce:\n  {}", command(options, &plan));
     ExitCode::FAILURE
 }
 
-/// What makes a run again: also the options have a part in what it is.
+/// Returns the command that reproduces a run, including the options that affect it.
 fn command(options: &Options, plan: &Plan) -> String {
     let options: String = OF_A_RUN
         .iter()
@@ -83,11 +83,11 @@ fn command(options: &Options, plan: &Plan) -> String {
     )
 }
 
-/// The words of a panic.
+/// Returns the message of a panic.
 fn said(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default()
 }
 
-/// Options that change what a run is made of.
+/// The options that affect the course of a run.
 const OF_A_RUN: [&str; 4] = ["--nodes", "--seconds", "--calm", "--outside"];

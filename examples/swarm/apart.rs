@@ -1,8 +1,8 @@
-//! The kinds of faults that no swarm draws, each in runs of its own: a disk that goes back, writes
-//! to the wrong place, or says that it has synced what it has not.
+//! Separate runs for the faults that the swarm never injects: a disk that rolls back, misdirects a
+//! write, or acknowledges a sync that it has not performed.
 //!
-//! A minority of such disks breaks nothing, for their members are found out. Only after a sync that
-//! was a lie something may be broken: the promises rest on disks that keep what they have synced.
+//! A minority of such disks violates no invariant, because the affected members are detected. Only
+//! a false sync may cause a violation, since the guarantees assume that synced data is durable.
 
 use std::{process::ExitCode, time::Duration};
 
@@ -10,7 +10,7 @@ use quorate::sim::{FaultKind, Faults, Plan, swarm::Swarm};
 
 use crate::again::{Failure, attempt};
 
-/// Runs each of them so often, and shows how many there were, or the run that has failed.
+/// Runs `runs` seeds for each kind, and prints the fault counts or the first failure.
 pub(super) fn table(runs: u64) -> ExitCode {
     println!("\nin {runs} runs of three founders for each:");
     for kind in FaultKind::ALL.into_iter().filter(|kind| !kind.is_survivable()) {
@@ -31,10 +31,10 @@ pub(super) fn table(runs: u64) -> ExitCode {
                 }
             }
         }
-        println!("{kind:<18} {count:>8}  {broken} runs broken");
+        println!("{kind:<18} {count:>8}  {broken} runs with a violation");
     }
     ExitCode::SUCCESS
 }
 
-/// How often such a fault happens on average.
+/// The mean interval between faults.
 const EVERY: Duration = Duration::from_secs(6);

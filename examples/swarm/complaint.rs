@@ -1,47 +1,48 @@
-//! What many runs do not say, though none has failed.
+//! Coverage checks, which detect a set of runs that passed but tested too little.
 
 use quorate::sim::FaultKind;
 
 use crate::sum::Sum;
 
 impl Sum {
-    /// What keeps the runs from saying much, though none has failed.
+    /// Returns the reason why the runs are inconclusive, although none has failed.
     pub(super) fn complaint(&self, calm: bool) -> Option<&'static str> {
         match () {
             () if !calm && !self.tells_of_all() => {
-                Some("a kind of fault has not come up: the run says nothing of it")
+                Some("inconclusive: at least one kind of fault was never injected")
             }
             () if !self.decides() => {
-                Some("more than one history in a hundred is undecided: who knows what they hide")
+                Some("inconclusive: more than 1% of the histories are undecided")
             }
             () if !self.recovers() => {
-                Some("more than one run in twenty needs an operator: chance does not explain that")
+                Some("more than 5% of the runs need an operator, which is too many to be chance")
             }
             () => None,
         }
     }
 
-    /// Whether there was each kind of fault, where there were runs enough for it.
+    /// Returns `true` if every kind of fault occurred, or there were too few runs to expect that.
     fn tells_of_all(&self) -> bool {
         let mut drawn = FaultKind::ALL.into_iter().filter(|kind| kind.is_survivable());
         self.runs < RUNS_FOR_ALL || drawn.all(|kind| self.total.faults.contains_key(&kind))
     }
 
-    /// Whether nearly all histories were decided: a check that gives up says nothing.
+    /// Returns `true` if the checker reached a verdict on nearly all histories.
     fn decides(&self) -> bool {
         self.total.undecided <= UNDECIDED_FEW.max(self.total.histories / 100)
     }
 
-    /// Whether nearly all runs ended in a cluster that works: of the others little is judged.
+    /// Returns `true` if nearly all runs ended with a working cluster. Few checks apply to the
+    /// rest.
     fn recovers(&self) -> bool {
         self.stuck <= STUCK_FEW.max(self.runs * STUCK_PERCENT_MAX / 100)
     }
 }
 
-/// So many are no share.
+/// Counts up to these are tolerated regardless of the number of runs.
 const UNDECIDED_FEW: u64 = 5;
 const STUCK_FEW: u64 = 3;
-/// Two in a hundred are usual: one of three members was put back, and the tail of another was cut.
+/// About 2% is normal: one of three members was rolled back, and another lost its log tail.
 const STUCK_PERCENT_MAX: u64 = 5;
-/// In so many runs every kind of fault comes up, with room to spare.
+/// The number of runs in which every kind of fault occurs, with a wide margin.
 const RUNS_FOR_ALL: u64 = 1_000;

@@ -34,7 +34,7 @@ pub(super) fn table(seeds: Range<u64>, threads: u64) -> ExitCode {
     });
     if let Some((seed, why)) = failure.into_inner().expect("no panic") {
         println!("instances, seed {seed}: {why}");
-        println!("again: cargo run --release --features sim --example swarm -- --instances {seed}");
+        println!("rerun: cargo run --release --features sim --example swarm -- --instances {seed}");
         return ExitCode::FAILURE;
     }
     let sum = sum.into_inner().expect("no panic");

@@ -1,15 +1,16 @@
-//! The simulator over many seeds: members, clients, every kind of fault, and all checks.
+//! Runs the simulator over many seeds, with members, clients, every kind of fault and all checks.
 //!
 //! `cargo run --release --features sim --example swarm -- --seeds 2000`
 //!
 //! Each seed runs the swarm, and a simulation of whole instances. `--instances` runs only the
 //! latter, and `--instances SEED` only one seed of it.
 //!
-//! Options: `--seeds N` (1000), `--from SEED` (0), `--nodes N` (1, 3, 5 and 7 in turns), `--seconds
-//! N` of faults (40), `--threads N` (2), `--calm 1` for none, `--outside 1` for workloads that are
-//! clients outside the cluster in all runs, and 0 in none (one in four). A failure is made small
-//! and shown with the command that repeats it: `QUORATE_SIM="17 crash:0" cargo run ..` makes that
-//! run alone.
+//! Options, with their defaults: `--seeds N` (1000), `--from SEED` (0), `--nodes N` (1, 3, 5 and 7
+//! in turn), `--seconds N` of faults (40), `--threads N` (2), and `--calm 1` to inject no faults.
+//! `--outside 1` uses remote clients in all runs, and `--outside 0` in none (one run in four).
+//!
+//! A failure is shrunk and printed with the command that reproduces it. For example,
+//! `QUORATE_SIM="17 crash:0" cargo run ..` performs only that run.
 
 mod again;
 mod apart;
@@ -49,7 +50,7 @@ fn main() -> ExitCode {
     }
     #[cfg(not(quorate_mutants))]
     if arguments.first().is_some_and(|it| it == "--mutants") {
-        println!("mutants are compiled in with RUSTFLAGS=\"--cfg quorate_mutants\"");
+        println!("--mutants requires a build with RUSTFLAGS=\"--cfg quorate_mutants\"");
         return ExitCode::FAILURE;
     }
     let options = match Options::parse(&arguments, &OPTIONS) {
@@ -96,7 +97,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Runs all of these seeds, until one fails.
+/// Runs the seeds until one fails.
 fn run(swarm: &Swarm, seeds: Range<u64>, threads: u64) -> (Sum, Option<Failure>) {
     let (next, stop) = (AtomicU64::new(seeds.start), AtomicBool::new(false));
     let (sum, failure) = (Mutex::new(Sum::of(seeds.end - seeds.start)), Mutex::new(None));
@@ -123,7 +124,7 @@ fn run(swarm: &Swarm, seeds: Range<u64>, threads: u64) -> (Sum, Option<Failure>)
     (sum.into_inner().expect("no panic"), failure.into_inner().expect("no panic"))
 }
 
-/// One run of so many is of each kind that no swarm draws.
+/// Each kind of fault that the swarm never injects gets one run per this many seeds.
 const APART_SHARE: u64 = 100;
 const OPTIONS: [&str; 8] = [
     "--seeds",

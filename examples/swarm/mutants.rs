@@ -1,10 +1,10 @@
-//! The power of the simulator: each seeded mistake, and how many seeds it takes to see it.
+//! Mutation testing: measures how many seeds the simulator needs to detect each injected bug.
 //!
 //! `RUSTFLAGS="--cfg quorate_mutants" cargo run --release --features sim --example swarm --
 //! --mutants [NAME ..] [--seeds N] [--from SEED] [--threads N]`
 //!
-//! Every seed is a run of the standard swarm. A mistake that 2,000 seeds do not show is a hole in
-//! the checks: the command fails. A run that panics shows its mistake, too: by the check `panic`.
+//! Every seed is a run of the standard swarm. If 2,000 seeds do not detect a mutant, the checks
+//! have a gap and the command fails. A panic counts as a detection by the check `panic`.
 
 use std::{
     panic,
@@ -26,15 +26,15 @@ use crate::{
     options::Options,
 };
 
-/// What a run has shown.
+/// The detection of a mutant.
 struct Found {
     seed: u64,
-    /// Which check has spoken.
+    /// The name of the check that failed.
     check: String,
     why: String,
 }
 
-/// Runs the mutants that are named, or all.
+/// Runs the named mutants, or all of them if none is named.
 pub(super) fn table(arguments: &[String]) -> ExitCode {
     let split = arguments.iter().position(|it| it.starts_with("--")).unwrap_or(arguments.len());
     let (names, options) = arguments.split_at(split);
@@ -48,14 +48,14 @@ pub(super) fn table(arguments: &[String]) -> ExitCode {
     let (seeds, threads) = (options.or("--seeds", 2000), options.or("--threads", 2));
     let from = options.or("--from", 0);
     if let Some(name) = names.iter().find(|name| Mutant::ALL.iter().all(|it| it.name() != *name)) {
-        println!("no mutant is called {name}");
+        println!("unknown mutant {name}");
         return ExitCode::FAILURE;
     }
     let chosen = |it: &&Mutant| names.is_empty() || names.iter().any(|name| name == it.name());
     let (began, mut missed, mut within) = (super::sum::clock(), Vec::new(), 0);
-    // Some mistakes end in a panic, which the table tells in one line.
+    // Some mutants cause a panic, which the table reports in one line.
     panic::set_hook(Box::new(|_| {}));
-    println!("{:<24} {:>6} {:>6}  {:<16} what was seen", "mutant", "seeds", "s", "checker");
+    println!("{:<24} {:>6} {:>6}  {:<16} violation", "mutant", "seeds", "s", "checker");
     for &mutant in Mutant::ALL.iter().filter(chosen) {
         let started = super::sum::clock();
         Mutant::choose(Some(mutant));
@@ -88,10 +88,10 @@ pub(super) fn table(arguments: &[String]) -> ExitCode {
     if missed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// The first seed that shows something, and what.
+/// Returns the first seed that detects the mutant, with the violation.
 fn search(mutant: Mutant, from: u64, end: u64, threads: u64) -> Option<Found> {
     let (next, found) = (AtomicU64::new(from), Mutex::new(None::<Found>));
-    // Rules of clients outside the cluster are broken where there are some.
+    // A mutant of the remote client can only be detected in runs with remote clients.
     let mut swarm = Swarm::default();
     swarm.outside = (mutant.source() == "remote").then_some(true);
     thread::scope(|scope| {
@@ -116,7 +116,7 @@ fn search(mutant: Mutant, from: u64, end: u64, threads: u64) -> Option<Found> {
     found.into_inner().expect("no panic")
 }
 
-/// One run; gives the check that is broken, and why.
+/// Runs one seed. The error contains the name of the failed check and its message.
 fn run(swarm: &Swarm, mutant: Mutant, seed: u64) -> Result<(), (String, String)> {
     if mutant.source() == "membership" {
         let done = panic::catch_unwind(|| run_instances(seed));

@@ -1,4 +1,4 @@
-//! What many runs come to.
+//! Statistics over many runs.
 
 use std::{
     io::{self, IsTerminal as _, Write as _},
@@ -7,15 +7,15 @@ use std::{
 
 use quorate::sim::{FaultKind, swarm::Report};
 
-/// The sum of many runs.
+/// The totals of many runs.
 pub(super) struct Sum {
-    /// Runs that are to be made.
+    /// The number of planned runs.
     all: u64,
     started: Instant,
     pub(super) runs: u64,
-    /// What can be added up.
+    /// The sums of the additive counters.
     pub(super) total: Report,
-    /// From the end of the faults to a leader, and to a write, and of which seed.
+    /// The longest times from the end of the faults to a leader and to a write, with their seeds.
     slowest_leader: (Duration, u64),
     slowest: (Duration, u64),
     pub(super) stuck: u64,
@@ -59,7 +59,7 @@ impl Sum {
         }
     }
 
-    /// A bar for who looks on, and a line for each tenth of the way otherwise.
+    /// Shows a progress bar on a terminal, and otherwise prints a line for every 10%.
     pub(super) fn progress(&self) {
         let looked_at = io::stderr().is_terminal();
         let tenth = |runs: u64| runs * 10 / self.all.max(1);
@@ -92,35 +92,35 @@ impl Sum {
             simulated / 3600.0,
             simulated / seconds
         );
-        println!("{} turns of members", self.total.turns);
-        println!("{} answers, {} transactions watched", self.total.answered, self.total.told);
-        println!("{} times a watch said how far it had come", self.total.marks);
+        println!("{} event loop iterations", self.total.turns);
+        println!("{} responses, {} transactions watched", self.total.answered, self.total.told);
+        println!("{} watch progress notifications", self.total.marks);
         println!(
-            "{} transactions of several nodes, {} secrets shown",
+            "{} multi-znode transactions, {} reads of restricted znodes",
             self.total.exchanged, self.total.shown
         );
         println!("{} locks won, {} sessions moved", self.total.acquired, self.total.moves);
         println!("{} service calls, {} jobs", self.total.service_calls, self.total.service_jobs);
-        println!("{} changes of the membership", self.total.changes);
+        println!("{} membership changes", self.total.changes);
         println!("{} of {} histories undecided", self.total.undecided, self.total.histories);
-        println!("{} ended in need of an operator (cut tails, bad states)", self.stuck);
+        println!("{} runs needed an operator (truncated logs, diverged states)", self.stuck);
         let ((leader, seed), (write, other)) = (self.slowest_leader, self.slowest);
         println!("slowest failover: {:.3} s to a leader (seed {seed})", leader.as_secs_f64());
         println!("                  {:.3} s to a write (seed {other})\n", write.as_secs_f64());
         for kind in FaultKind::ALL {
             match self.total.faults.get(&kind).copied().unwrap_or(0) {
-                0 if !kind.is_survivable() => println!("{kind:<18} {:>8}", "apart"),
+                0 if !kind.is_survivable() => println!("{kind:<18} {:>8}", "separate"),
                 count => println!("{kind:<18} {count:>8}"),
             }
         }
         println!("{:<18} {:>8}", "faults", self.total.faults.values().sum::<u64>());
-        println!("\nand for ever, after all others:");
+        println!("\npermanent faults, injected last:");
         println!("{:<18} {:>8}", "dead members", self.total.killed);
-        println!("{:<18} {:>8}", "cut lines", self.total.cut);
+        println!("{:<18} {:>8}", "cut links", self.total.cut);
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "it measures how fast the simulator is")]
+#[expect(clippy::disallowed_methods, reason = "measures the speed of the simulator")]
 pub(super) fn clock() -> Instant {
     Instant::now()
 }

@@ -1,16 +1,20 @@
-//! A server for ZooKeeper's clients, alone or one of several.
+//! A server for ZooKeeper clients, either standalone or as a member of a cluster.
 //!
 //! `cargo run --release --features zookeeper --example zookeeper_server -- --id 1 \
 //!     --client 127.0.0.1:2181 --data quorate-1`
 //!
-//! With `--peer HOST:PORT --peers 1=HOST:PORT,2=HOST:PORT,3=HOST:PORT` it is a member of a cluster.
-//! With `--peer` alone it begins as the only one, and others can join it. With an empty directory
-//! it listens for 5 s first whether its cluster lives already; `--found-at-once yes` leaves that
-//! out.
-//! `--clients`, in the same form, says where clients find all members: Curator goes there then.
-//! With `--join` in place of `--peers` it joins the members that are named there, as soon as a
-//! client has asked one of them to add it (`reconfig`), at the address of `--peer`.
-//! SIGTERM and SIGINT let it finish what is under way; sessions live on.
+//! With `--peer HOST:PORT --peers 1=HOST:PORT,2=HOST:PORT,3=HOST:PORT`, it is a member of a
+//! cluster. With only `--peer`, it starts as the sole member, and others can join it. If its data
+//! directory is empty, it first listens for 5 s in case its cluster already exists;
+//! `--found-at-once yes` skips this wait.
+//!
+//! `--clients` has the same form as `--peers` and lists the client addresses of all members, which
+//! Curator then connects to.
+//!
+//! With `--join` instead of `--peers`, it joins the listed members once a client has asked one of
+//! them to add it (`reconfig`) at its `--peer` address.
+//!
+//! On SIGTERM or SIGINT, it completes the requests in flight and exits. Sessions stay open.
 
 mod server;
 

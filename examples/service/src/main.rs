@@ -1,4 +1,4 @@
-//! A service whose instances know each other and share a setting, and of which one works at a time.
+//! A service whose instances discover each other, share a setting, and elect one to run a job.
 //!
 //! Start each instance with the same list, in a terminal of its own:
 //!
@@ -9,13 +9,13 @@
 //! cargo run -p service -- 127.0.0.1:7003 data-3 $founders
 //! ```
 //!
-//! An instance that is terminated stays a member, and goes on with its next start. With `leave` as
-//! the last argument it gives up its place for good.
+//! A terminated instance remains a member, and resumes when it is restarted. With `leave` as the
+//! last argument, it leaves the cluster permanently when it stops.
 //!
-//! `SECRET_FILE` in the environment names a file with the cluster's secret, and `PROBES` an address
-//! where the instance tells how it is (docs/deploying.md). `ADVERTISE` is the `host:port` address
-//! at which the other instances reach this one. The module `credentials` lists the variables for
-//! further secrets and for the superuser.
+//! The environment variable `SECRET_FILE` names a file with the cluster's secret, and `PROBES` is
+//! the listen address for health probes (see docs/deploying.md). `ADVERTISE` is the `host:port`
+//! address at which the other instances reach this one. The module `credentials` lists the
+//! variables for further secrets and for the superuser.
 
 mod credentials;
 mod probes;
@@ -71,7 +71,7 @@ async fn run() -> Result<(), Box<dyn Error>> {
     let _here = member.register("/instances", listen.clone()).await?;
     let living = member.living("/instances").await?;
 
-    // It stands for election, and runs the job while this instance leads.
+    // Campaign for leadership, and run the job while this instance is the leader.
     let service = member.service().clone();
     let job = spawn(member.lead("/leader", move |term| work(term, service.clone())));
 
@@ -85,19 +85,19 @@ async fn run() -> Result<(), Box<dyn Error>> {
     stop(member).await
 }
 
-/// Others take over before it ends. That blocks, so it needs a thread of its own.
+/// Hands over to the other instances and stops. This blocks, so it runs on a separate thread.
 async fn stop(member: Arc<Member>) -> Result<(), Box<dyn Error>> {
     Ok(spawn_blocking(move || member.stop()).await??)
 }
 
-/// The job: it counts. It is dropped as soon as this instance does not lead any more.
+/// Increments a counter. The future is dropped as soon as this instance loses leadership.
 async fn work(term: Term, service: Service) {
     loop {
         match count(&term, &service).await {
             Ok(count) => println!("counted {count}"),
             Err(why) => eprintln!("{why}"),
         }
-        // What somebody puts at `/config/pace` is in force at once, everywhere.
+        // A change to `/config/pace` takes effect immediately on every instance.
         let pace = service.get("/config/pace").await.ok().flatten();
         let pace = pace.and_then(|it| String::from_utf8_lossy(&it).parse().ok());
         sleep(Duration::from_millis(pace.unwrap_or(100))).await;
@@ -108,7 +108,7 @@ async fn count(term: &Term, service: &Service) -> Result<u64, Refused> {
     let last = service.get("/count").await?;
     let last = last.and_then(|it| String::from_utf8_lossy(&it).parse().ok());
     let next = last.unwrap_or(0) + 1;
-    // Refused once another instance leads, whatever this one believes.
+    // Fenced: this fails once another instance is the leader, even if this one has not noticed yet.
     term.put("/count", next.to_string()).await?;
     Ok(next)
 }

@@ -1,5 +1,5 @@
-//! What an orchestrator asks an instance over HTTP. `/alive`, `/ready` and `/may_stop` answer 200,
-//! or 503 with the reason; so does `/votes`, for people.
+//! HTTP health probes for an orchestrator. `/alive`, `/ready` and `/may_stop` respond with 200, or
+//! with 503 and the reason. So does `/votes`, which is meant for operators.
 
 use std::{
     io::{self, BufRead as _, BufReader, Read as _, Write as _},
@@ -11,14 +11,14 @@ use std::{
 
 use quorate::Member;
 
-/// Answers at this address for as long as there is the member.
+/// Serves the probes at `address` until the member is dropped.
 pub(crate) fn serve(address: &str, member: &Arc<Member>) -> io::Result<()> {
     let probes = TcpListener::bind(address)?;
     let member = Arc::downgrade(member);
     thread::spawn(move || {
         for connection in probes.incoming().flatten() {
             let Some(member) = member.upgrade() else { return };
-            // Side by side: `may_stop` can take longer than a probe waits.
+            // Respond concurrently, because `may_stop` can take longer than a probe's timeout.
             thread::spawn(move || answer(&connection, &member));
         }
     });
@@ -29,14 +29,14 @@ fn answer(mut connection: &TcpStream, member: &Member) -> io::Result<()> {
     connection.set_read_timeout(Some(Duration::from_secs(1)))?;
     let mut lines = BufReader::new(connection.take(REQUEST_BYTES_MAX)).lines();
     let request = lines.next().transpose()?.unwrap_or_default();
-    // To its end, or the answer may be lost with the connection.
+    // Read the whole request. Otherwise, closing can reset the connection and lose the response.
     while lines.next().transpose()?.is_some_and(|it| !it.is_empty()) {}
     let answer = match request.split(' ').nth(1) {
         Some("/alive") => member.health().alive,
         Some("/ready") => member.health().ready,
         Some("/may_stop") => member.may_stop(),
         Some("/votes") => votes(member),
-        _ => Err("ask for /alive, /ready, /may_stop or /votes".to_owned()),
+        _ => Err("unknown path: use /alive, /ready, /may_stop or /votes".to_owned()),
     };
     let (code, text) = match answer {
         Ok(()) => ("200 OK", "yes\n".to_owned()),
@@ -49,7 +49,7 @@ fn answer(mut connection: &TcpStream, member: &Member) -> io::Result<()> {
     )
 }
 
-/// Whether the instance is one of those that vote.
+/// Succeeds if this member is a voter.
 fn votes(member: &Member) -> Result<(), String> {
     let status = member.client().status().wait().map_err(|error| error.to_string())?;
     let voters = status.members.values().filter(|it| it.voter).count();

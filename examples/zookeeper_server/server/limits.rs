@@ -1,4 +1,4 @@
-//! The limits that a new cluster begins with.
+//! The initial limits of a new cluster.
 
 use quorate::Limits;
 
@@ -29,8 +29,9 @@ impl Options<'_> {
     }
 }
 
-/// The most that may be. Its clients delete no subtree, so this bounds those that get a quota.
+/// The highest allowed value. ZooKeeper clients cannot delete a subtree, so this only limits the
+/// size of a subtree on which a quota is set.
 const SUBTREE_NODES_MAX: usize = 1 << 20;
-/// A deletion takes 19 bytes of a packet, and its result counts for 192. Half of what a session
-/// keeps takes all results of one packet.
+/// The ratio of a session's reply window to the packet size. A deletion takes 19 bytes in a packet
+/// and its result counts as 192, so all results of one packet fit in half of the window.
 const RESULTS_OF_PACKET: usize = 32;

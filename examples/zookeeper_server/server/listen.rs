@@ -1,5 +1,5 @@
-//! Listens at an address that may be there only a while after the start: the name of a new pod is
-//! not known at once, and may lead to its predecessor first.
+//! Binds an address that may become available only after startup. The DNS name of a new pod does
+//! not resolve immediately, and may still point to the previous pod.
 
 use std::{
     io,
@@ -9,12 +9,12 @@ use std::{
     time::Duration,
 };
 
-/// Looks up the address of an option, and listens there; again and again while its name is not
-/// known, or stands for another machine.
+/// Resolves and binds the address of an option. Retries while the name does not resolve, or
+/// resolves to another machine.
 ///
 /// # Errors
 ///
-/// When the address cannot be used, and when it is told to stop.
+/// Fails if the address cannot be bound for another reason, or if `stop` is set.
 pub(crate) fn listen<T>(
     (option, address): (&str, &str),
     stop: &AtomicBool,
@@ -31,17 +31,17 @@ pub(crate) fn listen<T>(
             },
             Err(error) => error,
         };
-        let waits = format!("{option} {address} is not there yet, and is tried again: {error}");
+        let waits = format!("{option} {address} is not available yet, retrying: {error}");
         if waits != told {
             eprintln!("{waits}");
             told = waits;
         }
         thread::park_timeout(PAUSE);
     }
-    Err(format!("stopped before {option} {address} was there"))
+    Err(format!("stopped before {option} {address} became available"))
 }
 
-/// All that a name stands for.
+/// Resolves `address` to all of its socket addresses.
 pub(crate) fn look_up(address: &str) -> io::Result<Vec<SocketAddr>> {
     Ok(address.to_socket_addrs()?.collect())
 }

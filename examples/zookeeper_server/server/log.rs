@@ -1,6 +1,6 @@
-//! Warnings and errors of the member, on standard error.
+//! Prints the member's warnings and errors to standard error.
 //!
-//! The main thread prints them: a pipe that nobody reads must not hold up the member's loop.
+//! The main thread prints them, so that a full pipe cannot block the member's event loop.
 
 use std::{
     fmt::{self, Write as _},
@@ -21,10 +21,10 @@ impl Log {
         Self { logger: Logger::root(Queue(queue), slog::o!()), lines }
     }
 
-    /// Prints what was logged since the last call.
+    /// Prints the lines logged since the last call.
     pub(crate) fn print(&self) {
         for line in self.lines.try_iter().take(LINES_MAX) {
-            // The server goes on without a reader.
+            // Keep serving if standard error is closed.
             let _ = io::stderr().write_all(line.as_bytes());
         }
     }
@@ -59,11 +59,11 @@ impl Drain for Queue {
 struct Line(String);
 
 impl Serializer for Line {
-    /// Quoted and escaped, for a value may come from a stranger.
+    /// Quotes and escapes the value, which may come from an untrusted peer.
     fn emit_arguments(&mut self, key: Key, value: &fmt::Arguments<'_>) -> slog::Result {
         Ok(write!(self.0, " {key}={:?}", value.to_string())?)
     }
 }
 
-/// Lines that wait to be printed; further ones are dropped.
+/// The maximum number of queued lines. Further lines are dropped.
 const LINES_MAX: usize = 1024;

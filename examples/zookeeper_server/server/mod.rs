@@ -1,4 +1,4 @@
-//! The server as a whole: from its options to its end.
+//! The server's startup, main loop and shutdown.
 
 #[path = "../../shared/options.rs"]
 mod arguments;
@@ -31,12 +31,12 @@ use restore::{Next, Rebuilder};
 
 pub(crate) type Failure = Box<dyn Error + Send + Sync>;
 
-/// All options.
+/// Returns the usage text, which lists all options.
 pub(crate) fn usage() -> String {
     [options::USAGE, trust::USAGE].concat()
 }
 
-/// Serves until it is told to stop, or the node ends.
+/// Serves until SIGTERM or SIGINT, or until the member fails or is removed.
 pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [signal_hook::consts::SIGTERM, signal_hook::consts::SIGINT] {
@@ -50,7 +50,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Serves until it is told to stop, the node ends, or the node must be reopened.
+/// Serves until `stop` is set, or until the member stops or must be reopened.
 fn run_node(options: &Options<'_>, start: Start, stop: &AtomicBool) -> Result<Next, Failure> {
     let (client, served) = (options.address("--client")?, options.listener()?);
     let (driver, mut peers) = options.start(start, stop)?;
@@ -60,7 +60,7 @@ fn run_node(options: &Options<'_>, start: Start, stop: &AtomicBool) -> Result<Ne
     #[cfg(feature = "tls")]
     let serving =
         serving.chain(listener.secure_addrs().iter().map(|it| format!("serving TLS on {it}\n")));
-    // At once: whoever has read one line may not want another.
+    // Print all lines in one write, because the reader may close the pipe after the first.
     print!("{}", serving.collect::<String>());
     let mut waits = waits::Waits::new(driver.client().clone());
     let mut rebuilder = Rebuilder::new(driver.client().clone());
@@ -76,7 +76,7 @@ fn run_node(options: &Options<'_>, start: Start, stop: &AtomicBool) -> Result<Ne
     }
     listener.stop();
     match driver.stop() {
-        Some(why) => Err(format!("the node has ended: {why}").into()),
+        Some(why) => Err(format!("the member has stopped: {why}").into()),
         None => Ok(next),
     }
 }

@@ -1,4 +1,4 @@
-//! What the command line says, and the node that it asks for.
+//! Parses the command line, and starts the member that it describes.
 
 use std::{
     collections::BTreeMap,
@@ -23,13 +23,13 @@ use super::{
     values,
 };
 
-/// The command line.
+/// The parsed command line.
 pub(crate) struct Options<'a> {
     pub(crate) values: BTreeMap<&'a str, &'a str>,
     pub(crate) log: Log,
 }
 
-/// The way in which the node is opened.
+/// The way in which the member is started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Start {
     AsConfigured,
@@ -46,7 +46,7 @@ impl<'a> Options<'a> {
         self.values.get(name).copied().ok_or_else(|| format!("{name} is missing: {USAGE}").into())
     }
 
-    /// Where this server listens.
+    /// Returns the listen address in the required option `name`.
     pub(crate) fn address(&self, name: &str) -> Result<&'a str, Failure> {
         Ok(values::address(name, self.need(name)?)?)
     }
@@ -54,7 +54,7 @@ impl<'a> Options<'a> {
     pub(crate) fn id(&self) -> Result<NodeId, Failure> {
         let id = self.need("--id")?;
         let id = NodeId::new(arguments::number("--id", id)?);
-        Ok(id.ok_or("--id is 1 or more, and another one for each member")?)
+        Ok(id.ok_or("invalid id 0: a valid --id is 1 or more, and unique in the cluster")?)
     }
 
     pub(crate) fn ms(&self, name: &str, default: u64) -> Result<Duration, Failure> {
@@ -67,7 +67,7 @@ impl<'a> Options<'a> {
         Ok(given.unwrap_or(Ok(default))?)
     }
 
-    /// Opens the node. A server without an address for others has nobody to reach.
+    /// Starts the member. A server without a peer address has no TCP transport.
     pub(crate) fn start(
         &self,
         start: Start,
@@ -153,7 +153,8 @@ impl<'a> Options<'a> {
         options.data_dir = Some(std::path::absolute(self.need("--data")?)?);
         if let Some(words) = self.values.get("--words") {
             let words = words.split([',', ';', ' ']);
-            let known = words.map(|it| Word::list(it).ok_or(format!("--words: no word is `{it}`")));
+            let unknown = |it: &str| format!("--words: no word is `{it}`; use words such as srvr");
+            let known = words.map(|it| Word::list(it).ok_or_else(|| unknown(it)));
             options.words = known.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect();
         }
         Ok(options)
@@ -167,9 +168,9 @@ pub(super) const USAGE: &str = "zookeeper_server --id N --client HOST:PORT --dat
     [--session-min-ms N] [--session-max-ms N] [--container-interval-ms N] [--words WORD,..] \
     [--connections N] [--connections-of-address N] [--jute-maxbuffer BYTES] \
     [--enforce-quota yes|no] [--found-at-once yes|no]";
-/// Of those that keep services none kills sooner, and a disk may take its time.
+/// Long enough for a slow disk, and within the stop timeout of service managers.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
-/// The shortest that a cluster grants, whatever the ticks are. It must be the same on all members,
-/// and `--tick-ms` need not.
+/// The shortest session timeout that the cluster grants. It does not depend on `--tick-ms`, because
+/// it must be the same on all members, while `--tick-ms` may differ.
 pub(crate) const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3600);

@@ -1,5 +1,5 @@
-//! Where the other members are: on the command line, and in `/zookeeper/config`, which also tells
-//! of those that have joined or moved since.
+//! The addresses of the other members. They come from the command line and from
+//! `/zookeeper/config`, which also lists members that have since joined or moved.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,13 +12,14 @@ use quorate::{
 use super::{Failure, options::Options};
 
 impl Options<'_> {
-    /// Of `--peers`, `--join` or `--clients`.
+    /// Parses the addresses in `--peers`, `--join` or `--clients`.
     pub(crate) fn addresses(&self, name: &str) -> Result<BTreeMap<NodeId, String>, Failure> {
         let Some(list) = self.values.get(name) else { return Ok(BTreeMap::new()) };
         parse_peers(list).map_err(|error| format!("{name}: {error}").into())
     }
 
-    /// Those that begin the cluster. A server alone that has an address for others may get some.
+    /// Returns the founders. A single server with a peer address is listed, so that others can
+    /// join.
     pub(crate) fn peers(&self) -> Result<BTreeMap<NodeId, String>, Failure> {
         let mut peers = self.addresses("--peers")?;
         let alone = peers.is_empty() && !self.values.contains_key("--join");
@@ -29,15 +30,15 @@ impl Options<'_> {
     }
 }
 
-/// Whom the transport reaches, and where.
+/// The peers that the transport connects to, and their addresses.
 pub(crate) struct Peers {
     transport: TcpHandle,
     id: NodeId,
-    /// Where those of the command line are. The transport dials them from the start.
+    /// The addresses from the command line. The transport dials them at startup.
     given: BTreeMap<NodeId, String>,
-    /// Where members are as they were last told of, and when that was.
+    /// The address that `/zookeeper/config` last listed for each member, and the time of that.
     told: BTreeMap<NodeId, (String, Duration)>,
-    /// Whether there is a connection is looked at then.
+    /// The time of the next connectivity check.
     next_look: Duration,
 }
 
@@ -51,7 +52,7 @@ impl Peers {
         Self { transport, id, given, told, next_look: Duration::ZERO }
     }
 
-    /// Reaches all that are told of.
+    /// Connects to all members in `servers`.
     pub(crate) fn follow(&mut self, servers: &BTreeMap<NodeId, ServerAddress>, now: Duration) {
         for (&id, server) in servers.iter().filter(|it| *it.0 != self.id) {
             let known = self.told.insert(id, (server.peer.clone(), now));
@@ -60,7 +61,7 @@ impl Peers {
                 self.next_look = now + PATIENCE;
             }
         }
-        // One that was removed has to hear of it.
+        // Stay connected to a removed member for a while, so that it learns of its removal.
         let Self { transport, given, told, .. } = self;
         told.retain(|id, (_, last)| {
             let stays = now.saturating_sub(*last) < FAREWELL;
@@ -78,8 +79,8 @@ impl Peers {
         }
     }
 
-    /// Nobody knows which is newer, the command line or what the cluster wrote down: while a
-    /// member is not reached, both are tried in turns.
+    /// Alternates between the command-line address and the recorded address of each unreachable
+    /// member, because either may be the more recent one.
     fn try_elsewhere(&self) {
         let moved = |(id, given): &(&NodeId, &String)| {
             self.told.get(id).is_some_and(|(told, _)| told != *given)
@@ -98,12 +99,12 @@ impl Peers {
 
     fn dial(&self, id: NodeId, address: &str) {
         if let Err(error) = self.transport.connect(id, address) {
-            eprintln!("member {id} cannot be reached: {error}");
+            eprintln!("cannot connect to member {id} at {address}: {error}");
         }
     }
 }
 
-/// How long a member that is told of no more is reached.
+/// The time for which a member that is no longer listed stays connected.
 const FAREWELL: Duration = Duration::from_secs(60);
-/// How long one address is tried: to connect may take 2 s, and the pause before it 1 s.
+/// The time for which one address is tried. Connecting can take 2 s, after a backoff of 1 s.
 const PATIENCE: Duration = Duration::from_secs(5);

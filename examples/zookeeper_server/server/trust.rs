@@ -1,5 +1,4 @@
-//! Who may speak to this server: members that know a secret or have a certificate, and clients that
-//! speak TLS on a port of their own.
+//! Authentication options: a secret or certificate for members, and a TLS port for clients.
 
 #[cfg(feature = "tls")]
 use std::net::{SocketAddr, ToSocketAddrs as _};
@@ -12,7 +11,7 @@ use quorate::{
 use super::{Failure, options::Options};
 
 impl Options<'_> {
-    /// What members prove to each other.
+    /// Returns the transport options that authenticate members and remote clients.
     pub(crate) fn trust(&self) -> Result<TcpOptions, Failure> {
         let mut options = TcpOptions::default();
         options.logger = self.log.logger.clone();
@@ -20,7 +19,7 @@ impl Options<'_> {
         options.secret = secret.transpose()?;
         options.accepted_secrets = self.secrets("--accept-secret-file")?;
         options.client_secrets = self.secrets("--client-secret-file")?;
-        // Who may do everything over ZooKeeper's protocol may do so over that of the crate.
+        // The ZooKeeper superuser is also a superuser for remote clients.
         if let Some((user, hash)) =
             self.values.get("--super-digest").and_then(|it| it.split_once(':'))
         {
@@ -56,7 +55,7 @@ impl Options<'_> {
         Ok(Some(quorate::tls::Certificates::from_files(certificate, key, authorities)?))
     }
 
-    /// The port for clients that speak TLS.
+    /// Returns the configuration of the TLS client port, if there is one.
     #[cfg(feature = "tls")]
     pub(crate) fn secure_port(&self) -> Result<Option<quorate::zookeeper::SecurePort>, Failure> {
         if !self.has("--secure-client") {
@@ -64,7 +63,7 @@ impl Options<'_> {
         }
         let addresses: Vec<SocketAddr> =
             self.address("--secure-client")?.to_socket_addrs()?.collect();
-        let certificates = self.certificates()?.ok_or("--secure-client needs --certificate")?;
+        let certificates = self.certificates()?.ok_or("--secure-client requires --certificate")?;
         let mut port = quorate::zookeeper::SecurePort::new(addresses, certificates);
         port.takes_anybody = self.yes("--clients-without-certificate", false)?;
         port.logger = self.log.logger.clone();
@@ -72,7 +71,7 @@ impl Options<'_> {
     }
 }
 
-/// The options of this file.
+/// The usage text for the options in this module.
 #[cfg(feature = "tls")]
 pub(crate) const USAGE: &str = " [--secret-file FILE] [--accept-secret-file FILE,..] \
     [--client-secret-file FILE,..] [--accept-unproven yes|no] \
@@ -81,4 +80,4 @@ pub(crate) const USAGE: &str = " [--secret-file FILE] [--accept-secret-file FILE
 #[cfg(not(feature = "tls"))]
 pub(crate) const USAGE: &str = " [--secret-file FILE] [--accept-secret-file FILE,..] \
     [--client-secret-file FILE,..] [--accept-unproven yes|no] \
-    (certificates need the feature `tls`)";
+    (certificates require the `tls` feature)";

@@ -1,9 +1,9 @@
-//! Values of options, as people type them: what is plain is taken, and the rest is refused with the
-//! part that is wrong.
+//! Parsers for option values. They accept any unambiguous spelling, and quote an invalid value in
+//! the error.
 
 use std::time::Duration;
 
-/// Milliseconds, or with a unit: `2000`, `2s`, `1.5 s`, `10 min`.
+/// Parses a duration such as `2000`, `2s`, `1.5 s` or `10 min`. The default unit is milliseconds.
 pub(crate) fn duration(option: &str, text: &str) -> Result<Duration, String> {
     let unit_at = text.find(char::is_alphabetic).unwrap_or(text.len());
     let (count, unit) = text.split_at(unit_at);
@@ -19,11 +19,11 @@ pub(crate) fn duration(option: &str, text: &str) -> Result<Duration, String> {
     let whole = ms.filter(|ms| *ms >= 0.0 && ms.fract() == 0.0);
     let duration = whole.map(|ms| Duration::from_millis(ms as u64));
     duration.ok_or_else(|| {
-        format!("{option} takes whole milliseconds, or a time such as `2s`, not `{text}`")
+        format!("{option} takes whole milliseconds, or a duration such as `2s`, not `{text}`")
     })
 }
 
-/// Bytes, or with a unit: `4194304`, `4M`, `4 MiB`.
+/// Parses a size such as `4194304`, `4M` or `4 MiB`. The default unit is bytes.
 pub(crate) fn size(option: &str, text: &str) -> Result<usize, String> {
     let unit_at = text.find(char::is_alphabetic).unwrap_or(text.len());
     let (count, unit) = text.split_at(unit_at);
@@ -36,19 +36,19 @@ pub(crate) fn size(option: &str, text: &str) -> Result<usize, String> {
     let count: Option<usize> = count.trim().replace('_', "").parse().ok();
     let size = count.zip(unit_bytes).and_then(|(count, bytes)| count.checked_mul(bytes));
     size.filter(|size| *size > 0)
-        .ok_or_else(|| format!("{option} takes bytes, or a size such as `4M`, not `{text}`"))
+        .ok_or_else(|| format!("{option} must be a positive size such as `4M`, not `{text}`"))
 }
 
-/// Whether something is wanted.
+/// Parses a boolean.
 pub(crate) fn yes(option: &str, text: &str) -> Result<bool, String> {
     match text.trim().to_lowercase().as_str() {
         "yes" | "true" | "on" | "1" => Ok(true),
         "no" | "false" | "off" | "0" => Ok(false),
-        _ => Err(format!("{option} takes `yes` or `no`, not `{text}`")),
+        _ => Err(format!("{option} must be `yes` or `no`, not `{text}`")),
     }
 }
 
-/// Where something listens: `HOST:PORT`.
+/// Validates a listen address of the form `HOST:PORT`.
 pub(crate) fn address<'a>(option: &str, text: &'a str) -> Result<&'a str, String> {
     let address = text.trim();
     let is_host = |host: &str| {
@@ -56,6 +56,6 @@ pub(crate) fn address<'a>(option: &str, text: &'a str) -> Result<&'a str, String
     };
     match address.rsplit_once(':') {
         Some((host, port)) if is_host(host) && port.parse::<u16>().is_ok() => Ok(address),
-        _ => Err(format!("{option} takes one HOST:PORT, not `{text}`")),
+        _ => Err(format!("{option} must be a single HOST:PORT, not `{text}`")),
     }
 }
