@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use quorate::{client::Client, tcp::ClusterSecret};
 
-use crate::ended::Ended;
+use crate::ended::Failure;
 
 #[derive(Args)]
 #[command(next_help_heading = "Global options")]
@@ -46,11 +46,11 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Starts a remote client with these options.
-    pub(crate) fn client(&self) -> Result<Client, Ended> {
+    pub(crate) fn client(&self) -> Result<Client, Failure> {
         let addresses = self.connect.iter().map(|it| it.trim()).filter(|it| !it.is_empty());
         let mut connect = Client::connect(addresses);
         if let Some(file) = &self.secret_file {
-            connect = connect.secret(ClusterSecret::from_file(file).map_err(Ended::usage)?);
+            connect = connect.secret(ClusterSecret::from_file(file).map_err(Failure::usage)?);
         }
         // With certificates, the TLS handshake checks the name, for members of any release.
         if let Some(name) = self.cluster.as_ref().filter(|_| self.certificate.is_none()) {
@@ -58,7 +58,7 @@ impl Cluster {
         }
         if let Some(user) = &self.user {
             let file = self.need("--user", "--password-file", self.password_file.as_deref())?;
-            let named = |error| Ended::usage(format!("{}: {error}", file.display()));
+            let named = |error| Failure::usage(format!("{}: {error}", file.display()));
             let password = std::fs::read_to_string(file).map_err(named)?;
             connect = connect.user(user, password.trim_end_matches(['\r', '\n']));
         }
@@ -70,15 +70,15 @@ impl Cluster {
             let authorities = self.need(of, "--authorities", self.authorities.as_deref())?;
             let cluster = self.need(of, "--cluster", self.cluster.as_deref())?;
             let certificates = Certificates::from_files(certificate, key, authorities);
-            let certificates = certificates.map_err(Ended::usage)?;
+            let certificates = certificates.map_err(Failure::usage)?;
             let certificates = MemberCertificates::new(certificates, cluster);
-            connect = connect.tls(certificates.map_err(Ended::usage)?);
+            connect = connect.tls(certificates.map_err(Failure::usage)?);
         }
         #[cfg(not(feature = "tls"))]
         if self.certificate.is_some() {
-            return Err(Ended::usage("--certificate requires a build with the `tls` feature"));
+            return Err(Failure::usage("--certificate requires a build with the `tls` feature"));
         }
-        connect.start().map_err(Ended::usage)
+        connect.start().map_err(Failure::usage)
     }
 
     /// Returns the secret and TLS options as arguments for the server.
@@ -98,8 +98,8 @@ impl Cluster {
         option: &str,
         other: &str,
         value: Option<&'a T>,
-    ) -> Result<&'a T, Ended> {
-        value.ok_or_else(|| Ended::usage(format!("{option} requires {other}")))
+    ) -> Result<&'a T, Failure> {
+        value.ok_or_else(|| Failure::usage(format!("{option} requires {other}")))
     }
 }
 
@@ -126,12 +126,12 @@ pub(crate) fn time(text: &str) -> Result<std::time::Duration, String> {
 }
 
 /// Checks that `path` is an existing directory.
-pub(crate) fn directory(path: &Path) -> Result<&Path, Ended> {
+pub(crate) fn directory(path: &Path) -> Result<&Path, Failure> {
     match path.metadata() {
         Ok(metadata) if metadata.is_dir() => Ok(path),
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(Ended::failed(format!("{}: {error}", path.display())))
+            Err(Failure::failed(format!("{}: {error}", path.display())))
         }
-        _ => Err(Ended::failed(format!("{}: no such directory", path.display()))),
+        _ => Err(Failure::failed(format!("{}: no such directory", path.display()))),
     }
 }

@@ -6,12 +6,12 @@ use quorate::{OpError, client::Error, node::SubmitError};
 
 /// An error message, with the exit code that classifies the error for scripts.
 #[derive(Debug)]
-pub(crate) struct Ended {
+pub(crate) struct Failure {
     code: u8,
     why: String,
 }
 
-impl Ended {
+impl Failure {
     pub(crate) fn failed(why: impl fmt::Display) -> Self {
         Self { code: 1, why: why.to_string() }
     }
@@ -35,7 +35,7 @@ impl Ended {
     }
 }
 
-impl From<Error> for Ended {
+impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let code = match &error {
             it if it.outcome_unknown() => 4,
@@ -47,7 +47,7 @@ impl From<Error> for Ended {
     }
 }
 
-impl fmt::Display for Ended {
+impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&crate::print::plain(&self.why))
     }

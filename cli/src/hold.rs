@@ -25,7 +25,7 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 use crate::{
     cluster::{Cluster, path, time},
-    ended::Ended,
+    ended::Failure,
 };
 
 #[derive(Args)]
@@ -60,31 +60,34 @@ struct Run {
 }
 
 /// The reason why the child process exited.
-enum Over {
-    Itself(ExitStatus),
+enum Exit {
+    Exited(ExitStatus),
     /// It was terminated because the lock was lost or about to expire.
     Lost,
 }
 
 impl Lock {
-    pub(crate) fn run(&self, cluster: &Cluster) -> Result<ExitCode, Ended> {
+    pub(crate) fn run(&self, cluster: &Cluster) -> Result<ExitCode, Failure> {
         let (client, stop) = (cluster.client()?, stop()?);
         let session = client.open_session(self.run.ttl).wait()?;
         let until = self.wait.map(|wait| Instant::now() + wait);
         let Some(guard) = acquire(session.lock(&self.path), &stop, until)? else {
             close(session);
-            return Err(Ended::not_held(format!("timed out waiting for lock {}", self.path)));
+            return Err(Failure::not_held(format!("timed out waiting for lock {}", self.path)));
         };
-        let over = self.run.hold(&client, guard.token().as_u64(), || guard.state(), &stop)?;
-        match over {
-            Over::Itself(status) => {
+        let exit = self.run.hold(&client, guard.token().as_u64(), || guard.state(), &stop)?;
+        match exit {
+            Exit::Exited(status) => {
                 close(session);
                 Ok(exit_code(status))
             }
-            Over::Lost => {
+            Exit::Lost => {
                 // The cluster is probably unreachable. If it is not, the exit waits for the close.
                 drop(session.close());
-                Err(Ended::not_held(format!("lost lock {}; the command was terminated", self.path)))
+                Err(Failure::not_held(format!(
+                    "lost lock {}; the command was terminated",
+                    self.path
+                )))
             }
         }
     }
@@ -92,31 +95,31 @@ impl Lock {
 
 impl Lead {
     /// Runs the command whenever this process is the leader, until SIGTERM or SIGINT.
-    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Ended> {
-        let (client, stop, mut told) = (cluster.client()?, stop()?, String::new());
+    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
+        let (client, stop, mut last_error) = (cluster.client()?, stop()?, String::new());
         while !stop.load(Ordering::Acquire) {
             match self.term(&client, &stop) {
-                Ok(()) => told.clear(),
-                Err(ended) if ended.to_string() != told => {
-                    told = ended.to_string();
-                    eprintln!("{told}; retrying");
+                Ok(()) => last_error.clear(),
+                Err(ended) if ended.to_string() != last_error => {
+                    last_error = ended.to_string();
+                    eprintln!("{last_error}; retrying");
                 }
                 Err(_) => {}
             }
-            pause(&stop, PAUSE);
+            pause(&stop, RETRY_DELAY);
         }
         Ok(())
     }
 
-    fn term(&self, client: &Client, stop: &AtomicBool) -> Result<(), Ended> {
+    fn term(&self, client: &Client, stop: &AtomicBool) -> Result<(), Failure> {
         let session = client.open_session(self.run.ttl).wait()?;
-        let over = self.lead(client, &session, stop);
+        let exit = self.lead(client, &session, stop);
         close(session);
-        match over? {
-            Some(Over::Itself(status)) if !stop.load(Ordering::Acquire) => {
-                Err(Ended::failed(format!("the command exited ({status})")))
+        match exit? {
+            Some(Exit::Exited(status)) if !stop.load(Ordering::Acquire) => {
+                Err(Failure::failed(format!("the command exited ({status})")))
             }
-            Some(Over::Lost) => Err(Ended::failed("lost leadership; the command was terminated")),
+            Some(Exit::Lost) => Err(Failure::failed("lost leadership; the command was terminated")),
             _ => Ok(()),
         }
     }
@@ -126,7 +129,7 @@ impl Lead {
         client: &Client,
         session: &Session,
         stop: &AtomicBool,
-    ) -> Result<Option<Over>, Ended> {
+    ) -> Result<Option<Exit>, Failure> {
         let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
         let won: Option<LeaderGuard> = acquire(session.campaign(&self.path, name), stop, None)?;
         let Some(guard) = won else { return Ok(None) };
@@ -144,7 +147,7 @@ impl Run {
         token: u64,
         state: impl Fn() -> State,
         stop: &AtomicBool,
-    ) -> Result<Over, Ended> {
+    ) -> Result<Exit, Failure> {
         let (mut child, own_group) = self.start(token)?;
         let pid = Pid::from_child(&child);
         let send = |signal| match own_group {
@@ -153,11 +156,11 @@ impl Run {
         };
         let (mut asked, mut late) = (false, false);
         loop {
-            let status = child.try_wait().map_err(Ended::failed)?;
+            let status = child.try_wait().map_err(Failure::failed)?;
             if let Some(status) = status {
                 // Kill any remaining descendants, which would otherwise run without the lock.
                 let _ = own_group.then(|| kill_process_group(pid, Signal::KILL));
-                return Ok(if late { Over::Lost } else { Over::Itself(status) });
+                return Ok(if late { Exit::Lost } else { Exit::Exited(status) });
             }
             let left = match state() {
                 State::Held { until, .. } => until.saturating_sub(client.now()),
@@ -170,14 +173,14 @@ impl Run {
                 asked = true;
                 let _ = send(Signal::TERM);
             }
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
     /// Spawns the command. Without a terminal it gets its own process group, so that its
     /// descendants can be signalled too.
-    fn start(&self, token: u64) -> Result<(Child, bool), Ended> {
-        let own = env::current_exe().map_err(Ended::failed)?;
+    fn start(&self, token: u64) -> Result<(Child, bool), Failure> {
+        let own = env::current_exe().map_err(Failure::failed)?;
         let mut command = Command::new(own);
         command.args(["supervised", "--holder", &std::process::id().to_string(), "--"]);
         command.args(&self.command).env("QUORATE_TOKEN", token.to_string());
@@ -185,7 +188,7 @@ impl Run {
         if own_group {
             command.process_group(0);
         }
-        Ok((command.spawn().map_err(Ended::failed)?, own_group))
+        Ok((command.spawn().map_err(Failure::failed)?, own_group))
     }
 }
 
@@ -202,19 +205,19 @@ fn acquire<T>(
         if stop.load(Ordering::Acquire) || until.is_some_and(|until| Instant::now() >= until) {
             return Ok(None);
         }
-        thread::sleep(LOOK);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// Closes the session if the cluster is reachable, so that waiters need not wait for its expiry.
 fn close(session: Session) {
-    let _ = session.close().wait_timeout(CLOSE_MAX);
+    let _ = session.close().wait_timeout(CLOSE_TIMEOUT);
 }
 
-fn stop() -> Result<Arc<AtomicBool>, Ended> {
+fn stop() -> Result<Arc<AtomicBool>, Failure> {
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [signal_hook::consts::SIGTERM, signal_hook::consts::SIGINT] {
-        signal_hook::flag::register(signal, Arc::clone(&stop)).map_err(Ended::failed)?;
+        signal_hook::flag::register(signal, Arc::clone(&stop)).map_err(Failure::failed)?;
     }
     Ok(stop)
 }
@@ -222,7 +225,7 @@ fn stop() -> Result<Arc<AtomicBool>, Ended> {
 fn pause(stop: &AtomicBool, time: Duration) {
     let until = Instant::now() + time;
     while Instant::now() < until && !stop.load(Ordering::Acquire) {
-        thread::sleep(LOOK);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -232,7 +235,7 @@ fn exit_code(status: ExitStatus) -> ExitCode {
     ExitCode::from(u8::try_from(code).unwrap_or(1))
 }
 
-const CLOSE_MAX: Duration = Duration::from_secs(1);
-const LOOK: Duration = Duration::from_millis(20);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The delay between terms, so that a command that fails immediately does not overload the cluster.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);

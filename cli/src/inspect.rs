@@ -21,7 +21,7 @@ use serde_json::json;
 
 use crate::{
     cluster::{Cluster, directory},
-    ended::Ended,
+    ended::Failure,
     print,
 };
 
@@ -35,12 +35,12 @@ pub(crate) struct Inspect {
 }
 
 impl Inspect {
-    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Ended> {
+    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let dir = directory(&self.dir)?;
         // A running member would change the files while they are being read.
         let _held = lock(dir)?;
         let (mut log, restored, owner) = open(dir)?;
-        verify(&mut log).map_err(Ended::failed)?;
+        verify(&mut log).map_err(Failure::failed)?;
         let facts = facts(owner, &restored, &log.status());
         if cluster.json {
             let facts = facts.into_iter().map(|(name, value)| (name.to_owned(), value.into()));
@@ -66,7 +66,7 @@ impl Inspect {
 
 /// Locks the store against its member, without requiring write access. Returns `None` if there is
 /// no lock file.
-fn lock(dir: &Path) -> Result<Option<File>, Ended> {
+fn lock(dir: &Path) -> Result<Option<File>, Failure> {
     let path = dir.join(LOCK);
     let file = match File::open(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -75,23 +75,23 @@ fn lock(dir: &Path) -> Result<Option<File>, Ended> {
     match flock(&file, FlockOperation::NonBlockingLockShared) {
         Ok(()) => Ok(Some(file)),
         Err(Errno::WOULDBLOCK) => {
-            Err(Ended::failed(format!("{} is locked: is its member running?", dir.display())))
+            Err(Failure::failed(format!("{} is locked: is its member running?", dir.display())))
         }
         Err(error) => Err(named(&path, error.into())),
     }
 }
 
-fn named(path: &Path, error: io::Error) -> Ended {
-    Ended::failed(format!("{}: {error}", path.display()))
+fn named(path: &Path, error: io::Error) -> Failure {
+    Failure::failed(format!("{}: {error}", path.display()))
 }
 
 /// Opens an in-memory copy of the store, because opening a store writes to it.
-fn open(dir: &Path) -> Result<(Wal, Restored, (ClusterId, NodeId)), Ended> {
+fn open(dir: &Path) -> Result<(Wal, Restored, (ClusterId, NodeId)), Failure> {
     let (mut cluster, mut node) = (ClusterId::named(""), NodeId::new(1).expect("1 is a valid id"));
     let (files, copy) = (read(dir)?, Path::new("/store"));
     loop {
         let fs = MemoryFs::new();
-        fs.create_dir(copy).map_err(Ended::failed)?;
+        fs.create_dir(copy).map_err(Failure::failed)?;
         for (name, bytes) in &files {
             fs.put(&copy.join(name), bytes);
         }
@@ -99,13 +99,13 @@ fn open(dir: &Path) -> Result<(Wal, Restored, (ClusterId, NodeId)), Ended> {
             // Retry with the ids that the store reports.
             Err(WalError::OtherCluster { found, .. }) if found != cluster => cluster = found,
             Err(WalError::OtherNode { found, .. }) if found != node => node = found,
-            Err(error) => return Err(Ended::failed(error)),
+            Err(error) => return Err(Failure::failed(error)),
             Ok((log, restored)) => return Ok((log, restored, (cluster, node))),
         }
     }
 }
 
-fn read(dir: &Path) -> Result<Vec<(String, Vec<u8>)>, Ended> {
+fn read(dir: &Path) -> Result<Vec<(String, Vec<u8>)>, Failure> {
     // The lock file contains the watermark, which is needed to detect a destroyed tail.
     let is_needed = |name: &&str| is_store_file(name) || *name == LOCK;
     let (mut files, mut is_store) = (Vec::new(), false);
@@ -121,7 +121,7 @@ fn read(dir: &Path) -> Result<Vec<(String, Vec<u8>)>, Ended> {
         return Ok(files);
     }
     let (dir, below) = (dir.display(), dir.join("quorate"));
-    Err(Ended::failed(match below.join(MANIFEST).exists() {
+    Err(Failure::failed(match below.join(MANIFEST).exists() {
         true => format!("{dir}: no store found, but there is one in {}", below.display()),
         false => format!("{dir}: no store found ({MANIFEST} is missing)"),
     }))

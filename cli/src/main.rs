@@ -18,7 +18,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use cluster::Cluster;
-use ended::Ended;
+use ended::Failure;
 
 /// Inspect, use and operate a quorate cluster
 #[derive(Parser)]
@@ -74,7 +74,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn run() -> Result<ExitCode, Ended> {
+fn run() -> Result<ExitCode, Failure> {
     let Arguments { cluster, command } = parse()?;
     match command {
         Command::Status(it) => it.run(&cluster)?,
@@ -97,7 +97,7 @@ fn run() -> Result<ExitCode, Ended> {
 }
 
 /// Parses the arguments. Flags override the environment, which overrides the `--config` file.
-fn parse() -> Result<Arguments, Ended> {
+fn parse() -> Result<Arguments, Failure> {
     let arguments = Arguments::parse();
     let Some(file) = arguments.cluster.config.as_deref() else { return Ok(arguments) };
     // For `serve`, the file is a zoo.cfg with ZooKeeper's keys.
@@ -108,11 +108,11 @@ fn parse() -> Result<Arguments, Ended> {
     for (name, value) in properties::read(file)? {
         let known = command.get_arguments().any(|it| it.get_long() == Some(&name));
         if !known || name == "config" {
-            return Err(Ended::usage(format!("{}: unknown option `{name}`", file.display())));
+            return Err(Failure::usage(format!("{}: unknown option `{name}`", file.display())));
         }
         let id = name.replace('-', "_");
         command = command.mut_arg(id, |argument| argument.default_value(value));
     }
     Arguments::from_arg_matches(&command.get_matches())
-        .map_err(|error| Ended::usage(error.to_string()))
+        .map_err(|error| Failure::usage(error.to_string()))
 }

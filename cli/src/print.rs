@@ -6,18 +6,18 @@ use base64::prelude::*;
 use quorate::{Lifetime, Stat};
 use serde_json::{Value, json};
 
-use crate::ended::Ended;
+use crate::ended::Failure;
 
 /// Escapes control and bidirectional characters, so that untrusted text is safe on a terminal.
 pub(crate) fn plain(text: &str) -> String {
-    let steers = |it: char| {
+    let is_unsafe = |it: char| {
         it.is_control() && !matches!(it, '\n' | '\t')
             || matches!(it, '\u{200e}'..='\u{200f}' | '\u{202a}'..='\u{202e}')
             || matches!(it, '\u{2066}'..='\u{2069}')
     };
     let mut shown = String::with_capacity(text.len());
     for it in text.chars() {
-        if steers(it) { shown.extend(it.escape_default()) } else { shown.push(it) }
+        if is_unsafe(it) { shown.extend(it.escape_default()) } else { shown.push(it) }
     }
     shown
 }
@@ -28,32 +28,34 @@ pub(crate) fn line(text: &str) -> String {
 }
 
 /// Prints a value: unchanged to a pipe or file, and as escaped text to a terminal.
-pub(crate) fn data(data: &[u8]) -> Result<(), Ended> {
+pub(crate) fn data(data: &[u8]) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     if out.is_terminal() {
         let text = plain(&String::from_utf8_lossy(data));
         let end = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
-        return told(write!(out, "{text}{end}"));
+        return check_write(write!(out, "{text}{end}"));
     }
-    told(out.write_all(data).and_then(|()| out.flush()))
+    check_write(out.write_all(data).and_then(|()| out.flush()))
 }
 
 /// Prints and flushes one line, since the reader may be waiting for only this line.
-pub(crate) fn say(line: &str) -> Result<(), Ended> {
+pub(crate) fn say(line: &str) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
-    told(writeln!(out, "{line}").and_then(|()| out.flush()))
+    check_write(writeln!(out, "{line}").and_then(|()| out.flush()))
 }
 
-fn told(result: io::Result<()>) -> Result<(), Ended> {
+fn check_write(result: io::Result<()>) -> Result<(), Failure> {
     match result {
         // The reader has closed the pipe, as `head` does.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => std::process::exit(0),
-        result => result.map_err(|error| Ended::failed(format!("cannot write to stdout: {error}"))),
+        result => {
+            result.map_err(|error| Failure::failed(format!("cannot write to stdout: {error}")))
+        }
     }
 }
 
 /// Prints a table with aligned columns. The last column is not padded.
-pub(crate) fn table(heads: &[&str], rows: &[Vec<String>]) -> Result<(), Ended> {
+pub(crate) fn table(heads: &[&str], rows: &[Vec<String>]) -> Result<(), Failure> {
     let heads: Vec<String> = heads.iter().map(|it| (*it).to_owned()).collect();
     let widths = (0..heads.len()).map(|column| {
         let cells = rows.iter().chain([&heads]).filter_map(|row| row.get(column));

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use crate::ended::Ended;
+use crate::ended::Failure;
 
 /// Reads the names and values of a file, in order.
-pub(crate) fn read(file: &Path) -> Result<Vec<(String, String)>, Ended> {
-    let named = |why: &dyn std::fmt::Display| Ended::usage(format!("{}: {why}", file.display()));
+pub(crate) fn read(file: &Path) -> Result<Vec<(String, String)>, Failure> {
+    let named = |why: &dyn std::fmt::Display| Failure::usage(format!("{}: {why}", file.display()));
     let bytes = std::fs::read(file).map_err(|error| named(&error))?;
     let text = String::from_utf8(bytes).map_err(|_| named(&"the file must be UTF-8 text"))?;
     parse(&text).map_err(|line| named(&format!("line {line} must have the form `name = value`")))

@@ -10,7 +10,7 @@ use std::{
 
 use clap::Args;
 
-use crate::{cluster::directory, ended::Ended};
+use crate::{cluster::directory, ended::Failure};
 
 #[derive(Args)]
 pub(crate) struct Rescue {
@@ -25,7 +25,7 @@ pub(crate) struct Rescue {
 
 impl Rescue {
     /// Submits the request, and waits for its outcome.
-    pub(crate) fn run(&self) -> Result<(), Ended> {
+    pub(crate) fn run(&self) -> Result<(), Failure> {
         let dir = directory(&self.data)?;
         let words = self.lost.iter().flat_map(|it| it.split_whitespace());
         let lost: BTreeSet<String> = words.map(str::to_lowercase).collect();
@@ -38,16 +38,17 @@ impl Rescue {
 }
 
 /// Writes the request, and waits until the instance has taken it.
-fn submit(dir: &Path, request: &str) -> Result<(), Ended> {
+fn submit(dir: &Path, request: &str) -> Result<(), Failure> {
     let file = dir.join("RESCUE");
     let staged = dir.join("RESCUE.new");
     let written = fs::write(&staged, request).and_then(|()| fs::rename(&staged, &file));
-    written.map_err(|error| Ended::failed(format!("cannot write {}: {error}", file.display())))?;
+    written
+        .map_err(|error| Failure::failed(format!("cannot write {}: {error}", file.display())))?;
     let deadline = Instant::now() + TIMEOUT;
     while file.exists() {
         if Instant::now() >= deadline {
             remove(&file)?;
-            return Err(Ended::failed(format!(
+            return Err(Failure::failed(format!(
                 "no instance took the request within {TIMEOUT:?}: check that a `Member` is running \
                  in {}",
                 dir.display()
@@ -59,7 +60,7 @@ fn submit(dir: &Path, request: &str) -> Result<(), Ended> {
 }
 
 /// Prints the progress that the instance reports, until it reports an outcome.
-fn follow(result: &Path, request: &str) -> Result<(), Ended> {
+fn follow(result: &Path, request: &str) -> Result<(), Failure> {
     let mut last = String::new();
     let mut shown = String::new();
     let mut deadline = Instant::now() + TIMEOUT;
@@ -72,7 +73,7 @@ fn follow(result: &Path, request: &str) -> Result<(), Ended> {
                 return Ok(());
             }
             ["refused", _, detail, ..] => {
-                return Err(Ended::failed(format!("rescue refused: {detail}")));
+                return Err(Failure::failed(format!("rescue refused: {detail}")));
             }
             [_, _, detail, ..] if detail != shown => {
                 eprintln!("{detail}");
@@ -91,16 +92,16 @@ fn follow(result: &Path, request: &str) -> Result<(), Ended> {
         eprintln!("the instance took the request; see its log and its readiness for the outcome");
         return Ok(());
     }
-    Err(Ended::failed(format!(
+    Err(Failure::failed(format!(
         "the instance has stopped reporting progress: see its log, and {} for the outcome",
         result.display()
     )))
 }
 
-fn remove(file: &Path) -> Result<(), Ended> {
+fn remove(file: &Path) -> Result<(), Failure> {
     match fs::remove_file(file) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(Ended::failed(format!("cannot remove {}: {error}", file.display())))
+            Err(Failure::failed(format!("cannot remove {}: {error}", file.display())))
         }
         _ => Ok(()),
     }

@@ -6,7 +6,7 @@ use clap::Args;
 use quorate::{NodeId, node};
 use serde_json::json;
 
-use crate::{cluster::Cluster, ended::Ended, print};
+use crate::{cluster::Cluster, ended::Failure, print};
 
 #[derive(Args)]
 pub(crate) struct Status {}
@@ -15,7 +15,7 @@ pub(crate) struct Status {}
 pub(crate) struct Members {}
 
 impl Status {
-    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Ended> {
+    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let status = cluster.client()?.status().wait()?;
         let troubles = troubles(&status);
         let voters = status.members.values().filter(|it| it.voter).count();
@@ -73,7 +73,7 @@ impl Status {
 }
 
 impl Members {
-    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Ended> {
+    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let status = cluster.client()?.status().wait()?;
         let mut rows = Vec::new();
         for (id, member) in &status.members {

@@ -14,7 +14,7 @@ use quorate::{
     node::Consistency,
 };
 
-use crate::{cluster::Cluster, ended::Ended};
+use crate::{cluster::Cluster, ended::Failure};
 
 #[derive(Args)]
 pub(crate) struct Backup {
@@ -24,8 +24,8 @@ pub(crate) struct Backup {
 
 impl Backup {
     /// Writes the backup. The file appears under its name only when it is complete.
-    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Ended> {
-        let named = |error| Ended::failed(format!("{}: {error}", self.file.display()));
+    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
+        let named = |error| Failure::failed(format!("{}: {error}", self.file.display()));
         if self.file.exists() {
             let why = io::Error::new(io::ErrorKind::AlreadyExists, "the file already exists");
             return Err(named(why));
@@ -33,7 +33,7 @@ impl Backup {
         let client = cluster.client()?;
         eprintln!("requesting a snapshot of the cluster's state");
         let image = client.image().wait().map_err(|error| match error.op() {
-            Some(OpError::NoAuth { .. }) => Ended::failed(
+            Some(OpError::NoAuth { .. }) => Failure::failed(
                 "permission denied: a backup contains all data, so it requires a superuser; \
                  authenticate with --user and --password-file",
             ),
@@ -73,26 +73,26 @@ pub(crate) struct Restore {
 }
 
 impl Restore {
-    pub(crate) fn run(&self) -> Result<(), Ended> {
-        let id = NodeId::new(self.id).ok_or_else(|| Ended::usage("--id must be at least 1"))?;
-        let unreadable = |error| Ended::failed(format!("{}: {error}", self.data.display()));
+    pub(crate) fn run(&self) -> Result<(), Failure> {
+        let id = NodeId::new(self.id).ok_or_else(|| Failure::usage("--id must be at least 1"))?;
+        let unreadable = |error| Failure::failed(format!("{}: {error}", self.data.display()));
         if !is_empty(&self.data).map_err(unreadable)? {
             let dir = self.data.display();
-            return Err(Ended::failed(format!(
+            return Err(Failure::failed(format!(
                 "{dir} is not empty: a backup must be restored into a new directory"
             )));
         }
-        let named = |error| Ended::failed(format!("{}: {error}", self.backup.display()));
+        let named = |error| Failure::failed(format!("{}: {error}", self.backup.display()));
         let backup = [std::fs::read(&self.backup).map_err(named)?.into()];
         let cluster = ClusterId::named(&self.name);
         let config = Config::restoring(cluster, id, [id], backup).found_at_once(true).build();
-        let (config, inbox) = (config.map_err(Ended::failed)?, Inbox::new());
+        let (config, inbox) = (config.map_err(Failure::failed)?, Inbox::new());
         let network = MemoryNetwork::new().connect(id, inbox.clone());
-        let host = Host::open(config, &self.data, network, inbox).map_err(Ended::failed)?;
-        let driver = Driver::spawn(host).map_err(Ended::failed)?;
+        let host = Host::open(config, &self.data, network, inbox).map_err(Failure::failed)?;
+        let driver = Driver::spawn(host).map_err(Failure::failed)?;
         let read = driver.client().get(&Path::root(), Consistency::Linearizable).wait();
         if let Some(why) = driver.stop() {
-            return Err(Ended::failed(why));
+            return Err(Failure::failed(why));
         }
         read?;
         eprintln!("{} is the first member of the new cluster `{}`", self.data.display(), self.name);

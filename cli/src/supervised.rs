@@ -5,7 +5,7 @@ use std::{ffi::OsString, io, os::unix::process::CommandExt as _, process::Comman
 
 use clap::Args;
 
-use crate::ended::Ended;
+use crate::ended::Failure;
 
 #[derive(Args)]
 pub(crate) struct Supervised {
@@ -18,23 +18,23 @@ pub(crate) struct Supervised {
 
 impl Supervised {
     /// Replaces this process with the command. Returns only on failure.
-    pub(crate) fn run(&self) -> Ended {
+    pub(crate) fn run(&self) -> Failure {
         #[cfg(target_os = "linux")]
         {
             use rustix::process::{Signal, getppid, set_parent_process_death_signal};
             if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
-                return Ended::not_run(125, error);
+                return Failure::not_run(125, error);
             }
             // The holder may have exited before the death signal was set.
             if getppid().is_none_or(|it| it.as_raw_nonzero().get() as u32 != self.holder) {
-                return Ended::not_run(125, "the process that held the lock has exited");
+                return Failure::not_run(125, "the process that held the lock has exited");
             }
         }
         let Some((program, arguments)) = self.command.split_first() else {
-            return Ended::usage("no command was given");
+            return Failure::usage("no command was given");
         };
         let error = Command::new(program).args(arguments).exec();
         let code = if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 };
-        Ended::not_run(code, format!("{}: {error}", program.to_string_lossy()))
+        Failure::not_run(code, format!("{}: {error}", program.to_string_lossy()))
     }
 }

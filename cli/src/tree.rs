@@ -14,7 +14,7 @@ use quorate::{
 };
 use serde_json::json;
 
-use crate::{cluster::Cluster, cluster::path, ended::Ended, print};
+use crate::{cluster::Cluster, cluster::path, ended::Failure, print};
 
 #[derive(Args)]
 pub(crate) struct Get {
@@ -24,7 +24,7 @@ pub(crate) struct Get {
 }
 
 impl Get {
-    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Ended> {
+    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let client = cluster.client()?;
         let (data, stat) = client.get(&self.path, Consistency::Linearizable).wait()?;
         if !cluster.json {
@@ -53,11 +53,11 @@ pub(crate) struct Set {
 }
 
 impl Set {
-    pub(crate) fn run(self, cluster: &Cluster) -> Result<(), Ended> {
+    pub(crate) fn run(self, cluster: &Cluster) -> Result<(), Failure> {
         let data = match (self.value, self.file) {
             (Some(value), _) => value.into_bytes(),
             (None, Some(file)) => std::fs::read(&file)
-                .map_err(|error| Ended::usage(format!("{}: {error}", file.display())))?,
+                .map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?,
             (None, None) => read_input()?,
         };
         let client = cluster.client()?;
@@ -69,13 +69,13 @@ impl Set {
     }
 }
 
-fn read_input() -> Result<Vec<u8>, Ended> {
+fn read_input() -> Result<Vec<u8>, Failure> {
     let (mut input, mut data) = (io::stdin().lock(), Vec::new());
     if input.is_terminal() {
         eprintln!("enter the value, then press Ctrl-D:");
     }
     let read = input.read_to_end(&mut data);
-    read.map_err(|error| Ended::failed(format!("cannot read from stdin: {error}")))?;
+    read.map_err(|error| Failure::failed(format!("cannot read from stdin: {error}")))?;
     Ok(data)
 }
 
@@ -90,7 +90,7 @@ pub(crate) struct List {
 }
 
 impl List {
-    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Ended> {
+    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let client = cluster.client()?;
         let mut list = Listed::of(self.path.clone());
         list.with_stat = self.long || cluster.json;
@@ -139,7 +139,7 @@ pub(crate) struct Remove {
 }
 
 impl Remove {
-    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Ended> {
+    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let client = cluster.client()?;
         let removed = match self.recursive {
             true => client.delete_tree(&self.path),
@@ -147,7 +147,7 @@ impl Remove {
         };
         match removed.wait() {
             Err(error) if matches!(error.op(), Some(OpError::NotEmpty { .. })) => {
-                Err(Ended::failed(format!("{error}: -r removes them, too")))
+                Err(Failure::failed(format!("{error}: -r removes them, too")))
             }
             Err(error) => Err(error.into()),
             Ok(_) => Ok(()),
@@ -167,32 +167,37 @@ pub(crate) struct Watch {
 
 impl Watch {
     /// Prints every change until the process is stopped, and warns if any were missed.
-    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Ended> {
+    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let (client, mut from) = (cluster.client()?, None);
         if client.exists(&self.path, Consistency::Linearizable).wait()?.is_none() {
             eprintln!("znode {} does not exist yet", self.path);
         }
         loop {
-            match self.tell(&client, cluster.json, &mut from) {
-                Err(Lost::History) => {
+            match self.print_changes(&client, cluster.json, &mut from) {
+                Err(WatchError::Lagged) => {
                     eprintln!("warning: the watch fell too far behind; some changes were missed");
                     from = None;
                 }
-                Err(Lost::All(ended)) => return Err(ended),
+                Err(WatchError::Fatal(ended)) => return Err(ended),
                 Ok(()) => {}
             }
         }
     }
 
-    fn tell(&self, client: &Client, json: bool, from: &mut Option<Zxid>) -> Result<(), Lost> {
+    fn print_changes(
+        &self,
+        client: &Client,
+        json: bool,
+        from: &mut Option<Zxid>,
+    ) -> Result<(), WatchError> {
         let filter = match self.recursive {
             true => Filter::Subtree(self.path.clone()),
             false => Filter::Node(self.path.clone()),
         };
         let mut watch = Watching::of(filter, BUFFER);
         (watch.detail, watch.from) = (Detail::After, *from);
-        for changes in client.watch_with(watch).wait().map_err(Lost::of)? {
-            let changes = changes.map_err(Lost::of)?;
+        for changes in client.watch_with(watch).wait().map_err(WatchError::of)? {
+            let changes = changes.map_err(WatchError::of)?;
             *from = Some(changes.zxid);
             for event in changes.events {
                 let data = event.after.as_deref().map(|it| &it.data[..]);
@@ -211,24 +216,24 @@ impl Watch {
                         format!("{kind:<8} {path} {}", data.unwrap_or_default()).trim_end().into()
                     }
                 })
-                .map_err(Lost::All)?;
+                .map_err(WatchError::Fatal)?;
             }
         }
         Ok(())
     }
 }
 
-enum Lost {
+enum WatchError {
     /// The next changes are no longer in the history.
-    History,
-    All(Ended),
+    Lagged,
+    Fatal(Failure),
 }
 
-impl Lost {
+impl WatchError {
     fn of(error: Error) -> Self {
         match error {
-            Error::WatchEnded(_) => Self::History,
-            error => Self::All(error.into()),
+            Error::WatchEnded(_) => Self::Lagged,
+            error => Self::Fatal(error.into()),
         }
     }
 }

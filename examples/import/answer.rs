@@ -5,7 +5,7 @@ use std::{fmt, sync::mpsc::Receiver};
 use quorate::zookeeper::{ErrorCode, OpCode, Response};
 
 /// The pending response to a request in flight.
-pub(crate) struct Answer {
+pub(crate) struct PendingResponse {
     op: OpCode,
     packet: Receiver<Vec<u8>>,
 }
@@ -20,7 +20,7 @@ pub(crate) enum Error {
     Malformed,
 }
 
-impl Answer {
+impl PendingResponse {
     /// Creates the pending response to an `op` request, which will arrive on `packet`.
     pub(crate) fn new(op: OpCode, packet: Receiver<Vec<u8>>) -> Self {
         Self { op, packet }

@@ -11,7 +11,7 @@ use std::{
 use quorate::zookeeper::{PathRecord, Request};
 
 use crate::{
-    answer::{Answer, Error},
+    answer::{Error, PendingResponse},
     connection::{Connection, SESSION_TIMEOUT},
 };
 
@@ -51,19 +51,19 @@ impl Client {
     }
 
     /// Sends a request, ordered after all earlier ones.
-    pub(crate) fn ask(&self, request: &Request<'_>) -> Result<Answer, Error> {
+    pub(crate) fn send_request(&self, request: &Request<'_>) -> Result<PendingResponse, Error> {
         let mut connection = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(answer) = connection.as_mut().and_then(|it| it.ask(request)) {
+        if let Some(answer) = connection.as_mut().and_then(|it| it.send_request(request)) {
             return Ok(answer);
         }
         *connection = self.open().ok();
-        connection.as_mut().and_then(|it| it.ask(request)).ok_or(Error::Lost)
+        connection.as_mut().and_then(|it| it.send_request(request)).ok_or(Error::Lost)
     }
 
     /// Ensures that later reads see every write that was acknowledged before this call.
     pub(crate) fn sync(&self) -> Result<(), Error> {
         let path = self.at("/");
-        self.ask(&Request::Sync(PathRecord { path: &path }))?.take(|_| Some(()))
+        self.send_request(&Request::Sync(PathRecord { path: &path }))?.take(|_| Some(()))
     }
 
     /// Tries each server in turn, for up to one session timeout.

@@ -10,7 +10,7 @@ use std::{
 
 use quorate::zookeeper::{AuthPacket, ConnectRequest, ConnectResponse, OpCode, Request, Response};
 
-use crate::answer::Answer;
+use crate::answer::PendingResponse;
 
 pub(crate) struct Connection {
     socket: TcpStream,
@@ -62,21 +62,21 @@ impl Connection {
     }
 
     /// Sends a request. Returns `None` without sending if the connection is closed.
-    pub(crate) fn ask(&mut self, request: &Request<'_>) -> Option<Answer> {
+    pub(crate) fn send_request(&mut self, request: &Request<'_>) -> Option<PendingResponse> {
         let (sender, packet) = channel();
         self.asked.send(sender).ok()?;
         self.xid = self.xid.checked_add(1).unwrap_or(1);
         if send(&mut self.socket, |out| request.encode(self.xid, out)).is_err() {
             let _ = self.socket.shutdown(Shutdown::Both);
         }
-        Some(Answer::new(request.op(), packet))
+        Some(PendingResponse::new(request.op(), packet))
     }
 }
 
 impl Drop for Connection {
     /// Closes the session if the connection is still open.
     fn drop(&mut self) {
-        if let Some(closed) = self.ask(&Request::CloseSession) {
+        if let Some(closed) = self.send_request(&Request::CloseSession) {
             let _ = closed.take(|_| Some(()));
         }
     }

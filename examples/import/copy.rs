@@ -2,21 +2,21 @@
 
 use crate::{
     answer::Error,
-    ends::Ends,
+    ends::Endpoints,
     node::{Kind, Node},
     rights,
-    tally::Found,
+    tally::Outcome,
     write::{self, make, set},
 };
 
 /// Copies a znode, and returns the names of its children.
-pub(crate) fn copy(ends: &Ends, path: &str) -> Result<Vec<String>, Error> {
+pub(crate) fn copy(ends: &Endpoints, path: &str) -> Result<Vec<String>, Error> {
     let Some(source) = ends.from.node(path)? else {
-        ends.tally.count(Found::Gone);
+        ends.tally.count(Outcome::Gone);
         return Ok(Vec::new());
     };
     if source.kind == Kind::Ephemeral {
-        ends.tally.count(Found::Ephemeral);
+        ends.tally.count(Outcome::Ephemeral);
         return Ok(Vec::new());
     }
     let children = ends.from.children(&source, path)?;
@@ -25,11 +25,11 @@ pub(crate) fn copy(ends: &Ends, path: &str) -> Result<Vec<String>, Error> {
             let sets = sets(0, source.version, ends.counters_max);
             make(&ends.to, path, &source, sets)?;
             set_acl(ends, path, &source, 0)?;
-            Found::Made
+            Outcome::Made
         }
         Some(target) => match amend(ends, path, &source, &target)? {
-            true => Found::Changed,
-            false => Found::Same,
+            true => Outcome::Changed,
+            false => Outcome::Same,
         },
     };
     ends.tally.count(found);
@@ -37,7 +37,7 @@ pub(crate) fn copy(ends: &Ends, path: &str) -> Result<Vec<String>, Error> {
 }
 
 /// Updates the target znode to match the source. Returns `false` if it already matched.
-fn amend(ends: &Ends, path: &str, source: &Node, target: &Node) -> Result<bool, Error> {
+fn amend(ends: &Endpoints, path: &str, source: &Node, target: &Node) -> Result<bool, Error> {
     let mut sets = sets(target.version, source.version, ends.counters_max);
     if sets == 0 && source.data != target.data {
         sets = 1;
@@ -59,7 +59,7 @@ fn sets(from: i32, to: i32, counters_max: usize) -> usize {
 }
 
 /// Sets the ACL until its version matches the source. Returns `false` if nothing was written.
-fn set_acl(ends: &Ends, path: &str, source: &Node, from: i32) -> Result<bool, Error> {
+fn set_acl(ends: &Endpoints, path: &str, source: &Node, from: i32) -> Result<bool, Error> {
     let times = sets(from, source.aversion, ends.counters_max);
     for _ in 0..times {
         write::set_acl(&ends.to, path, &source.acl)?;

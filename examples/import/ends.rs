@@ -8,7 +8,7 @@ use crate::{
     tree::Tree,
 };
 
-pub(crate) struct Ends {
+pub(crate) struct Endpoints {
     pub(crate) from: Source,
     pub(crate) to: Client,
     /// Counters that are behind by more than this are not raised.
@@ -22,7 +22,7 @@ pub(crate) enum Source {
     Files(Tree),
 }
 
-impl Ends {
+impl Endpoints {
     /// Ensures that later reads on both sides see every write acknowledged before this call.
     pub(crate) fn sync(&self) -> Result<(), Error> {
         if let Source::Server(client) = &self.from {

@@ -41,7 +41,7 @@ use std::{env, error::Error, process::ExitCode};
 
 use client::Client;
 use copy::copy;
-use ends::{Ends, Source};
+use ends::{Endpoints, Source};
 use tally::Tally;
 use verify::verify;
 use walk::walk;
@@ -84,7 +84,7 @@ fn run() -> Result<ExitCode, Failure> {
             write::make_all(&to, above)?;
         }
     }
-    let ends = Ends { from, to, counters_max, tally: Tally::default() };
+    let ends = Endpoints { from, to, counters_max, tally: Tally::default() };
     ends.sync()?;
     walk("copied", (below, window), &ends.tally, |path| copy(&ends, path));
     ends.sync()?;

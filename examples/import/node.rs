@@ -2,12 +2,12 @@
 
 use quorate::zookeeper::{ErrorCode, PathRecord, Request, Response, WatchedRequest};
 
-use crate::{answer::Error, client::Client, rights::Right};
+use crate::{answer::Error, client::Client, rights::AclItem};
 
 /// The properties of a znode that are copied.
 pub(crate) struct Node {
     pub(crate) data: Vec<u8>,
-    pub(crate) acl: Vec<Right>,
+    pub(crate) acl: Vec<AclItem>,
     pub(crate) kind: Kind,
     pub(crate) version: i32,
     pub(crate) aversion: i32,
@@ -32,14 +32,14 @@ impl Node {
     pub(crate) fn read(client: &Client, path: &str) -> Result<Option<Self>, Error> {
         let path = &*client.at(path);
         // Pipeline the two requests.
-        let data = client.ask(&Request::GetData(WatchedRequest { path, watch: false }))?;
-        let acl = client.ask(&Request::GetAcl(PathRecord { path }))?;
+        let data = client.send_request(&Request::GetData(WatchedRequest { path, watch: false }))?;
+        let acl = client.send_request(&Request::GetAcl(PathRecord { path }))?;
         let data = data.take(|response| match response {
             Response::Node(it) => Some((it.data.unwrap_or_default().to_vec(), it.stat)),
             _ => None,
         });
         let acl = acl.take(|response| match response {
-            Response::Acl(it) => Some(it.acl.iter().map(Right::new).collect()),
+            Response::Acl(it) => Some(it.acl.iter().map(AclItem::new).collect()),
             _ => None,
         });
         match (data, acl) {
@@ -64,7 +64,7 @@ impl Node {
         }
         let at = client.at(path);
         let list = Request::GetChildren(WatchedRequest { path: &at, watch: false });
-        let listed = client.ask(&list)?.take(|response| match response {
+        let listed = client.send_request(&list)?.take(|response| match response {
             Response::Names(it) => {
                 Some(it.names.into_iter().map(str::to_owned).collect::<Vec<_>>())
             }

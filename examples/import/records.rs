@@ -4,7 +4,7 @@ use std::io::{self, Read};
 
 use quorate::zookeeper::{AclEntry, Id};
 
-use crate::rights::Right;
+use crate::rights::AclItem;
 
 pub(crate) struct Records<R> {
     from: R,
@@ -57,12 +57,12 @@ impl<R: Read> Records<R> {
         String::from_utf8(self.buffer()?).map_err(io::Error::other)
     }
 
-    pub(crate) fn acl(&mut self) -> io::Result<Vec<Right>> {
+    pub(crate) fn acl(&mut self) -> io::Result<Vec<AclItem>> {
         let mut acl = Vec::new();
         for _ in 0..self.int()? {
             let (perms, scheme, id) = (self.int()?, self.text()?, self.text()?);
             let id = Id { scheme: &scheme, id: &id };
-            acl.push(Right::new(&AclEntry { perms, id }));
+            acl.push(AclItem::new(&AclEntry { perms, id }));
         }
         Ok(acl)
     }

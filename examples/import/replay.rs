@@ -11,7 +11,7 @@ use std::{
 
 use crate::{
     records::Records,
-    rights::Right,
+    rights::AclItem,
     tree::{Tree, Znode},
 };
 
@@ -20,7 +20,7 @@ pub(crate) fn read<R: Read>(from: &mut Records<R>) -> io::Result<Tree> {
     for _ in 0..from.int()? {
         let (_session, _timeout) = (from.long()?, from.int()?);
     }
-    let mut lists = HashMap::from([(-1, Arc::new(vec![Right::everybody()]))]);
+    let mut lists = HashMap::from([(-1, Arc::new(vec![AclItem::world()]))]);
     for _ in 0..from.int()? {
         lists.insert(from.long()?, Arc::new(from.acl()?));
     }

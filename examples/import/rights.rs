@@ -6,20 +6,20 @@ use quorate::zookeeper::{AclEntry, Id};
 
 /// An ACL entry.
 #[derive(Clone)]
-pub(crate) struct Right {
+pub(crate) struct AclItem {
     perms: i32,
     scheme: String,
     id: String,
 }
 
-impl Right {
+impl AclItem {
     pub(crate) fn new(entry: &AclEntry<'_>) -> Self {
         let Id { scheme, id } = entry.id;
         Self { perms: entry.perms, scheme: scheme.to_owned(), id: id.to_owned() }
     }
 
     /// Returns the entry that grants all permissions to `world:anyone`.
-    pub(crate) fn everybody() -> Self {
+    pub(crate) fn world() -> Self {
         Self { perms: 31, scheme: "world".to_owned(), id: "anyone".to_owned() }
     }
 
@@ -42,7 +42,7 @@ impl Right {
 
 /// Returns `true` if the ACLs are equal after normalizing IP addresses. quorate omits a prefix
 /// length that covers the whole address.
-pub(crate) fn are_equal(one: &[Right], other: &[Right]) -> bool {
-    let grant = |it: &Right| (it.perms, it.scheme.clone(), it.plain_id());
+pub(crate) fn are_equal(one: &[AclItem], other: &[AclItem]) -> bool {
+    let grant = |it: &AclItem| (it.perms, it.scheme.clone(), it.plain_id());
     one.iter().map(grant).eq(other.iter().map(grant))
 }

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The outcome for one znode.
 #[derive(Clone, Copy)]
-pub(crate) enum Found {
+pub(crate) enum Outcome {
     Made,
     Changed,
     Same,
@@ -24,12 +24,12 @@ pub(crate) enum Found {
 pub(crate) struct Tally([AtomicU64; TEXTS.len()]);
 
 impl Tally {
-    pub(crate) fn count(&self, found: Found) {
+    pub(crate) fn count(&self, found: Outcome) {
         self.0[found as usize].fetch_add(1, Ordering::Relaxed);
     }
 
     /// Counts an outcome, and prints it with the znode's path.
-    pub(crate) fn report(&self, found: Found, path: &str, what: &str) {
+    pub(crate) fn report(&self, found: Outcome, path: &str, what: &str) {
         eprintln!("{path}: {what}");
         self.count(found);
     }
@@ -39,12 +39,12 @@ impl Tally {
         for (text, count) in TEXTS.iter().zip(&self.0) {
             println!("{text:<44} {:>10}", count.load(Ordering::Relaxed));
         }
-        let none = |found: Found| self.0[found as usize].load(Ordering::Relaxed) == 0;
-        [Found::Differing, Found::Unknown, Found::Failed].into_iter().all(none)
+        let none = |found: Outcome| self.0[found as usize].load(Ordering::Relaxed) == 0;
+        [Outcome::Differing, Outcome::Unknown, Outcome::Failed].into_iter().all(none)
     }
 }
 
-/// The labels, in the order of [`Found`].
+/// The labels, in the order of [`Outcome`].
 const TEXTS: [&str; 12] = [
     "copied: made",
     "copied: changed",

@@ -7,7 +7,7 @@ use std::{
 
 use crate::{
     node::{Kind, Node},
-    rights::Right,
+    rights::AclItem,
 };
 
 #[derive(Default)]
@@ -21,7 +21,7 @@ pub(crate) struct Tree {
 #[derive(Default)]
 pub(crate) struct Znode {
     pub(crate) data: Vec<u8>,
-    pub(crate) acl: Arc<Vec<Right>>,
+    pub(crate) acl: Arc<Vec<AclItem>>,
     pub(crate) version: i32,
     pub(crate) aversion: i32,
     /// The number of children ever created.
@@ -34,7 +34,7 @@ pub(crate) struct Znode {
 impl Tree {
     /// Returns the tree of a new server.
     pub(crate) fn empty() -> Self {
-        let (acl, mut tree) = (Arc::new(vec![Right::everybody()]), Self::default());
+        let (acl, mut tree) = (Arc::new(vec![AclItem::world()]), Self::default());
         tree.insert(String::new(), Znode { acl, ..Znode::default() });
         tree
     }

@@ -4,29 +4,29 @@ use std::collections::BTreeSet;
 
 use crate::{
     answer::Error,
-    ends::Ends,
+    ends::Endpoints,
     node::{Kind, Node},
     rights,
-    tally::Found,
+    tally::Outcome,
     walk::join,
     write::make_and_remove,
 };
 
 /// Compares a znode with its copy, and returns the names of its children.
-pub(crate) fn verify(ends: &Ends, path: &str) -> Result<Vec<String>, Error> {
+pub(crate) fn verify(ends: &Endpoints, path: &str) -> Result<Vec<String>, Error> {
     let source = ends.from.node(path)?;
     let target = Node::read(&ends.to, path)?;
     let Some(source) = source.filter(|it| it.kind != Kind::Ephemeral) else {
         return Ok(Vec::new());
     };
     let Some(target) = target else {
-        ends.tally.report(Found::Differing, path, "missing in the target");
+        ends.tally.report(Outcome::Differing, path, "missing in the target");
         return Ok(Vec::new());
     };
     let names = ends.from.children(&source, path)?;
     let others = target.children(&ends.to, path)?;
     find_unknown(ends, path, &names, others)?;
-    let differs = |what| ends.tally.report(Found::Differing, path, what);
+    let differs = |what| ends.tally.report(Outcome::Differing, path, what);
     match () {
         () if source.data != target.data => differs("its data differs"),
         () if !rights::are_equal(&source.acl, &target.acl) => differs("its ACL differs"),
@@ -38,7 +38,7 @@ pub(crate) fn verify(ends: &Ends, path: &str) -> Result<Vec<String>, Error> {
 
 /// Reports children that exist only in the target, except for ephemeral ones.
 fn find_unknown(
-    ends: &Ends,
+    ends: &Endpoints,
     path: &str,
     names: &[String],
     others: Vec<String>,
@@ -48,26 +48,31 @@ fn find_unknown(
         let child = join(path, name);
         let node = Node::read(&ends.to, &child)?;
         if node.is_some_and(|it| it.kind != Kind::Ephemeral) {
-            ends.tally.report(Found::Unknown, &child, "it is in the target only");
+            ends.tally.report(Outcome::Unknown, &child, "it is in the target only");
         }
     }
     Ok(())
 }
 
-fn compare_counters(ends: &Ends, path: &str, source: &Node, target: &Node) -> Result<(), Error> {
-    ends.tally.count(Found::Equal);
+fn compare_counters(
+    ends: &Endpoints,
+    path: &str,
+    source: &Node,
+    target: &Node,
+) -> Result<(), Error> {
+    ends.tally.count(Outcome::Equal);
     if source.kind != target.kind {
-        ends.tally.count(Found::HiddenKind);
+        ends.tally.count(Outcome::HiddenKind);
     }
     let versions = |it: &Node| (it.version, it.aversion);
     if versions(source) != versions(target) {
-        ends.tally.count(Found::OtherVersion);
+        ends.tally.count(Outcome::OtherVersion);
     }
     let behind = source.children_made - target.children_made;
     let behind = usize::try_from(behind).unwrap_or(0);
     if behind > ends.counters_max {
         let what = format!("the sequence number is {behind} behind, more than --counters-max");
-        ends.tally.report(Found::LowerSequence, path, &what);
+        ends.tally.report(Outcome::LowerSequence, path, &what);
         return Ok(());
     }
     make_and_remove(&ends.to, &join(path, PLACEHOLDER), behind)

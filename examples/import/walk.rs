@@ -10,7 +10,7 @@ use quorate::zookeeper::ErrorCode;
 
 use crate::{
     answer::Error,
-    tally::{Found, Tally},
+    tally::{Outcome, Tally},
 };
 
 /// Visits every znode from `root` down, at most `window` at a time. `visit` returns the names of
@@ -30,7 +30,7 @@ pub(crate) fn walk(
             scope.spawn(|| {
                 while let Some(path) = walk.next() {
                     let children = attempts(&path, &visit).unwrap_or_else(|error| {
-                        tally.report(Found::Failed, &path, &error.to_string());
+                        tally.report(Outcome::Failed, &path, &error.to_string());
                         Vec::new()
                     });
                     walk.visited(path, children);
@@ -51,16 +51,16 @@ struct Walk<'a> {
 struct Nodes {
     /// Parents, each with the names of the children that no thread has taken yet.
     waiting: Vec<(String, Vec<String>)>,
-    under_way: usize,
+    in_flight: usize,
     done: usize,
-    told: Instant,
+    last_report: Instant,
 }
 
 impl<'a> Walk<'a> {
     fn new(what: &'a str, root: &str) -> Self {
         let waiting = vec![(String::new(), vec![root[1..].to_owned()])];
         let begun = Instant::now();
-        let nodes = Nodes { waiting, under_way: 0, done: 0, told: begun };
+        let nodes = Nodes { waiting, in_flight: 0, done: 0, last_report: begun };
         Self { what, begun, nodes: Mutex::new(nodes), changed: Condvar::new() }
     }
 
@@ -74,12 +74,12 @@ impl<'a> Walk<'a> {
         loop {
             while let Some((parent, names)) = nodes.waiting.last_mut() {
                 if let Some(path) = names.pop().map(|name| join(parent, &name)) {
-                    nodes.under_way += 1;
+                    nodes.in_flight += 1;
                     return Some(path);
                 }
                 nodes.waiting.pop();
             }
-            if nodes.under_way == 0 {
+            if nodes.in_flight == 0 {
                 return None;
             }
             nodes = self.changed.wait(nodes).unwrap_or_else(PoisonError::into_inner);
@@ -88,18 +88,18 @@ impl<'a> Walk<'a> {
 
     fn visited(&self, path: String, children: Vec<String>) {
         let mut nodes = self.nodes();
-        nodes.under_way -= 1;
+        nodes.in_flight -= 1;
         nodes.done += 1;
         if !children.is_empty() {
             nodes.waiting.push((path, children));
             self.changed.notify_all();
         }
-        let left = nodes.under_way + nodes.waiting.iter().map(|it| it.1.len()).sum::<usize>();
+        let left = nodes.in_flight + nodes.waiting.iter().map(|it| it.1.len()).sum::<usize>();
         if left == 0 {
             self.changed.notify_all();
         }
-        if left == 0 || nodes.told.elapsed() > TELL_EVERY {
-            nodes.told = Instant::now();
+        if left == 0 || nodes.last_report.elapsed() > REPORT_INTERVAL {
+            nodes.last_report = Instant::now();
             let (what, done) = (self.what, nodes.done);
             let rate = done as f64 / self.begun.elapsed().as_secs_f64();
             println!("{what} {done} nodes of {} found so far, {rate:.0} per second", done + left);
@@ -132,4 +132,4 @@ pub(crate) fn join(parent: &str, name: &str) -> String {
 
 /// The delays of this many attempts add up to about one session timeout.
 const ATTEMPTS: u32 = 16;
-const TELL_EVERY: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);

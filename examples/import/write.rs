@@ -9,14 +9,14 @@ use crate::{
     answer::Error,
     client::Client,
     node::{Kind, Node},
-    rights::Right,
+    rights::AclItem,
 };
 
 /// Creates a copy of `source`, and sets its data `sets` times to raise its version.
 pub(crate) fn make(client: &Client, path: &str, source: &Node, sets: usize) -> Result<(), Error> {
     let path = &*client.at(path);
     let data = Some(if sets == 0 { &*source.data } else { &[] });
-    let acl = source.acl.iter().map(Right::entry).collect();
+    let acl = source.acl.iter().map(AclItem::entry).collect();
     let create = match source.kind {
         Kind::Persistent | Kind::Ephemeral => {
             Request::Create(OpCode::Create, CreateRequest { path, data, acl, flags: 0 })
@@ -44,9 +44,11 @@ fn data_sets<'a>(path: &'a str, data: &'a [u8], times: usize) -> impl Iterator<I
     })
 }
 
-pub(crate) fn set_acl(client: &Client, path: &str, acl: &[Right]) -> Result<(), Error> {
-    let (path, acl) = (&*client.at(path), acl.iter().map(Right::entry).collect());
-    client.ask(&Request::SetAcl(SetAclRequest { path, acl, version: -1 }))?.take(|_| Some(()))
+pub(crate) fn set_acl(client: &Client, path: &str, acl: &[AclItem]) -> Result<(), Error> {
+    let (path, acl) = (&*client.at(path), acl.iter().map(AclItem::entry).collect());
+    client
+        .send_request(&Request::SetAcl(SetAclRequest { path, acl, version: -1 }))?
+        .take(|_| Some(()))
 }
 
 /// Creates and deletes a child `times` times, to raise its parent's sequence counter.
@@ -60,7 +62,7 @@ pub(crate) fn make_and_remove(client: &Client, path: &str, times: usize) -> Resu
 pub(crate) fn make_all(client: &Client, path: &str) -> Result<(), Error> {
     let ends = path.match_indices('/').map(|it| it.0).skip(1).chain([path.len()]);
     for end in ends {
-        match client.ask(&open(&client.at(&path[..end])))?.take(|_| Some(())) {
+        match client.send_request(&open(&client.at(&path[..end])))?.take(|_| Some(())) {
             Err(error) if error.is(ErrorCode::NodeExists) => {}
             made => made?,
         }
@@ -78,7 +80,7 @@ fn open(path: &str) -> Request<'_> {
 fn commit<'a>(client: &Client, ops: impl Iterator<Item = Request<'a>>) -> Result<(), Error> {
     let mut ops = ops.peekable();
     while ops.peek().is_some() {
-        let answer = client.ask(&Request::Multi(ops.by_ref().take(OPS_MAX).collect()))?;
+        let answer = client.send_request(&Request::Multi(ops.by_ref().take(OPS_MAX).collect()))?;
         let refused = answer.take(|response| match response {
             Response::Multi(parts) => Some(parts.iter().find_map(reason)),
             _ => None,

@@ -8,12 +8,12 @@ type Job = Box<dyn FnOnce() + Send>;
 
 /// A pool that grows to the peak number of concurrent requests. Its threads keep running, because
 /// glibc can crash if a thread exits while it is being detached.
-pub(crate) struct Answerers {
+pub(crate) struct WorkerPool {
     jobs: Sender<Job>,
     next: Receiver<Job>,
 }
 
-impl Answerers {
+impl WorkerPool {
     pub(crate) fn new() -> Self {
         let (jobs, next) = bounded(0);
         Self { jobs, next }

@@ -22,7 +22,7 @@ use std::{
     time::Duration,
 };
 
-use answerers::Answerers;
+use answerers::WorkerPool;
 use quorate::{
     ClusterId, Config, NodeId,
     client::{self, Client, Completion, LockGuard, Session},
@@ -47,11 +47,11 @@ fn run() -> Result<(), Failure> {
         while lines.next().is_some_and(|line| console.take(&line)) {}
         drop(done);
     })?;
-    let patience = Duration::from_millis(100);
-    let typing = || quit.recv_timeout(patience) == Err(mpsc::RecvTimeoutError::Timeout);
-    let mut waits = waits::Waits::new(driver.client().clone());
+    let poll_interval = Duration::from_millis(100);
+    let typing = || quit.recv_timeout(poll_interval) == Err(mpsc::RecvTimeoutError::Timeout);
+    let mut waits = waits::WaitReporter::new(driver.client().clone());
     while driver.is_running() && typing() {
-        waits.look();
+        waits.poll();
     }
     driver.stop().map_or(Ok(()), |why| Err(format!("the member has stopped: {why}").into()))
 }
@@ -81,13 +81,13 @@ struct Console {
     opening: Option<Completion<Session>>,
     session: Option<Session>,
     locks: Arc<Mutex<BTreeMap<String, LockGuard>>>,
-    answerers: Answerers,
+    answerers: WorkerPool,
 }
 
 impl Console {
     fn new(client: Client) -> Self {
         let opening = Some(client.open_session(TTL));
-        let answerers = Answerers::new();
+        let answerers = WorkerPool::new();
         Self { client, opening, session: None, locks: Arc::default(), answerers }
     }
 

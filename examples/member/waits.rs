@@ -8,35 +8,35 @@ use quorate::{
 };
 
 /// A status poller that remembers the last reported reason.
-pub(crate) struct Waits {
+pub(crate) struct WaitReporter {
     client: Client,
-    asked: Option<Completion<Status>>,
+    pending: Option<Completion<Status>>,
     next: Duration,
-    said: Option<String>,
+    reported: Option<String>,
 }
 
-impl Waits {
+impl WaitReporter {
     pub(crate) fn new(client: Client) -> Self {
         let next = client.now() + INTERVAL;
-        Self { client, asked: None, next, said: None }
+        Self { client, pending: None, next, reported: None }
     }
 
     /// Polls the status once per second, and prints the reason when it changes. Call this often.
-    pub(crate) fn look(&mut self) {
-        if let Some(Ok(status)) = self.asked.as_mut().and_then(Completion::try_take) {
-            self.asked = None;
+    pub(crate) fn poll(&mut self) {
+        if let Some(Ok(status)) = self.pending.as_mut().and_then(Completion::try_take) {
+            self.pending = None;
             let now = status.waiting.map(|it| it.to_string());
-            match (&self.said, &now) {
-                (said, Some(text)) if said.as_ref() != Some(text) => eprintln!("{text}"),
+            match (&self.reported, &now) {
+                (reported, Some(text)) if reported.as_ref() != Some(text) => eprintln!("{text}"),
                 (Some(_), None) => eprintln!("no longer waiting"),
                 _ => {}
             }
-            self.said = now;
+            self.reported = now;
         }
         let now = self.client.now();
         if now >= self.next {
             self.next = now + INTERVAL;
-            self.asked = Some(self.client.status());
+            self.pending = Some(self.client.status());
         }
     }
 }

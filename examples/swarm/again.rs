@@ -27,7 +27,9 @@ impl fmt::Display for Failure {
         match self {
             Self::Broken(violation) => write!(f, "{violation}"),
             // The list of injected faults is lost in a panic.
-            Self::Panicked(plan, said) => write!(f, "seed {} panicked: {said}", plan.seed()),
+            Self::Panicked(plan, panic_message) => {
+                write!(f, "seed {} panicked: {panic_message}", plan.seed())
+            }
         }
     }
 }
@@ -36,7 +38,7 @@ impl fmt::Display for Failure {
 pub(super) fn attempt(swarm: &Swarm, plan: &Plan) -> Result<Report, Failure> {
     match panic::catch_unwind(AssertUnwindSafe(|| swarm.run(plan))) {
         Ok(result) => result.map_err(Failure::Broken),
-        Err(panic) => Err(Failure::Panicked(plan.clone(), said(&*panic))),
+        Err(panic) => Err(Failure::Panicked(plan.clone(), panic_message(&*panic))),
     }
 }
 
@@ -73,7 +75,7 @@ pub(super) fn fail(swarm: &Swarm, options: &Options, failure: Failure) -> ExitCo
 
 /// Returns the command that reproduces a run, including the options that affect it.
 fn command(options: &Options, plan: &Plan) -> String {
-    let options: String = OF_A_RUN
+    let options: String = RUN_OPTIONS
         .iter()
         .filter_map(|name| Some(format!(" {name} {}", options.get(name)?)))
         .collect();
@@ -84,10 +86,10 @@ fn command(options: &Options, plan: &Plan) -> String {
 }
 
 /// Returns the message of a panic.
-fn said(panic: &(dyn Any + Send)) -> String {
+fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default()
 }
 
 /// The options that affect the course of a run.
-const OF_A_RUN: [&str; 4] = ["--nodes", "--seconds", "--calm", "--outside"];
+const RUN_OPTIONS: [&str; 4] = ["--nodes", "--seconds", "--calm", "--outside"];

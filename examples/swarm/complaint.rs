@@ -8,7 +8,7 @@ impl Sum {
     /// Returns the reason why the runs are inconclusive, although none has failed.
     pub(super) fn complaint(&self, calm: bool) -> Option<&'static str> {
         match () {
-            () if !calm && !self.tells_of_all() => {
+            () if !calm && !self.covers_all_faults() => {
                 Some("inconclusive: at least one kind of fault was never injected")
             }
             () if !self.decides() => {
@@ -22,7 +22,7 @@ impl Sum {
     }
 
     /// Returns `true` if every kind of fault occurred, or there were too few runs to expect that.
-    fn tells_of_all(&self) -> bool {
+    fn covers_all_faults(&self) -> bool {
         let mut drawn = FaultKind::ALL.into_iter().filter(|kind| kind.is_survivable());
         self.runs < RUNS_FOR_ALL || drawn.all(|kind| self.total.faults.contains_key(&kind))
     }

@@ -61,16 +61,16 @@ impl Sum {
 
     /// Shows a progress bar on a terminal, and otherwise prints a line for every 10%.
     pub(super) fn progress(&self) {
-        let looked_at = io::stderr().is_terminal();
+        let is_terminal = io::stderr().is_terminal();
         let tenth = |runs: u64| runs * 10 / self.all.max(1);
-        if !looked_at && tenth(self.runs) == tenth(self.runs.saturating_sub(1)) {
+        if !is_terminal && tenth(self.runs) == tenth(self.runs.saturating_sub(1)) {
             return;
         }
         let seconds = (clock() - self.started).as_secs_f64().max(0.001);
         let (rate, speed) =
             (self.runs as f64 / seconds, self.total.simulated.as_secs_f64() / seconds);
         let done = format!("{}/{}  {rate:.1} seeds/s  {speed:.0} x real time", self.runs, self.all);
-        if !looked_at {
+        if !is_terminal {
             eprintln!("{done}");
             return;
         }

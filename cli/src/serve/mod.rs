@@ -8,7 +8,7 @@ use std::{env, path::Path};
 
 use clap::Args;
 
-use crate::{cluster::Cluster, ended::Ended, properties};
+use crate::{cluster::Cluster, ended::Failure, properties};
 use zoo_cfg::ZooCfg;
 
 #[derive(Args)]
@@ -20,7 +20,7 @@ pub(crate) struct Serve {
 }
 
 impl Serve {
-    pub(crate) fn run(mut self, cluster: &Cluster) -> Result<(), Ended> {
+    pub(crate) fn run(mut self, cluster: &Cluster) -> Result<(), Failure> {
         let usage = server::usage();
         if self.options.iter().any(|it| it == "--help" || it == "-h") {
             return crate::print::say(&usage);
@@ -42,12 +42,12 @@ impl Serve {
         }
         all.extend(cluster.trust());
         all.extend(self.options);
-        server::run(&all).map_err(Ended::failed)
+        server::run(&all).map_err(Failure::failed)
     }
 }
 
 /// Removes the option `name` from the server's options, and returns its value.
-fn take(options: &mut Vec<String>, name: &str) -> Result<Option<String>, Ended> {
+fn take(options: &mut Vec<String>, name: &str) -> Result<Option<String>, Failure> {
     let is_it =
         |it: &String| it == name || it.strip_prefix(name).is_some_and(|it| it.starts_with('='));
     let Some(at) = options.iter().position(is_it) else { return Ok(None) };
@@ -55,7 +55,7 @@ fn take(options: &mut Vec<String>, name: &str) -> Result<Option<String>, Ended> 
     match option.split_once('=') {
         Some((_, value)) => Ok(Some(value.to_owned())),
         None if at < options.len() => Ok(Some(options.remove(at))),
-        None => Err(Ended::usage(format!("{name} requires a value"))),
+        None => Err(Failure::usage(format!("{name} requires a value"))),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use super::{Ended, properties};
+use super::{Failure, properties};
 
 /// A translated `zoo.cfg`.
 #[derive(Debug, Default)]
@@ -22,8 +22,8 @@ struct Server {
 }
 
 impl ZooCfg {
-    pub(super) fn read(file: &Path) -> Result<Self, Ended> {
-        let named = |why: String| Ended::usage(format!("{}: {why}", file.display()));
+    pub(super) fn read(file: &Path) -> Result<Self, Failure> {
+        let named = |why: String| Failure::usage(format!("{}: {why}", file.display()));
         let mut lines = properties::read(file)?;
         if let Some((_, dynamic)) = lines.iter().find(|(name, _)| name == "dynamicConfigFile") {
             lines.extend(properties::read(Path::new(dynamic))?);
@@ -76,7 +76,7 @@ impl ZooCfg {
                     let wrong = || Some(format!("{name}={value}: N in server.N must be 1 or more"));
                     servers.insert(id.ok_or_else(wrong)?, server(name, value)?);
                 }
-                name => match SAME.iter().find(|it| it.0 == name) {
+                name => match MAPPED_KEYS.iter().find(|it| it.0 == name) {
                     Some((_, option)) => cfg.set(option, value),
                     None => cfg.remark(name, &mut unused),
                 },
@@ -106,7 +106,7 @@ impl ZooCfg {
             }
         }
         if servers.is_empty() {
-            cfg.remarks.push(format!("no server.{id}: {ALONE}"));
+            cfg.remarks.push(format!("no server.{id}: {NO_PEER_PORT}"));
         }
         if !unused.is_empty() {
             cfg.remarks.push(format!("not needed here: {}", unused.join(", ")));
@@ -123,7 +123,7 @@ impl ZooCfg {
             Some(prefix) => name.starts_with(prefix),
             None => name == it.0,
         };
-        match ELSEWHERE.iter().find(matches) {
+        match IGNORED_KEYS.iter().find(matches) {
             Some((_, "")) => unused.push(name.to_owned()),
             Some((_, what)) => self.remarks.push(format!("{name}: {what}")),
             None => self.remarks.push(format!("ignoring unknown key {name}")),
@@ -132,8 +132,8 @@ impl ZooCfg {
 }
 
 /// The remark for a server without a peer address.
-const ALONE: &str = "ZooKeeper clients are served, but `quorate status` and the other commands \
-    need a peer port; add `server.1=127.0.0.1:2888:3888` to open one";
+const NO_PEER_PORT: &str = "ZooKeeper clients are served, but `quorate status` and the other \
+    commands need a peer port; add `server.1=127.0.0.1:2888:3888` to open one";
 
 /// Parses `HOST:PORT:PORT[:participant][;[HOST:]PORT]`.
 fn server(name: &str, value: &str) -> Result<Server, Option<String>> {
@@ -168,7 +168,7 @@ fn list(servers: &BTreeMap<u64, Server>, of: impl Fn(&Server) -> Option<String>)
 
 const ANY: &str = "0.0.0.0";
 /// Keys that map directly to a server option.
-const SAME: &[(&str, &str)] = &[
+const MAPPED_KEYS: &[(&str, &str)] = &[
     ("tickTime", "--tick-ms"),
     ("minSessionTimeout", "--session-min-ms"),
     ("maxSessionTimeout", "--session-max-ms"),
@@ -180,7 +180,7 @@ const SAME: &[(&str, &str)] = &[
     ("DigestAuthenticationProvider.superDigest", "--super-digest"),
 ];
 /// Ignored keys, each with an explanation. It is empty for keys that need no replacement.
-const ELSEWHERE: &[(&str, &str)] = &[
+const IGNORED_KEYS: &[(&str, &str)] = &[
     ("initLimit", ""),
     ("syncLimit", ""),
     ("connectToLearnerMasterLimit", ""),
@@ -231,7 +231,7 @@ mod tests {
             options,
             "--tick-ms 2000 --id 1 --data /var/lib/zookeeper/quorate --client 0.0.0.0:2181"
         );
-        let alone = format!("no server.1: {ALONE}");
+        let alone = format!("no server.1: {NO_PEER_PORT}");
         assert_eq!(found.remarks, [&alone, "not needed here: initLimit, syncLimit"]);
     }
 

@@ -62,12 +62,12 @@ fn run_node(options: &Options<'_>, start: Start, stop: &AtomicBool) -> Result<Ne
         serving.chain(listener.secure_addrs().iter().map(|it| format!("serving TLS on {it}\n")));
     // Print all lines in one write, because the reader may close the pipe after the first.
     print!("{}", serving.collect::<String>());
-    let mut waits = waits::Waits::new(driver.client().clone());
+    let mut waits = waits::WaitReporter::new(driver.client().clone());
     let mut rebuilder = Rebuilder::new(driver.client().clone());
     let mut next = Next::Continue;
     while next == Next::Continue && driver.is_running() && !stop.load(Ordering::Acquire) {
         thread::park_timeout(Duration::from_millis(250));
-        waits.look();
+        waits.poll();
         options.log.print();
         if let Some(peers) = &mut peers {
             peers.follow(&listener.servers(), driver.client().now());

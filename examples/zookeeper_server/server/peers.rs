@@ -37,9 +37,9 @@ pub(crate) struct Peers {
     /// The addresses from the command line. The transport dials them at startup.
     given: BTreeMap<NodeId, String>,
     /// The address that `/zookeeper/config` last listed for each member, and the time of that.
-    told: BTreeMap<NodeId, (String, Duration)>,
+    recorded: BTreeMap<NodeId, (String, Duration)>,
     /// The time of the next connectivity check.
-    next_look: Duration,
+    next_check: Duration,
 }
 
 impl Peers {
@@ -48,23 +48,23 @@ impl Peers {
         id: NodeId,
         given: impl Iterator<Item = (NodeId, String)>,
     ) -> Self {
-        let (given, told) = (given.collect(), BTreeMap::new());
-        Self { transport, id, given, told, next_look: Duration::ZERO }
+        let (given, recorded) = (given.collect(), BTreeMap::new());
+        Self { transport, id, given, recorded, next_check: Duration::ZERO }
     }
 
     /// Connects to all members in `servers`.
     pub(crate) fn follow(&mut self, servers: &BTreeMap<NodeId, ServerAddress>, now: Duration) {
         for (&id, server) in servers.iter().filter(|it| *it.0 != self.id) {
-            let known = self.told.insert(id, (server.peer.clone(), now));
+            let known = self.recorded.insert(id, (server.peer.clone(), now));
             if known.is_none_or(|(address, _)| address != server.peer) {
                 self.dial(id, &server.peer);
-                self.next_look = now + PATIENCE;
+                self.next_check = now + ADDRESS_TIMEOUT;
             }
         }
         // Stay connected to a removed member for a while, so that it learns of its removal.
-        let Self { transport, given, told, .. } = self;
-        told.retain(|id, (_, last)| {
-            let stays = now.saturating_sub(*last) < FAREWELL;
+        let Self { transport, given, recorded, .. } = self;
+        recorded.retain(|id, (_, last)| {
+            let stays = now.saturating_sub(*last) < REMOVAL_GRACE;
             match given.get(id) {
                 _ if stays => {}
                 // A restored backup may have had an outdated address for it.
@@ -73,17 +73,17 @@ impl Peers {
             }
             stays
         });
-        if now >= self.next_look {
-            self.next_look = now + PATIENCE;
-            self.try_elsewhere();
+        if now >= self.next_check {
+            self.next_check = now + ADDRESS_TIMEOUT;
+            self.try_other_addresses();
         }
     }
 
     /// Alternates between the command-line address and the recorded address of each unreachable
     /// member, because either may be the more recent one.
-    fn try_elsewhere(&self) {
+    fn try_other_addresses(&self) {
         let moved = |(id, given): &(&NodeId, &String)| {
-            self.told.get(id).is_some_and(|(told, _)| told != *given)
+            self.recorded.get(id).is_some_and(|(recorded, _)| recorded != *given)
         };
         let moved: Vec<_> = self.given.iter().filter(moved).collect();
         if moved.is_empty() {
@@ -91,8 +91,8 @@ impl Peers {
         }
         for peer in self.transport.status().peers.iter().filter(|it| !it.connected) {
             if let Some((id, given)) = moved.iter().find(|it| *it.0 == peer.peer) {
-                let told = self.told.get(id).map_or(*given, |(told, _)| told);
-                self.dial(**id, if peer.address == **given { told } else { given });
+                let recorded = self.recorded.get(id).map_or(*given, |(recorded, _)| recorded);
+                self.dial(**id, if peer.address == **given { recorded } else { given });
             }
         }
     }
@@ -105,6 +105,6 @@ impl Peers {
 }
 
 /// The time for which a member that is no longer listed stays connected.
-const FAREWELL: Duration = Duration::from_secs(60);
+const REMOVAL_GRACE: Duration = Duration::from_secs(60);
 /// The time for which one address is tried. Connecting can take 2 s, after a backoff of 1 s.
-const PATIENCE: Duration = Duration::from_secs(5);
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(5);
