@@ -1,4 +1,4 @@
-//! What a stopped member has on its disk.
+//! The `inspect` command, which prints and verifies the store of a stopped member.
 
 use std::{
     fs::File,
@@ -21,26 +21,26 @@ use serde_json::json;
 
 use crate::{
     cluster::{Cluster, directory},
-    ended::Ended,
+    ended::Failure,
     print,
 };
 
 #[derive(Args)]
 pub(crate) struct Inspect {
-    /// The member's data directory; it is read into memory
+    /// Data directory of the member; the whole store is read into memory
     dir: PathBuf,
-    /// Each entry of the log, too
+    /// Also list each log entry
     #[arg(long)]
     entries: bool,
 }
 
 impl Inspect {
-    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Ended> {
+    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let dir = directory(&self.dir)?;
-        // Of a member that runs, files change while they are read.
+        // A running member would change the files while they are being read.
         let _held = lock(dir)?;
         let (mut log, restored, owner) = open(dir)?;
-        verify(&mut log).map_err(Ended::failed)?;
+        verify(&mut log).map_err(Failure::failed)?;
         let facts = facts(owner, &restored, &log.status());
         if cluster.json {
             let facts = facts.into_iter().map(|(name, value)| (name.to_owned(), value.into()));
@@ -66,7 +66,7 @@ impl Inspect {
 
 /// Locks the store against its member, without requiring write access. Returns `None` if there is
 /// no lock file.
-fn lock(dir: &Path) -> Result<Option<File>, Ended> {
+fn lock(dir: &Path) -> Result<Option<File>, Failure> {
     let path = dir.join(LOCK);
     let file = match File::open(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -75,37 +75,37 @@ fn lock(dir: &Path) -> Result<Option<File>, Ended> {
     match flock(&file, FlockOperation::NonBlockingLockShared) {
         Ok(()) => Ok(Some(file)),
         Err(Errno::WOULDBLOCK) => {
-            Err(Ended::failed(format!("{} is locked: is its member running?", dir.display())))
+            Err(Failure::failed(format!("{} is locked: is its member running?", dir.display())))
         }
         Err(error) => Err(named(&path, error.into())),
     }
 }
 
-fn named(path: &Path, error: io::Error) -> Ended {
-    Ended::failed(format!("{}: {error}", path.display()))
+fn named(path: &Path, error: io::Error) -> Failure {
+    Failure::failed(format!("{}: {error}", path.display()))
 }
 
-/// Opens a copy in memory: an opening writes.
-fn open(dir: &Path) -> Result<(Wal, Restored, (ClusterId, NodeId)), Ended> {
-    let (mut cluster, mut node) = (ClusterId::named(""), NodeId::new(1).expect("not 0"));
+/// Opens an in-memory copy of the store, because opening a store writes to it.
+fn open(dir: &Path) -> Result<(Wal, Restored, (ClusterId, NodeId)), Failure> {
+    let (mut cluster, mut node) = (ClusterId::named(""), NodeId::new(1).expect("1 is a valid id"));
     let (files, copy) = (read(dir)?, Path::new("/store"));
     loop {
         let fs = MemoryFs::new();
-        fs.create_dir(copy).map_err(Ended::failed)?;
+        fs.create_dir(copy).map_err(Failure::failed)?;
         for (name, bytes) in &files {
             fs.put(&copy.join(name), bytes);
         }
         match Wal::open(Arc::new(fs), copy, cluster, node) {
-            // Its own say is what is wanted.
+            // Retry with the ids that the store reports.
             Err(WalError::OtherCluster { found, .. }) if found != cluster => cluster = found,
             Err(WalError::OtherNode { found, .. }) if found != node => node = found,
-            Err(error) => return Err(Ended::failed(error)),
+            Err(error) => return Err(Failure::failed(error)),
             Ok((log, restored)) => return Ok((log, restored, (cluster, node))),
         }
     }
 }
 
-fn read(dir: &Path) -> Result<Vec<(String, Vec<u8>)>, Ended> {
+fn read(dir: &Path) -> Result<Vec<(String, Vec<u8>)>, Failure> {
     // The lock file contains the watermark, which is needed to detect a destroyed tail.
     let is_needed = |name: &&str| is_store_file(name) || *name == LOCK;
     let (mut files, mut is_store) = (Vec::new(), false);
@@ -121,13 +121,13 @@ fn read(dir: &Path) -> Result<Vec<(String, Vec<u8>)>, Ended> {
         return Ok(files);
     }
     let (dir, below) = (dir.display(), dir.join("quorate"));
-    Err(Ended::failed(match below.join(MANIFEST).exists() {
-        true => format!("{dir}: there is no store here; there is one in {}", below.display()),
-        false => format!("{dir}: there is no store, for it would have a file {MANIFEST}"),
+    Err(Failure::failed(match below.join(MANIFEST).exists() {
+        true => format!("{dir}: no store found, but there is one in {}", below.display()),
+        false => format!("{dir}: no store found ({MANIFEST} is missing)"),
     }))
 }
 
-/// Reads back all that is at rest. The opening has read the log and the newest snapshot.
+/// Scrubs all files of the store. Opening it has already read the log and the newest snapshot.
 fn verify(log: &mut Wal) -> Result<(), WalError> {
     let status = log.status();
     let bytes = status.bytes + status.snapshot_bytes;
@@ -151,7 +151,7 @@ fn facts(
         ("cluster", cluster.to_string()),
         ("member", node.to_string()),
         ("store", restored.store.to_string()),
-        // This opening was one of the copy.
+        // Exclude the boot that opened the copy.
         ("openings", (restored.boot.counter - 1).to_string()),
         ("log", format!("{} bytes in {} segments", log.bytes, log.segments)),
         ("entries", entries),
@@ -175,5 +175,5 @@ fn facts(
 
 const LOCK: &str = "LOCK";
 const MANIFEST: &str = "MANIFEST";
-/// About as much as one look at what is at rest reads.
+/// The approximate number of bytes that one scrub step reads.
 const PIECE_BYTES: u64 = 1 << 20;

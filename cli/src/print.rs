@@ -1,4 +1,4 @@
-//! What is told: plain text for people, JSON for scripts, and the bytes themselves for a pipe.
+//! Output formatting: plain text for terminals, JSON for scripts, and raw bytes for pipes.
 
 use std::io::{self, IsTerminal as _, Write as _};
 
@@ -6,54 +6,56 @@ use base64::prelude::*;
 use quorate::{Lifetime, Stat};
 use serde_json::{Value, json};
 
-use crate::ended::Ended;
+use crate::ended::Failure;
 
-/// Text from elsewhere, which cannot steer a terminal.
+/// Escapes control and bidirectional characters, so that untrusted text is safe on a terminal.
 pub(crate) fn plain(text: &str) -> String {
-    let steers = |it: char| {
+    let is_unsafe = |it: char| {
         it.is_control() && !matches!(it, '\n' | '\t')
             || matches!(it, '\u{200e}'..='\u{200f}' | '\u{202a}'..='\u{202e}')
             || matches!(it, '\u{2066}'..='\u{2069}')
     };
     let mut shown = String::with_capacity(text.len());
     for it in text.chars() {
-        if steers(it) { shown.extend(it.escape_default()) } else { shown.push(it) }
+        if is_unsafe(it) { shown.extend(it.escape_default()) } else { shown.push(it) }
     }
     shown
 }
 
-/// The same, on one line.
+/// Escapes like [`plain`], and also escapes newlines and tabs.
 pub(crate) fn line(text: &str) -> String {
     plain(text).replace('\n', "\\n").replace('\t', "\\t")
 }
 
-/// A value: as it is into a pipe or a file, and as text on a terminal.
-pub(crate) fn data(data: &[u8]) -> Result<(), Ended> {
+/// Prints a value: unchanged to a pipe or file, and as escaped text to a terminal.
+pub(crate) fn data(data: &[u8]) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     if out.is_terminal() {
         let text = plain(&String::from_utf8_lossy(data));
         let end = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
-        return told(write!(out, "{text}{end}"));
+        return check_write(write!(out, "{text}{end}"));
     }
-    told(out.write_all(data).and_then(|()| out.flush()))
+    check_write(out.write_all(data).and_then(|()| out.flush()))
 }
 
-/// One line, at once: whoever reads may want no more.
-pub(crate) fn say(line: &str) -> Result<(), Ended> {
+/// Prints and flushes one line, since the reader may be waiting for only this line.
+pub(crate) fn say(line: &str) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
-    told(writeln!(out, "{line}").and_then(|()| out.flush()))
+    check_write(writeln!(out, "{line}").and_then(|()| out.flush()))
 }
 
-fn told(result: io::Result<()>) -> Result<(), Ended> {
+fn check_write(result: io::Result<()>) -> Result<(), Failure> {
     match result {
-        // Whoever read it has seen enough.
+        // The reader has closed the pipe, as `head` does.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => std::process::exit(0),
-        result => result.map_err(|error| Ended::failed(format!("standard output: {error}"))),
+        result => {
+            result.map_err(|error| Failure::failed(format!("cannot write to stdout: {error}")))
+        }
     }
 }
 
-/// Columns as wide as what is in them; the last one is not filled up.
-pub(crate) fn table(heads: &[&str], rows: &[Vec<String>]) -> Result<(), Ended> {
+/// Prints a table with aligned columns. The last column is not padded.
+pub(crate) fn table(heads: &[&str], rows: &[Vec<String>]) -> Result<(), Failure> {
     let heads: Vec<String> = heads.iter().map(|it| (*it).to_owned()).collect();
     let widths = (0..heads.len()).map(|column| {
         let cells = rows.iter().chain([&heads]).filter_map(|row| row.get(column));
@@ -67,7 +69,7 @@ pub(crate) fn table(heads: &[&str], rows: &[Vec<String>]) -> Result<(), Ended> {
     Ok(())
 }
 
-/// Bytes: `text`, or `base64` if they are none.
+/// Encodes data as `text` if it is valid UTF-8, and as `base64` otherwise.
 pub(crate) fn json_data(data: &[u8]) -> Value {
     match std::str::from_utf8(data) {
         Ok(text) => json!({ "text": text }),
@@ -88,7 +90,7 @@ pub(crate) fn json_stat(stat: &Stat) -> Value {
     })
 }
 
-/// How long a znode lives.
+/// Returns the name of the znode's kind, which determines its lifetime.
 pub(crate) fn kind(stat: &Stat) -> &'static str {
     match (stat.owner, &stat.lifetime) {
         (Some(_), _) => "ephemeral",

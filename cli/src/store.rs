@@ -14,28 +14,28 @@ use quorate::{
     node::Consistency,
 };
 
-use crate::{cluster::Cluster, ended::Ended};
+use crate::{cluster::Cluster, ended::Failure};
 
 #[derive(Args)]
 pub(crate) struct Backup {
-    /// A new file. All data is in it, and hashes that stand for passwords
+    /// File to create. It will contain all data, including password hashes
     file: PathBuf,
 }
 
 impl Backup {
-    /// The file is there once all of it is.
-    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Ended> {
-        let named = |error| Ended::failed(format!("{}: {error}", self.file.display()));
+    /// Writes the backup. The file appears under its name only when it is complete.
+    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
+        let named = |error| Failure::failed(format!("{}: {error}", self.file.display()));
         if self.file.exists() {
-            let why = io::Error::new(io::ErrorKind::AlreadyExists, "it is there already");
+            let why = io::Error::new(io::ErrorKind::AlreadyExists, "the file already exists");
             return Err(named(why));
         }
         let client = cluster.client()?;
-        eprintln!("asking for the state of the cluster");
+        eprintln!("requesting a snapshot of the cluster's state");
         let image = client.image().wait().map_err(|error| match error.op() {
-            Some(OpError::NoAuth { .. }) => Ended::failed(
-                "a backup has all data in it, so only a superuser of the members may take one: \
-                 say who with --user and --password-file",
+            Some(OpError::NoAuth { .. }) => Failure::failed(
+                "permission denied: a backup contains all data, so it requires a superuser; \
+                 authenticate with --user and --password-file",
             ),
             _ => error.into(),
         })?;
@@ -51,48 +51,48 @@ impl Backup {
         }
         out.sync_all().map_err(named)?;
         std::fs::rename(&part, &self.file).map_err(named)?;
-        eprintln!("{bytes} bytes, up to transaction {}", image.zxid());
+        eprintln!("wrote {bytes} bytes, up to transaction {}", image.zxid());
         Ok(())
     }
 }
 
 #[derive(Args)]
 pub(crate) struct Restore {
-    /// What `backup` has written
+    /// File written by `quorate backup`
     backup: PathBuf,
-    /// The name of the new cluster, as its members have it; another one than before keeps old
-    /// members out. That of `serve` is always `zookeeper`
+    /// Name of the new cluster, as configured on its members. A new name keeps members of the old
+    /// cluster out. With `serve`, it must be `zookeeper`
     #[arg(long, default_value = "zookeeper")]
     name: String,
-    /// An empty directory, or none yet: the data of the first member
+    /// Data directory of the first member; must be empty or not exist
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// The number of that member; `Member` begins with 1
+    /// Id of the first member; a `Member` cluster starts with 1
     #[arg(long, default_value = "1")]
     id: u64,
 }
 
 impl Restore {
-    pub(crate) fn run(&self) -> Result<(), Ended> {
-        let id = NodeId::new(self.id).ok_or_else(|| Ended::usage("--id is 1 or more"))?;
-        let unreadable = |error| Ended::failed(format!("{}: {error}", self.data.display()));
+    pub(crate) fn run(&self) -> Result<(), Failure> {
+        let id = NodeId::new(self.id).ok_or_else(|| Failure::usage("--id must be at least 1"))?;
+        let unreadable = |error| Failure::failed(format!("{}: {error}", self.data.display()));
         if !is_empty(&self.data).map_err(unreadable)? {
             let dir = self.data.display();
-            return Err(Ended::failed(format!(
-                "{dir} is not empty: a backup needs a new directory"
+            return Err(Failure::failed(format!(
+                "{dir} is not empty: a backup must be restored into a new directory"
             )));
         }
-        let named = |error| Ended::failed(format!("{}: {error}", self.backup.display()));
+        let named = |error| Failure::failed(format!("{}: {error}", self.backup.display()));
         let backup = [std::fs::read(&self.backup).map_err(named)?.into()];
         let cluster = ClusterId::named(&self.name);
         let config = Config::restoring(cluster, id, [id], backup).found_at_once(true).build();
-        let (config, inbox) = (config.map_err(Ended::failed)?, Inbox::new());
+        let (config, inbox) = (config.map_err(Failure::failed)?, Inbox::new());
         let network = MemoryNetwork::new().connect(id, inbox.clone());
-        let host = Host::open(config, &self.data, network, inbox).map_err(Ended::failed)?;
-        let driver = Driver::spawn(host).map_err(Ended::failed)?;
+        let host = Host::open(config, &self.data, network, inbox).map_err(Failure::failed)?;
+        let driver = Driver::spawn(host).map_err(Failure::failed)?;
         let read = driver.client().get(&Path::root(), Consistency::Linearizable).wait();
         if let Some(why) = driver.stop() {
-            return Err(Ended::failed(why));
+            return Err(Failure::failed(why));
         }
         read?;
         eprintln!("{} is the first member of the new cluster `{}`", self.data.display(), self.name);

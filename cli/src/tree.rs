@@ -1,4 +1,4 @@
-//! Znodes: to read, write, list, remove and watch them.
+//! The `get`, `set`, `ls`, `rm` and `watch` commands.
 
 use std::{
     io::{self, IsTerminal as _, Read as _},
@@ -14,16 +14,17 @@ use quorate::{
 };
 use serde_json::json;
 
-use crate::{cluster::Cluster, cluster::path, ended::Ended, print};
+use crate::{cluster::Cluster, cluster::path, ended::Failure, print};
 
 #[derive(Args)]
 pub(crate) struct Get {
+    /// Path of the znode
     #[arg(value_parser = path)]
     path: Path,
 }
 
 impl Get {
-    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Ended> {
+    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let client = cluster.client()?;
         let (data, stat) = client.get(&self.path, Consistency::Linearizable).wait()?;
         if !cluster.json {
@@ -38,24 +39,25 @@ impl Get {
 
 #[derive(Args)]
 pub(crate) struct Set {
+    /// Path of the znode
     #[arg(value_parser = path)]
     path: Path,
-    /// The value; standard input, if there is neither this nor --file
+    /// New value; read from standard input if neither this nor --file is given
     value: Option<String>,
-    /// The value is in this file
+    /// Read the value from this file
     #[arg(long, short, conflicts_with = "value")]
     file: Option<PathBuf>,
-    /// Only if this is its version, as `get --json` tells it
+    /// Fail unless the znode has this version, as shown by `get --json`
     #[arg(long, value_name = "N")]
     version: Option<u64>,
 }
 
 impl Set {
-    pub(crate) fn run(self, cluster: &Cluster) -> Result<(), Ended> {
+    pub(crate) fn run(self, cluster: &Cluster) -> Result<(), Failure> {
         let data = match (self.value, self.file) {
             (Some(value), _) => value.into_bytes(),
             (None, Some(file)) => std::fs::read(&file)
-                .map_err(|error| Ended::usage(format!("{}: {error}", file.display())))?,
+                .map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?,
             (None, None) => read_input()?,
         };
         let client = cluster.client()?;
@@ -67,27 +69,28 @@ impl Set {
     }
 }
 
-fn read_input() -> Result<Vec<u8>, Ended> {
+fn read_input() -> Result<Vec<u8>, Failure> {
     let (mut input, mut data) = (io::stdin().lock(), Vec::new());
     if input.is_terminal() {
-        eprintln!("the value ends with Ctrl-D:");
+        eprintln!("enter the value, then press Ctrl-D:");
     }
     let read = input.read_to_end(&mut data);
-    read.map_err(|error| Ended::failed(format!("standard input: {error}")))?;
+    read.map_err(|error| Failure::failed(format!("cannot read from stdin: {error}")))?;
     Ok(data)
 }
 
 #[derive(Args)]
 pub(crate) struct List {
+    /// Path of the parent znode
     #[arg(value_parser = path, default_value = "/")]
     path: Path,
-    /// A table with versions, sizes and kinds
+    /// Print a table with the version, size and kind of each child
     #[arg(long, short)]
     long: bool,
 }
 
 impl List {
-    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Ended> {
+    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let client = cluster.client()?;
         let mut list = Listed::of(self.path.clone());
         list.with_stat = self.long || cluster.json;
@@ -124,18 +127,19 @@ impl List {
 
 #[derive(Args)]
 pub(crate) struct Remove {
+    /// Path of the znode
     #[arg(value_parser = path)]
     path: Path,
-    /// With all that is below it
+    /// Also delete all descendants
     #[arg(long, short)]
     recursive: bool,
-    /// Only if this is its version, as `get --json` tells it
+    /// Fail unless the znode has this version, as shown by `get --json`
     #[arg(long, value_name = "N", conflicts_with = "recursive")]
     version: Option<u64>,
 }
 
 impl Remove {
-    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Ended> {
+    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let client = cluster.client()?;
         let removed = match self.recursive {
             true => client.delete_tree(&self.path),
@@ -143,7 +147,7 @@ impl Remove {
         };
         match removed.wait() {
             Err(error) if matches!(error.op(), Some(OpError::NotEmpty { .. })) => {
-                Err(Ended::failed(format!("{error}: -r removes them, too")))
+                Err(Failure::failed(format!("{error}: -r removes them, too")))
             }
             Err(error) => Err(error.into()),
             Ok(_) => Ok(()),
@@ -153,43 +157,47 @@ impl Remove {
 
 #[derive(Args)]
 pub(crate) struct Watch {
+    /// Path of the znode
     #[arg(value_parser = path)]
     path: Path,
-    /// All that is below it, too
+    /// Also watch all descendants
     #[arg(long, short)]
     recursive: bool,
 }
 
 impl Watch {
-    /// Goes on until it is stopped: no change is left out, or it says that some were.
-    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Ended> {
+    /// Prints every change until the process is stopped, and warns if any were missed.
+    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let (client, mut from) = (cluster.client()?, None);
         if client.exists(&self.path, Consistency::Linearizable).wait()?.is_none() {
-            eprintln!("there is no node {} yet", self.path);
+            eprintln!("znode {} does not exist yet", self.path);
         }
         loop {
-            match self.tell(&client, cluster.json, &mut from) {
-                Err(Lost::History) => {
-                    eprintln!(
-                        "warning: too much has happened meanwhile; changes are left out here"
-                    );
+            match self.print_changes(&client, cluster.json, &mut from) {
+                Err(WatchError::Lagged) => {
+                    eprintln!("warning: the watch fell too far behind; some changes were missed");
                     from = None;
                 }
-                Err(Lost::All(ended)) => return Err(ended),
+                Err(WatchError::Fatal(ended)) => return Err(ended),
                 Ok(()) => {}
             }
         }
     }
 
-    fn tell(&self, client: &Client, json: bool, from: &mut Option<Zxid>) -> Result<(), Lost> {
+    fn print_changes(
+        &self,
+        client: &Client,
+        json: bool,
+        from: &mut Option<Zxid>,
+    ) -> Result<(), WatchError> {
         let filter = match self.recursive {
             true => Filter::Subtree(self.path.clone()),
             false => Filter::Node(self.path.clone()),
         };
         let mut watch = Watching::of(filter, BUFFER);
         (watch.detail, watch.from) = (Detail::After, *from);
-        for changes in client.watch_with(watch).wait().map_err(Lost::of)? {
-            let changes = changes.map_err(Lost::of)?;
+        for changes in client.watch_with(watch).wait().map_err(WatchError::of)? {
+            let changes = changes.map_err(WatchError::of)?;
             *from = Some(changes.zxid);
             for event in changes.events {
                 let data = event.after.as_deref().map(|it| &it.data[..]);
@@ -208,24 +216,24 @@ impl Watch {
                         format!("{kind:<8} {path} {}", data.unwrap_or_default()).trim_end().into()
                     }
                 })
-                .map_err(Lost::All)?;
+                .map_err(WatchError::Fatal)?;
             }
         }
         Ok(())
     }
 }
 
-enum Lost {
-    /// What comes next is not known any more.
-    History,
-    All(Ended),
+enum WatchError {
+    /// The next changes are no longer in the history.
+    Lagged,
+    Fatal(Failure),
 }
 
-impl Lost {
+impl WatchError {
     fn of(error: Error) -> Self {
         match error {
-            Error::WatchEnded(_) => Self::History,
-            error => Self::All(error.into()),
+            Error::WatchEnded(_) => Self::Lagged,
+            error => Self::Fatal(error.into()),
         }
     }
 }
@@ -239,5 +247,5 @@ fn kind(kind: EventKind) -> &'static str {
     }
 }
 
-/// Events that may wait to be printed.
+/// The maximum number of events that wait to be printed.
 const BUFFER: u32 = 1_024;

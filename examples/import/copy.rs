@@ -1,22 +1,22 @@
-//! The first walk: whatever is missing or differs is written.
+//! The first pass, which writes every znode that is missing or differs.
 
 use crate::{
     answer::Error,
-    ends::Ends,
+    ends::Endpoints,
     node::{Kind, Node},
     rights,
-    tally::Found,
+    tally::Outcome,
     write::{self, make, set},
 };
 
-/// Copies a node, and gives the names of its children.
-pub(crate) fn copy(ends: &Ends, path: &str) -> Result<Vec<String>, Error> {
+/// Copies a znode, and returns the names of its children.
+pub(crate) fn copy(ends: &Endpoints, path: &str) -> Result<Vec<String>, Error> {
     let Some(source) = ends.from.node(path)? else {
-        ends.tally.count(Found::Gone);
+        ends.tally.count(Outcome::Gone);
         return Ok(Vec::new());
     };
     if source.kind == Kind::Ephemeral {
-        ends.tally.count(Found::Ephemeral);
+        ends.tally.count(Outcome::Ephemeral);
         return Ok(Vec::new());
     }
     let children = ends.from.children(&source, path)?;
@@ -25,19 +25,19 @@ pub(crate) fn copy(ends: &Ends, path: &str) -> Result<Vec<String>, Error> {
             let sets = sets(0, source.version, ends.counters_max);
             make(&ends.to, path, &source, sets)?;
             set_acl(ends, path, &source, 0)?;
-            Found::Made
+            Outcome::Made
         }
         Some(target) => match amend(ends, path, &source, &target)? {
-            true => Found::Changed,
-            false => Found::Same,
+            true => Outcome::Changed,
+            false => Outcome::Same,
         },
     };
     ends.tally.count(found);
     Ok(children)
 }
 
-/// Makes the target's node like the source's; `false` if it was.
-fn amend(ends: &Ends, path: &str, source: &Node, target: &Node) -> Result<bool, Error> {
+/// Updates the target znode to match the source. Returns `false` if it already matched.
+fn amend(ends: &Endpoints, path: &str, source: &Node, target: &Node) -> Result<bool, Error> {
     let mut sets = sets(target.version, source.version, ends.counters_max);
     if sets == 0 && source.data != target.data {
         sets = 1;
@@ -51,15 +51,15 @@ fn amend(ends: &Ends, path: &str, source: &Node, target: &Node) -> Result<bool, 
     Ok(sets > 0 || listed)
 }
 
-/// How often a node at a version is to be written until it is at another one.
+/// Returns the number of writes that raise a version from `from` to `to`.
 fn sets(from: i32, to: i32, counters_max: usize) -> usize {
     let sets = usize::try_from(i64::from(to) - i64::from(from)).unwrap_or(0);
-    // One that is too far behind gets its data, and no version.
+    // If the gap is too large, only the data is copied and the version is not matched.
     if sets > counters_max { 0 } else { sets }
 }
 
-/// Sets the list so often that its version is as high; `false` if it was.
-fn set_acl(ends: &Ends, path: &str, source: &Node, from: i32) -> Result<bool, Error> {
+/// Sets the ACL until its version matches the source. Returns `false` if nothing was written.
+fn set_acl(ends: &Endpoints, path: &str, source: &Node, from: i32) -> Result<bool, Error> {
     let times = sets(from, source.aversion, ends.counters_max);
     for _ in 0..times {
         write::set_acl(&ends.to, path, &source.acl)?;

@@ -1,24 +1,24 @@
-//! A node, as the port for clients tells of it, and how to write one.
+//! Reads a znode through the ZooKeeper protocol.
 
 use quorate::zookeeper::{ErrorCode, PathRecord, Request, Response, WatchedRequest};
 
-use crate::{answer::Error, client::Client, rights::Right};
+use crate::{answer::Error, client::Client, rights::AclItem};
 
-/// What is copied of a node.
+/// The properties of a znode that are copied.
 pub(crate) struct Node {
     pub(crate) data: Vec<u8>,
-    pub(crate) acl: Vec<Right>,
+    pub(crate) acl: Vec<AclItem>,
     pub(crate) kind: Kind,
     pub(crate) version: i32,
     pub(crate) aversion: i32,
     pub(crate) has_children: bool,
-    /// How many there ever were: the number of the next sequential one.
+    /// The number of children ever created, which is the next sequence number.
     pub(crate) children_made: i64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
-    /// Or another one that lives on without a session, where a server does not tell.
+    /// Also a container or TTL znode, if the server does not distinguish them.
     Persistent,
     Container,
     Ttl {
@@ -28,18 +28,18 @@ pub(crate) enum Kind {
 }
 
 impl Node {
-    /// Reads it; `None` if there is none.
+    /// Reads the znode at `path`. Returns `None` if it does not exist.
     pub(crate) fn read(client: &Client, path: &str) -> Result<Option<Self>, Error> {
         let path = &*client.at(path);
-        // Both requests are under way before the first answer.
-        let data = client.ask(&Request::GetData(WatchedRequest { path, watch: false }))?;
-        let acl = client.ask(&Request::GetAcl(PathRecord { path }))?;
+        // Pipeline the two requests.
+        let data = client.send_request(&Request::GetData(WatchedRequest { path, watch: false }))?;
+        let acl = client.send_request(&Request::GetAcl(PathRecord { path }))?;
         let data = data.take(|response| match response {
             Response::Node(it) => Some((it.data.unwrap_or_default().to_vec(), it.stat)),
             _ => None,
         });
         let acl = acl.take(|response| match response {
-            Response::Acl(it) => Some(it.acl.iter().map(Right::new).collect()),
+            Response::Acl(it) => Some(it.acl.iter().map(AclItem::new).collect()),
             _ => None,
         });
         match (data, acl) {
@@ -57,14 +57,14 @@ impl Node {
         }
     }
 
-    /// The names of its children. The protocol has no pages: a list is one packet.
+    /// Returns the names of the children. The protocol has no paging, so they arrive in one packet.
     pub(crate) fn children(&self, client: &Client, path: &str) -> Result<Vec<String>, Error> {
         if !self.has_children {
             return Ok(Vec::new());
         }
         let at = client.at(path);
         let list = Request::GetChildren(WatchedRequest { path: &at, watch: false });
-        let listed = client.ask(&list)?.take(|response| match response {
+        let listed = client.send_request(&list)?.take(|response| match response {
             Response::Names(it) => {
                 Some(it.names.into_iter().map(str::to_owned).collect::<Vec<_>>())
             }
@@ -78,7 +78,7 @@ impl Node {
 }
 
 impl Kind {
-    /// As the owner of an ephemeral node tells it (`EphemeralType`).
+    /// Decodes the kind from the `ephemeralOwner` field (ZooKeeper's `EphemeralType`).
     pub(crate) fn of(owner: i64) -> Self {
         match owner {
             0 => Self::Persistent,
@@ -89,7 +89,7 @@ impl Kind {
     }
 }
 
-/// Whether it is a node like others: `/zookeeper` is each server's own.
+/// Returns `false` for `/zookeeper`, which each cluster maintains itself.
 pub(crate) fn is_copied(parent: &str, name: &str) -> bool {
     (parent, name) != ("/", "zookeeper")
 }

@@ -1,10 +1,10 @@
-//! What became of the nodes, in numbers.
+//! Counters for the summary of an import.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What became of a node.
+/// The outcome for one znode.
 #[derive(Clone, Copy)]
-pub(crate) enum Found {
+pub(crate) enum Outcome {
     Made,
     Changed,
     Same,
@@ -19,42 +19,42 @@ pub(crate) enum Found {
     Failed,
 }
 
-/// How many nodes of each kind there were.
+/// The number of znodes with each outcome.
 #[derive(Default)]
 pub(crate) struct Tally([AtomicU64; TEXTS.len()]);
 
 impl Tally {
-    pub(crate) fn count(&self, found: Found) {
+    pub(crate) fn count(&self, found: Outcome) {
         self.0[found as usize].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts it, and says of which node it is.
-    pub(crate) fn report(&self, found: Found, path: &str, what: &str) {
+    /// Counts an outcome, and prints it with the znode's path.
+    pub(crate) fn report(&self, found: Outcome, path: &str, what: &str) {
         eprintln!("{path}: {what}");
         self.count(found);
     }
 
-    /// Prints all; `false` if the trees are not equal.
+    /// Prints the summary. Returns `false` if the trees differ.
     pub(crate) fn print(&self) -> bool {
         for (text, count) in TEXTS.iter().zip(&self.0) {
             println!("{text:<44} {:>10}", count.load(Ordering::Relaxed));
         }
-        let none = |found: Found| self.0[found as usize].load(Ordering::Relaxed) == 0;
-        [Found::Differing, Found::Unknown, Found::Failed].into_iter().all(none)
+        let none = |found: Outcome| self.0[found as usize].load(Ordering::Relaxed) == 0;
+        [Outcome::Differing, Outcome::Unknown, Outcome::Failed].into_iter().all(none)
     }
 }
 
-/// In the order of [`Found`].
+/// The labels, in the order of [`Outcome`].
 const TEXTS: [&str; 12] = [
     "copied: made",
     "copied: changed",
-    "equal already",
-    "skipped: ephemeral, its session is elsewhere",
+    "already equal",
+    "skipped: ephemeral",
     "skipped: deleted while it was copied",
     "verified: equal",
-    "verified: of these, with another version",
-    "verified: of these, with a lower next number",
-    "verified: of these, of a kind that is not told",
+    "verified: of these, with a different version",
+    "verified: of these, lower sequence number",
+    "verified: of these, kind not reported",
     "differing: see above",
     "only in the target: see above",
     "failed: see above",

@@ -1,4 +1,4 @@
-//! One place in the queue of a lock or election.
+//! The state machine of one contender in the queue of a lock or election.
 //!
 //! The first listing is at least as new as the contender's own znode. After that, contenders with a
 //! lower number only disappear, so a stale listing shows too many of them and never too few.
@@ -27,24 +27,24 @@ pub(crate) struct Contender {
     prefix: String,
     data: Bytes,
     phase: Phase,
-    /// The own node, while it may exist.
-    own: Option<Own>,
-    /// Whether to contend; otherwise the own node is removed.
+    /// The contender's znode, as long as it may exist.
+    own: Option<OwnZnode>,
+    /// Whether to contend. If not, the contender's znode is deleted.
     wanted: bool,
-    /// What to contend with once the own node is removed.
+    /// The name prefix and data of the next attempt, which starts once the old znode is deleted.
     next: Option<(String, Bytes)>,
-    /// Whether an answer is out.
-    waits: bool,
-    /// Whether the watch on the own node ended, so that it is to be read again.
+    /// Whether an action that expects a response is in flight.
+    awaits_response: bool,
+    /// Whether the contender's znode must be read again because the watch on it has ended.
     recheck_own: bool,
-    /// Whether the session moved away while nobody knew if the own node was made.
+    /// Whether the session moved while the outcome of creating the znode was unknown.
     orphan: bool,
-    /// Whether to delete the own znode without a guard on its czxid, which needs `READ`. The random
-    /// id in its name identifies it, too.
+    /// Whether to delete the contender's znode without a guard on its czxid, which needs `READ`.
+    /// The random id in its name also identifies it.
     deletes_unguarded: bool,
-    /// The refusal to report once the own znode is deleted.
+    /// The error to report once the contender's znode is deleted.
     failure: Option<OpError>,
-    /// The time before which the session cannot end.
+    /// The time before which the session cannot expire.
     until: Duration,
     /// The newest zxid that was seen.
     seen: Zxid,
@@ -52,9 +52,9 @@ pub(crate) struct Contender {
     actions: VecDeque<Action>,
 }
 
-/// The own node.
+/// The znode that a contender has created.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Own {
+pub(crate) struct OwnZnode {
     pub(crate) path: Path,
     pub(crate) token: Zxid,
 }
@@ -66,13 +66,13 @@ pub(crate) enum Phase {
     /// Creates the ancestor this many levels above the lock's znode. Starting from the bottom needs
     /// no permission on ancestors that exist.
     Parents(usize),
-    /// Looks for a node that an unknown create may have made.
+    /// Searches for the znode after a create with an unknown outcome.
     Finding {
         after: Option<String>,
         at_least: Zxid,
         found: Option<String>,
     },
-    /// Reads the node that was found.
+    /// Reads the znode that the search found.
     Adopting(Path, Zxid),
     Listing(Listing),
     Waiting {
@@ -94,7 +94,7 @@ impl Contender {
             own: None,
             wanted: false,
             next: None,
-            waits: false,
+            awaits_response: false,
             recheck_own: false,
             orphan: false,
             deletes_unguarded: false,
@@ -106,7 +106,7 @@ impl Contender {
         }
     }
 
-    /// Contends; what is left of an earlier attempt is removed first.
+    /// Joins the queue, after deleting any znode left from an earlier attempt.
     pub(crate) fn contend(&mut self, prefix: String, data: Bytes) {
         if self.wanted && !self.is_over() {
             return;
@@ -116,7 +116,7 @@ impl Contender {
         self.settle();
     }
 
-    /// Leaves the queue, whatever has happened so far.
+    /// Leaves the queue. Can be called in any phase.
     pub(crate) fn leave(&mut self) {
         self.next = None;
         self.failure = None;
@@ -129,9 +129,9 @@ impl Contender {
 
     pub(crate) fn handle(&mut self, input: Input) {
         match input {
-            Input::Replied { zxid, result } if self.take_answer() => self.replied(zxid, result),
-            Input::Listed { zxid, result } if self.take_answer() => self.listed(zxid, result),
-            Input::Read { zxid, result } if self.take_answer() => self.read(zxid, result),
+            Input::Replied { zxid, result } if self.take_response() => self.replied(zxid, result),
+            Input::Listed { zxid, result } if self.take_response() => self.listed(zxid, result),
+            Input::Read { zxid, result } if self.take_response() => self.read(zxid, result),
             Input::Event(event) => self.event(&event),
             Input::WatchEnded(filter) => self.watch_ended(&filter),
             Input::SessionOver { moved } => self.session_over(moved),
@@ -147,7 +147,7 @@ impl Contender {
     /// Answers the pending [`Action::List`] with the position that the listing would show.
     #[cfg(feature = "driver")]
     pub(crate) fn handle_position(&mut self, position: Position) {
-        if self.take_answer() {
+        if self.take_response() {
             if self.seeking().is_some() {
                 self.take_position(position);
             }
@@ -155,9 +155,9 @@ impl Contender {
         }
     }
 
-    /// Returns the own znode while its position is being determined.
+    /// Returns the contender's znode while its position is being determined.
     #[cfg(feature = "driver")]
-    pub(crate) fn seeking(&self) -> Option<&Own> {
+    pub(crate) fn seeking(&self) -> Option<&OwnZnode> {
         self.own.as_ref().filter(|_| matches!(self.phase, Phase::Listing(_)))
     }
 
@@ -168,7 +168,7 @@ impl Contender {
         self.watched.iter().find(|filter| *filter.path() != own.path)
     }
 
-    /// Returns whether the own znode may exist.
+    /// Returns whether the contender's znode may exist.
     #[cfg(feature = "driver")]
     pub(crate) fn has_znode(&self) -> bool {
         self.own.is_some()
@@ -198,11 +198,11 @@ impl Contender {
         if let Some(action) = self.actions.pop_front() {
             return Some(action);
         }
-        if self.waits {
+        if self.awaits_response {
             return None;
         }
-        let action = self.question()?;
-        self.waits = true;
+        let action = self.next_request()?;
+        self.awaits_response = true;
         Some(action)
     }
 
@@ -210,17 +210,18 @@ impl Contender {
         &self.phase
     }
 
-    /// Whether it is to contend, now or once its old node is removed.
+    /// Returns whether the contender is in the queue, or will join it once its old znode is
+    /// deleted.
     pub(crate) fn contends(&self) -> bool {
         self.wanted || self.next.is_some()
     }
 
-    /// The own node, once it holds.
-    pub(crate) fn held(&self) -> Option<&Own> {
+    /// Returns the contender's znode if it is the holder.
+    pub(crate) fn held(&self) -> Option<&OwnZnode> {
         self.own.as_ref().filter(|_| self.phase == Phase::Held)
     }
 
-    /// How many were ahead at the last look.
+    /// Returns the number of contenders that were ahead at the last check.
     pub(crate) fn ahead(&self) -> Option<usize> {
         match &self.phase {
             Phase::Waiting { ahead } => Some(*ahead),
@@ -233,12 +234,12 @@ impl Contender {
         matches!(self.phase, Phase::Idle | Phase::Lost | Phase::Failed(_))
     }
 
-    fn take_answer(&mut self) -> bool {
-        std::mem::take(&mut self.waits)
+    fn take_response(&mut self) -> bool {
+        std::mem::take(&mut self.awaits_response)
     }
 
-    /// What the phase asks for.
-    fn question(&self) -> Option<Action> {
+    /// Returns the request that the current phase needs.
+    fn next_request(&self) -> Option<Action> {
         let list = |after: &Option<String>, at_least: Zxid| Action::List {
             path: self.path.clone(),
             after: after.clone(),
@@ -258,7 +259,7 @@ impl Contender {
             Phase::Parents(levels) => Action::Submit(Txn::new(Op::Create {
                 path: Path::new(self.path.upward().nth(*levels)?).ok()?.into(),
                 data: Bytes::new(),
-                // As Curator's: the last contender leaves nothing behind.
+                // As in Curator, the parents are removed after the last contender has left.
                 mode: CreateMode::Container,
                 acl: None,
             })),
@@ -286,9 +287,9 @@ impl Contender {
         })
     }
 
-    /// Turns to what is wanted, unless an answer is out: it decides then.
+    /// Advances towards the requested state. Deferred while a response is outstanding.
     fn settle(&mut self) {
-        if self.waits || (self.wanted && self.next.is_none()) {
+        if self.awaits_response || (self.wanted && self.next.is_none()) {
             return;
         }
         self.unwatch_all();
@@ -298,7 +299,7 @@ impl Contender {
             self.orphan = false;
             self.find(self.seen);
         } else if matches!(self.phase, Phase::Finding { .. } | Phase::Adopting(..)) {
-            // A node may be there: find it first.
+            // The znode may exist, so the search must finish first.
         } else if let Some((prefix, data)) = self.next.take() {
             let text = format!("{}/{prefix}", self.path.as_str().trim_end_matches('/'));
             self.phase = match Path::sequential_prefix(&text) {
@@ -334,7 +335,7 @@ impl Contender {
             (Phase::Parents(levels), Err(Failure::Op(OpError::NoNode { .. }))) => {
                 self.phase = Phase::Parents(levels + 1);
             }
-            // Guarded by the czxid: to ask again does no harm.
+            // The delete is guarded by the czxid, so it is safe to retry.
             (Phase::Deleting, Err(Failure::Unknown)) => {}
             (Phase::Deleting, Err(Failure::Op(OpError::NoAuth { right: Rights::READ, .. })))
                 if !self.deletes_unguarded =>
@@ -355,12 +356,12 @@ impl Contender {
             (_, Err(Failure::Op(error))) => self.fail(error),
             _ => {}
         }
-        // A create that did nothing, or was not sent yet, needs no removal.
+        // A create that had no effect, or has not been sent, needs no cleanup.
         self.settle();
     }
 
     fn created(&mut self, path: Path, stat: &Stat) {
-        let own = Own { path, token: stat.czxid };
+        let own = OwnZnode { path, token: stat.czxid };
         self.list(own.token, None);
         let filter = Filter::Node(own.path.clone());
         if self.wanted && self.next.is_none() {
@@ -370,7 +371,7 @@ impl Contender {
         self.deletes_unguarded = false;
     }
 
-    /// Stops contending because of a refusal.
+    /// Stops contending because the cluster rejected an operation.
     fn fail(&mut self, error: OpError) {
         self.failure = self.wanted.then(|| error.clone());
         self.phase = Phase::Failed(error);
@@ -482,7 +483,7 @@ impl Contender {
         match own {
             Some(_) if self.phase == Phase::Deleting => {}
             Some(_) => self.lost(),
-            None => self.look_again(&Filter::Node(event.path.clone()), event.zxid),
+            None => self.recheck_position(&Filter::Node(event.path.clone()), event.zxid),
         }
     }
 
@@ -495,12 +496,12 @@ impl Contender {
             self.watched.swap_remove(at);
             self.recheck_own = true;
         } else if let Some(token) = own.map(|own| own.token) {
-            self.look_again(filter, token);
+            self.recheck_position(filter, token);
         }
     }
 
-    /// The predecessor is gone, or may be.
-    fn look_again(&mut self, filter: &Filter, zxid: Zxid) {
+    /// Lists the queue again, because the predecessor may have been deleted.
+    fn recheck_position(&mut self, filter: &Filter, zxid: Zxid) {
         let Some(at) = self.watched.iter().position(|watched| watched == filter) else {
             return;
         };
@@ -511,7 +512,7 @@ impl Contender {
         }
     }
 
-    /// The own node is gone.
+    /// Handles the deletion of the contender's znode.
     fn lost(&mut self) {
         self.unwatch_all();
         self.own = None;
@@ -529,14 +530,14 @@ impl Contender {
         let own = self.own.take();
         let contended = self.wanted;
         let unsure = match self.phase {
-            Phase::Creating => self.waits,
+            Phase::Creating => self.awaits_response,
             Phase::Finding { .. } | Phase::Adopting(..) => true,
             _ => false,
         };
         self.orphan = moved && (unsure || self.orphan);
-        self.waits = false;
+        self.awaits_response = false;
         self.lost();
-        // A session that moved keeps its nodes: ours goes before we contend again.
+        // A moved session keeps its znodes, so ours must be deleted before the next attempt.
         self.own = own.filter(|_| moved);
         if contended || self.next.take().is_some() {
             self.phase = Phase::Lost;
@@ -557,8 +558,8 @@ impl Contender {
     }
 }
 
-impl Own {
-    /// Holds as long as the node is the one that its owner made.
+impl OwnZnode {
+    /// Returns a guard that passes as long as this znode has not been deleted or replaced.
     pub(crate) fn fence(&self) -> Guard {
         Guard { path: self.path.clone(), check: Check::Czxid(self.token) }
     }

@@ -1,5 +1,5 @@
-//! Where the other members are: on the command line, and in `/zookeeper/config`, which also tells
-//! of those that have joined or moved since.
+//! The addresses of the other members. They come from the command line and from
+//! `/zookeeper/config`, which also lists members that have since joined or moved.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,13 +12,14 @@ use quorate::{
 use super::{Failure, options::Options};
 
 impl Options<'_> {
-    /// Of `--peers`, `--join` or `--clients`.
+    /// Parses the addresses in `--peers`, `--join` or `--clients`.
     pub(crate) fn addresses(&self, name: &str) -> Result<BTreeMap<NodeId, String>, Failure> {
         let Some(list) = self.values.get(name) else { return Ok(BTreeMap::new()) };
         parse_peers(list).map_err(|error| format!("{name}: {error}").into())
     }
 
-    /// Those that begin the cluster. A server alone that has an address for others may get some.
+    /// Returns the founders. A single server with a peer address is listed, so that others can
+    /// join.
     pub(crate) fn peers(&self) -> Result<BTreeMap<NodeId, String>, Failure> {
         let mut peers = self.addresses("--peers")?;
         let alone = peers.is_empty() && !self.values.contains_key("--join");
@@ -29,16 +30,16 @@ impl Options<'_> {
     }
 }
 
-/// Whom the transport reaches, and where.
+/// The peers that the transport connects to, and their addresses.
 pub(crate) struct Peers {
     transport: TcpHandle,
     id: NodeId,
-    /// Where those of the command line are. The transport dials them from the start.
+    /// The addresses from the command line. The transport dials them at startup.
     given: BTreeMap<NodeId, String>,
-    /// Where members are as they were last told of, and when that was.
-    told: BTreeMap<NodeId, (String, Duration)>,
-    /// Whether there is a connection is looked at then.
-    next_look: Duration,
+    /// The address that `/zookeeper/config` last listed for each member, and the time of that.
+    recorded: BTreeMap<NodeId, (String, Duration)>,
+    /// The time of the next connectivity check.
+    next_check: Duration,
 }
 
 impl Peers {
@@ -47,23 +48,23 @@ impl Peers {
         id: NodeId,
         given: impl Iterator<Item = (NodeId, String)>,
     ) -> Self {
-        let (given, told) = (given.collect(), BTreeMap::new());
-        Self { transport, id, given, told, next_look: Duration::ZERO }
+        let (given, recorded) = (given.collect(), BTreeMap::new());
+        Self { transport, id, given, recorded, next_check: Duration::ZERO }
     }
 
-    /// Reaches all that are told of.
+    /// Connects to all members in `servers`.
     pub(crate) fn follow(&mut self, servers: &BTreeMap<NodeId, ServerAddress>, now: Duration) {
         for (&id, server) in servers.iter().filter(|it| *it.0 != self.id) {
-            let known = self.told.insert(id, (server.peer.clone(), now));
+            let known = self.recorded.insert(id, (server.peer.clone(), now));
             if known.is_none_or(|(address, _)| address != server.peer) {
                 self.dial(id, &server.peer);
-                self.next_look = now + PATIENCE;
+                self.next_check = now + ADDRESS_TIMEOUT;
             }
         }
-        // One that was removed has to hear of it.
-        let Self { transport, given, told, .. } = self;
-        told.retain(|id, (_, last)| {
-            let stays = now.saturating_sub(*last) < FAREWELL;
+        // Stay connected to a removed member for a while, so that it learns of its removal.
+        let Self { transport, given, recorded, .. } = self;
+        recorded.retain(|id, (_, last)| {
+            let stays = now.saturating_sub(*last) < REMOVAL_GRACE;
             match given.get(id) {
                 _ if stays => {}
                 // A restored backup may have had an outdated address for it.
@@ -72,17 +73,17 @@ impl Peers {
             }
             stays
         });
-        if now >= self.next_look {
-            self.next_look = now + PATIENCE;
-            self.try_elsewhere();
+        if now >= self.next_check {
+            self.next_check = now + ADDRESS_TIMEOUT;
+            self.try_other_addresses();
         }
     }
 
-    /// Nobody knows which is newer, the command line or what the cluster wrote down: while a
-    /// member is not reached, both are tried in turns.
-    fn try_elsewhere(&self) {
+    /// Alternates between the command-line address and the recorded address of each unreachable
+    /// member, because either may be the more recent one.
+    fn try_other_addresses(&self) {
         let moved = |(id, given): &(&NodeId, &String)| {
-            self.told.get(id).is_some_and(|(told, _)| told != *given)
+            self.recorded.get(id).is_some_and(|(recorded, _)| recorded != *given)
         };
         let moved: Vec<_> = self.given.iter().filter(moved).collect();
         if moved.is_empty() {
@@ -90,20 +91,20 @@ impl Peers {
         }
         for peer in self.transport.status().peers.iter().filter(|it| !it.connected) {
             if let Some((id, given)) = moved.iter().find(|it| *it.0 == peer.peer) {
-                let told = self.told.get(id).map_or(*given, |(told, _)| told);
-                self.dial(**id, if peer.address == **given { told } else { given });
+                let recorded = self.recorded.get(id).map_or(*given, |(recorded, _)| recorded);
+                self.dial(**id, if peer.address == **given { recorded } else { given });
             }
         }
     }
 
     fn dial(&self, id: NodeId, address: &str) {
         if let Err(error) = self.transport.connect(id, address) {
-            eprintln!("member {id} cannot be reached: {error}");
+            eprintln!("cannot connect to member {id} at {address}: {error}");
         }
     }
 }
 
-/// How long a member that is told of no more is reached.
-const FAREWELL: Duration = Duration::from_secs(60);
-/// How long one address is tried: to connect may take 2 s, and the pause before it 1 s.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// The time for which a member that is no longer listed stays connected.
+const REMOVAL_GRACE: Duration = Duration::from_secs(60);
+/// The time for which one address is tried. Connecting can take 2 s, after a backoff of 1 s.
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,4 +1,4 @@
-//! What comes from other members: checked in full, then handed to the part that it is for.
+//! Validation and dispatch of frames from peers.
 
 use std::collections::BTreeSet;
 
@@ -17,75 +17,81 @@ use crate::{
     },
 };
 
-/// Why a frame was not taken. Nothing of it had an effect.
+/// The reason why [`Node::step`] rejected a frame. The frame had no effect.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum StepError {
-    /// The bytes are no frame of this release.
+    /// The bytes are not a valid frame for this release.
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// The frame is not from the member that the transport names, or not for this one.
-    #[error("the frame goes from {from} to {to}; it came from {peer} to {here}")]
+    /// The frame's sender differs from the one that the transport reports, or the frame is
+    /// addressed to another member.
+    #[error(
+        "frame is addressed from member {from} to member {to}, but member {here} received it from \
+         member {peer}"
+    )]
     Address {
-        /// As the frame says.
+        /// The sender named in the frame.
         from: NodeId,
-        /// As the frame says.
+        /// The recipient named in the frame.
         to: NodeId,
-        /// As the transport says.
+        /// The sender reported by the transport.
         peer: NodeId,
-        /// This member.
+        /// The id of this member.
         here: NodeId,
     },
     /// The frame belongs to another cluster.
     #[error("the frame belongs to another cluster")]
     OtherCluster,
-    /// The sender is not who the cluster knows under its id.
-    #[error("node {from} is refused: {why}")]
+    /// The sender failed the identity check for its member id.
+    #[error("rejected member {from}: {why}")]
     Refused {
         /// The sender.
         from: NodeId,
-        /// Why.
+        /// The reason for the rejection.
         why: &'static str,
     },
-    /// The message cannot be, or comes at a wrong time.
-    #[error("a message from node {from} is refused: {why}")]
+    /// The message is invalid, or is not allowed in the current state.
+    #[error("rejected a message from member {from}: {why}")]
     Message {
         /// The sender.
         from: NodeId,
-        /// Why.
+        /// The reason for the rejection.
         why: String,
     },
-    /// The run loop was not kept to.
+    /// The caller violated the contract of the run loop.
     #[error(transparent)]
     Misuse(#[from] Misuse),
-    /// The node has ended.
+    /// The node has stopped.
     #[error("the node has ended: {0}")]
     Ended(Ended),
 }
 
-/// What came of frames that were refused. A peer is answered once a tick, however much it sends.
+/// Bookkeeping for rejected frames. Each peer gets at most one response of each kind per tick.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Refusals {
     pub(in crate::node) frames: u64,
-    /// Who was told since the last tick that it is refused.
+    /// Peers that were sent a rejection since the last tick.
     pub(in crate::node) told: BTreeSet<NodeId>,
-    /// Who was asked for a greeting since the last tick.
+    /// Peers that were asked for a `Hello` since the last tick.
     pub(in crate::node) asked: BTreeSet<NodeId>,
 }
 
 impl Node {
-    /// Takes a frame from another member. A frame that cannot be used is refused and counted; it
-    /// has no effect, and the caller needs to do no more than to log it.
+    /// Processes a frame from another member.
+    ///
+    /// An invalid frame is rejected and counted, and has no other effect. The caller only needs to
+    /// log the error.
     ///
     /// # Errors
     ///
-    /// [`StepError`] says why the frame was not taken.
+    /// Returns a [`StepError`] if the frame was rejected.
     pub fn step(&mut self, from: NodeId, bytes: Bytes) -> Result<(), StepError> {
         self.check_no_write()?;
         if let Some(ended) = &self.ended {
             return Err(StepError::Ended(ended.clone()));
         }
-        let result = self.take_frame(from, &bytes);
+        let result = self.handle_frame(from, &bytes);
         self.drain.is_due = true;
         if result.is_err() {
             self.refusals.frames += 1;
@@ -93,9 +99,9 @@ impl Node {
         result
     }
 
-    fn take_frame(&mut self, peer: NodeId, bytes: &Bytes) -> Result<(), StepError> {
+    fn handle_frame(&mut self, peer: NodeId, bytes: &Bytes) -> Result<(), StepError> {
         let here = self.config.id;
-        // The sender's limits may be other than this member's.
+        // Use the protocol maximum, because the sender's limits may differ from this member's.
         let frame = Frame::decode(bytes, FRAME_BYTES_MAX)?;
         if frame.cluster != self.config.cluster {
             return Err(StepError::OtherCluster);
@@ -106,7 +112,7 @@ impl Node {
         }
         if let Body::PeerProbe(probe) = frame.body {
             // The sender need not be a member, so its store is neither checked nor pinned.
-            self.take_probe(from, probe);
+            self.handle_probe(from, probe);
             return Ok(());
         }
         if let Body::Refused { reason, known, promise } = frame.body {
@@ -121,15 +127,15 @@ impl Node {
             }
             return Ok(());
         }
-        self.take_call(&frame)?;
+        self.check_foreign_cluster(&frame)?;
         let hello = match &frame.body {
             Body::Hello(hello) => Some(hello),
-            _ if self.identity.awaits_greeting(from, frame.incarnation) => {
-                // It has something to say first, and that was lost or comes later.
+            _ if self.identity.requires_hello(from, frame.incarnation) => {
+                // The `Hello` of this boot was lost or delayed, so request it.
                 if self.refusals.asked.insert(from) {
                     self.greet(from, true);
                 }
-                let why = "its new opening has not said hello";
+                let why = "it has restarted and has not sent its hello message yet";
                 return Err(StepError::Refused { from, why });
             }
             _ => None,
@@ -138,27 +144,27 @@ impl Node {
         let admitted = self.identity.admit(from, frame.incarnation, &self.membership, hello);
         if let Err(reason) = admitted {
             if reason == Refusal::NotAMember && self.consensus.leader().is_none() {
-                self.ask_who_it_is();
+                self.request_pins();
             }
             return Err(self.refuse(from, frame.incarnation, reason));
         }
         self.heard.note(from, self.clock.tick);
         if newer {
-            // What was sent to its last opening may be lost with it.
+            // Messages sent to its previous boot may have been lost.
             self.consensus.unreachable(from);
             self.integrity.digests.forget(from);
         }
         match frame.body {
-            Body::Hello(hello) => self.take_hello(from, &hello),
-            // Before the founding is over this member does not even listen to consensus.
+            Body::Hello(hello) => self.handle_hello(from, &hello),
+            // Raft traffic is ignored until the bootstrap has completed.
             _ if !self.identity.takes_part() => Ok(()),
             body if self.is_quarantined() => self.take_in_quarantine(from, body),
-            Body::Raft(message) => self.take_message(from, message),
-            body => self.take_body(from, body),
+            Body::Raft(message) => self.handle_raft_message(from, message),
+            body => self.handle_body(from, body),
         }
     }
 
-    fn take_hello(&mut self, from: NodeId, hello: &Hello) -> Result<(), StepError> {
+    fn handle_hello(&mut self, from: NodeId, hello: &Hello) -> Result<(), StepError> {
         if let Some(ended) = self.identity.told(hello) {
             self.end_rolled_back(ended);
             return Ok(());
@@ -181,7 +187,7 @@ impl Node {
         Ok(())
     }
 
-    /// Says who this member is, and as whom its log knows the other one.
+    /// Sends a `Hello` with this member's identity and the store that its log records for `to`.
     pub(in crate::node) fn greet(&mut self, to: NodeId, reply: bool) {
         let receiver = self.membership.store(to);
         let release = self.config.release;
@@ -192,10 +198,12 @@ impl Node {
         self.send(to, Body::Hello(hello));
     }
 
-    /// Greets the founders that have not confirmed the founding; later, every member that has not
-    /// heard of this opening, so that an older image of this store is refused by all of them, and
-    /// those that are silent: they may have lost their disks, and found another cluster.
-    pub(in crate::node) fn tick_greetings(&mut self) {
+    /// Sends periodic `Hello` messages.
+    ///
+    /// During the bootstrap, they go to the other founders. Afterwards they go to members that have
+    /// not seen this boot, so that all of them reject an older copy of this store. They also go to
+    /// unresponsive members, which may have lost their disks and could bootstrap another cluster.
+    pub(in crate::node) fn tick_hellos(&mut self) {
         let founding = !self.identity.takes_part();
         let every = match founding {
             true => self.config.heartbeat_ticks,
@@ -206,7 +214,7 @@ impl Node {
         }
         let greeted = match founding {
             true => self.identity.unconfirmed(),
-            false => self.identity.ungreeted(&self.membership),
+            false => self.identity.awaiting_hello(&self.membership),
         };
         let missed = if founding { Vec::new() } else { self.missed() };
         for member in greeted.into_iter().chain(missed).collect::<BTreeSet<_>>() {
@@ -214,7 +222,7 @@ impl Node {
         }
     }
 
-    /// A peer has found that this store is an older image: it is never used again.
+    /// Stops the node. If the cause is a rollback, marks the store as permanently unusable.
     fn end_rolled_back(&mut self, ended: Ended) {
         if matches!(ended, Ended::RolledBack { .. } | Ended::Forgot { .. }) {
             self.identity.set_rolled_back();
@@ -222,8 +230,9 @@ impl Node {
         self.end(ended);
     }
 
-    /// A stranger speaks, who may have joined behind the back of this member: the others know.
-    fn ask_who_it_is(&mut self) {
+    /// Requests the pins of all peers after a frame from an unknown sender, which may have joined
+    /// while this member was away.
+    fn request_pins(&mut self) {
         for member in self.others() {
             if self.refusals.asked.insert(member) {
                 self.greet(member, true);
@@ -231,14 +240,18 @@ impl Node {
         }
     }
 
-    fn take_message(&mut self, from: NodeId, mut message: RaftMessage) -> Result<(), StepError> {
+    fn handle_raft_message(
+        &mut self,
+        from: NodeId,
+        mut message: RaftMessage,
+    ) -> Result<(), StepError> {
         if let Some(why) = self.contradiction(&message) {
             self.end(Ended::Consensus { why });
             return Ok(());
         }
         let fitting = self.disk.fitting(&message.entries);
         if fitting < message.entries.len() {
-            // The leader sends the others again, and there may be room then.
+            // The leader resends the remaining entries, and there may be space by then.
             message.entries.truncate(fitting);
             if fitting == 0 {
                 return Ok(());
@@ -252,7 +265,7 @@ impl Node {
             self.identity.promised(from, promise);
         }
         match result {
-            // Late, or not for now: ordinary on a network.
+            // Late or premature messages are normal on a network.
             Ok(()) | Err(Rejected::Ignored(_)) => Ok(()),
             Err(error) => {
                 let why = error.to_string();
@@ -261,8 +274,9 @@ impl Node {
         }
     }
 
-    /// Raft takes the members from the leader's word, and this member takes them from the snapshot
-    /// that it staged, now and after each restart: they must be the same.
+    /// Returns an error message if the membership in a snapshot message differs from that in the
+    /// staged snapshot. Raft uses the former, while this member uses the latter, also after a
+    /// restart.
     fn contradiction(&self, message: &RaftMessage) -> Option<String> {
         let meta = message.snapshot.as_ref().filter(|_| message.term >= self.consensus.term())?;
         let incoming = self.transfers.incoming.as_ref().filter(|it| it.durable)?;
@@ -277,25 +291,26 @@ impl Node {
         (!same).then(|| {
             let SnapshotMeta { index, voters, learners, .. } = meta;
             format!(
-                "snapshot {index} names the members {:?} and {:?}, and its leader {voters:?} and \
-                 {learners:?} for the same place; remove this member and add a new id as a learner \
-                 with an empty directory",
+                "snapshot {index} lists the members as voters {:?} and learners {:?}, but the \
+                 leader reports {voters:?} and {learners:?}; this member must rejoin with an empty \
+                 data directory (unless you use `Member`, remove it and add a new id as a learner)",
                 own.voters, own.learners
             )
         })
     }
 
-    fn take_body(&mut self, from: NodeId, body: Body) -> Result<(), StepError> {
+    fn handle_body(&mut self, from: NodeId, body: Body) -> Result<(), StepError> {
         match body {
-            Body::Forward(forward) => return self.take_forward(from, forward),
+            Body::Forward(forward) => return self.handle_forward(from, forward),
             Body::SnapshotChunk(chunk) => return self.take_chunk(from, chunk),
-            Body::ChangeAsk(ask) => return self.take_change_ask(from, ask),
+            Body::ChangeAsk(ask) => return self.handle_change_request(from, ask),
             Body::ChangeRefused { context, why } => {
-                return self.take_change_refusal(from, context, why);
+                return self.handle_change_refusal(from, context, why);
             }
             Body::TransferAsk { to, term, number } => {
                 if self.takes_forward(from, term, number) {
-                    // It is told by what follows, or by nothing.
+                    // There is no response. The requester sees the new leader if the transfer
+                    // succeeds.
                     let _ = self.transfer_leader(to);
                 }
             }
@@ -343,7 +358,8 @@ impl Node {
     ) -> StepError {
         if self.refusals.told.insert(from) {
             let known = self.identity.known(from);
-            // What an earlier frame lacks says nothing of the opening that is told.
+            // Send the promise only to a new boot. A delayed frame proves nothing about the boot
+            // that receives the rejection.
             let newer = known.is_some_and(|known| sender.boot.counter > known.boot.counter);
             let known = known.map(|Incarnation { store, boot }| {
                 let store = self.membership.store(from).unwrap_or(store);
@@ -353,26 +369,28 @@ impl Node {
             self.send(from, Body::Refused { reason, known, promise });
         }
         let why = match reason {
-            Refusal::Wiped => "it has another store than the one that is pinned",
-            Refusal::RolledBack => "its store was put back from an older image",
+            Refusal::Wiped => "its store differs from the one recorded for its id",
+            Refusal::RolledBack => "its store was rolled back to an older copy",
             Refusal::Removed => "it was removed from the cluster",
             Refusal::NotAMember => "it is not a member",
-            Refusal::OtherBootstrap => "it was set up with other members, intervals or limits",
+            Refusal::OtherBootstrap => {
+                "it is configured with different members, intervals or limits"
+            }
         };
         StepError::Refused { from, why }
     }
 
-    /// Whether this member leads in that term, and gets this frame for the first time.
+    /// Returns `true` if this member is the leader of `term` and the frame is not a duplicate.
     pub(in crate::node) fn takes_forward(&mut self, from: NodeId, term: u64, number: u64) -> bool {
         let nonce = self.identity.pins.get(&from).map_or(0, |pin| pin.boot.nonce);
         let leads = self.leadership.is_some() && term == self.consensus.term();
         leads && self.following.replays.accept(term, from, nonce, number)
     }
 
-    /// Takes commands for the next entry, if this member leads. They are checked here, because what
-    /// is in the log must be readable for every member. A frame is taken once, in its term alone
-    /// (docs/design/requests.md, "Frames of commands").
-    fn take_forward(&mut self, from: NodeId, forward: Forward) -> Result<(), StepError> {
+    /// On the leader, queues forwarded commands for the next entry. They are validated here,
+    /// because every member must be able to decode the log. A frame is accepted at most once, and
+    /// only in its term (docs/design/requests.md, "Frames of commands").
+    fn handle_forward(&mut self, from: NodeId, forward: Forward) -> Result<(), StepError> {
         let (bytes_max, entry_bytes_max) =
             (self.config.limits.pending_bytes_max, self.config.limits.entry_bytes_max);
         let Forward { commands, term, number } = forward;
@@ -386,7 +404,7 @@ impl Node {
         let malformed = |why: String| StepError::Message { from, why };
         let mut batch = Batch(commands.clone());
         let mut keep_alives = Vec::new();
-        // Runs of commands, none longer than an entry unless one command is.
+        // Runs of commands. Each fits in an entry, unless it is a single larger command.
         let mut parts: Vec<Bytes> = Vec::new();
         let mut part = 0..0;
         let mut at = 0;
@@ -400,7 +418,7 @@ impl Node {
                     | Command::AwaitVoters { .. }
                     | Command::CompareStates { .. },
                 ) => {
-                    return Err(malformed("only a leader makes this command".into()));
+                    return Err(malformed("only the leader may create this command".into()));
                 }
                 Ok(Command::KeepAlives(items)) => {
                     keep_alives.extend(items);
@@ -410,7 +428,7 @@ impl Node {
                     parts.push(commands.slice(std::mem::replace(&mut part, at..end)));
                 }
                 Ok(_) => part.end = end,
-                // It would be void: the others that came with it are not.
+                // Skip this command, which would have no effect, but keep the others.
                 Err(CommandError::Field(_)) => {
                     parts.push(commands.slice(std::mem::replace(&mut part, end..end)));
                 }
@@ -421,12 +439,12 @@ impl Node {
         parts.push(commands.slice(part));
         parts.retain(|part| !part.is_empty());
         if parts.iter().any(|part| part.len() > COMMAND_BYTES_MAX) {
-            // In the log it would reach no follower, nor would anything after it.
-            return Err(malformed("a command is too long for a leader's frames".into()));
+            // Such an entry could not be replicated, and would block all later entries.
+            return Err(malformed("a command is too large to be replicated".into()));
         }
         let bytes = parts.iter().map(Bytes::len).sum();
         let has_room = |it: &Leadership| bytes == 0 || it.has_room(bytes, bytes_max);
-        // Past the bound the frame is as good as lost: its origin sends it again.
+        // If the queue is full, drop the frame. Its sender retransmits it.
         if !self.leadership.as_ref().is_some_and(has_room)
             || !self.takes_forward(from, term, number)
         {
