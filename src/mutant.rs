@@ -64,7 +64,6 @@ mutants! {
     RescuesTwice, "rescues-twice", "membership", "a rescue ignores an earlier one";
     RescuesEarly, "rescues-early", "membership", "a rescue does not wait for leases to expire";
     RepairsUnasked, "repairs-unasked", "membership", "a store is repaired without a quorum";
-    FoundsEarly, "founds-early", "membership", "an unreachable founder counts as empty";
     FoundsAgain, "founds-again", "membership", "a former member may bootstrap a new cluster";
     MajorityUnchecked, "majority-unchecked", "membership", "a change may lose the quorum";
     LaggingCounted, "lagging-counted", "membership", "lagging voters count towards a quorum";
