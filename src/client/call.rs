@@ -9,10 +9,10 @@ use crate::{
         Error, LeaderGuard, Lease, LockGuard, Session, SessionKey, Watcher, Written,
         answer::ReadPromise,
         completion::{Adopt, Promise},
-        desk::{Desk, Knock},
         gateway::{GatewayCell, GatewayRequest},
         local::LocalCall,
         recipe::PlaceCell,
+        remote_queue::{ConnectionEvent, RemoteQueue},
         session::SessionCell,
         watcher::Stream,
     },
@@ -129,8 +129,8 @@ pub(crate) enum Call {
     GatewayGone(u64),
     /// What happens at the connections of clients outside the cluster.
     Remote {
-        desk: Arc<Desk>,
-        knocks: Vec<(u64, Knock)>,
+        remote_queue: Arc<RemoteQueue>,
+        connection_events: Vec<(u64, ConnectionEvent)>,
     },
 }
 
@@ -156,7 +156,7 @@ impl Call {
     pub(crate) fn requests(&self) -> usize {
         match self {
             Self::Gateway { requests, .. } => requests.len(),
-            Self::Remote { knocks, .. } => knocks.len(),
+            Self::Remote { connection_events, .. } => connection_events.len(),
             _ => 1,
         }
     }
@@ -250,7 +250,7 @@ impl Call {
             Self::Local(call) => call.refuse(error),
             // Some of its requests are lost: nothing after them may be answered.
             Self::Gateway { gateway, .. } => gateway.end(error),
-            Self::Remote { desk, .. } => desk.end(),
+            Self::Remote { remote_queue, .. } => remote_queue.end(),
             Self::Unfollow(_)
             | Self::Progress(_)
             | Self::Credit(..)

@@ -64,28 +64,28 @@ macro_rules! calls {
 
         /// Looks at the tree.
         pub fn read(&self, op: ReadOp, consistency: Consistency) -> Completion<Answer> {
-            self.look(op, consistency, ReadPromise::Any)
+            self.read_as(op, consistency, ReadPromise::Any)
         }
 
         /// A node's data and stat.
         pub fn get(&self, path: &Path, consistency: Consistency) -> Completion<(Bytes, Stat)> {
-            self.look(ReadOp::Get(path.clone()), consistency, ReadPromise::Get)
+            self.read_as(ReadOp::Get(path.clone()), consistency, ReadPromise::Get)
         }
 
         /// A node's stat, or `None` if there is no such node.
         pub fn exists(&self, path: &Path, consistency: Consistency) -> Completion<Option<Stat>> {
-            self.look(ReadOp::Exists(path.clone()), consistency, ReadPromise::Exists)
+            self.read_as(ReadOp::Exists(path.clone()), consistency, ReadPromise::Exists)
         }
 
         /// A page of a node's children, all at one zxid.
         pub fn list(&self, list: List, consistency: Consistency) -> Completion<Page> {
-            self.look(ReadOp::List(list), consistency, ReadPromise::List)
+            self.read_as(ReadOp::List(list), consistency, ReadPromise::List)
         }
 
         /// A node's access control list and its stat. Who may not replace the list sees no hashes
         /// in it.
         pub fn get_acl(&self, path: &Path, consistency: Consistency) -> Completion<(Acl, Stat)> {
-            self.look(ReadOp::GetAcl(path.clone()), consistency, ReadPromise::Acl)
+            self.read_as(ReadOp::GetAcl(path.clone()), consistency, ReadPromise::Acl)
         }
 
         /// The quota that is set on a node, and what it counts; `None` if none is set on this one.
@@ -94,7 +94,7 @@ macro_rules! calls {
             path: &Path,
             consistency: Consistency,
         ) -> Completion<Option<(Quota, Usage)>> {
-            self.look(ReadOp::Quota(path.clone()), consistency, ReadPromise::Quota)
+            self.read_as(ReadOp::Quota(path.clone()), consistency, ReadPromise::Quota)
         }
 
         /// A page of the ephemeral nodes of a lease, or of a session's own
@@ -107,7 +107,7 @@ macro_rules! calls {
             consistency: Consistency,
         ) -> Completion<Owned> {
             let op = ReadOp::Owned { lease, after: after.cloned() };
-            self.look(op, consistency, ReadPromise::Owned)
+            self.read_as(op, consistency, ReadPromise::Owned)
         }
 
         /// How many nodes lie below a node, itself not counted, and whether there are more than
@@ -118,7 +118,7 @@ macro_rules! calls {
             consistency: Consistency,
         ) -> Completion<(u64, bool)> {
             let (path, max) = (path.clone(), ReadOp::DESCENDANTS_MAX);
-            self.look(ReadOp::Descendants { path, max }, consistency, ReadPromise::Descendants)
+            self.read_as(ReadOp::Descendants { path, max }, consistency, ReadPromise::Descendants)
         }
 
         /// Watches for changes from now on, or after the transaction `from`, without a gap. Waits
@@ -137,7 +137,7 @@ macro_rules! calls {
         /// given back as they are taken.
         pub fn watch_with(&self, watch: Watch) -> Completion<Watcher> {
             let watch = Watch { caller: self.caller(), ..watch };
-            self.ask(|promise| Call::Watch { watch, promise })
+            self.request(|promise| Call::Watch { watch, promise })
         }
 
         /// The node's tree, and what it was at every zxid that is retained.
@@ -152,17 +152,17 @@ macro_rules! calls {
         /// ```
         pub fn past(&self) -> Completion<Past> {
             let caller = self.caller();
-            self.ask(|promise| Call::Local(LocalCall::Past(caller, promise)))
+            self.request(|promise| Call::Local(LocalCall::Past(caller, promise)))
         }
 
-        pub(super) fn look<T>(
+        pub(super) fn read_as<T>(
             &self,
             op: ReadOp,
             consistency: Consistency,
             wrap: impl FnOnce(Promise<T>) -> ReadPromise,
         ) -> Completion<T> {
             let read = Read { caller: self.caller(), op, consistency };
-            self.ask(|promise| Call::Read { read, promise: wrap(promise) })
+            self.request(|promise| Call::Read { read, promise: wrap(promise) })
         }
     };
 }

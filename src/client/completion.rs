@@ -19,7 +19,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::client::{Error, NodeGone, parked::Parked, tasks::CancelOnDrop};
+use crate::client::{Error, NodeGone, parker::Parker, tasks::CancelOnDrop};
 
 /// The pending result of a request. Await it on any runtime, or call [`wait`](Self::wait).
 ///
@@ -44,27 +44,27 @@ use crate::client::{Error, NodeGone, parked::Parked, tasks::CancelOnDrop};
 /// ```
 #[must_use = "the answer says whether the request did what it asked"]
 pub struct Completion<T> {
-    state: Half<T>,
+    state: Inner<T>,
     /// Whoever waits keeps the answer from coming.
     simulated: bool,
     _task: Option<CancelOnDrop>,
 }
 
-enum Half<T> {
+enum Inner<T> {
     Ready(Option<Result<T, Error>>),
     Pending(Arc<Slot<T>>),
 }
 
 impl<T> Completion<T> {
     pub(crate) fn ready(result: Result<T, Error>) -> Self {
-        Self { state: Half::Ready(Some(result)), simulated: false, _task: None }
+        Self { state: Inner::Ready(Some(result)), simulated: false, _task: None }
     }
 
     /// A completion and the promise that fills it.
     pub(crate) fn pair() -> (Self, Promise<T>) {
         let slot = Arc::new(Slot { state: Mutex::new(State::Waiting(None)) });
         let promise = Promise { slot: Some(Arc::clone(&slot)), submitted: false };
-        let state = Half::Pending(slot);
+        let state = Inner::Pending(slot);
         (Self { state, simulated: false, _task: None }, promise)
     }
 
@@ -109,15 +109,15 @@ impl<T> Completion<T> {
     /// Whether the answer is there, or was taken.
     pub fn is_done(&self) -> bool {
         match &self.state {
-            Half::Ready(_) => true,
-            Half::Pending(slot) => !matches!(*slot.state.lock(), State::Waiting(_)),
+            Inner::Ready(_) => true,
+            Inner::Pending(slot) => !matches!(*slot.state.lock(), State::Waiting(_)),
         }
     }
 
     fn take_within(&mut self, timeout: Option<Duration>) -> Option<Result<T, Error>> {
         let slot = match &mut self.state {
-            Half::Ready(result) => return result.take(),
-            Half::Pending(slot) => slot,
+            Inner::Ready(result) => return result.take(),
+            Inner::Pending(slot) => slot,
         };
         if timeout != Some(Duration::ZERO) {
             slot.park(timeout, self.simulated);
@@ -131,8 +131,8 @@ impl<T> Future for Completion<T> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut std::task::Context<'_>) -> Poll<Self::Output> {
         let slot = match &mut self.state {
-            Half::Ready(result) => return Poll::Ready(result.take().unwrap_or(Err(Error::Taken))),
-            Half::Pending(slot) => slot,
+            Inner::Ready(result) => return Poll::Ready(result.take().unwrap_or(Err(Error::Taken))),
+            Inner::Pending(slot) => slot,
         };
         let mut state = slot.state.lock();
         match &mut *state {
@@ -270,10 +270,10 @@ impl<T> Slot<T> {
             return;
         };
         refuse_to_wait(simulated);
-        let parked = Arc::new(Parked::default());
-        *waker = Some(Arc::clone(&parked).into());
+        let parker = Arc::new(Parker::default());
+        *waker = Some(Arc::clone(&parker).into());
         drop(state);
-        parked.wait(timeout);
+        parker.wait(timeout);
     }
 }
 
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn a_timeout_leaves_the_request_under_way() {
+    fn a_timeout_leaves_the_request_in_flight() {
         let (mut completion, promise) = Completion::<u64>::pair();
         assert_eq!(completion.wait_timeout(Duration::from_millis(1)), None);
         promise.fill(Ok(1));

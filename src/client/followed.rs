@@ -19,7 +19,7 @@ use crate::{
     namespace::{Contents, View},
     op::{Content, Detail, Event, EventKind, Filter, Identities, OpError},
     path::Path,
-    remote::Placed,
+    remote::ZnodeEntry,
     request::{Caller, Watch},
 };
 
@@ -85,7 +85,7 @@ pub(crate) struct Change {
 /// The followed znodes at one zxid.
 #[derive(Debug)]
 pub(crate) struct Snapshot {
-    first: Vec<Placed>,
+    first: Vec<ZnodeEntry>,
     /// The remainder of a large subtree, which is walked by the reader instead of the host.
     rest: Option<Box<Contents>>,
 }
@@ -134,13 +134,13 @@ impl FollowedCell {
         let zxid = view.zxid();
         let mut contents = Contents::new(view, &self.filter());
         let first = contents.by_ref().take(EAGER_ZNODES);
-        let first: Vec<_> = first.map(|(path, content)| Placed { path, content }).collect();
+        let first: Vec<_> = first.map(|(path, content)| ZnodeEntry { path, content }).collect();
         let rest = (first.len() == EAGER_ZNODES).then(|| Box::new(contents));
         self.load(zxid, Snapshot { first, rest });
     }
 
     /// Replaces the state with the znodes that a member has sent.
-    pub(crate) fn load_znodes(&self, zxid: Zxid, znodes: Vec<Placed>) {
+    pub(crate) fn load_znodes(&self, zxid: Zxid, znodes: Vec<ZnodeEntry>) {
         self.load(zxid, Snapshot { first: znodes, rest: None });
     }
 

@@ -125,7 +125,7 @@ impl Client {
     pub fn gateway(&self, wake: impl Fn() + Send + Sync + 'static) -> Gateway {
         let cell = GatewayCell {
             id: self.next_id(),
-            told: Mutex::default(),
+            outgoing: Mutex::default(),
             over: AtomicBool::new(false),
             wake: Box::new(wake),
         };
@@ -145,7 +145,7 @@ impl Gateway {
 
     /// Swaps what was told since the last call for `empty`, whose buffer is used again.
     pub fn take(&self, empty: &mut Vec<GatewayEvent>) {
-        mem::swap(&mut *self.cell.told.lock(), empty);
+        mem::swap(&mut *self.cell.outgoing.lock(), empty);
     }
 
     /// A handle of the same node.
@@ -169,27 +169,27 @@ impl fmt::Debug for Gateway {
 /// What a gateway and its host share.
 pub(crate) struct GatewayCell {
     pub(crate) id: u64,
-    told: Mutex<Vec<GatewayEvent>>,
+    outgoing: Mutex<Vec<GatewayEvent>>,
     over: AtomicBool,
     wake: Box<dyn Fn() + Send + Sync>,
 }
 
 impl GatewayCell {
     /// Hands over what there is to tell; `false` if so much waits there that nobody takes it.
-    pub(crate) fn tell(&self, news: &mut Vec<GatewayEvent>) -> bool {
-        if news.is_empty() {
+    pub(crate) fn deliver(&self, batch: &mut Vec<GatewayEvent>) -> bool {
+        if batch.is_empty() {
             return true;
         }
-        let mut told = self.told.lock();
-        let first = told.is_empty();
-        if told.len().saturating_add(news.len()) > TOLD_MAX {
+        let mut outgoing = self.outgoing.lock();
+        let first = outgoing.is_empty();
+        if outgoing.len().saturating_add(batch.len()) > EVENTS_MAX {
             return false;
         }
         match first {
-            true => mem::swap(&mut *told, news),
-            false => told.append(news),
+            true => mem::swap(&mut *outgoing, batch),
+            false => outgoing.append(batch),
         }
-        drop(told);
+        drop(outgoing);
         if first {
             guarded(&self.wake);
         }
@@ -199,7 +199,7 @@ impl GatewayCell {
     /// The gateway is over; said once, behind all that was told.
     pub(crate) fn end(&self, why: Error) {
         if !self.over.swap(true, Ordering::AcqRel) {
-            self.told.lock().push(GatewayEvent::Gone(why));
+            self.outgoing.lock().push(GatewayEvent::Gone(why));
             guarded(&self.wake);
         }
     }
@@ -216,4 +216,4 @@ impl fmt::Debug for GatewayCell {
 }
 
 /// Answers and changes that wait to be taken. Answers are bounded by what was asked.
-const TOLD_MAX: usize = 1 << 20;
+const EVENTS_MAX: usize = 1 << 20;

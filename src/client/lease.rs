@@ -123,7 +123,7 @@ impl Lease {
     /// What is left of it on the cluster, after all writes that were submitted before.
     pub fn remaining(&self) -> Completion<LeaseStat> {
         let (op, consistency) = (ReadOp::Lease(self.cell.id), Consistency::Linearizable);
-        self.cell.session.look(op, consistency, ReadPromise::Lease)
+        self.cell.session.read_as(op, consistency, ReadPromise::Lease)
     }
 
     /// A page of its nodes in path order; see [`Session::owned`].

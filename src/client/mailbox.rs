@@ -47,9 +47,9 @@ struct State {
     arrivals: Arrivals,
     frame_bytes: usize,
     /// Somebody wants a turn, though there is nothing to take.
-    nudged: bool,
+    turn_requested: bool,
     /// Somebody asks how the host is, which it can tell at any time.
-    status_asked: bool,
+    status_requested: bool,
     /// A host takes what arrives.
     occupied: bool,
     stopped: bool,
@@ -70,7 +70,7 @@ pub(crate) struct Arrivals {
 
 /// What a host can answer although it can take nothing.
 #[derive(Debug, Default)]
-pub(crate) struct Picked {
+pub(crate) struct Answerable {
     pub(crate) status: Vec<LocalCall>,
     /// What has waited for too long.
     pub(crate) late: Vec<(Call, Error, Option<Adopt>)>,
@@ -149,7 +149,7 @@ impl Mailbox {
             // Under the lock: what comes next must know of it.
             (Error::Full { max }, call.session().map(|it| it.overflow()))
         } else {
-            state.status_asked |= matches!(call, Call::Local(LocalCall::Status(_)));
+            state.status_requested |= matches!(call, Call::Local(LocalCall::Status(_)));
             let now = Duration::from_micros(self.now_us.load(Ordering::Relaxed));
             state.arrivals.calls.push_back((now, call));
             drop(state);
@@ -172,8 +172,8 @@ impl Mailbox {
     }
 
     /// Ends the host's next wait.
-    pub(crate) fn nudge(&self) {
-        self.state.lock().nudged = true;
+    pub(crate) fn request_turn(&self) {
+        self.state.lock().turn_requested = true;
         self.wake();
     }
 
@@ -186,7 +186,7 @@ impl Mailbox {
     /// The host is to stop; ends its next wait.
     pub(crate) fn stop(&self) {
         let mut state = self.state.lock();
-        (state.stopped, state.nudged) = (true, true);
+        (state.stopped, state.turn_requested) = (true, true);
         drop(state);
         self.wake();
     }
@@ -208,18 +208,18 @@ impl Mailbox {
     }
 
     /// Whoever runs the host looks at everything now. Returns whether the host is to stop.
-    pub(crate) fn heed(&self) -> bool {
+    pub(crate) fn poll_stopped(&self) -> bool {
         let mut state = self.state.lock();
-        state.nudged = false;
+        state.turn_requested = false;
         state.stopped
     }
 
     /// Whether the host has something to do. One that can take nothing is only nudged, or asked for
     /// its status.
-    pub(crate) fn has_news(&self, takes_nothing: bool) -> bool {
+    pub(crate) fn has_work(&self, takes_nothing: bool) -> bool {
         let state = self.state.lock();
         match takes_nothing {
-            true => state.nudged || state.status_asked,
+            true => state.turn_requested || state.status_requested,
             false => !state.is_quiet(),
         }
     }
@@ -238,13 +238,13 @@ impl Mailbox {
             // Again and again: who is woken may be told of what was taken already.
             self.arrived.wait_while_for(&mut state, |state| state.is_quiet(), timeout);
         }
-        state.nudged = false;
+        state.turn_requested = false;
     }
 
     /// Swaps what has arrived for `empty`, whose buffers are used again.
     pub(crate) fn take(&self, empty: &mut Arrivals) {
         let mut state = self.state.lock();
-        (state.frame_bytes, state.status_asked) = (0, false);
+        (state.frame_bytes, state.status_requested) = (0, false);
         mem::swap(&mut state.arrivals, empty);
     }
 
@@ -254,9 +254,9 @@ impl Mailbox {
         late: Duration,
         why: &Error,
         holes: &mut BTreeSet<SessionId>,
-    ) -> Picked {
+    ) -> Answerable {
         let mut state = self.state.lock();
-        state.status_asked = false;
+        state.status_requested = false;
         state.arrivals.pick(late, why, holes)
     }
 
@@ -274,7 +274,7 @@ impl Mailbox {
     }
 
     /// Answers what is in it. Another host may have it then, unless that is closed for good.
-    pub(crate) fn vacate(&self, gone: &NodeGone) {
+    pub(crate) fn detach_host(&self, gone: &NodeGone) {
         let mut state = self.state.lock();
         state.occupied = false;
         if let NodeGone::Closed(why) = gone {
@@ -292,7 +292,7 @@ const NO_TURN: u64 = u64::MAX;
 impl State {
     fn is_quiet(&self) -> bool {
         let empty = self.arrivals.frames.is_empty() && self.arrivals.calls.is_empty();
-        empty && !self.nudged
+        empty && !self.turn_requested
     }
 }
 
@@ -308,8 +308,8 @@ impl Arrivals {
         late: Duration,
         why: &Error,
         holes: &mut BTreeSet<SessionId>,
-    ) -> Picked {
-        let mut picked = Picked::default();
+    ) -> Answerable {
+        let mut picked = Answerable::default();
         let is_status = |call: &Call| matches!(call, Call::Local(LocalCall::Status(_)));
         let is_due = |it: &(Duration, Call)| it.0 < late || is_status(&it.1);
         if holes.is_empty() && !self.calls.iter().any(is_due) {
@@ -351,7 +351,7 @@ mod tests {
     /// waiting may hear of it in its next wait. That wait ended early with nothing, which looked
     /// like a timeout to whoever takes frames, and cost a host an empty turn.
     #[test]
-    fn late_news_of_a_frame_that_was_taken_does_not_end_the_next_wait() {
+    fn a_late_wakeup_for_a_taken_frame_does_not_end_the_next_wait() {
         let mailbox = Mailbox::new(1, 1, 1);
         let returned = AtomicBool::new(false);
         thread::scope(|scope| {
@@ -374,15 +374,15 @@ mod tests {
     /// A host that waits for its disk takes nothing; each frame that lay there ended its wait, and
     /// it turned again and again for as long as the disk took.
     #[test]
-    fn what_arrives_is_no_news_for_who_can_take_nothing() {
+    fn arrivals_do_not_wake_a_blocked_host() {
         let (mailbox, peer) = (Mailbox::new(8, 10, 1), NodeId::new(2).expect("not 0"));
         assert_eq!(mailbox.deliver(peer, ["x".into()]), 1);
-        assert!(mailbox.has_news(false) && !mailbox.has_news(true));
-        mailbox.nudge();
-        assert!(mailbox.has_news(true));
-        assert!(!mailbox.heed() && !mailbox.has_news(true));
+        assert!(mailbox.has_work(false) && !mailbox.has_work(true));
+        mailbox.request_turn();
+        assert!(mailbox.has_work(true));
+        assert!(!mailbox.poll_stopped() && !mailbox.has_work(true));
         mailbox.stop();
-        assert!(mailbox.has_news(true) && mailbox.heed());
+        assert!(mailbox.has_work(true) && mailbox.poll_stopped());
     }
 
     #[test]

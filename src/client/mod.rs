@@ -16,7 +16,6 @@ pub(crate) mod call;
 mod calls;
 mod clock;
 pub(crate) mod completion;
-pub(crate) mod desk;
 mod error;
 #[cfg(feature = "tcp")]
 pub(crate) mod exit;
@@ -27,13 +26,14 @@ pub(crate) mod lease;
 pub(crate) mod local;
 pub(crate) mod mailbox;
 pub(crate) mod notify;
-mod parked;
+pub(crate) mod ownership;
+mod parker;
 pub(crate) mod recipe;
+pub(crate) mod remote_queue;
 pub(crate) mod session;
 pub(crate) mod shutdown;
 pub(crate) mod states;
 pub(crate) mod tasks;
-pub(crate) mod tenure;
 pub(crate) mod timers;
 pub(crate) mod watcher;
 
@@ -116,7 +116,7 @@ pub struct Client {
     shared: Arc<Shared>,
     who: Identities,
     /// Of a client outside the cluster, which ends when nobody has a handle.
-    _hold: Option<Hold>,
+    _count: Option<HandleCount>,
 }
 
 /// What the handles of a node share with its host.
@@ -137,9 +137,9 @@ pub(crate) struct Shared {
 }
 
 /// Counts as a handle as long as it lives.
-struct Hold(Arc<Shared>);
+struct HandleCount(Arc<Shared>);
 
-impl Hold {
+impl HandleCount {
     fn new(shared: &Arc<Shared>) -> Self {
         if let Some(handles) = &shared.handles {
             handles.fetch_add(1, Ordering::AcqRel);
@@ -148,18 +148,18 @@ impl Hold {
     }
 }
 
-impl Clone for Hold {
+impl Clone for HandleCount {
     fn clone(&self) -> Self {
         Self::new(&self.0)
     }
 }
 
-impl Drop for Hold {
+impl Drop for HandleCount {
     fn drop(&mut self) {
         #[cfg(feature = "tcp")]
         exit::install();
         if self.0.handles.as_ref().is_some_and(|it| it.fetch_sub(1, Ordering::AcqRel) == 1) {
-            self.0.mailbox.nudge();
+            self.0.mailbox.request_turn();
         }
     }
 }
@@ -196,8 +196,8 @@ impl Written {
 
 impl Client {
     pub(crate) fn new(shared: Arc<Shared>, who: Identities) -> Self {
-        let _hold = shared.handles.is_some().then(|| Hold::new(&shared));
-        Self { shared, who, _hold }
+        let _count = shared.handles.is_some().then(|| HandleCount::new(&shared));
+        Self { shared, who, _count }
     }
 
     /// The same node, for somebody with these identities; they replace those of this handle.
@@ -230,7 +230,7 @@ impl Client {
     /// Submits a transaction outside any session; an ephemeral node needs a [`Session`].
     pub fn txn(&self, txn: Txn) -> Completion<Written> {
         let identities = self.who.clone();
-        self.ask(|promise| Call::Txn { identities, txn, promise })
+        self.request(|promise| Call::Txn { identities, txn, promise })
     }
 
     calls!();
@@ -248,7 +248,7 @@ impl Client {
     /// moved to that bound: [`Session::ttl`] tells.
     pub fn open_session(&self, ttl: Duration) -> Completion<Session> {
         let identities = self.who.clone();
-        self.ask(|promise| Call::Open { secret: None, ttl, identities, promise })
+        self.request(|promise| Call::Open { secret: None, ttl, identities, promise })
     }
 
     /// Opens a session with a secret of one's own, which nobody else may guess: 16 random bytes.
@@ -260,7 +260,7 @@ impl Client {
     /// [`attach`](Self::attach) it.
     pub fn open_session_with(&self, secret: Secret, ttl: Duration) -> Completion<Session> {
         let identities = self.who.clone();
-        self.ask(|promise| Call::Open { secret: Some(secret), ttl, identities, promise })
+        self.request(|promise| Call::Open { secret: Some(secret), ttl, identities, promise })
     }
 
     /// Attaches a session that was left by [`Session::leave`], or that another process opened. The
@@ -279,7 +279,7 @@ impl Client {
     /// ```
     pub fn attach(&self, key: SessionKey) -> Completion<Session> {
         let identities = self.who.clone();
-        self.ask(|promise| Call::Attach { key, identities, promise })
+        self.request(|promise| Call::Attach { key, identities, promise })
     }
 
     /// The node's tree, frozen, at most one turn old, as these identities may see it. It has all
@@ -291,18 +291,18 @@ impl Client {
             return Completion::ready(Ok(view.seen_by(self.who.clone())));
         }
         let caller = self.caller();
-        self.ask(|promise| Call::Local(LocalCall::View(caller, promise)))
+        self.request(|promise| Call::Local(LocalCall::View(caller, promise)))
     }
 
     /// The whole state as the node has applied it, frozen, to be compared with other members' or
     /// kept as a backup. Outside the cluster only a superuser may ask for it.
     pub fn image(&self) -> Completion<Image> {
-        self.ask(|promise| Call::Local(LocalCall::Image(promise)))
+        self.request(|promise| Call::Local(LocalCall::Image(promise)))
     }
 
     /// What the node knows of itself and its cluster; outside it, the member that is asked.
     pub fn status(&self) -> Completion<Status> {
-        self.ask(|promise| Call::Local(LocalCall::Status(promise)))
+        self.request(|promise| Call::Local(LocalCall::Status(promise)))
     }
 
     /// Adds a learner, with an id that was never used.
@@ -364,19 +364,19 @@ impl Client {
     /// Starts to hand the leadership to another voter; whether it comes there, the
     /// [status](Self::status) tells.
     pub fn transfer_leader(&self, to: NodeId) -> Completion<()> {
-        self.ask(|promise| Call::Local(LocalCall::TransferLeader(to, promise)))
+        self.request(|promise| Call::Local(LocalCall::TransferLeader(to, promise)))
     }
 
     /// Ends this member: another cluster has taken the place of its own.
     #[cfg(feature = "tcp")]
     pub(crate) fn succeed(&self, id: NodeId) -> Completion<()> {
-        self.ask(|promise| Call::Local(LocalCall::Succeed(id, promise)))
+        self.request(|promise| Call::Local(LocalCall::Succeed(id, promise)))
     }
 
     /// Returns the longest TTL of any session or lease in this member's state and log.
     #[cfg(feature = "tcp")]
     pub(crate) fn longest_ttl(&self) -> Completion<Duration> {
-        self.ask(|promise| Call::Local(LocalCall::LongestTtl(promise)))
+        self.request(|promise| Call::Local(LocalCall::LongestTtl(promise)))
     }
 
     /// Sets or clears a conflict with a peer. While one is set and the node is the only voter, it
@@ -400,7 +400,7 @@ impl Client {
     }
 
     /// Makes a call that is answered.
-    pub(crate) fn ask<T>(&self, call: impl FnOnce(Promise<T>) -> Call) -> Completion<T> {
+    pub(crate) fn request<T>(&self, call: impl FnOnce(Promise<T>) -> Call) -> Completion<T> {
         let (completion, promise) = self.promise();
         self.call(call(promise));
         completion
@@ -429,7 +429,7 @@ impl Client {
 
     /// Whether it is a client outside the cluster.
     #[cfg(feature = "sim")]
-    pub(crate) fn is_outside(&self) -> bool {
+    pub(crate) fn is_remote(&self) -> bool {
         self.shared.is_remote()
     }
 
@@ -446,7 +446,7 @@ impl Client {
     }
 
     fn change(&self, request: Request) -> Completion<()> {
-        self.ask(|promise| Call::Change { request, promise })
+        self.request(|promise| Call::Change { request, promise })
     }
 }
 
@@ -474,7 +474,7 @@ impl Shared {
 
     /// Of a client outside the cluster: it ends when nobody has a handle.
     #[cfg(any(feature = "sim", feature = "tcp"))]
-    pub(crate) fn outside(mailbox: Arc<Mailbox>, clock: Clock) -> Self {
+    pub(crate) fn remote(mailbox: Arc<Mailbox>, clock: Clock) -> Self {
         Self { handles: Some(AtomicUsize::new(0)), ..Self::new(mailbox, clock) }
     }
 
@@ -492,7 +492,7 @@ impl Shared {
     /// The member has ended: nothing waits any more.
     pub(crate) fn end(self: &Arc<Self>, why: &str) {
         let gone = NodeGone::Closed(why.to_owned());
-        self.mailbox.vacate(&gone);
+        self.mailbox.detach_host(&gone);
         let followed = mem::take(&mut *self.followed.lock());
         followed.into_values().for_each(|it| it.end(gone.error(false)));
         self.timers.stop();

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use crate::{
     client::{
         Completion, Error, Session, States, Written, call::Call, completion::Promise,
-        notify::Notify, tenure::Tenure,
+        notify::Notify, ownership::Ownership,
     },
     id::Zxid,
     op::{Guard, Op, OpError, Txn},
@@ -183,27 +183,27 @@ impl LockGuard {
     ///
     /// [`Client::now`]: crate::client::Client::now
     pub fn state(&self) -> State {
-        self.held.tenure.state()
+        self.held.ownership.state()
     }
 
     /// The fencing token: grows with each holder. Hand it to whatever the lock protects.
     pub fn token(&self) -> Zxid {
-        self.held.tenure.token()
+        self.held.ownership.token()
     }
 
     /// A guard for transactions: it holds as long as the lock is this holder's.
     pub fn fence(&self) -> Guard {
-        self.held.tenure.fence()
+        self.held.ownership.fence()
     }
 
     /// Submits a transaction that changes nothing once the lock is another's.
     pub fn txn(&self, txn: Txn) -> Completion<Written> {
-        self.held.tenure.txn(txn)
+        self.held.ownership.txn(txn)
     }
 
     /// How the lock stands, each time that this changes.
     pub fn states(&self) -> States {
-        self.held.tenure.states()
+        self.held.ownership.states()
     }
 
     pub(crate) fn into_held(self) -> Held {
@@ -231,27 +231,27 @@ impl LeaderGuard {
     ///
     /// [`Client::now`]: crate::client::Client::now
     pub fn state(&self) -> State {
-        self.held.tenure.state()
+        self.held.ownership.state()
     }
 
     /// The fencing token: grows with each leader.
     pub fn token(&self) -> Zxid {
-        self.held.tenure.token()
+        self.held.ownership.token()
     }
 
     /// A guard for transactions: it holds as long as this is the leader.
     pub fn fence(&self) -> Guard {
-        self.held.tenure.fence()
+        self.held.ownership.fence()
     }
 
     /// Submits a transaction that changes nothing once another leads.
     pub fn txn(&self, txn: Txn) -> Completion<Written> {
-        self.held.tenure.txn(txn)
+        self.held.ownership.txn(txn)
     }
 
     /// How the leadership stands, each time that this changes.
     pub fn states(&self) -> States {
-        self.held.tenure.states()
+        self.held.ownership.states()
     }
 
     pub(crate) fn into_held(self) -> Held {
@@ -260,8 +260,8 @@ impl LeaderGuard {
 
     /// Replaces the proposal that observers see; changes nothing once another leads.
     pub fn proclaim(&self, proposal: impl Into<Bytes>) -> Completion<Written> {
-        self.held.tenure.txn(Txn::new(Op::Set {
-            path: self.held.tenure.path().clone(),
+        self.held.ownership.txn(Txn::new(Op::Set {
+            path: self.held.ownership.path().clone(),
             data: proposal.into(),
             version: None,
         }))
@@ -277,17 +277,17 @@ impl LeaderGuard {
 #[derive(Debug)]
 pub(crate) struct Held {
     place: QueuePlace,
-    tenure: Tenure,
+    ownership: Ownership,
 }
 
 impl Held {
     pub(crate) fn new(place: QueuePlace, path: Path, token: Zxid) -> Self {
-        let tenure = Tenure::new(Arc::clone(&place.cell), &place.session, path, token);
-        Self { place, tenure }
+        let ownership = Ownership::new(Arc::clone(&place.cell), &place.session, path, token);
+        Self { place, ownership }
     }
 
-    pub(crate) fn tenure(&self) -> &Tenure {
-        &self.tenure
+    pub(crate) fn ownership(&self) -> &Ownership {
+        &self.ownership
     }
 
     fn give_up(self) -> Completion<()> {

@@ -96,14 +96,14 @@ impl Session {
     pub fn grant_lease(&self, ttl: Duration) -> Completion<Lease> {
         let session = self.clone();
         let generation = session.cell().generation.load(Ordering::Acquire);
-        self.client().ask(|promise| Call::Grant { session, generation, ttl, promise })
+        self.client().request(|promise| Call::Grant { session, generation, ttl, promise })
     }
 
     /// A handle of a lease that the session was granted before it was attached here. Nothing is
     /// promised before its first renewal: see [`Lease::state`].
     pub fn lease(&self, lease: LeaseId) -> Completion<Lease> {
         let session = self.clone();
-        self.client().ask(|promise| Call::KeepLease { session, lease, promise })
+        self.client().request(|promise| Call::KeepLease { session, lease, promise })
     }
 
     /// The node's tree, frozen, at most one turn old, as the session may see it; see
@@ -116,7 +116,7 @@ impl Session {
             Some(view) => Completion::ready(Ok(view)),
             None => {
                 let caller = self.caller();
-                self.ask(|promise| Call::Local(LocalCall::View(caller, promise)))
+                self.request(|promise| Call::Local(LocalCall::View(caller, promise)))
             }
         }
     }
@@ -179,7 +179,7 @@ impl Session {
     pub fn close(self) -> Completion<()> {
         let session = Arc::clone(&self.handle.cell);
         session.begin_closing();
-        self.client().ask(|promise| Call::Close { session, promise: Some(promise) })
+        self.client().request(|promise| Call::Close { session, promise: Some(promise) })
     }
 
     /// Stops keeping the session alive, and leaves it to be attached elsewhere before its time to
@@ -247,10 +247,10 @@ impl Session {
         Caller::Session(self.id())
     }
 
-    fn ask<T>(&self, call: impl FnOnce(Promise<T>) -> Call) -> Completion<T> {
+    fn request<T>(&self, call: impl FnOnce(Promise<T>) -> Call) -> Completion<T> {
         match self.cell().over_error() {
             Some(over) => Completion::ready(Err(over)),
-            None => self.client().ask(call),
+            None => self.client().request(call),
         }
     }
 
@@ -261,7 +261,7 @@ impl Session {
     ) -> Acquire<T> {
         let cell = Arc::new(PlaceCell::new(self.client().next_id()));
         let place = QueuePlace::new(Arc::clone(&cell), self.clone());
-        let completion = self.client().ask(|promise| call(self.clone(), cell, promise));
+        let completion = self.client().request(|promise| call(self.clone(), cell, promise));
         Acquire::new(completion, place)
     }
 }
@@ -430,7 +430,7 @@ impl Client {
     ) -> Completion<Written> {
         let session = Arc::clone(session);
         let generation = session.generation.load(Ordering::Acquire);
-        self.ask(|promise| Call::SessionTxn { session, generation, txn, timeout, promise })
+        self.request(|promise| Call::SessionTxn { session, generation, txn, timeout, promise })
     }
 }
 

@@ -94,7 +94,7 @@ impl TaskHandle {
         if !state.stopped {
             list(&mut state).push(self.id);
             drop(state);
-            shared.mailbox.nudge();
+            shared.mailbox.request_turn();
         }
     }
 }
@@ -149,7 +149,7 @@ impl Client {
             state.woken.push(id);
         }
         drop(state);
-        self.mailbox().nudge();
+        self.mailbox().request_turn();
         handle
     }
 }

@@ -110,7 +110,7 @@ impl Timer {
         let is_first = state.pending.keys().next() == Some(&key);
         drop(state);
         if is_first && deadline <= client.now().saturating_add(HOST_SLEEP_MAX) {
-            client.mailbox().nudge();
+            client.mailbox().request_turn();
         }
         Self { shared: Arc::downgrade(&client.shared), key }
     }

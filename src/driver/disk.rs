@@ -25,13 +25,13 @@ use crate::{
 /// A host's side of its log.
 #[derive(Debug)]
 pub(super) enum Disk {
-    Here(Worker, VecDeque<End>),
-    Away(Away),
+    Inline(Worker, VecDeque<JobResult>),
+    Offloaded(Offloaded),
 }
 
 /// The queue of the thread that writes, which ends with it.
 #[derive(Debug)]
-pub(super) struct Away {
+pub(super) struct Offloaded {
     queue: Arc<Queue>,
     /// Frames and requests since the last job.
     inputs: usize,
@@ -47,7 +47,7 @@ pub(super) enum Job {
 
 /// What came of a job.
 #[derive(Debug)]
-pub(super) enum End {
+pub(super) enum JobResult {
     Durable(Token),
     Failed(Token, DiskError),
     /// A chore failed, and the log with it.
@@ -73,15 +73,18 @@ pub(super) struct Worker {
 
 impl Disk {
     pub(super) fn new(log: Log, member: NodeId) -> Self {
-        Self::Here(Worker::new(log, member), VecDeque::new())
+        Self::Inline(Worker::new(log, member), VecDeque::new())
     }
 
     /// From now on somebody else does the jobs: calls [`Queue::work`].
-    pub(super) fn move_away(&mut self, tick_interval: Duration) -> Option<Arc<Queue>> {
+    pub(super) fn offload(&mut self, tick_interval: Duration) -> Option<Arc<Queue>> {
         let queue = Arc::new(Queue::new(tick_interval));
-        match mem::replace(self, Self::Away(Away { queue: Arc::clone(&queue), inputs: 0 })) {
-            Self::Here(worker, _) if !matches!(worker.log, Log::Memory) => {
-                queue.employ(worker);
+        match mem::replace(
+            self,
+            Self::Offloaded(Offloaded { queue: Arc::clone(&queue), inputs: 0 }),
+        ) {
+            Self::Inline(worker, _) if !matches!(worker.log, Log::Memory) => {
+                queue.set_worker(worker);
                 Some(queue)
             }
             before => {
@@ -93,7 +96,7 @@ impl Disk {
 
     /// The host has taken so many frames or requests.
     pub(super) fn count_inputs(&mut self, count: usize) {
-        if let Self::Away(Away { inputs, .. }) = self {
+        if let Self::Offloaded(Offloaded { inputs, .. }) = self {
             *inputs = inputs.saturating_add(count);
         }
     }
@@ -101,8 +104,8 @@ impl Disk {
     /// Gives a job; its end comes out of [`ended`](Self::ended).
     pub(super) fn give(&mut self, job: Job) {
         match self {
-            Self::Here(worker, ends) => worker.run([job], ends),
-            Self::Away(Away { queue, inputs }) => {
+            Self::Inline(worker, ends) => worker.run([job], ends),
+            Self::Offloaded(Offloaded { queue, inputs }) => {
                 let is_lone = mem::take(inputs) <= LONE_INPUTS_MAX && job.is_small();
                 queue.give(job, is_lone);
             }
@@ -110,40 +113,40 @@ impl Disk {
     }
 
     /// What has ended since the last call, in order.
-    pub(super) fn ended(&mut self) -> VecDeque<End> {
+    pub(super) fn ended(&mut self) -> VecDeque<JobResult> {
         match self {
-            Self::Here(worker, ends) => {
+            Self::Inline(worker, ends) => {
                 if worker.is_waiting() {
                     worker.run([], ends);
                 }
                 mem::take(ends)
             }
-            Self::Away(away) => away.queue.ended(),
+            Self::Offloaded(away) => away.queue.ended(),
         }
     }
 
     /// What the disk holds.
     pub(super) fn disk_use(&self) -> DiskUse {
         match self {
-            Self::Here(worker, _) => worker.disk_use,
-            Self::Away(away) => away.queue.disk_use(),
+            Self::Inline(worker, _) => worker.disk_use,
+            Self::Offloaded(away) => away.queue.disk_use(),
         }
     }
 
-    pub(super) fn is_away(&self) -> bool {
-        matches!(self, Self::Away(_))
+    pub(super) fn is_offloaded(&self) -> bool {
+        matches!(self, Self::Offloaded(_))
     }
 
     #[cfg(test)]
     pub(super) fn log(&self) -> Option<&Log> {
         match self {
-            Self::Here(worker, _) => Some(&worker.log),
-            Self::Away(_) => None,
+            Self::Inline(worker, _) => Some(&worker.log),
+            Self::Offloaded(_) => None,
         }
     }
 }
 
-impl Drop for Away {
+impl Drop for Offloaded {
     fn drop(&mut self) {
         self.queue.close();
     }
@@ -171,7 +174,7 @@ impl Worker {
 
     /// Does the jobs; writes that follow each other share an fsync where they can. First comes what
     /// has waited.
-    fn run(&mut self, jobs: impl IntoIterator<Item = Job>, ends: &mut VecDeque<End>) {
+    fn run(&mut self, jobs: impl IntoIterator<Item = Job>, ends: &mut VecDeque<JobResult>) {
         self.persist(ends);
         let mut jobs = jobs.into_iter().peekable();
         while let Some(job) = jobs.next() {
@@ -196,28 +199,28 @@ impl Worker {
                 // These may make the room that a write waits for.
                 Job::ChoreDone(done) => {
                     let result = self.log.chore_done(done);
-                    ends.extend(result.err().map(End::Broken));
+                    ends.extend(result.err().map(JobResult::Broken));
                 }
                 Job::Scrub => {
                     let reads = self.scrubs < EAGER_SCRUBS || self.scrubs % SCRUBS_PER_READ == 0;
                     self.scrubs += 1;
-                    ends.extend(self.log.scrub(reads).map(End::Chore));
+                    ends.extend(self.log.scrub(reads).map(JobResult::Chore));
                 }
             }
         }
         while let Some(chore) = self.log.chore() {
-            ends.push_back(End::Chore(chore));
+            ends.push_back(JobResult::Chore(chore));
         }
         self.disk_use = self.log.disk_use();
     }
 
     /// Makes durable what waits, up to the first write that lacks something.
-    fn persist(&mut self, ends: &mut VecDeque<End>) {
+    fn persist(&mut self, ends: &mut VecDeque<JobResult>) {
         while let Some((write, _)) = self.waiting.front() {
             let persist = |log: &mut Log| self.timer.time(write, || log.persist(write));
             let mut result = persist(&mut self.log);
             if result.as_ref().is_err_and(WalError::is_passing) && self.log.skip_snapshot() {
-                ends.push_back(End::SnapshotDropped);
+                ends.push_back(JobResult::SnapshotDropped);
                 result = persist(&mut self.log);
             }
             if result.as_ref().is_err_and(WalError::is_passing) {
@@ -226,8 +229,8 @@ impl Worker {
             let result = result.map_err(DiskError::from);
             for token in self.waiting.pop_front().into_iter().flat_map(|(_, tokens)| tokens) {
                 ends.push_back(match &result {
-                    Ok(()) => End::Durable(token),
-                    Err(why) => End::Failed(token, why.clone()),
+                    Ok(()) => JobResult::Durable(token),
+                    Err(why) => JobResult::Failed(token, why.clone()),
                 });
             }
         }
@@ -282,21 +285,21 @@ mod tests {
         }
     }
 
-    fn told(ends: VecDeque<End>) -> Vec<String> {
+    fn describe(ends: VecDeque<JobResult>) -> Vec<String> {
         let tell = |end| match end {
-            End::Durable(token) => {
+            JobResult::Durable(token) => {
                 let told = format!("durable {}", token.number);
                 token.spend();
                 Some(told)
             }
-            End::Failed(token, _) => {
+            JobResult::Failed(token, _) => {
                 let told = format!("failed {}", token.number);
                 token.spend();
                 Some(told)
             }
-            End::Broken(_) => Some("broken".into()),
-            End::SnapshotDropped => Some("no snapshot".into()),
-            End::Chore(_) => None,
+            JobResult::Broken(_) => Some("broken".into()),
+            JobResult::SnapshotDropped => Some("no snapshot".into()),
+            JobResult::Chore(_) => None,
         };
         ends.into_iter().filter_map(tell).collect()
     }
@@ -314,17 +317,17 @@ mod tests {
         worker.run(jobs.collect::<Vec<_>>(), &mut ends);
         assert_eq!(syncs(&worker), 3, "1 to 6; the record; 7");
         let in_order: Vec<_> = (1..=6).map(|number| format!("durable {number}")).collect();
-        assert_eq!(told(ends), in_order);
+        assert_eq!(describe(ends), in_order);
         // Nothing waits for bytes that are staged before the entries of a write.
         let begin = vec![SnapshotWrite::Begin { index: 9, term: 2 }];
         let staging = Write { snapshot: begin, ..entries(8, 8) };
         let mut ends = VecDeque::new();
         worker.run([job(9, staging), job(10, entries(9, 9))], &mut ends);
-        assert_eq!((syncs(&worker), told(ends).len()), (4, 2));
+        assert_eq!((syncs(&worker), describe(ends).len()), (4, 2));
         // What replaces the end of the log is no continuation of it.
         let mut ends = VecDeque::new();
         worker.run([job(11, entries(10, 11)), job(12, entries(11, 11))], &mut ends);
-        assert_eq!((syncs(&worker), told(ends).len()), (6, 2));
+        assert_eq!((syncs(&worker), describe(ends).len()), (6, 2));
     }
 
     #[test]
@@ -333,11 +336,11 @@ mod tests {
         let large = LogEntry::new(2, 2, EntryKind::Normal, vec![7; 1 << 20].into());
         let large = Write { entries: vec![large], ..Write::default() };
         worker.run([job(1, entries(1, 1)), Job::Scrub, job(2, large)], &mut ends);
-        assert_eq!(told(ends).len(), 2, "the first segment is full");
+        assert_eq!(describe(ends).len(), 2, "the first segment is full");
         let reads = (1..40).filter(|_| {
             let mut ends = VecDeque::new();
             worker.run([Job::Scrub], &mut ends);
-            let Some(End::Chore(chore)) = ends.pop_front() else { return false };
+            let Some(JobResult::Chore(chore)) = ends.pop_front() else { return false };
             worker.run([Job::ChoreDone(chore.run())], &mut ends);
             true
         });
@@ -352,6 +355,6 @@ mod tests {
         let mut ends = VecDeque::new();
         worker.run([job(1, entries(1, 1)), job(2, entries(2, 2))], &mut ends);
         worker.run([job(3, entries(3, 3))], &mut ends);
-        assert_eq!(told(ends), ["failed 1", "failed 2", "failed 3"]);
+        assert_eq!(describe(ends), ["failed 1", "failed 2", "failed 3"]);
     }
 }

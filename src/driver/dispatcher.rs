@@ -24,7 +24,7 @@ use crate::{
         follows::Follows,
         gateways::{ClientId, Gateways},
         recipes::{Grant, Recipes},
-        remotes::{RemoteId, Remotes},
+        remote_server::{RemoteId, RemoteServer},
         routes::{Routes, Waiter, Watching},
         sessions::{Owner, over},
     },
@@ -32,7 +32,7 @@ use crate::{
     op::{Identities, Op, Outcome, Txn},
     path::Path,
     recipes::{Observer, contender::Contender},
-    remote::Telling,
+    remote::ServerPayload,
     request::{
         Attachment, Caller, Consistency, Detach, Endpoint, Output, Read, ReadOp, ReadOutcome,
         Request, Ticket,
@@ -45,7 +45,7 @@ pub(super) struct Dispatcher {
     pub(super) routes: Routes,
     pub(super) recipes: Recipes,
     gateways: Gateways,
-    remotes: Remotes,
+    remote_server: RemoteServer,
     pub(super) follows: Follows,
     /// Those whose answers are there.
     wakers: Vec<Waker>,
@@ -61,7 +61,7 @@ impl Entropy {
         Self(Box::new(draw))
     }
 
-    fn draw(&mut self) -> Result<[u8; 16], Error> {
+    fn random_bytes(&mut self) -> Result<[u8; 16], Error> {
         (self.0)().map_err(|why| Error::NoRandomness { why })
     }
 }
@@ -75,7 +75,7 @@ impl Dispatcher {
             routes: Routes::default(),
             recipes: Recipes::default(),
             gateways: Gateways::default(),
-            remotes: Remotes::default(),
+            remote_server: RemoteServer::default(),
             wakers: Vec::new(),
             now: Duration::ZERO,
         }
@@ -123,12 +123,18 @@ impl Dispatcher {
             Call::GatewayGone(gateway) => {
                 self.gateways.remove(gateway, endpoint, &mut self.routes);
             }
-            Call::Remote { desk, knocks } => {
-                self.remotes.knock(&desk, knocks, endpoint, &mut self.routes);
+            Call::Remote { remote_queue, connection_events } => {
+                self.remote_server.connection_events(
+                    &remote_queue,
+                    connection_events,
+                    endpoint,
+                    &mut self.routes,
+                );
             }
             Call::Open { secret, ttl, identities, promise } => {
                 let is_own = secret.is_some();
-                let drawn = secret.map_or_else(|| self.entropy.draw().map(Secret::from_bytes), Ok);
+                let drawn =
+                    secret.map_or_else(|| self.entropy.random_bytes().map(Secret::from_bytes), Ok);
                 let secret = match drawn {
                     Ok(secret) => secret,
                     Err(error) => return promise.fill(Err(error)),
@@ -185,10 +191,10 @@ impl Dispatcher {
                         handle.cell.expiry.renew(until, &self.shared.clock)
                     }
                     Some(&Owner::Gateway(client)) => {
-                        self.gateways.tell(client, GatewayAnswer::Renewed(until));
+                        self.gateways.deliver(client, GatewayAnswer::Renewed(until));
                     }
                     Some(&Owner::Remote(client)) => {
-                        self.remotes.renewed(client, session, None, until);
+                        self.remote_server.renewed(client, session, None, until);
                     }
                     None => {}
                 }
@@ -197,7 +203,7 @@ impl Dispatcher {
                 let sessions = &self.routes.sessions;
                 let owner = sessions.owner(session, epoch);
                 if let Some(client) = owner.and_then(Owner::remote) {
-                    self.remotes.renewed(client, session, Some(lease), until);
+                    self.remote_server.renewed(client, session, Some(lease), until);
                 } else if let Some(cell) = owner.and(sessions.lease(session, lease)) {
                     cell.expiry.renew(until, &self.shared.clock);
                 }
@@ -205,7 +211,11 @@ impl Dispatcher {
             Output::LeaseEnded { session, epoch, lease } => {
                 let owner = self.routes.sessions.owner(session, epoch);
                 if let Some(client) = owner.and_then(Owner::remote) {
-                    self.remotes.tell(client, 0, Telling::LeaseEnded { session, lease });
+                    self.remote_server.send(
+                        client,
+                        0,
+                        ServerPayload::LeaseEnded { session, lease },
+                    );
                 }
                 self.routes.sessions.lease_ended(session, epoch, lease);
             }
@@ -222,7 +232,7 @@ impl Dispatcher {
                 }
                 Some(Watching::Follower(cell)) => cell.set_loaded(Ok(())),
                 Some(&Watching::Remote(client, number)) => {
-                    self.remotes.tell(client, number, Telling::Progress(zxid));
+                    self.remote_server.send(client, number, ServerPayload::Progress(zxid));
                 }
                 _ => {}
             },
@@ -233,7 +243,7 @@ impl Dispatcher {
     /// Wakes those whose answers were delivered.
     pub(super) fn wake(&mut self, endpoint: &mut dyn Endpoint) {
         self.gateways.hand_over(endpoint, &mut self.routes);
-        self.remotes.hand_over();
+        self.remote_server.hand_over();
         self.wakers.drain(..).for_each(wake);
     }
 
@@ -246,7 +256,7 @@ impl Dispatcher {
     pub(super) fn tick(&mut self, endpoint: &mut dyn Endpoint) {
         self.recipes.tick(endpoint, &mut self.routes);
         self.gateways.tick(endpoint);
-        self.remotes.tick(endpoint, self.now);
+        self.remote_server.tick(endpoint, self.now);
         self.follows.tick(endpoint, &mut self.routes);
         self.routes.sessions.tick(endpoint, self.now);
     }
@@ -286,7 +296,7 @@ impl Dispatcher {
         self.routes.end(gone);
         self.recipes.end(gone);
         self.gateways.end(gone);
-        self.remotes.end();
+        self.remote_server.end();
         self.follows.end();
     }
 
@@ -365,7 +375,7 @@ impl Dispatcher {
         cell: Arc<PlaceCell>,
         grant: Grant,
     ) {
-        match self.entropy.draw() {
+        match self.entropy.random_bytes() {
             Err(error) => grant.refuse(error),
             Ok(_) if !self.routes.sessions.is_of_handle(session.cell()) => {
                 grant.refuse(over(session.cell()));
@@ -401,7 +411,7 @@ impl Dispatcher {
             }
             Waiter::Written(promise, _) => promise.fill_quietly(written(output), wakers),
             Waiter::Answer(promise) => promise.fill_quietly(found(output), wakers),
-            Waiter::Recipe(id, question) => self.recipes.answer(id, question, output),
+            Waiter::Recipe(id, recipe_request) => self.recipes.answer(id, recipe_request, output),
             Waiter::Gateway(client) => self.answer_gateway(client, output, endpoint),
             Waiter::Remote(client, number) => {
                 self.answer_remote(client, number, output, endpoint);
@@ -467,15 +477,15 @@ impl Dispatcher {
         endpoint: &mut dyn Endpoint,
     ) {
         if let Output::Session { result: Ok(attachment), .. } = &output {
-            if self.remotes.has(client) {
+            if self.remote_server.has(client) {
                 let before = self.routes.sessions.attach(attachment, Owner::Remote(client));
                 // Who attaches once more has ended the attachment itself.
                 let before = before.filter(|it| it.remote() != Some(client));
                 self.detached(attachment.session, before, Detach::Moved, endpoint);
-                self.remotes.attached(client, attachment);
+                self.remote_server.attached(client, attachment);
             }
         }
-        self.remotes.answer(client, number, output);
+        self.remote_server.answer(client, number, output);
     }
 
     /// A session was attached by a handle.
@@ -509,7 +519,7 @@ impl Dispatcher {
                 self.recipes.session_over(session, endpoint, &mut self.routes);
             }
             Some(Owner::Gateway(client)) => self.gateways.detached(client, cause),
-            Some(Owner::Remote(client)) => self.remotes.detached(client, session, cause),
+            Some(Owner::Remote(client)) => self.remote_server.detached(client, session, cause),
             None => {}
         }
     }

@@ -175,12 +175,12 @@ impl Gateways {
         if let Some(client) = gateway.clients.get_mut(&id.client) {
             gateway.events.push(GatewayEvent::Guest(id.client, answer));
             client.answered += 1;
-            client.tell_late(id.client, &mut gateway.events);
+            client.deliver_late(id.client, &mut gateway.events);
         }
     }
 
     /// Tells a client something that it has not asked for.
-    pub(super) fn tell(&mut self, id: ClientId, answer: GatewayAnswer) {
+    pub(super) fn deliver(&mut self, id: ClientId, answer: GatewayAnswer) {
         if let Some(gateway) = self.open.get_mut(&id.gateway) {
             gateway.events.push(GatewayEvent::Guest(id.client, answer));
         }
@@ -194,7 +194,7 @@ impl Gateways {
         client.session = None;
         // One that attaches once more has ended the attachment itself.
         if client.attaching.is_none() || cause != Detach::Moved {
-            self.tell(id, GatewayAnswer::Over(cause));
+            self.deliver(id, GatewayAnswer::Over(cause));
         }
     }
 
@@ -207,7 +207,7 @@ impl Gateways {
 
     /// Hands over what there is to tell.
     pub(super) fn hand_over(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
-        let is_late = |gateway: &mut OpenGateway| !gateway.cell.tell(&mut gateway.events);
+        let is_late = |gateway: &mut OpenGateway| !gateway.cell.deliver(&mut gateway.events);
         let late = self.open.iter_mut().filter_map(|(&id, gateway)| is_late(gateway).then_some(id));
         for id in late.collect::<Vec<_>>() {
             self.end_one(id, Error::Full { max: 0 }, endpoint, routes);
@@ -349,7 +349,7 @@ impl Gateways {
             Err(refusal) => {
                 client.asked += 1;
                 client.late.push_back((client.asked, refusal));
-                client.tell_late(id.client, &mut gateway.events);
+                client.deliver_late(id.client, &mut gateway.events);
             }
         }
     }
@@ -376,7 +376,7 @@ impl Gateways {
 
 impl OpenGateway {
     fn end(&mut self, why: Error) {
-        self.cell.tell(&mut self.events);
+        self.cell.deliver(&mut self.events);
         self.cell.end(why);
     }
 }
@@ -458,7 +458,7 @@ impl Client {
     }
 
     /// Tells the refusals whose turn has come.
-    fn tell_late(&mut self, number: u64, events: &mut Vec<GatewayEvent>) {
+    fn deliver_late(&mut self, number: u64, events: &mut Vec<GatewayEvent>) {
         while self.late.front().is_some_and(|(asked, _)| *asked == self.answered + 1) {
             self.answered += 1;
             let refusal = self.late.pop_front();

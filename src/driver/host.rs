@@ -15,15 +15,15 @@ use crate::{
     client::{
         Client, Clock, Error, NodeGone, Shared,
         call::Call,
-        mailbox::{Arrivals, Picked},
+        mailbox::{Answerable, Arrivals},
     },
     config::Config,
     driver::{
         BackgroundTask, BackgroundTaskDone, Differs, Inbox, Log, Meter, SystemClock, Transport,
         clock::TurnClock,
+        context::HostContext,
         disk::{Disk, Job, Queue},
         dispatcher::{Dispatcher, Entropy},
-        seat::Seat,
         transport::Sockets,
     },
     id::NodeId,
@@ -76,7 +76,7 @@ pub struct Host {
     /// For how many ticks it has not asked to be woken.
     deferred_ticks: u32,
     /// How long a call waits for its answer.
-    patience: Duration,
+    request_timeout: Duration,
     id: NodeId,
     arrivals: Arrivals,
     /// Whether another host may come after this one, for the same handles.
@@ -166,22 +166,22 @@ impl Host {
     ) -> Result<Self, HostError> {
         let turn_clock = TurnClock::default();
         let shared = Arc::new(Shared::new(Arc::clone(&inbox.mailbox), turn_clock.handle()));
-        let seat = Seat { inbox, shared, clock: SystemClock::start() };
-        let mut host = Self::on_seat(config, log, restored, transport, &seat)?;
+        let host_context = HostContext { inbox, shared, clock: SystemClock::start() };
+        let mut host = Self::with_context(config, log, restored, transport, &host_context)?;
         host.has_successor = false;
         host.turn_clock = Some(turn_clock);
         Ok(host)
     }
 
     /// One of several hosts that follow each other.
-    pub(crate) fn on_seat(
+    pub(crate) fn with_context(
         config: Config,
         log: Log,
         restored: Restored,
         transport: impl Transport + 'static,
-        seat: &Seat,
+        host_context: &HostContext,
     ) -> Result<Self, HostError> {
-        let Seat { inbox, shared, clock } = seat;
+        let HostContext { inbox, shared, clock } = host_context;
         let (shared, clock) = (Arc::clone(shared), *clock);
         let made_for = transport.made_for();
         made_for.differs(config.id(), config.cluster(), inbox).map_or(Ok(()), Err)?;
@@ -189,8 +189,8 @@ impl Host {
             return Err(HostError::InboxTaken);
         }
         let tick_interval = config.tick_interval();
-        let patience = tick_interval.saturating_mul(config.limits().request_ticks_max);
-        *shared.request_timeout.lock() = patience;
+        let request_timeout = tick_interval.saturating_mul(config.limits().request_ticks_max);
+        *shared.request_timeout.lock() = request_timeout;
         let id = config.id();
         let node = Node::open(config, restored)?;
         let meter = Meter::new(id, &transport);
@@ -206,7 +206,7 @@ impl Host {
             tick_interval,
             next_tick: Duration::ZERO,
             deferred_ticks: 0,
-            patience,
+            request_timeout,
             id,
             arrivals: Arrivals::default(),
             has_successor: true,
@@ -237,7 +237,7 @@ impl Host {
         let mailbox = Arc::clone(&self.shared.mailbox);
         mailbox.simulate();
         self.shared = Arc::new(Shared::new(mailbox, clock));
-        *self.shared.request_timeout.lock() = self.patience;
+        *self.shared.request_timeout.lock() = self.request_timeout;
         self.turn_clock = None;
         self.dispatcher =
             Dispatcher::new(Arc::clone(&self.shared), Entropy::new(move || Ok(entropy())));
@@ -369,22 +369,26 @@ impl Host {
     }
 
     /// From now on its writes are done by who calls [`Queue::work`].
-    pub(super) fn move_disk_away(&mut self) -> Option<Arc<Queue>> {
-        self.disk.move_away(self.tick_interval)
+    pub(super) fn offload_disk(&mut self) -> Option<Arc<Queue>> {
+        self.disk.offload(self.tick_interval)
     }
 
     /// The same, of a simulator.
     #[cfg(feature = "sim")]
     pub(crate) fn simulated_writer(&mut self) -> Option<crate::driver::Writer> {
-        self.move_disk_away().and_then(crate::driver::Writer::new)
+        self.offload_disk().and_then(crate::driver::Writer::new)
     }
 
     /// Answers whoever has waited for too long. While the node's time goes on it does so itself,
     /// and knows more; a node that waits for its disk can take nothing, and its time stands still.
     fn give_up(&mut self, now: Duration) {
         let waits = self.node.is_blocked();
-        let patience = if waits { self.patience } else { self.patience + self.patience / 20 };
-        let late = now.saturating_sub(patience);
+        let request_timeout = if waits {
+            self.request_timeout
+        } else {
+            self.request_timeout + self.request_timeout / 20
+        };
+        let late = now.saturating_sub(request_timeout);
         self.dispatcher.give_up(late);
         if !waits {
             return;
@@ -394,7 +398,7 @@ impl Host {
         let mut holes = BTreeSet::new();
         let first = self.arrivals.pick(late, &why, &mut holes);
         let then = self.shared.mailbox.pick(late, &why, &mut holes);
-        for Picked { status, late } in [first, then] {
+        for Answerable { status, late } in [first, then] {
             self.told |= !(status.is_empty() && late.is_empty());
             self.meter.gave_up(&refusal, late.len());
             status.into_iter().for_each(|call| call.answer(&mut self.node));
@@ -494,7 +498,7 @@ impl Host {
         let is_last =
             !self.has_successor || self.shared.mailbox.is_stopped() || thread::panicking();
         let gone = if is_last { NodeGone::Closed(why.to_owned()) } else { NodeGone::Replaced };
-        self.shared.mailbox.vacate(&gone);
+        self.shared.mailbox.detach_host(&gone);
         self.shared.published.publish(None);
         let left = std::mem::take(&mut self.arrivals);
         left.calls.into_iter().for_each(|(_, call)| call.refuse(gone.error(false)));

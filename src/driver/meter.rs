@@ -4,9 +4,9 @@
 //! at the clock.
 
 mod peers;
-mod series;
 #[cfg(feature = "tcp")]
-mod vacancy;
+mod placeholder;
+mod series;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -18,7 +18,7 @@ use metrics::Histogram;
 
 use self::series::Series;
 #[cfg(feature = "tcp")]
-pub(super) use self::{series::Gauges, vacancy::VacancyMeter};
+pub(super) use self::{placeholder::PlaceholderMeter, series::Gauges};
 use crate::{
     client::{Clock, mailbox::Mailbox},
     driver::{Link, SystemClock, Traffic, Transport},

@@ -4,40 +4,40 @@
 //! by hand. [`Driver`] is a thread that calls it, beside one that writes. An application can write
 //! its own on the public loop of [`Node`](crate::node::Node).
 
+mod admin;
 mod background;
 mod clock;
-mod crew;
+mod context;
 mod disk;
 mod dispatcher;
 mod follows;
 mod gateways;
 mod host;
-mod inquiries;
+mod link_events;
 mod log;
 mod memory_network;
 #[cfg(feature = "metrics")]
 mod meter;
 #[cfg(not(feature = "metrics"))]
 mod no_meter;
+#[cfg(feature = "tcp")]
+mod placeholder;
 mod recipes;
 #[cfg(any(feature = "sim", feature = "tcp"))]
 mod remote_host;
-mod remotes;
+mod remote_server;
 mod routes;
-mod seat;
+mod run_loop;
 mod sessions;
 #[cfg(test)]
 pub(crate) mod tests;
 mod thread;
-mod told;
 mod transport;
-#[cfg(feature = "tcp")]
-mod vacancy;
 
 pub use background::{BackgroundTask, BackgroundTaskDone};
 pub use clock::SystemClock;
-#[cfg(feature = "tcp")]
-pub(crate) use crew::Hosts;
+#[cfg(any(feature = "sim", feature = "tcp"))]
+pub(crate) use context::HostContext;
 #[cfg(feature = "sim")]
 pub(crate) use disk::Writer;
 pub use host::{Host, HostError, Turn};
@@ -46,23 +46,23 @@ pub use memory_network::{MemoryNetwork, MemoryTransport};
 #[cfg(feature = "metrics")]
 use meter::{DiskTimer, Meter};
 #[cfg(all(feature = "metrics", feature = "tcp"))]
-use meter::{Gauges, VacancyMeter};
+use meter::{Gauges, PlaceholderMeter};
 #[cfg(not(feature = "metrics"))]
 use no_meter::{DiskTimer, Meter};
 #[cfg(all(not(feature = "metrics"), feature = "tcp"))]
-use no_meter::{Gauges, VacancyMeter};
+use no_meter::{Gauges, PlaceholderMeter};
+#[cfg(feature = "tcp")]
+pub(crate) use placeholder::PlaceholderEndpoint;
 #[cfg(any(feature = "sim", feature = "tcp"))]
 pub(crate) use remote_host::RemoteHost;
-#[cfg(any(feature = "sim", feature = "tcp"))]
-pub(crate) use seat::Seat;
+#[cfg(feature = "tcp")]
+pub(crate) use run_loop::HostSequence;
 pub use thread::Driver;
 #[cfg(feature = "tcp")]
 pub(crate) use transport::Sockets;
 pub use transport::{Differs, Inbox, MadeFor, Transport};
 #[cfg(feature = "metrics")]
 pub use transport::{Link, Traffic};
-#[cfg(feature = "tcp")]
-pub(crate) use vacancy::Vacancy;
 
 /// The old name of [`MemoryNetwork`].
 #[deprecated(since = "0.2.0", note = "renamed to `MemoryNetwork`")]

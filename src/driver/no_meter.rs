@@ -44,10 +44,10 @@ pub(super) struct Gauges;
 
 #[cfg(feature = "tcp")]
 #[derive(Debug)]
-pub(super) struct VacancyMeter;
+pub(super) struct PlaceholderMeter;
 
 #[cfg(feature = "tcp")]
-impl VacancyMeter {
+impl PlaceholderMeter {
     pub(super) fn new(_: Duration, _: Option<Gauges>) -> Self {
         Self
     }

@@ -57,7 +57,7 @@ pub(super) struct Recipes {
 
 /// What kind of answer a recipe waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Question {
+pub(super) enum RecipeRequest {
     Submit,
     List,
     Get,
@@ -85,7 +85,7 @@ enum Machine {
 }
 
 /// How a recipe stands after it was told everything.
-enum Standing {
+enum RecipeStatus {
     Running,
     /// Its turn has come, and its session waits for a renewal.
     Suspended,
@@ -175,27 +175,27 @@ impl Recipes {
     }
 
     /// Feeds the answer to a question.
-    pub(super) fn answer(&mut self, id: u64, question: Question, output: Output) {
-        if let Question::Exists(watch) = question {
+    pub(super) fn answer(&mut self, id: u64, recipe_request: RecipeRequest, output: Output) {
+        if let RecipeRequest::Exists(watch) = recipe_request {
             self.predecessor_checked(id, watch, &output);
             return;
         }
         self.in_flight.remove(&id);
-        if let Some(input) = input(question, output) {
+        if let Some(input) = input(recipe_request, output) {
             self.feed(id, input);
         }
     }
 
     /// A question was refused after it was taken: the recipe hears of it with the next tick.
-    pub(super) fn refused(&mut self, id: u64, question: Question, error: SubmitError) {
+    pub(super) fn refused(&mut self, id: u64, recipe_request: RecipeRequest, error: SubmitError) {
         let (zxid, why) = (Zxid::ZERO, Failure::from(error));
         self.deferred.push((
             id,
-            match question {
-                Question::Submit => Input::Replied { zxid, result: Err(why) },
-                Question::List => Input::Listed { zxid, result: Err(why) },
-                Question::Get => Input::Read { zxid, result: Err(why) },
-                Question::Exists(_) => return,
+            match recipe_request {
+                RecipeRequest::Submit => Input::Replied { zxid, result: Err(why) },
+                RecipeRequest::List => Input::Listed { zxid, result: Err(why) },
+                RecipeRequest::Get => Input::Read { zxid, result: Err(why) },
+                RecipeRequest::Exists(_) => return,
             },
         ));
         self.in_flight.remove(&id);
@@ -254,7 +254,7 @@ impl Recipes {
         let mut asked = false;
         while let Some(id) = self.touched.pop_first() {
             while let Some(action) = self.running.get_mut(&id).and_then(|it| it.machine.action()) {
-                if self.ask_shared_queue(id, &action) {
+                if self.query_shared_queue(id, &action) {
                     continue;
                 }
                 let Some(recipe) = self.running.get_mut(&id) else { break };
@@ -277,15 +277,15 @@ impl Recipes {
                 self.suspended.insert(id);
             }
             match recipe.settle() {
-                Standing::Over => self.remove(id, endpoint, routes),
-                Standing::Orphaned => {
+                RecipeStatus::Over => self.remove(id, endpoint, routes),
+                RecipeStatus::Orphaned => {
                     if let Some(Machine::Contender(contention)) = self.take(id, endpoint, routes) {
                         let Contention { contender, session, .. } = *contention;
                         self.run(id, Machine::Orphan(Box::new(contender), session.id()));
                     }
                 }
-                Standing::Suspended => drop(self.suspended.insert(id)),
-                Standing::Running => {}
+                RecipeStatus::Suspended => drop(self.suspended.insert(id)),
+                RecipeStatus::Running => {}
             }
         }
         self.send_backlog(endpoint, routes) || asked
@@ -419,7 +419,7 @@ impl Recipe {
                         routes.expect(
                             ticket,
                             Some(write),
-                            Waiter::Recipe(self.id, Question::Submit),
+                            Waiter::Recipe(self.id, RecipeRequest::Submit),
                         );
                         None
                     }
@@ -428,12 +428,14 @@ impl Recipe {
             }
             Action::List { path, after, at_least } => {
                 let op = ReadOp::List(List { after, ..List::of(path) });
-                let refused = self.read(op, at_least, Question::List, endpoint, routes).err()?;
+                let refused =
+                    self.read(op, at_least, RecipeRequest::List, endpoint, routes).err()?;
                 Some(Input::Listed { zxid, result: Err(refused.into()) })
             }
             Action::Get { path, at_least } => {
                 let op = ReadOp::Get(path);
-                let refused = self.read(op, at_least, Question::Get, endpoint, routes).err()?;
+                let refused =
+                    self.read(op, at_least, RecipeRequest::Get, endpoint, routes).err()?;
                 Some(Input::Read { zxid, result: Err(refused.into()) })
             }
             Action::Watch { filter, from } => {
@@ -466,13 +468,13 @@ impl Recipe {
         &self,
         op: ReadOp,
         at_least: Zxid,
-        question: Question,
+        recipe_request: RecipeRequest,
         endpoint: &mut dyn Endpoint,
         routes: &mut Routes,
     ) -> Result<(), SubmitError> {
         let (caller, consistency) = (self.machine.caller(), Consistency::AtLeast(at_least));
         let ticket = endpoint.read(Read { caller, op, consistency })?;
-        routes.expect(ticket, None, Waiter::Recipe(self.id, question));
+        routes.expect(ticket, None, Waiter::Recipe(self.id, recipe_request));
         Ok(())
     }
 
@@ -483,17 +485,17 @@ impl Recipe {
     }
 
     /// Tells the handle where it stands.
-    fn settle(&mut self) -> Standing {
+    fn settle(&mut self) -> RecipeStatus {
         match &mut self.machine {
             Machine::Contender(contention) => contention.settle(),
-            Machine::Queue(queue, _) if queue.has_failed() => Standing::Over,
-            Machine::Orphan(contender, _) if !contender.has_znode() => Standing::Over,
-            Machine::Queue(..) | Machine::Orphan(..) => Standing::Running,
+            Machine::Queue(queue, _) if queue.has_failed() => RecipeStatus::Over,
+            Machine::Orphan(contender, _) if !contender.has_znode() => RecipeStatus::Over,
+            Machine::Queue(..) | Machine::Orphan(..) => RecipeStatus::Running,
             Machine::Observer(observer, _, stream) => match observer.failure() {
-                None => Standing::Running,
+                None => RecipeStatus::Running,
                 Some(error) => {
                     stream.end(RequestError::Op(error.clone()).into());
-                    Standing::Over
+                    RecipeStatus::Over
                 }
             },
         }
@@ -501,8 +503,8 @@ impl Recipe {
 }
 
 /// What an answer is to the recipe that has asked.
-fn input(question: Question, output: Output) -> Option<Input> {
-    Some(match (question, output) {
+fn input(recipe_request: RecipeRequest, output: Output) -> Option<Input> {
+    Some(match (recipe_request, output) {
         (_, Output::Reply { zxid, result, .. }) => Input::Replied {
             zxid,
             result: match result {
@@ -510,7 +512,7 @@ fn input(question: Question, output: Output) -> Option<Input> {
                 Err(error) => Err(error.into()),
             },
         },
-        (Question::List, Output::Read { zxid, result, .. }) => Input::Listed {
+        (RecipeRequest::List, Output::Read { zxid, result, .. }) => Input::Listed {
             zxid,
             result: match result {
                 Ok(ReadOutcome::Listed(page)) => {

@@ -14,13 +14,13 @@ use crate::{
         mailbox::Arrivals,
     },
     driver::{
+        context::HostContext,
         dispatcher::{Dispatcher, Entropy},
-        seat::Seat,
     },
     id::ClusterId,
     node::{Image, Status},
-    remote::{Link, LinkOptions, NO_VIEW, TalkFault, Told},
-    request::{Inquiry, SubmitError, Ticket},
+    remote::{Link, LinkEvent, LinkOptions, NO_VIEW, ProtocolError},
+    request::{AdminRequest, SubmitError, Ticket},
 };
 
 /// A client's handles, and the link that serves them.
@@ -30,10 +30,10 @@ pub(crate) struct RemoteHost {
     dispatcher: Dispatcher,
     arrivals: Arrivals,
     /// What was asked of the member itself, by the link's numbers.
-    inquiries: HashMap<Ticket, LocalCall, FixedState>,
+    admin_requests: HashMap<Ticket, LocalCall, FixedState>,
     /// Filled when the sessions have no request in flight.
     flushes: Vec<Promise<()>>,
-    patience: Duration,
+    request_timeout: Duration,
     next_tick: Duration,
     ticked: Duration,
 }
@@ -51,20 +51,20 @@ impl RemoteHost {
     /// For the handles of this seat.
     pub(crate) fn new(
         options: LinkOptions,
-        seat: &Seat,
+        host_context: &HostContext,
         draw: impl FnMut() -> Result<[u8; 16], String> + Clone + Send + 'static,
     ) -> Self {
-        let shared = Arc::clone(&seat.shared);
-        *shared.request_timeout.lock() = options.patience;
+        let shared = Arc::clone(&host_context.shared);
+        *shared.request_timeout.lock() = options.request_timeout;
         let mut drawn = draw.clone();
         Self {
             link: Link::new(options, shared.clock.now(), move || drawn().ok()),
             dispatcher: Dispatcher::new(Arc::clone(&shared), Entropy::new(draw)),
             shared,
             arrivals: Arrivals::default(),
-            inquiries: HashMap::default(),
+            admin_requests: HashMap::default(),
             flushes: Vec::new(),
-            patience: options.patience,
+            request_timeout: options.request_timeout,
             next_tick: Duration::ZERO,
             ticked: Duration::ZERO,
         }
@@ -92,7 +92,7 @@ impl RemoteHost {
     }
 
     /// Takes what the member has sent.
-    pub(crate) fn receive(&mut self, frame: Bytes) -> Result<(), TalkFault> {
+    pub(crate) fn receive(&mut self, frame: Bytes) -> Result<(), ProtocolError> {
         self.link.receive(frame)
     }
 
@@ -124,7 +124,8 @@ impl RemoteHost {
         if now >= self.next_tick {
             self.link.tick();
             self.dispatcher.tick(&mut self.link);
-            self.dispatcher.give_up(now.saturating_sub(self.patience + self.patience / 20));
+            self.dispatcher
+                .give_up(now.saturating_sub(self.request_timeout + self.request_timeout / 20));
             self.ticked = now;
         }
         // A number that a refusal has freed must be known as free before the next write gets one.
@@ -132,8 +133,10 @@ impl RemoteHost {
         self.shared.mailbox.take(&mut self.arrivals);
         for (_, call) in self.arrivals.calls.drain(..) {
             match call {
-                Call::Local(call) => match call.inquiry() {
-                    Some(what) => drop(self.inquiries.insert(self.link.inquire(what), call)),
+                Call::Local(call) => match call.admin() {
+                    Some(what) => {
+                        drop(self.admin_requests.insert(self.link.admin_request(what), call))
+                    }
                     None => call.refuse_elsewhere(),
                 },
                 #[cfg(feature = "tcp")]
@@ -149,7 +152,7 @@ impl RemoteHost {
         self.dispatcher.wake(&mut self.link);
         self.shared.timers.fire(&self.shared.clock);
         let more = self.shared.tasks.run() || more;
-        let is_flushed = || !more && !self.shared.mailbox.has_news(false) && self.link.is_flushed();
+        let is_flushed = || !more && !self.shared.mailbox.has_work(false) && self.link.is_flushed();
         if !self.flushes.is_empty() && is_flushed() {
             self.flushes.drain(..).for_each(|promise| promise.fill(Ok(())));
         }
@@ -159,13 +162,13 @@ impl RemoteHost {
     /// Whether anybody has a handle, or waits for something.
     pub(crate) fn is_wanted(&self) -> bool {
         let mailbox = &self.shared.mailbox;
-        self.shared.has_handles() || mailbox.has_news(false) || self.link.is_waited_for()
+        self.shared.has_handles() || mailbox.has_work(false) || self.link.is_waited_for()
     }
 
     /// Answers everything, and takes nothing more.
     pub(crate) fn end(&mut self, why: &str) {
         let gone = NodeGone::Closed(why.to_owned());
-        self.inquiries.drain().for_each(|(_, call)| call.refuse(gone.error(true)));
+        self.admin_requests.drain().for_each(|(_, call)| call.refuse(gone.error(true)));
         self.dispatcher.end(&gone);
         self.shared.end(why);
     }
@@ -173,18 +176,22 @@ impl RemoteHost {
     /// Returns whether there is more than one turn takes.
     fn answer(&mut self, now: Duration) -> bool {
         for _ in 0..ROUNDS_PER_TURN {
-            while let Some(told) = self.link.told() {
-                match told {
-                    Told::Learned(ticket, learned) => {
-                        if let Some(call) = self.inquiries.remove(&ticket) {
+            while let Some(link_event) = self.link.next_event() {
+                match link_event {
+                    LinkEvent::Learned(ticket, learned) => {
+                        if let Some(call) = self.admin_requests.remove(&ticket) {
                             call.learn(learned.map_err(Error::from));
                         }
                     }
-                    Told::Refused(ticket, error) if self.inquiries.contains_key(&ticket) => {
-                        let call = self.inquiries.remove(&ticket);
+                    LinkEvent::Refused(ticket, error)
+                        if self.admin_requests.contains_key(&ticket) =>
+                    {
+                        let call = self.admin_requests.remove(&ticket);
                         call.into_iter().for_each(|call| call.refuse(error.clone().into()));
                     }
-                    told => self.dispatcher.hear(told, &mut self.link, now),
+                    link_event => {
+                        self.dispatcher.handle_link_event(link_event, &mut self.link, now)
+                    }
                 }
             }
             if !self.dispatcher.pump(&mut self.link) {
@@ -197,10 +204,10 @@ impl RemoteHost {
 
 impl LocalCall {
     /// What another member can be asked in its place.
-    fn inquiry(&self) -> Option<Inquiry> {
+    fn admin(&self) -> Option<AdminRequest> {
         match self {
-            Self::Status(_) => Some(Inquiry::Status),
-            Self::Image(_) => Some(Inquiry::Image),
+            Self::Status(_) => Some(AdminRequest::Status),
+            Self::Image(_) => Some(AdminRequest::Image),
             _ => None,
         }
     }
@@ -210,11 +217,11 @@ impl LocalCall {
         let odd =
             || Error::Closed { why: "a member answers something else".into(), submitted: false };
         match (self, learned) {
-            (Self::Status(promise), Ok(pieces)) => {
-                promise.fill(Status::from_pieces(pieces).ok_or_else(odd));
+            (Self::Status(promise), Ok(chunks)) => {
+                promise.fill(Status::from_pieces(chunks).ok_or_else(odd));
             }
-            (Self::Image(promise), Ok(pieces)) => {
-                promise.fill(Image::from_pieces(pieces).ok_or_else(odd));
+            (Self::Image(promise), Ok(chunks)) => {
+                promise.fill(Image::from_pieces(chunks).ok_or_else(odd));
             }
             (call, Ok(_)) => call.refuse(odd()),
             (call, Err(error)) => call.refuse(error),

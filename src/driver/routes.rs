@@ -15,8 +15,8 @@ use crate::{
     },
     driver::{
         gateways::ClientId,
-        recipes::Question,
-        remotes::RemoteId,
+        recipes::RecipeRequest,
+        remote_server::RemoteId,
         sessions::{SessionWrite, Sessions},
     },
     id::Secret,
@@ -62,7 +62,7 @@ pub(super) enum Waiter {
     KeptLease(Promise<Lease>, Session),
     /// Until what the watch is to start from was applied.
     Watch(Box<Watch>, Promise<Watcher>),
-    Recipe(u64, Question),
+    Recipe(u64, RecipeRequest),
     Gateway(ClientId),
     /// A client outside the cluster, which has given it this number.
     Remote(RemoteId, u64),

@@ -3,12 +3,12 @@
 use std::io;
 
 #[cfg(feature = "tcp")]
-use crate::driver::{Hosts, Seat, Vacancy};
+use crate::driver::{HostContext, HostSequence, PlaceholderEndpoint};
 use crate::{
     client::Client,
     driver::{
         Host,
-        crew::{Crew, Threads},
+        run_loop::{RunLoop, Threads},
     },
     node::Ended,
 };
@@ -47,23 +47,23 @@ impl Driver {
         let client = host.client();
         let name = host.id().to_string();
         let clock = host.take_clock();
-        let (mut crew, threads) = Crew::new(&name, client.mailbox(), clock)?;
-        crew.take_on(host)?;
-        crew.spawn()?;
+        let (mut run_loop, threads) = RunLoop::new(&name, client.mailbox(), clock)?;
+        run_loop.attach_host(host)?;
+        run_loop.spawn()?;
         Ok(Self { client, threads: Some(threads) })
     }
 
     /// Starts the threads of a member whose hosts follow each other: the first one comes, too.
     #[cfg(feature = "tcp")]
-    pub(crate) fn spawn_vacant(
-        seat: &Seat,
+    pub(crate) fn spawn_without_host(
+        host_context: &HostContext,
         name: &str,
-        vacancy: Vacancy,
-    ) -> io::Result<(Self, Hosts)> {
-        let client = seat.client();
-        let (mut crew, threads) = Crew::new(name, client.mailbox(), seat.clock)?;
-        let hosts = crew.take_on_each(vacancy, &seat.shared);
-        crew.spawn()?;
+        placeholder: PlaceholderEndpoint,
+    ) -> io::Result<(Self, HostSequence)> {
+        let client = host_context.client();
+        let (mut run_loop, threads) = RunLoop::new(name, client.mailbox(), host_context.clock)?;
+        let hosts = run_loop.attach_host_sequence(placeholder, &host_context.shared);
+        run_loop.spawn()?;
         Ok((Self { client, threads: Some(threads) }, hosts))
     }
 

@@ -8,8 +8,8 @@ use thiserror::Error;
 use crate::{
     client::{
         call::Call,
-        desk::{Desk, Knock},
         mailbox::{Arrivals, Mailbox},
+        remote_queue::{ConnectionEvent, RemoteQueue},
     },
     id::{ClusterId, NodeId},
     net::LoopHandle,
@@ -192,8 +192,13 @@ impl Inbox {
 
     /// Hands over what has happened at the connections of clients outside the cluster.
     #[cfg(feature = "tcp")]
-    pub(crate) fn knock(&self, desk: &Arc<Desk>, knocks: Vec<(u64, Knock)>) {
-        self.mailbox.call(Call::Remote { desk: Arc::clone(desk), knocks });
+    pub(crate) fn connection_events(
+        &self,
+        remote_queue: &Arc<RemoteQueue>,
+        connection_events: Vec<(u64, ConnectionEvent)>,
+    ) {
+        self.mailbox
+            .call(Call::Remote { remote_queue: Arc::clone(remote_queue), connection_events });
     }
 
     /// Takes the frames that have arrived, for a loop of one's own; waits at most for `timeout`

@@ -19,7 +19,7 @@ pub(super) const GREETING: Reader = Reader {
 
 /// Nobody who makes up bytes proves anything, and a name is not much longer than its certificate.
 pub(super) fn greeting(data: &[u8]) {
-    crate::tcp::read_greeting(data);
+    crate::tcp::read_handshake(data);
     let subject = crate::tls::subject(&CertificateDer::from(data));
     assert!(subject.is_none_or(|it| it.len() <= 16 * data.len()));
 }
@@ -27,5 +27,5 @@ pub(super) fn greeting(data: &[u8]) {
 pub(super) fn seeds() -> Vec<Vec<u8>> {
     let certificates = CertificateDer::pem_slice_iter(include_bytes!("../tls/subjects.pem"));
     let certificates = certificates.filter_map(Result::ok).map(|it| it.to_vec());
-    certificates.chain(crate::tcp::greeting_seeds()).collect()
+    certificates.chain(crate::tcp::handshake_seeds()).collect()
 }

@@ -7,7 +7,7 @@ use crate::{
     config::TXN_OPS_MAX,
     op::{Identities, Op, Txn},
     path::Path,
-    remote::{Ask, Asked},
+    remote::{ClientMessage, ClientPayload},
     request::Request,
 };
 
@@ -23,7 +23,7 @@ pub(super) const REMOTE: Reader = Reader {
 
 /// As a member reads what a client sends.
 fn read(frame: Bytes) -> Reading {
-    Reading::new(frame.len(), move || Ask::all(frame).for_each(drop))
+    Reading::new(frame.len(), move || ClientMessage::all(frame).for_each(drop))
 }
 
 /// Every word of version 1.
@@ -40,29 +40,29 @@ fn dense(bytes: usize) -> Bytes {
         std::iter::repeat_n(Op::Get { path: Path::root() }, (bytes / 8).min(TXN_OPS_MAX as usize));
     let request = Request::Txn { identities: Identities::none(), txn: Txn::all(ops) };
     let mut frame = BytesMut::new();
-    Ask { number: 1, what: Asked::Request(request) }.put(&mut frame);
+    ClientMessage { number: 1, what: ClientPayload::Request(request) }.put(&mut frame);
     frame.freeze()
 }
 
 /// Either side takes anything of the other one, and what was understood is said alike again.
 #[cfg(any(test, fuzzing))]
 pub(super) fn remote(data: &[u8]) {
-    use crate::remote::Tell;
+    use crate::remote::ServerMessage;
     let frame = Bytes::copy_from_slice(data);
-    for ask in Ask::all(frame.clone()).flatten() {
+    for ask in ClientMessage::all(frame.clone()).flatten() {
         let mut again = BytesMut::new();
         ask.put(&mut again);
-        assert_eq!(Ask::all(again.freeze()).next(), Some(Ok(ask)));
+        assert_eq!(ClientMessage::all(again.freeze()).next(), Some(Ok(ask)));
     }
-    for tell in Tell::all(frame.clone()).flatten() {
+    for tell in ServerMessage::all(frame.clone()).flatten() {
         let mut again = BytesMut::new();
         tell.put(&mut again);
-        assert_eq!(Tell::all(again.freeze()).next(), Some(Ok(tell)));
+        assert_eq!(ServerMessage::all(again.freeze()).next(), Some(Ok(tell)));
     }
     let mut link = busy();
     let _ = link.receive(frame);
     for at in 1..=20 {
-        while link.told().is_some() {}
+        while link.next_event().is_some() {}
         link.begin_turn(std::time::Duration::from_secs(at));
         link.tick();
         while link.send(1 << 10).is_some() {}
@@ -80,10 +80,10 @@ fn busy() -> crate::remote::Link {
     use crate::{
         id::{Lineage, Secret, SessionId, Zxid},
         op::Filter,
-        remote::{Link, LinkOptions, MemberState, TALK_VERSION, Tell, Telling},
+        remote::{Link, LinkOptions, MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload},
         request::{Attachment, Caller, Consistency, Endpoint as _, Read, ReadOp, Seq, Watch},
     };
-    let options = LinkOptions { max_drift_ppm: 1_000, patience: Duration::from_secs(10) };
+    let options = LinkOptions { max_drift_ppm: 1_000, request_timeout: Duration::from_secs(10) };
     let mut link = Link::new(options, Duration::ZERO, || Some([7; 16]));
     let (identities, epoch) = (Identities::none(), 1);
     let (secret, ttl) = (Secret::from_bytes([3; 16]), Duration::from_secs(4));
@@ -91,12 +91,17 @@ fn busy() -> crate::remote::Link {
     link.connected();
     let _ = link.submit(Request::OpenSession { secret, ttl, identities });
     let (zxid, lineage, until) = (Zxid::new(3), Lineage::from_bytes([1; 16]), Duration::ZERO);
-    let state =
-        MemberState { zxid, lineage, led: true, version: TALK_VERSION, ..MemberState::default() };
+    let state = MemberState {
+        zxid,
+        lineage,
+        led: true,
+        version: PROTOCOL_VERSION,
+        ..MemberState::default()
+    };
     let attachment = Attachment { session, epoch, ttl, until, last_seq: 0, lineage };
     let mut frame = BytesMut::new();
-    Tell { number: 0, what: Telling::State(state) }.put(&mut frame);
-    Tell { number: 1, what: Telling::Attached(attachment) }.put(&mut frame);
+    ServerMessage { number: 0, what: ServerPayload::State(state) }.put(&mut frame);
+    ServerMessage { number: 1, what: ServerPayload::Attached(attachment) }.put(&mut frame);
     let _ = link.receive(frame.freeze());
     for seq in 1..=4 {
         let seq = Seq { session, epoch, seq, acked: 0 };

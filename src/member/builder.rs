@@ -23,10 +23,10 @@ use super::{
 };
 use crate::{
     config::{Config, ConfigBuilder, default_logger},
-    driver::{Driver, Host, HostError, Inbox, Seat, SystemClock, Vacancy},
+    driver::{Driver, Host, HostContext, HostError, Inbox, PlaceholderEndpoint, SystemClock},
     id::ClusterId,
     service::Service,
-    tcp::{ClusterSecret, Reception, TcpHandle, TcpOptions, TcpTransport, is_address},
+    tcp::{ClusterSecret, DiscoveryHandler, TcpHandle, TcpOptions, TcpTransport, is_address},
     wal::OsFs,
 };
 
@@ -229,19 +229,19 @@ impl Builder {
         let socket =
             TcpTransport::bind_with(temporary_id, cluster, &*self.listen, inbox.clone(), options)?;
         let transport = socket.handle();
-        let seat = Seat::new(inbox);
-        let (clock, client) = (seat.clock, seat.client());
-        let mut instance = self.instance(nonce, &transport, &seat);
+        let host_context = HostContext::new(inbox);
+        let (clock, client) = (host_context.clock, host_context.client());
+        let mut instance = self.instance(nonce, &transport, &host_context);
         let controller = Arc::clone(&instance.controller);
         let (signals, received) = crossbeam_channel::bounded(1);
-        transport.receive(reception(&controller, clock, signals.clone()));
+        transport.receive(discovery_handler(&controller, clock, signals.clone()));
         let first = instance.start(clock.now().mono)?;
 
         let joining = (self.configure)(Config::joining(cluster, temporary_id)).build()?;
-        let vacancy = Vacancy::new(joining, Arc::clone(&instance.waiting));
-        let vacancy = vacancy.map_err(HostError::from)?;
-        let (driver, hosts) =
-            Driver::spawn_vacant(&seat, &self.cluster, vacancy).map_err(MemberError::Thread)?;
+        let placeholder = PlaceholderEndpoint::new(joining, Arc::clone(&instance.waiting));
+        let placeholder = placeholder.map_err(HostError::from)?;
+        let (driver, hosts) = Driver::spawn_without_host(&host_context, &self.cluster, placeholder)
+            .map_err(MemberError::Thread)?;
         if let Some(host) = first {
             hosts.put(host).map_err(MemberError::Thread)?;
         }
@@ -267,7 +267,7 @@ impl Builder {
         Ok(member)
     }
 
-    fn instance(&self, nonce: u64, transport: &TcpHandle, seat: &Seat) -> Instance {
+    fn instance(&self, nonce: u64, transport: &TcpHandle, host_context: &HostContext) -> Instance {
         let listen = transport.local_addr();
         let with_port = |address: &String| match host_without_port(address) {
             Some(host) => format!("{host}:{}", listen.port()),
@@ -292,13 +292,20 @@ impl Builder {
         let (change, logger) = (Arc::clone(&self.configure), self.logger.clone());
         let configure =
             Box::new(move |config: ConfigBuilder| change(config.logger(logger.clone())));
-        let (transport, host_seat) = (transport.clone(), seat.clone());
+        let (transport, host_seat) = (transport.clone(), host_context.clone());
         let make_host = Box::new(move |config: Config, log, restored| {
             transport.set_id(config.id());
-            Host::on_seat(config, log, restored, transport.line(), &host_seat)
+            Host::with_context(config, log, restored, transport.shared_transport(), &host_seat)
         });
         let controller = Controller::new(settings);
-        Instance::new(controller, seat.client(), dir, configure, make_host, self.logger.clone())
+        Instance::new(
+            controller,
+            host_context.client(),
+            dir,
+            configure,
+            make_host,
+            self.logger.clone(),
+        )
     }
 
     fn check(&self) -> Result<(), MemberError> {
@@ -344,17 +351,17 @@ fn host_without_port(address: &str) -> Option<&str> {
 }
 
 /// Passes probes and their results to the controller, on the thread that serves the sockets.
-fn reception(
+fn discovery_handler(
     controller: &Arc<Mutex<Controller>>,
     clock: SystemClock,
     signals: Sender<Signal>,
-) -> Reception {
+) -> DiscoveryHandler {
     let (responder, prober) = (Arc::clone(controller), Arc::clone(controller));
-    Reception {
+    DiscoveryHandler {
         answer: Box::new(move |source, request| {
             responder.lock().respond(source, request, clock.now().mono)
         }),
-        hear: Box::new(move |address, result| {
+        on_response: Box::new(move |address, result| {
             prober.lock().probe_finished(address, result, clock.now().mono);
             // A full channel already has a signal.
             let _ = signals.try_send(Signal::Wake);

@@ -14,7 +14,7 @@ use super::{
 use crate::{
     id::{Lineage, NodeId},
     mutant::Mutant,
-    tcp::Unanswered,
+    tcp::ProbeError,
 };
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -181,10 +181,10 @@ impl Discovery<'_> {
     /// Lists addresses, each with the result of its latest probe.
     fn describe<'a>(&self, addresses: impl Iterator<Item = &'a String>) -> String {
         let describe = |address: &String| match self.peers.result(address).map(|it| &it.responder) {
-            Some(Responder::None(Unanswered { member: Some(id), .. })) => {
+            Some(Responder::None(ProbeError { member: Some(id), .. })) => {
                 format!("{address} (member {id} runs there with an earlier release)")
             }
-            Some(Responder::None(Unanswered { why, .. })) => format!("{address} ({why})"),
+            Some(Responder::None(ProbeError { why, .. })) => format!("{address} ({why})"),
             _ => format!("{address} (no member has responded yet)"),
         };
         addresses.map(describe).collect::<Vec<_>>().join(", ")

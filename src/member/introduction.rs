@@ -10,7 +10,7 @@ use crate::{
     id::{Lineage, NodeId},
     proto,
     record::put_delimited,
-    tcp::TALK_BYTES_MAX,
+    tcp::PROBE_BYTES_MAX,
 };
 
 /// The part of an instance's lifecycle that its peers see.
@@ -91,7 +91,7 @@ impl Introduction {
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut places = BytesMut::new();
         for peer in &self.peers {
-            if places.len() < TALK_BYTES_MAX / 2 {
+            if places.len() < PROBE_BYTES_MAX / 2 {
                 put_delimited(&mut places, &peer.to_record());
             }
         }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use super::introduction::{Introduction, Stage};
-use crate::{id::NodeId, tcp::Unanswered};
+use crate::{id::NodeId, tcp::ProbeError};
 
 #[derive(Debug, Default)]
 pub(super) struct Peers {
@@ -34,7 +34,7 @@ pub(super) enum Responder {
     Itself,
     /// It leads to the process with this nonce.
     Peer(u64),
-    None(Unanswered),
+    None(ProbeError),
 }
 
 #[derive(Debug, Default)]

@@ -17,7 +17,7 @@ use super::{
     instance::Instance,
 };
 use crate::{
-    driver::{Hosts, SystemClock},
+    driver::{HostSequence, SystemClock},
     tcp::{TcpHandle, TcpRefusal},
 };
 
@@ -31,7 +31,7 @@ pub(super) enum Signal {
 #[derive(Debug)]
 pub(super) struct Runtime {
     pub(super) instance: Instance,
-    pub(super) hosts: Hosts,
+    pub(super) hosts: HostSequence,
     pub(super) transport: TcpHandle,
     pub(super) clock: SystemClock,
 }
@@ -75,7 +75,7 @@ impl Runtime {
         let controller = Arc::clone(&self.instance.controller);
         let clock = self.clock.handle();
         let mut next_check = Duration::ZERO;
-        self.hosts.show_to(move |node| {
+        self.hosts.set_observer(move |node| {
             let now = clock.now();
             if node.is_some() && (now < next_check || !is_sleeping.load(Ordering::Relaxed)) {
                 return;
@@ -105,7 +105,7 @@ impl Runtime {
         }
         for action in output.transport {
             match action {
-                TransportAction::Probe(address, request) => self.transport.ask(address, request),
+                TransportAction::Probe(address, request) => self.transport.probe(address, request),
                 TransportAction::Dial(id, address) => {
                     if let Err(error) = self.transport.relocate(id, &address) {
                         warn!(self.instance.logger, "cannot dial a member"; "peer" => %id, "why" => %error);

@@ -29,12 +29,12 @@ pub(crate) trait Service: Send {
     fn notice(&mut self, number: usize, event: &Event);
 
     /// Performs a bounded amount of pending work.
-    fn turn(&mut self) -> After;
+    fn turn(&mut self) -> NextTurn;
 }
 
 /// The schedule for a service's next turn.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum After {
+pub(crate) enum NextTurn {
     /// Run again immediately.
     Again,
     /// Run again after this delay, or earlier on an event or a wakeup.
@@ -47,7 +47,7 @@ pub(crate) enum After {
 pub(crate) struct EventLoop {
     poll: Poll,
     events: Events,
-    seats: BTreeMap<usize, Seat>,
+    entries: BTreeMap<usize, ServiceEntry>,
     shared: Arc<Shared>,
 }
 
@@ -59,27 +59,27 @@ pub(crate) struct LoopHandle {
 
 /// A service's registration with an event loop, through which it registers its sockets.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct Registration {
     registry: Registry,
-    seat: usize,
-    bell: Bell,
+    slot: usize,
+    service_waker: ServiceWaker,
 }
 
 /// A waker that schedules a turn for one service.
 #[derive(Clone, Debug)]
-pub(crate) struct Bell {
-    state: Arc<BellState>,
+pub(crate) struct ServiceWaker {
+    state: Arc<WakerState>,
 }
 
 #[derive(Debug)]
-struct BellState {
-    rung: AtomicBool,
+struct WakerState {
+    woken: AtomicBool,
     shared: Arc<Shared>,
 }
 
-struct Seat {
+struct ServiceEntry {
     service: Box<dyn Service>,
-    bell: Bell,
+    service_waker: ServiceWaker,
     /// Whether the service has received an event or has work left.
     is_due: bool,
     due_at: Instant,
@@ -91,14 +91,14 @@ struct Shared {
     waker: mio::Waker,
     /// Whether the loop is blocked in `poll`, or is about to be.
     asleep: AtomicBool,
-    newcomers: Mutex<Newcomers>,
+    pending: Mutex<PendingServices>,
 }
 
 #[derive(Default)]
-struct Newcomers {
+struct PendingServices {
     /// A bitmap of the occupied service slots.
     taken: u64,
-    waiting: Vec<(usize, Seat)>,
+    waiting: Vec<(usize, ServiceEntry)>,
     closed: bool,
 }
 
@@ -114,10 +114,10 @@ impl EventLoop {
             registry: poll.registry().try_clone()?,
             waker: mio::Waker::new(poll.registry(), WAKER)?,
             asleep: AtomicBool::new(false),
-            newcomers: Mutex::new(Newcomers { taken: 1, ..Newcomers::default() }),
+            pending: Mutex::new(PendingServices { taken: 1, ..PendingServices::default() }),
         };
         let events = Events::with_capacity(EVENTS_MAX);
-        Ok(Self { poll, events, seats: BTreeMap::new(), shared: Arc::new(shared) })
+        Ok(Self { poll, events, entries: BTreeMap::new(), shared: Arc::new(shared) })
     }
 
     /// Runs a single service on a new thread until the service finishes.
@@ -127,33 +127,33 @@ impl EventLoop {
     /// Fails if `make` fails, or if no threads or file descriptors are available.
     pub(crate) fn spawn(
         name: String,
-        make: impl FnOnce(Place) -> io::Result<Box<dyn Service>>,
-    ) -> io::Result<(Bell, JoinHandle<()>)> {
+        make: impl FnOnce(Registration) -> io::Result<Box<dyn Service>>,
+    ) -> io::Result<(ServiceWaker, JoinHandle<()>)> {
         let mut own = Self::new()?;
-        let bell = own.handle().seat(make)?;
+        let service_waker = own.handle().register(make)?;
         let thread = Builder::new().name(name).spawn(move || {
             own.serve();
-            while !own.seats.is_empty() {
+            while !own.entries.is_empty() {
                 own.wait(WAIT_MAX, || false);
                 own.serve();
             }
         })?;
-        Ok((bell, thread))
+        Ok((service_waker, thread))
     }
 
     pub(crate) fn handle(&self) -> LoopHandle {
         LoopHandle { shared: Arc::clone(&self.shared) }
     }
 
-    /// Runs the services until `has_news` reports work for the caller, or `timeout` elapses.
-    pub(crate) fn serve_until(&mut self, timeout: Duration, has_news: impl Fn() -> bool) {
+    /// Runs the services until `has_work` reports work for the caller, or `timeout` elapses.
+    pub(crate) fn serve_until(&mut self, timeout: Duration, has_work: impl Fn() -> bool) {
         let start = Instant::now();
         self.serve();
         loop {
             let left = timeout.saturating_sub(start.elapsed());
-            let had_news = self.wait(left, &has_news);
+            let had_news = self.wait(left, &has_work);
             self.serve();
-            if had_news || start.elapsed() >= timeout || has_news() {
+            if had_news || start.elapsed() >= timeout || has_work() {
                 return;
             }
         }
@@ -161,44 +161,44 @@ impl EventLoop {
 
     /// Runs one turn of each service that is due.
     fn serve(&mut self) {
-        self.seat_newcomers();
+        self.adopt_pending();
         let now = Instant::now();
         let shared = &self.shared;
-        self.seats.retain(|number, seat| {
-            if !(seat.bell.take() | seat.is_due) && now < seat.due_at {
+        self.entries.retain(|number, slot| {
+            if !(slot.service_waker.take() | slot.is_due) && now < slot.due_at {
                 return true;
             }
             // A panic in one service must not stop the other services or the node.
-            let turn = catch_unwind(AssertUnwindSafe(|| seat.service.turn()));
-            let after = turn.unwrap_or(After::Over);
-            seat.is_due = after == After::Again;
-            if let After::Within(time) = after {
-                seat.due_at = now + time.min(WAIT_MAX);
+            let turn = catch_unwind(AssertUnwindSafe(|| slot.service.turn()));
+            let after = turn.unwrap_or(NextTurn::Over);
+            slot.is_due = after == NextTurn::Again;
+            if let NextTurn::Within(time) = after {
+                slot.due_at = now + time.min(WAIT_MAX);
             }
-            if after == After::Over {
-                shared.newcomers.lock().taken &= !(1 << number);
+            if after == NextTurn::Over {
+                shared.pending.lock().taken &= !(1 << number);
             }
-            after != After::Over
+            after != NextTurn::Over
         });
     }
 
     /// Waits for socket events and wakeups, without blocking if work is already pending. Returns
-    /// the result of `has_news` before the wait.
-    fn wait(&mut self, timeout: Duration, has_news: impl Fn() -> bool) -> bool {
+    /// the result of `has_work` before the wait.
+    fn wait(&mut self, timeout: Duration, has_work: impl Fn() -> bool) -> bool {
         // Set the flag first: later work wakes the loop, and the checks below see earlier work.
         self.shared.asleep.store(true, Ordering::SeqCst);
-        let had_news = has_news();
-        let is_due = |seat: &Seat| seat.is_due || seat.bell.is_rung();
-        let is_busy = had_news || self.seats.values().any(is_due) || self.shared.has_newcomers();
+        let had_news = has_work();
+        let is_due = |slot: &ServiceEntry| slot.is_due || slot.service_waker.is_woken();
+        let is_busy = had_news || self.entries.values().any(is_due) || self.shared.has_pending();
         let timeout = if is_busy { Duration::ZERO } else { timeout.min(self.next_turn()) };
         // Treat an interrupted poll as one without events.
         let waited = self.poll.poll(&mut self.events, Some(timeout));
         self.shared.asleep.store(false, Ordering::SeqCst);
         for event in self.events.iter().filter(|_| waited.is_ok()) {
             let Token(token) = event.token();
-            if let Some(seat) = self.seats.get_mut(&(token % SEATS_MAX)) {
-                seat.service.notice(token / SEATS_MAX, event);
-                seat.is_due = true;
+            if let Some(slot) = self.entries.get_mut(&(token % SERVICES_MAX)) {
+                slot.service.notice(token / SERVICES_MAX, event);
+                slot.is_due = true;
             }
         }
         had_news
@@ -206,22 +206,22 @@ impl EventLoop {
 
     /// Returns the time until the earliest scheduled turn.
     fn next_turn(&self) -> Duration {
-        let due_at = self.seats.values().map(|seat| seat.due_at).min();
+        let due_at = self.entries.values().map(|slot| slot.due_at).min();
         due_at.map_or(WAIT_MAX, |due_at| due_at.saturating_duration_since(Instant::now()))
     }
 
-    fn seat_newcomers(&mut self) {
-        let newcomers = std::mem::take(&mut self.shared.newcomers.lock().waiting);
-        self.seats.extend(newcomers);
+    fn adopt_pending(&mut self) {
+        let pending = std::mem::take(&mut self.shared.pending.lock().waiting);
+        self.entries.extend(pending);
     }
 }
 
 impl Drop for EventLoop {
     fn drop(&mut self) {
         let waiting = {
-            let mut newcomers = self.shared.newcomers.lock();
-            newcomers.closed = true;
-            std::mem::take(&mut newcomers.waiting)
+            let mut pending = self.shared.pending.lock();
+            pending.closed = true;
+            std::mem::take(&mut pending.waiting)
         };
         drop(waiting);
     }
@@ -234,35 +234,42 @@ impl LoopHandle {
     ///
     /// Fails if `make` fails, if all service slots are in use, or with `NotConnected` if the loop
     /// has been dropped.
-    pub(crate) fn seat(
+    pub(crate) fn register(
         &self,
-        make: impl FnOnce(Place) -> io::Result<Box<dyn Service>>,
-    ) -> io::Result<Bell> {
-        let mut newcomers = self.shared.newcomers.lock();
-        let number = newcomers.taken.trailing_ones();
-        if newcomers.closed {
+        make: impl FnOnce(Registration) -> io::Result<Box<dyn Service>>,
+    ) -> io::Result<ServiceWaker> {
+        let mut pending = self.shared.pending.lock();
+        let number = pending.taken.trailing_ones();
+        if pending.closed {
             return Err(io::ErrorKind::NotConnected.into());
         }
         if number >= u64::BITS {
             return Err(io::Error::other("a driver serves 63 listeners at most"));
         }
-        let seat = number as usize;
-        let state = BellState { rung: AtomicBool::new(true), shared: Arc::clone(&self.shared) };
-        let bell = Bell { state: Arc::new(state) };
-        let place = Place { registry: self.shared.registry.try_clone()?, seat, bell: bell.clone() };
-        let service = make(place)?;
-        newcomers.taken |= 1 << number;
+        let slot = number as usize;
+        let state = WakerState { woken: AtomicBool::new(true), shared: Arc::clone(&self.shared) };
+        let service_waker = ServiceWaker { state: Arc::new(state) };
+        let registration = Registration {
+            registry: self.shared.registry.try_clone()?,
+            slot,
+            service_waker: service_waker.clone(),
+        };
+        let service = make(registration)?;
+        pending.taken |= 1 << number;
         let (is_due, due_at) = (true, Instant::now());
-        newcomers.waiting.push((seat, Seat { service, bell: bell.clone(), is_due, due_at }));
-        drop(newcomers);
+        pending.waiting.push((
+            slot,
+            ServiceEntry { service, service_waker: service_waker.clone(), is_due, due_at },
+        ));
+        drop(pending);
         self.wake();
-        Ok(bell)
+        Ok(service_waker)
     }
 
     /// Returns `true` if the loop can accept another service.
     pub(crate) fn is_open(&self) -> bool {
-        let newcomers = self.shared.newcomers.lock();
-        !newcomers.closed && newcomers.taken != u64::MAX
+        let pending = self.shared.pending.lock();
+        !pending.closed && pending.taken != u64::MAX
     }
 
     /// Wakes the loop because its owner has work to do.
@@ -271,7 +278,7 @@ impl LoopHandle {
     }
 }
 
-impl Place {
+impl Registration {
     /// Registers a socket with the loop, which reports its events under `number`.
     pub(crate) fn register(
         &self,
@@ -279,8 +286,8 @@ impl Place {
         number: usize,
         interest: Interest,
     ) -> io::Result<()> {
-        let token = number.checked_mul(SEATS_MAX).ok_or(io::ErrorKind::InvalidInput)?;
-        self.registry.register(socket, Token(token + self.seat), interest)
+        let token = number.checked_mul(SERVICES_MAX).ok_or(io::ErrorKind::InvalidInput)?;
+        self.registry.register(socket, Token(token + self.slot), interest)
     }
 
     /// Removes a socket from the loop.
@@ -289,14 +296,14 @@ impl Place {
         let _ = self.registry.deregister(socket);
     }
 
-    pub(crate) fn bell(&self) -> &Bell {
-        &self.bell
+    pub(crate) fn service_waker(&self) -> &ServiceWaker {
+        &self.service_waker
     }
 }
 
-impl Bell {
-    pub(crate) fn ring(&self) {
-        self.state.rung.store(true, Ordering::SeqCst);
+impl ServiceWaker {
+    pub(crate) fn wake(&self) {
+        self.state.woken.store(true, Ordering::SeqCst);
         self.state.shared.wake();
     }
 
@@ -306,17 +313,17 @@ impl Bell {
     }
 
     fn take(&self) -> bool {
-        self.is_rung() && self.state.rung.swap(false, Ordering::SeqCst)
+        self.is_woken() && self.state.woken.swap(false, Ordering::SeqCst)
     }
 
-    fn is_rung(&self) -> bool {
-        self.state.rung.load(Ordering::SeqCst)
+    fn is_woken(&self) -> bool {
+        self.state.woken.load(Ordering::SeqCst)
     }
 }
 
-impl Wake for BellState {
+impl Wake for WakerState {
     fn wake(self: Arc<Self>) {
-        Bell { state: self }.ring();
+        ServiceWaker { state: self }.wake();
     }
 }
 
@@ -328,25 +335,25 @@ impl Shared {
         }
     }
 
-    fn has_newcomers(&self) -> bool {
-        !self.newcomers.lock().waiting.is_empty()
+    fn has_pending(&self) -> bool {
+        !self.pending.lock().waiting.is_empty()
     }
 }
 
 impl fmt::Debug for EventLoop {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("EventLoop").field("services", &self.seats.len()).finish_non_exhaustive()
+        f.debug_struct("EventLoop").field("services", &self.entries.len()).finish_non_exhaustive()
     }
 }
 
-impl fmt::Debug for Newcomers {
+impl fmt::Debug for PendingServices {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Newcomers").field("closed", &self.closed).finish_non_exhaustive()
     }
 }
 
 /// The number of service slots. Slot 0 is reserved for the loop's own waker.
-const SEATS_MAX: usize = u64::BITS as usize;
+const SERVICES_MAX: usize = u64::BITS as usize;
 const WAKER: Token = Token(0);
 const EVENTS_MAX: usize = 1024;
 /// The maximum duration of a single wait. Longer delays are capped to it.
@@ -360,48 +367,48 @@ mod tests {
 
     struct Counts {
         turns: Arc<AtomicUsize>,
-        after: fn(usize) -> After,
+        after: fn(usize) -> NextTurn,
     }
 
     impl Service for Counts {
         fn notice(&mut self, _: usize, _: &Event) {}
 
-        fn turn(&mut self) -> After {
+        fn turn(&mut self) -> NextTurn {
             (self.after)(self.turns.fetch_add(1, Ordering::SeqCst) + 1)
         }
     }
 
-    fn counts(after: fn(usize) -> After) -> (Arc<AtomicUsize>, Box<dyn Service>) {
+    fn counts(after: fn(usize) -> NextTurn) -> (Arc<AtomicUsize>, Box<dyn Service>) {
         let turns = Arc::new(AtomicUsize::new(0));
         (Arc::clone(&turns), Box::new(Counts { turns, after }))
     }
 
     #[test]
-    fn a_bell_gives_a_turn_and_a_panic_ends_one_service_alone() {
+    fn a_waker_schedules_a_turn_and_a_panic_ends_only_one_service() {
         let mut own = EventLoop::new().expect("descriptors are left");
-        let (calm, service) = counts(|_| After::Within(WAIT_MAX));
-        let bell = own.handle().seat(|_| Ok(service)).expect("there is room");
+        let (healthy, service) = counts(|_| NextTurn::Within(WAIT_MAX));
+        let service_waker = own.handle().register(|_| Ok(service)).expect("there is room");
         let (wrong, service) = counts(|turn| {
             assert!(turn < 2, "a bug");
-            After::Again
+            NextTurn::Again
         });
-        own.handle().seat(|_| Ok(service)).expect("there is room");
+        own.handle().register(|_| Ok(service)).expect("there is room");
         own.serve_until(Duration::from_millis(30), || false);
-        assert_eq!((calm.load(Ordering::SeqCst), wrong.load(Ordering::SeqCst)), (1, 2));
-        assert_eq!(own.seats.len(), 1);
-        bell.ring();
+        assert_eq!((healthy.load(Ordering::SeqCst), wrong.load(Ordering::SeqCst)), (1, 2));
+        assert_eq!(own.entries.len(), 1);
+        service_waker.wake();
         own.serve_until(Duration::ZERO, || false);
-        assert_eq!(calm.load(Ordering::SeqCst), 2);
+        assert_eq!(healthy.load(Ordering::SeqCst), 2);
     }
 
     /// The producer publishes its work before waking the loop, and the loop checks for work after
     /// setting `asleep`, so at least one of them sees the other's write.
     #[test]
-    fn no_news_is_slept_through() {
+    fn no_wakeup_is_lost() {
         let mut own = EventLoop::new().expect("descriptors are left");
         let (handle, news) = (own.handle(), Arc::new(AtomicUsize::new(0)));
         let told = Arc::clone(&news);
-        let teller = std::thread::spawn(move || {
+        let producer = std::thread::spawn(move || {
             for n in 1..=20_000 {
                 while told.load(Ordering::SeqCst) != 0 {
                     std::hint::spin_loop();
@@ -415,21 +422,23 @@ mod tests {
             own.serve_until(Duration::from_secs(60), || news.load(Ordering::SeqCst) == n);
             assert_eq!(news.swap(0, Ordering::SeqCst), n);
         }
-        teller.join().expect("it tells all");
+        producer.join().expect("it tells all");
         assert!(start.elapsed() < Duration::from_secs(50), "a wait ran to its end");
     }
 
     #[test]
-    fn an_ended_loop_takes_nobody() {
+    fn a_stopped_loop_rejects_services() {
         let own = EventLoop::new().expect("descriptors are left");
         let handle = own.handle();
         assert!(handle.is_open());
-        for _ in 1..SEATS_MAX {
-            handle.seat(|_| Ok(counts(|_| After::Over).1)).expect("there is room");
+        for _ in 1..SERVICES_MAX {
+            handle.register(|_| Ok(counts(|_| NextTurn::Over).1)).expect("there is room");
         }
-        assert!(!handle.is_open() && handle.seat(|_| Ok(counts(|_| After::Over).1)).is_err());
+        assert!(
+            !handle.is_open() && handle.register(|_| Ok(counts(|_| NextTurn::Over).1)).is_err()
+        );
         drop(own);
-        let refused = handle.seat(|_| Ok(counts(|_| After::Over).1)).map(drop);
+        let refused = handle.register(|_| Ok(counts(|_| NextTurn::Over).1)).map(drop);
         assert_eq!(refused.map_err(|it| it.kind()), Err(io::ErrorKind::NotConnected));
     }
 }

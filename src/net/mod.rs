@@ -8,15 +8,15 @@
     allow(dead_code, unused_imports, reason = "each protocol uses a part of it")
 )]
 
-mod complaints;
-mod errand;
+mod blocking_task;
 mod event_loop;
 #[cfg(test)]
-pub(crate) mod lines;
+pub(crate) mod log_capture;
+mod log_limiter;
 mod stream;
 
-pub(crate) use complaints::Complaints;
 #[cfg(feature = "tcp")]
-pub(crate) use errand::Errand;
-pub(crate) use event_loop::{After, Bell, EventLoop, LoopHandle, Place, Service};
+pub(crate) use blocking_task::BlockingTask;
+pub(crate) use event_loop::{EventLoop, LoopHandle, NextTurn, Registration, Service, ServiceWaker};
+pub(crate) use log_limiter::LogRateLimiter;
 pub(crate) use stream::Stream;

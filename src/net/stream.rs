@@ -8,7 +8,7 @@ use std::{
 use mio::{Interest, event::Event, net::TcpStream};
 use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
 
-use super::Place;
+use super::Registration;
 
 /// A non-blocking connection and its readiness state.
 #[derive(Debug)]
@@ -51,15 +51,19 @@ impl Stream {
     }
 
     /// Registers the socket with the event loop, which reports its events under `number`.
-    pub(crate) fn register(&mut self, place: &Place, number: usize) -> io::Result<()> {
+    pub(crate) fn register(
+        &mut self,
+        registration: &Registration,
+        number: usize,
+    ) -> io::Result<()> {
         (self.readable, self.writable) = (true, true);
         (self.socket.readable, self.socket.writable) = (true, true);
         let both = Interest::READABLE | Interest::WRITABLE;
-        place.register(&mut self.socket.tcp, number, both)
+        registration.register(&mut self.socket.tcp, number, both)
     }
 
-    pub(crate) fn deregister(&mut self, place: &Place) {
-        place.deregister(&mut self.socket.tcp);
+    pub(crate) fn deregister(&mut self, registration: &Registration) {
+        registration.deregister(&mut self.socket.tcp);
     }
 
     /// Updates the readiness state from an event, and flushes pending TLS data.
@@ -129,7 +133,7 @@ impl Stream {
     }
 
     /// Sets `TCP_NODELAY`, so that small responses are sent immediately.
-    pub(crate) fn hurry(&self) -> io::Result<()> {
+    pub(crate) fn set_nodelay(&self) -> io::Result<()> {
         self.socket.tcp.set_nodelay(true)
     }
 }
@@ -291,7 +295,7 @@ impl Read for Socket {
         let result = again(|| self.tcp.read(buffer));
         self.readable = match &result {
             // A short read means that the socket is drained.
-            Ok(count) => self.ends || *count == buffer.len() || !TELLS_BY_COUNT,
+            Ok(count) => self.ends || *count == buffer.len() || !SHORT_READ_MEANS_EMPTY,
             Err(_) => false,
         };
         result
@@ -336,7 +340,7 @@ fn again<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
 const SEALED_BYTES_MAX: usize = 256 << 10;
 /// Whether a short read is enough to get a new readiness event when more data arrives, without
 /// reading until `WouldBlock` (see `epoll(7)`).
-const TELLS_BY_COUNT: bool = cfg!(any(target_os = "linux", target_os = "android"));
+const SHORT_READ_MEANS_EMPTY: bool = cfg!(any(target_os = "linux", target_os = "android"));
 #[cfg(not(target_vendor = "apple"))]
 const NO_SIGPIPE: SendFlags = SendFlags::NOSIGNAL;
 /// On Apple's systems, `mio` and the standard library set `SO_NOSIGPIPE` on new sockets instead.

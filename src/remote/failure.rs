@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::ask::text;
+use super::client_message::text;
 use crate::{
     id::{LeaseId, NodeId, SessionId, Zxid},
     namespace::{limit_name, limit_named},

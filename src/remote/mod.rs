@@ -4,10 +4,10 @@
 //! of their own process answers or one elsewhere. Nothing here stands on a node, on consensus or on
 //! a log, and nothing does IO. docs/design/remote.md has the rules that are named by number.
 
-mod ask;
+mod client_message;
 mod failure;
 mod link;
-mod tell;
+mod server_message;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -15,24 +15,24 @@ use bytes::Bytes;
 use thiserror::Error;
 
 pub(crate) use self::{
-    ask::{Ask, Asked},
-    link::{Link, LinkOptions, NO_VIEW, Told},
-    tell::{MemberState, Placed, Tell, Telling},
+    client_message::{ClientMessage, ClientPayload},
+    link::{Link, LinkEvent, LinkOptions, NO_VIEW},
+    server_message::{MemberState, ServerMessage, ServerPayload, ZnodeEntry},
 };
 
 /// Why bytes are none of the protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[error("the other side sends no valid {0}")]
-pub(crate) struct TalkFault(&'static str);
+pub(crate) struct ProtocolError(&'static str);
 
 /// Records that came together, one after the other.
 pub(crate) struct Records<T> {
     rest: Bytes,
-    read: fn(&mut Bytes) -> Result<T, TalkFault>,
+    read: fn(&mut Bytes) -> Result<T, ProtocolError>,
 }
 
 impl<T> Iterator for Records<T> {
-    type Item = Result<T, TalkFault>;
+    type Item = Result<T, ProtocolError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.rest.is_empty() {
@@ -48,4 +48,4 @@ impl<T> Iterator for Records<T> {
 
 /// The protocol version. A member serves clients of all versions, and a client sends only requests
 /// that its member can decode. Version 2 adds the operations of release 0.3.
-pub(crate) const TALK_VERSION: u32 = 2;
+pub(crate) const PROTOCOL_VERSION: u32 = 2;

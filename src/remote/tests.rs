@@ -13,8 +13,8 @@ use crate::{
         Page, Usage,
     },
     request::{
-        Attachment, Caller, Consistency, Detach, Endpoint as _, Inquiry, MembershipError, Read,
-        ReadOp, ReadOutcome, Request, RequestError, Seq, SubmitError, Ticket, Unknown, Watch,
+        AdminRequest, Attachment, Caller, Consistency, Detach, Endpoint as _, MembershipError,
+        Read, ReadOp, ReadOutcome, Request, RequestError, Seq, SubmitError, Ticket, Unknown, Watch,
         WatchEnd,
     },
 };
@@ -94,7 +94,7 @@ fn reads() -> Vec<Read> {
     ops.iter().flat_map(read).collect()
 }
 
-pub(crate) fn asks() -> Vec<Asked> {
+pub(crate) fn asks() -> Vec<ClientPayload> {
     let watch = |filter| Watch {
         caller: Caller::Session(session()),
         kinds: vec![EventKind::Created, EventKind::AclChanged],
@@ -105,19 +105,22 @@ pub(crate) fn asks() -> Vec<Asked> {
         lineage: Some(Lineage::from_bytes([1; 16])),
         ..Watch::of(filter, 12)
     };
-    let mut asks: Vec<Asked> = requests().into_iter().map(Asked::Request).collect();
-    asks.extend(reads().into_iter().map(Asked::Read));
+    let mut asks: Vec<ClientPayload> = requests().into_iter().map(ClientPayload::Request).collect();
+    asks.extend(reads().into_iter().map(ClientPayload::Read));
     asks.extend([
-        Asked::Watch { watch: watch(Filter::Node(path("/a"))), content: true },
-        Asked::Watch { watch: watch(Filter::Children(path("/"))), content: false },
-        Asked::Watch { watch: Watch::of(Filter::Subtree(path("/a")), u32::MAX), content: true },
-        Asked::Credit(u32::MAX),
-        Asked::Progress,
-        Asked::Unwatch,
-        Asked::More,
-        Asked::Inquire(Inquiry::Status),
-        Asked::Inquire(Inquiry::Image),
-        Asked::Login { user: "ann".into(), password: "pw".into() },
+        ClientPayload::Watch { watch: watch(Filter::Node(path("/a"))), content: true },
+        ClientPayload::Watch { watch: watch(Filter::Children(path("/"))), content: false },
+        ClientPayload::Watch {
+            watch: Watch::of(Filter::Subtree(path("/a")), u32::MAX),
+            content: true,
+        },
+        ClientPayload::Credit(u32::MAX),
+        ClientPayload::Progress,
+        ClientPayload::Unwatch,
+        ClientPayload::More,
+        ClientPayload::Admin(AdminRequest::Status),
+        ClientPayload::Admin(AdminRequest::Image),
+        ClientPayload::Login { user: "ann".into(), password: "pw".into() },
     ]);
     asks
 }
@@ -191,7 +194,7 @@ fn results() -> Vec<Result<Option<Outcome>, RequestError>> {
     ]
 }
 
-fn tells() -> Vec<Telling> {
+fn tells() -> Vec<ServerPayload> {
     let stat = Stat { version: 3, owner: Some(lease()), ..Stat::default() };
     let content = Content { data: "x".into(), stat };
     let event = |kind, before: bool| Event {
@@ -205,19 +208,19 @@ fn tells() -> Vec<Telling> {
         acl_above: None,
     };
     let zxid = Zxid::new(5);
-    let mut tells: Vec<Telling> =
-        results().into_iter().map(|result| Telling::Reply { zxid, result }).collect();
-    tells.extend(found().into_iter().map(|outcome| Telling::Found { zxid, outcome }));
+    let mut tells: Vec<ServerPayload> =
+        results().into_iter().map(|result| ServerPayload::Reply { zxid, result }).collect();
+    tells.extend(found().into_iter().map(|outcome| ServerPayload::Found { zxid, outcome }));
     let lineage = Lineage::from_bytes([2; 16]);
-    tells.extend(refusals().into_iter().map(Telling::Refused));
+    tells.extend(refusals().into_iter().map(ServerPayload::Refused));
     tells.extend(
         [Detach::Closed, Detach::Expired, Detach::Moved, Detach::NodeEnded]
-            .map(|cause| Telling::Detached { session: session(), epoch: 3, cause }),
+            .map(|cause| ServerPayload::Detached { session: session(), epoch: 3, cause }),
     );
     let ends = [WatchEnd::Fired, WatchEnd::Detached, WatchEnd::NodeEnded];
-    tells.extend(ends.map(Telling::WatchEnded));
+    tells.extend(ends.map(ServerPayload::WatchEnded));
     tells.extend([
-        Telling::Attached(Attachment {
+        ServerPayload::Attached(Attachment {
             session: session(),
             epoch: 1 << 40,
             ttl: Duration::from_secs(4),
@@ -225,19 +228,23 @@ fn tells() -> Vec<Telling> {
             last_seq: 3,
             lineage: Lineage::NONE,
         }),
-        Telling::Renewed,
-        Telling::LeaseEnded { session: session(), lease: lease() },
-        Telling::Events { zxid, events: vec![event(EventKind::Created, false)] },
-        Telling::Events {
+        ServerPayload::Renewed,
+        ServerPayload::LeaseEnded { session: session(), lease: lease() },
+        ServerPayload::Events { zxid, events: vec![event(EventKind::Created, false)] },
+        ServerPayload::Events {
             zxid,
             events: vec![event(EventKind::Deleted, true), event(EventKind::DataChanged, false)],
         },
-        Telling::Progress(zxid),
-        Telling::Piece { data: "piece".into(), last: true },
-        Telling::WatchEnded(WatchEnd::Compacted { resume_at: zxid }),
-        Telling::Armed { zxid, lineage },
-        Telling::Content { zxid, nodes: vec![Placed { path: path("/a"), content }], last: true },
-        Telling::State(MemberState {
+        ServerPayload::Progress(zxid),
+        ServerPayload::Chunk { data: "piece".into(), last: true },
+        ServerPayload::WatchEnded(WatchEnd::Compacted { resume_at: zxid }),
+        ServerPayload::Armed { zxid, lineage },
+        ServerPayload::Content {
+            zxid,
+            nodes: vec![ZnodeEntry { path: path("/a"), content }],
+            last: true,
+        },
+        ServerPayload::State(MemberState {
             zxid,
             lineage,
             led: true,
@@ -251,16 +258,16 @@ fn tells() -> Vec<Telling> {
 
 #[test]
 fn every_word_comes_back_as_it_was() {
-    let asks: Vec<Ask> =
-        asks().into_iter().zip(1..).map(|(what, number)| Ask { number, what }).collect();
+    let asks: Vec<ClientMessage> =
+        asks().into_iter().zip(1..).map(|(what, number)| ClientMessage { number, what }).collect();
     let mut frame = BytesMut::new();
     asks.iter().for_each(|ask| ask.put(&mut frame));
-    assert_eq!(Ask::all(frame.freeze()).collect::<Result<Vec<_>, _>>(), Ok(asks));
-    let tells: Vec<Tell> =
-        tells().into_iter().zip(0..).map(|(what, number)| Tell { number, what }).collect();
+    assert_eq!(ClientMessage::all(frame.freeze()).collect::<Result<Vec<_>, _>>(), Ok(asks));
+    let tells: Vec<ServerMessage> =
+        tells().into_iter().zip(0..).map(|(what, number)| ServerMessage { number, what }).collect();
     let mut frame = BytesMut::new();
     tells.iter().for_each(|tell| tell.put(&mut frame));
-    let read: Result<Vec<_>, _> = Tell::all(frame.freeze()).collect();
+    let read: Result<Vec<_>, _> = ServerMessage::all(frame.freeze()).collect();
     for (read, tell) in read.expect("a member has written it").iter().zip(&tells) {
         assert_eq!(read, tell);
     }
@@ -270,14 +277,14 @@ fn every_word_comes_back_as_it_was() {
 fn what_is_cut_off_is_refused() {
     for what in asks() {
         let mut frame = BytesMut::new();
-        Ask { number: 300, what }.put(&mut frame);
+        ClientMessage { number: 300, what }.put(&mut frame);
         let frame = frame.freeze();
         for length in 1..frame.len() {
-            let read: Result<Vec<_>, _> = Ask::all(frame.slice(..length)).collect();
-            assert_eq!(read, Err(TalkFault("request")));
+            let read: Result<Vec<_>, _> = ClientMessage::all(frame.slice(..length)).collect();
+            assert_eq!(read, Err(ProtocolError("request")));
         }
     }
-    assert!(Tell::all(Bytes::from_static(b"\x02\x08\x01")).all(|it| it.is_err()));
+    assert!(ServerMessage::all(Bytes::from_static(b"\x02\x08\x01")).all(|it| it.is_err()));
 }
 
 /// What this version says, word by word: later ones have to read it, and to say it to whoever
@@ -290,12 +297,12 @@ fn the_words_of_version_1_stay_as_they_are() {
     };
     let asks = asks().into_iter().zip(1..).map(|(what, number)| {
         let mut frame = BytesMut::new();
-        Ask { number, what }.put(&mut frame);
+        ClientMessage { number, what }.put(&mut frame);
         line("ask", frame)
     });
     let tells = tells().into_iter().zip(1..).map(|(what, number)| {
         let mut frame = BytesMut::new();
-        Tell { number, what }.put(&mut frame);
+        ServerMessage { number, what }.put(&mut frame);
         line("tell", frame)
     });
     let said: Vec<String> = asks.chain(tells).collect();
@@ -306,7 +313,7 @@ fn the_words_of_version_1_stay_as_they_are() {
 /// Run 10: a cluster that was restored from a backup counts anew.
 #[test]
 fn nothing_waits_for_a_history_that_is_gone() {
-    let options = LinkOptions { max_drift_ppm: 0, patience: Duration::from_secs(10) };
+    let options = LinkOptions { max_drift_ppm: 0, request_timeout: Duration::from_secs(10) };
     let mut link = Link::new(options, Duration::ZERO, || None);
     let mut asked_after = |lineage: u8, zxid: u64| {
         let lineage = Lineage::from_bytes([lineage; 16]);
@@ -314,23 +321,25 @@ fn nothing_waits_for_a_history_that_is_gone() {
             zxid: Zxid::new(zxid),
             lineage,
             led: true,
-            version: TALK_VERSION,
+            version: PROTOCOL_VERSION,
             predecessors: vec![Lineage::from_bytes([1; 16])],
             ..MemberState::default()
         };
         link.connected();
         let mut frame = BytesMut::new();
-        Tell { number: 0, what: Telling::State(state) }.put(&mut frame);
+        ServerMessage { number: 0, what: ServerPayload::State(state) }.put(&mut frame);
         link.receive(frame.freeze()).expect("valid");
         let op = ReadOp::Exists(path("/a"));
         let caller = Caller::world();
         let read = Read { caller, op, consistency: Consistency::Local };
         let Ticket(number) = link.read(read).expect("there is room");
-        let asks = Ask::all(link.send(1 << 20).expect("it is asked")).flatten();
-        let Some(Asked::Read(read)) = asks.map(|it| it.what).last() else { panic!("no read") };
+        let asks = ClientMessage::all(link.send(1 << 20).expect("it is asked")).flatten();
+        let Some(ClientPayload::Read(read)) = asks.map(|it| it.what).last() else {
+            panic!("no read")
+        };
         let mut frame = BytesMut::new();
         let (zxid, result) = (Zxid::new(zxid), Ok(Some(Outcome::Exists(None))));
-        Tell { number, what: Telling::Reply { zxid, result } }.put(&mut frame);
+        ServerMessage { number, what: ServerPayload::Reply { zxid, result } }.put(&mut frame);
         link.receive(frame.freeze()).expect("valid");
         read.consistency
     };
@@ -346,7 +355,7 @@ fn member(name: &str, lineage: u8, predecessors: &[u8]) -> MemberState {
     MemberState {
         lineage: Lineage::from_bytes([lineage; 16]),
         led: true,
-        version: TALK_VERSION,
+        version: PROTOCOL_VERSION,
         addresses: vec![format!("{name}-{lineage}:1")],
         cluster: Some(crate::ClusterId::named(name)),
         predecessors: predecessors.iter().map(|&byte| Lineage::from_bytes([byte; 16])).collect(),
@@ -360,14 +369,14 @@ fn contact(link: &mut Link, state: MemberState) -> Result<(), String> {
     let txn = Op::Get { path: path("/a") }.into();
     link.submit(Request::Txn { identities: Identities::none(), txn }).expect("there is room");
     let mut frame = BytesMut::new();
-    Tell { number: 0, what: Telling::State(state) }.put(&mut frame);
+    ServerMessage { number: 0, what: ServerPayload::State(state) }.put(&mut frame);
     link.receive(frame.freeze()).expect("valid");
     assert_eq!(link.send(1 << 20).is_some(), link.leaves().is_none());
     link.leaves().map_or(Ok(()), |why| Err(why.to_owned()))
 }
 
 fn link() -> Link {
-    let options = LinkOptions { max_drift_ppm: 0, patience: Duration::from_secs(10) };
+    let options = LinkOptions { max_drift_ppm: 0, request_timeout: Duration::from_secs(10) };
     Link::new(options, Duration::ZERO, || None)
 }
 

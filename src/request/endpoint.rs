@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::{
     id::{ClusterId, LeaseId, Lineage, Secret, SessionId, Zxid},
     namespace::View,
-    request::{Inquiry, Pieces, Read, Request, SubmitError, Ticket, Watch, WatchId},
+    request::{AdminRequest, Chunks, Read, Request, SubmitError, Ticket, Watch, WatchId},
 };
 
 /// Whoever answers the requests of clients: all that a [`driver`](crate::driver) asks of a member.
@@ -30,7 +30,7 @@ pub(crate) trait Endpoint {
     fn arm(&mut self, watch: Watch, content: bool) -> Result<(WatchId, Option<View>), SubmitError>;
 
     /// What a client outside the cluster wants to know of the member, if this is one.
-    fn inquire(&self, what: Inquiry) -> Option<Pieces>;
+    fn admin_request(&self, what: AdminRequest) -> Option<Chunks>;
 
     /// Requests the content of a watch again. Returns `false` if the caller must arm a new watch
     /// instead.

@@ -5,10 +5,10 @@
 //! [`node`](crate::node), consensus or the log. `node` re-exports them.
 
 #[cfg(feature = "driver")]
+mod admin;
+#[cfg(feature = "driver")]
 mod endpoint;
 mod error;
-#[cfg(feature = "driver")]
-mod inquiry;
 
 use std::{num::NonZeroU32, time::Duration};
 
@@ -27,11 +27,11 @@ use crate::{
 };
 
 #[cfg(feature = "driver")]
+pub(crate) use admin::{AdminRequest, Chunks};
+#[cfg(feature = "driver")]
 pub(crate) use endpoint::Endpoint;
 pub(crate) use error::listed;
 pub use error::{MembershipError, Misuse, RequestError, SubmitError, Unknown};
-#[cfg(feature = "driver")]
-pub(crate) use inquiry::{Inquiry, Pieces};
 
 /// The id that matches a request with its response. Unique within one boot of a node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

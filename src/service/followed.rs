@@ -170,7 +170,7 @@ impl<T> Followed<T> {
         let who = client.identities().clone();
         let cell = Arc::new(FollowedCell::new(client.next_id(), path, scope, freshness, who));
         client.shared().followed.lock().insert(cell.id, Arc::clone(&cell));
-        client.mailbox().nudge();
+        client.mailbox().request_turn();
         let source = Source { cell, client: client.clone(), znodes: Mutex::default() };
         Self { source: Arc::new(source), select, seen: AtomicU64::new(0), ended: false }
     }

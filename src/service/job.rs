@@ -44,7 +44,7 @@ impl JobGuard {
             };
             match unless(inner.closing.wait(), attempt).await? {
                 Ok(held) => {
-                    let term = Term::new(held.tenure(), &inner);
+                    let term = Term::new(held.ownership(), &inner);
                     // If this was polled late, the lease may have run out already.
                     if term.is_held() {
                         inner.begin_job()?;

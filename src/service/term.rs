@@ -18,7 +18,7 @@ use super::{
 use crate::{
     client::{
         Client, Completion, Error, LeaseState, States, Written, notify::Subscription,
-        session::SessionCell, states::Observable, tenure::Tenure,
+        ownership::Ownership, session::SessionCell, states::Observable,
     },
     id::Zxid,
     op::{Guard, OpError, Txn},
@@ -46,7 +46,7 @@ use crate::{
 pub struct Term(Arc<TermState>);
 
 struct TermState {
-    tenure: Tenure,
+    ownership: Ownership,
     service: Weak<Inner>,
     closing: Latch<Error>,
     ended: Latch<()>,
@@ -55,9 +55,9 @@ struct TermState {
 }
 
 impl Term {
-    pub(super) fn new(tenure: &Tenure, service: &Arc<Inner>) -> Self {
+    pub(super) fn new(ownership: &Ownership, service: &Arc<Inner>) -> Self {
         Self(Arc::new(TermState {
-            tenure: tenure.clone(),
+            ownership: ownership.clone(),
             service: Arc::downgrade(service),
             closing: service.closing.clone(),
             ended: Latch::new(),
@@ -70,7 +70,7 @@ impl Term {
     /// Send `token().as_u64()` with each request to another system, and have that system refuse a
     /// token smaller than one it has seen.
     pub fn token(&self) -> Zxid {
-        self.0.tenure.token()
+        self.0.ownership.token()
     }
 
     /// Returns whether the job may continue. If so, no other instance holds the lock now.
@@ -82,14 +82,14 @@ impl Term {
 
     /// Returns the current state, without waiting.
     pub fn state(&self) -> LeaseState {
-        let state = self.0.state(self.0.tenure.client());
+        let state = self.0.state(self.0.ownership.client());
         self.0.reported_lost.store(!matches!(state, LeaseState::Held { .. }), Ordering::Relaxed);
         state
     }
 
     /// Returns a stream of state changes.
     pub fn states(&self) -> States {
-        States::new(self.0.tenure.client(), Arc::clone(&self.0))
+        States::new(self.0.ownership.client(), Arc::clone(&self.0))
     }
 
     /// Writes a value like [`Service::put`](super::Service::put), fenced by this term. Waits as
@@ -127,11 +127,11 @@ impl Term {
     /// Returns a transaction guard that holds until the lock is released or lost. If it fails, a
     /// transaction with [`or_else`](Txn::or_else) takes that branch.
     pub fn fence(&self) -> Guard {
-        self.0.tenure.fence()
+        self.0.ownership.fence()
     }
 
     pub(super) fn session(&self) -> &Arc<SessionCell> {
-        self.0.tenure.session()
+        self.0.ownership.session()
     }
 
     /// Records that the job has ended.
@@ -148,7 +148,7 @@ impl Term {
     /// Turns the error of a write into [`Error::TermLost`] if the loss of the term caused it.
     pub(super) fn explain(&self, error: Error) -> Error {
         match error.op() {
-            Some(cause @ OpError::GuardFailed { path, .. }) if path == self.0.tenure.path() => {
+            Some(cause @ OpError::GuardFailed { path, .. }) if path == self.0.ownership.path() => {
                 self.lost(false, Some(cause))
             }
             cause if error.is_session_lost() => self.lost(false, cause),
@@ -160,17 +160,18 @@ impl Term {
 
     pub(super) fn lost(&self, outcome_unknown: bool, cause: Option<&OpError>) -> Error {
         self.0.reported_lost.store(true, Ordering::Relaxed);
-        let path = self.0.tenure.path().parent().unwrap_or_else(Path::root);
+        let path = self.0.ownership.path().parent().unwrap_or_else(Path::root);
         Error::TermLost { path, outcome_unknown, cause: cause.cloned().map(Box::new) }
     }
 
     fn submit<T>(&self, queue: impl FnOnce(&Arc<Inner>, Origin) -> Completion<T>) -> Completion<T> {
         let is_lost =
-            self.0.ended.get().is_some() || self.0.tenure.lease_state() == LeaseState::Lost;
+            self.0.ended.get().is_some() || self.0.ownership.lease_state() == LeaseState::Lost;
         match self.0.service.upgrade() {
             Some(service) if !is_lost => queue(&service, Origin::Term(self.clone())),
             _ => {
-                let cause = OpError::GuardFailed { index: 0, path: self.0.tenure.path().clone() };
+                let cause =
+                    OpError::GuardFailed { index: 0, path: self.0.ownership.path().clone() };
                 Completion::ready(Err(self.lost(false, Some(&cause))))
             }
         }
@@ -182,19 +183,19 @@ impl Observable for Arc<TermState> {
         if self.ended.get().is_some() || self.closing.get().is_some() {
             return LeaseState::Lost;
         }
-        self.tenure.lease_state()
+        self.ownership.lease_state()
     }
 
     fn subscribe(&self, client: &Client, subscription: &mut Subscription) {
         subscription.add(&self.ended.on_set);
         subscription.add(&self.closing.on_set);
-        self.tenure.subscribe(client, subscription);
+        self.ownership.subscribe(client, subscription);
     }
 }
 
 impl fmt::Debug for Term {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let znode = self.0.tenure.path();
+        let znode = self.0.ownership.path();
         f.debug_struct("Term").field("znode", znode).field("token", &self.token()).finish()
     }
 }

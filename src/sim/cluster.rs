@@ -203,10 +203,10 @@ impl Cluster {
             Way::There => network.passes((own, to)),
             Way::Back => network.passes((to, own)),
         };
-        let mut knock = |line: &Line, knock| {
+        let mut connection_event = |line: &Line, connection_event| {
             let member = members.iter_mut().find(|it| it.id == line.to);
             if let Some(process) = member.and_then(Member::process_mut) {
-                process.knock(now, &line.desk, (line.number, knock));
+                process.connection_events(now, &line.remote_queue, (line.number, connection_event));
             }
         };
         let told = outside.run(&mut Surroundings {
@@ -216,7 +216,7 @@ impl Cluster {
             when: &|mono| clock.when(mono),
             running: &running,
             passes: &passes,
-            knock: &mut knock,
+            connection_event: &mut connection_event,
         });
         if let Some(process) = self.members[at].process_mut() {
             process.give_back(outside, now, told);

@@ -6,7 +6,7 @@ use crate::{
     client::{
         Client,
         call::Call,
-        desk::{Desk, Knock},
+        remote_queue::{ConnectionEvent, RemoteQueue},
     },
     config::Config,
     driver::{BackgroundTask, Host, HostError, Inbox, Log, Writer},
@@ -112,7 +112,7 @@ impl Member {
         &mut self,
         now: Duration,
         application: Box<dyn Application>,
-        is_outside: bool,
+        is_remote: bool,
     ) -> Result<(), HostError> {
         self.lives += 1;
         self.clock.restart(now);
@@ -134,7 +134,7 @@ impl Member {
         let client = host.client();
         let mut outside =
             || Outside::new(self.clock.handle(), Rng::new(rng.next()), now, self.lives);
-        let outside = if is_outside { Some(Box::new(outside())) } else { None };
+        let outside = if is_remote { Some(Box::new(outside())) } else { None };
         // An opening takes no time, unless the disk is slow.
         let opened = if self.disk.is_slow() { now + self.disk.busy() } else { now };
         self.state = State::Up(Box::new(Process {
@@ -210,7 +210,7 @@ impl Member {
             self.disk.begin_turn();
         }
         // It looks at everything now.
-        up.client.mailbox().heed();
+        up.client.mailbox().poll_stopped();
         let turn = up.host.turn(self.clock.show(now));
         for chore in turn.housework {
             let at = now + up.rng.between(Duration::from_millis(1), CHORE_MAX);
@@ -289,9 +289,14 @@ impl Process {
     }
 
     /// Something has happened at the connection of a client outside the cluster.
-    pub(super) fn knock(&mut self, now: Duration, desk: &Arc<Desk>, knock: (u64, Knock)) {
-        let (desk, knocks) = (Arc::clone(desk), vec![knock]);
-        self.client.call(Call::Remote { desk, knocks });
+    pub(super) fn connection_events(
+        &mut self,
+        now: Duration,
+        remote_queue: &Arc<RemoteQueue>,
+        connection_event: (u64, ConnectionEvent),
+    ) {
+        let (remote_queue, connection_events) = (Arc::clone(remote_queue), vec![connection_event]);
+        self.client.call(Call::Remote { remote_queue, connection_events });
         self.turn_at = self.turn_at.min(now);
     }
 
@@ -325,7 +330,7 @@ impl Process {
         self.written_at = None;
         self.turn_at = self.turn_at.min(now);
         if let Some(writer) = &mut self.writer {
-            writer.tell();
+            writer.publish_results();
         }
     }
 }

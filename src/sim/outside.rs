@@ -12,12 +12,12 @@ use parking_lot::Mutex;
 use crate::{
     client::{
         Client, Clock,
-        desk::{Desk, Knock},
+        remote_queue::{ConnectionEvent, RemoteQueue},
     },
-    driver::{RemoteHost, Seat},
+    driver::{HostContext, RemoteHost},
     id::NodeId,
     op::Identities,
-    remote::{Ask, LinkOptions},
+    remote::{ClientMessage, LinkOptions},
     sim::Rng,
 };
 
@@ -39,8 +39,8 @@ pub(super) struct Line {
     pub(super) to: NodeId,
     /// Of the member's process.
     life: u64,
-    pub(super) desk: Arc<Desk>,
-    asks: VecDeque<(Duration, Knock)>,
+    pub(super) remote_queue: Arc<RemoteQueue>,
+    asks: VecDeque<(Duration, ConnectionEvent)>,
     tells: VecDeque<(Duration, Bytes)>,
 }
 
@@ -56,7 +56,7 @@ pub(super) struct Surroundings<'a> {
     /// Whether what is sent to a member, or comes from it, arrives.
     pub(super) passes: &'a dyn Fn(NodeId, Way) -> bool,
     /// Hands over what has happened at a member's end.
-    pub(super) knock: &'a mut dyn FnMut(&Line, Knock),
+    pub(super) connection_event: &'a mut dyn FnMut(&Line, ConnectionEvent),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -67,11 +67,12 @@ pub(super) enum Way {
 
 impl Outside {
     pub(super) fn new(clock: Clock, mut rng: Rng, now: Duration, life: u64) -> Self {
-        let seat = Seat::simulated_outside(clock);
-        let options = LinkOptions { max_drift_ppm: MAX_DRIFT_PPM, patience: PATIENCE };
+        let host_context = HostContext::simulated_remote(clock);
+        let options =
+            LinkOptions { max_drift_ppm: MAX_DRIFT_PPM, request_timeout: REQUEST_TIMEOUT };
         let secrets = Arc::new(Mutex::new(Rng::new(rng.next())));
-        let host = RemoteHost::new(options, &seat, move || Ok(secrets.lock().bytes()));
-        let (client, line, ended) = (seat.client(), None, Vec::new());
+        let host = RemoteHost::new(options, &host_context, move || Ok(secrets.lock().bytes()));
+        let (client, line, ended) = (host_context.client(), None, Vec::new());
         // Members still know the connections of earlier lives by their numbers.
         let lines = life << 20;
         Self { host, client, rng, line, lines, dials_at: now, turns_at: now, ended }
@@ -111,7 +112,7 @@ impl Outside {
             self.dial(world);
         }
         if told || self.turns_at <= world.now || !self.client.mailbox().is_quiet() {
-            self.client.mailbox().heed();
+            self.client.mailbox().poll_stopped();
             let turn = self.host.turn(world.shown);
             let next = (world.when)(turn.next);
             self.turns_at = if turn.more { world.now + HOP } else { next.max(world.now + HOP) };
@@ -130,11 +131,11 @@ impl Outside {
         }
         self.lines += 1;
         // No other machine has a desk of this number.
-        let desk = Arc::new(Desk::new(world.own.as_u64() << 32 | self.lines, || {}));
+        let remote_queue = Arc::new(RemoteQueue::new(world.own.as_u64() << 32 | self.lines, || {}));
         let number = self.lines;
-        let here = (world.now + self.delay() * 3, Knock::Here(Identities::none()));
+        let here = (world.now + self.delay() * 3, ConnectionEvent::Here(Identities::none()));
         let (asks, tells) = (VecDeque::from([here]), VecDeque::new());
-        self.line = Some(Line { number, to, life, desk, asks, tells });
+        self.line = Some(Line { number, to, life, remote_queue, asks, tells });
         self.host.connected();
     }
 
@@ -158,8 +159,8 @@ impl Outside {
                     // What was on its way arrives, or does not.
                     let arrives = self.rng.below(line.asks.len() as u64 + 1) as usize;
                     let asks: Vec<_> = line.asks.drain(..arrives).map(|it| it.1).collect();
-                    for knock in asks.into_iter().chain([Knock::Gone]) {
-                        (world.knock)(&line, knock);
+                    for connection_event in asks.into_iter().chain([ConnectionEvent::Gone]) {
+                        (world.connection_event)(&line, connection_event);
                     }
                 }
             } else {
@@ -172,13 +173,13 @@ impl Outside {
     fn carry(&mut self, world: &mut Surroundings<'_>) -> bool {
         let Some(mut line) = self.line.take() else { return false };
         let runs = world.running.contains(&(line.to, line.life));
-        if !runs || line.desk.is_over() || self.rng.chance(BREAK_PPM) {
+        if !runs || line.remote_queue.is_over() || self.rng.chance(BREAK_PPM) {
             self.line = Some(line);
             self.hang_up(world.now);
             return true;
         }
         let mut tells = Vec::new();
-        line.desk.take(&mut tells);
+        line.remote_queue.take(&mut tells);
         for (number, tell) in tells {
             if number == line.number {
                 let mut frame = BytesMut::new();
@@ -193,8 +194,8 @@ impl Outside {
                 line.asks[0].0 = world.now + STALL;
                 break;
             }
-            if let Some((_, knock)) = line.asks.pop_front() {
-                (world.knock)(&line, knock);
+            if let Some((_, connection_event)) = line.asks.pop_front() {
+                (world.connection_event)(&line, connection_event);
             }
         }
         let mut told = false;
@@ -216,8 +217,8 @@ impl Outside {
             let at = now + self.delay();
             let Some(line) = &mut self.line else { continue };
             let at = line.asks.back().map_or(at, |last| at.max(last.0));
-            let asks = Ask::all(frame).flatten();
-            line.asks.extend(asks.map(|ask| (at, Knock::Ask(Box::new(ask)))));
+            let asks = ClientMessage::all(frame).flatten();
+            line.asks.extend(asks.map(|ask| (at, ConnectionEvent::ClientMessage(Box::new(ask)))));
         }
     }
 
@@ -245,4 +246,4 @@ const BREAK_PPM: u32 = 200;
 const FRAME_BYTES: usize = 1 << 10;
 /// As members have it.
 const MAX_DRIFT_PPM: u32 = 10_000;
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -16,18 +16,18 @@ use slog::{Logger, debug, info, warn};
 
 use super::{
     ClusterSecret, TcpError,
-    dialing::{Connecting, DialFault, Greeting, Next},
+    dialing::{Connecting, DialFault, Next, OutboundHandshake},
+    discovery::ANY_NODE,
     frames::{FrameBatch, FrameReader},
     hello::Hello,
     is_address,
     options::TcpOptions,
-    reception::ANYBODY,
 };
 use crate::{
     client::{Client, exit},
-    driver::{RemoteHost, Seat},
+    driver::{HostContext, RemoteHost},
     id::ClusterId,
-    net::{After, EventLoop, Place, Service, Stream},
+    net::{EventLoop, NextTurn, Registration, Service, Stream},
     remote::LinkOptions,
 };
 
@@ -133,86 +133,91 @@ impl Connect {
             return Err(wrong(""));
         }
         let failed = |source| TcpError::Thread { source };
-        let seat = Seat::outside();
-        let options = LinkOptions { max_drift_ppm: MAX_DRIFT_PPM, patience: PATIENCE };
-        let mut host = RemoteHost::new(options, &seat, random_bytes);
+        let host_context = HostContext::remote();
+        let options =
+            LinkOptions { max_drift_ppm: MAX_DRIFT_PPM, request_timeout: REQUEST_TIMEOUT };
+        let mut host = RemoteHost::new(options, &host_context, random_bytes);
         if let Some(cluster) = self.cluster {
             host.expect_cluster(cluster);
         }
         if let Some((user, password)) = self.login {
             host.log_in(user, password);
         }
-        let client = seat.client();
-        exit::register(&seat.shared);
+        let client = host_context.client();
+        exit::register(&host_context.shared);
         let sockets = EventLoop::new().map_err(failed)?;
         client.mailbox().set_event_loop(sockets.handle());
         let mut made = None;
-        let make = |place| -> io::Result<Box<dyn Service>> {
-            let line = made.insert(Arc::new(Shared::new(self.addresses, self.options, place)));
-            Ok(Box::new(Served(Arc::clone(line))))
+        let make = |registration| -> io::Result<Box<dyn Service>> {
+            let connector =
+                made.insert(Arc::new(Shared::new(self.addresses, self.options, registration)));
+            Ok(Box::new(LoopService(Arc::clone(connector))))
         };
-        sockets.handle().seat(make).map_err(failed)?;
-        let line = made.ok_or_else(|| failed(io::ErrorKind::Other.into()))?;
+        sockets.handle().register(make).map_err(failed)?;
+        let connector = made.ok_or_else(|| failed(io::ErrorKind::Other.into()))?;
         let thread = Builder::new().name("quorate-client".into());
-        let thread = thread.spawn(move || run(host, &seat, sockets, &line));
+        let thread = thread.spawn(move || run(host, &host_context, sockets, &connector));
         thread.map(|_| client).map_err(failed)
     }
 }
 
 /// The client's thread: it serves the handles and the socket.
-fn run(mut host: RemoteHost, seat: &Seat, mut sockets: EventLoop, shared: &Shared) {
-    let (clock, mailbox) = (seat.clock, Arc::clone(&seat.shared.mailbox));
+fn run(mut host: RemoteHost, host_context: &HostContext, mut sockets: EventLoop, shared: &Shared) {
+    let (clock, mailbox) = (host_context.clock, Arc::clone(&host_context.shared.mailbox));
     while host.is_wanted() {
-        mailbox.heed();
+        mailbox.poll_stopped();
         let now = clock.now().mono;
         host.begin_turn(now);
-        let mut line = shared.line.lock();
-        let next = line.turn(&mut host, now);
+        let mut connector = shared.connector.lock();
+        let next = connector.turn(&mut host, now);
         #[cfg(feature = "tls-no-provider")]
-        let next = next.min(line.renew(clock.now()));
+        let next = next.min(connector.renew(clock.now()));
         let turn = host.turn(now);
-        line.send(&mut host, now);
-        drop(line);
+        connector.send(&mut host, now);
+        drop(connector);
         let next = next.min(turn.next);
         let left = if turn.more { Duration::ZERO } else { next.saturating_sub(clock.now().mono) };
         let noticed = || shared.noticed.swap(false, Ordering::AcqRel);
-        sockets.serve_until(left, || noticed() || mailbox.has_news(false));
+        sockets.serve_until(left, || noticed() || mailbox.has_work(false));
     }
     host.end("the client has no handle any more");
 }
 
 /// The connection, and what the loop has said of it.
 struct Shared {
-    line: Mutex<Line>,
+    connector: Mutex<Connector>,
     noticed: AtomicBool,
 }
 
 impl Shared {
-    fn new(addresses: Vec<String>, options: TcpOptions, place: Place) -> Self {
-        Self { line: Mutex::new(Line::new(addresses, options, place)), noticed: false.into() }
+    fn new(addresses: Vec<String>, options: TcpOptions, registration: Registration) -> Self {
+        Self {
+            connector: Mutex::new(Connector::new(addresses, options, registration)),
+            noticed: false.into(),
+        }
     }
 }
 
-struct Served(Arc<Shared>);
+struct LoopService(Arc<Shared>);
 
-impl Service for Served {
+impl Service for LoopService {
     fn notice(&mut self, _: usize, event: &Event) {
-        if let Some(stream) = self.0.line.lock().state.stream() {
+        if let Some(stream) = self.0.connector.lock().state.stream() {
             stream.notice(event);
         }
         self.0.noticed.store(true, Ordering::Release);
     }
 
-    fn turn(&mut self) -> After {
+    fn turn(&mut self) -> NextTurn {
         self.0.noticed.store(true, Ordering::Release);
-        After::Within(Duration::MAX)
+        NextTurn::Within(Duration::MAX)
     }
 }
 
 /// The way to whichever member is asked at present.
-struct Line {
+struct Connector {
     options: TcpOptions,
-    place: Place,
+    registration: Registration,
     given: Vec<String>,
     /// Those that are to be tried next, the first one last.
     left: Vec<String>,
@@ -230,7 +235,7 @@ struct Line {
 enum State {
     Pausing(Duration),
     Connecting(Connecting),
-    Greeting(Box<Greeting>),
+    OutboundHandshake(Box<OutboundHandshake>),
     Connected(Box<Connected>),
 }
 
@@ -240,8 +245,8 @@ struct Connected {
     batch: FrameBatch,
 }
 
-impl Line {
-    fn new(given: Vec<String>, options: TcpOptions, place: Place) -> Self {
+impl Connector {
+    fn new(given: Vec<String>, options: TcpOptions, registration: Registration) -> Self {
         #[cfg(feature = "tls-no-provider")]
         let renewal = options
             .certificates
@@ -251,7 +256,7 @@ impl Line {
             #[cfg(feature = "tls-no-provider")]
             renewal,
             options,
-            place,
+            registration,
             given,
             left: Vec::new(),
             state: State::Pausing(Duration::ZERO),
@@ -278,8 +283,8 @@ impl Line {
 
     #[cfg(feature = "tls-no-provider")]
     fn renew(&mut self, now: crate::time::Now) -> Duration {
-        let bell = self.place.bell();
-        self.renewal.as_mut().map_or(Duration::MAX, |it| it.tick(now.mono, now, bell))
+        let service_waker = self.registration.service_waker();
+        self.renewal.as_mut().map_or(Duration::MAX, |it| it.tick(now.mono, now, service_waker))
     }
 
     fn step(&mut self, host: &mut RemoteHost, now: Duration) -> Result<Next, DialFault> {
@@ -290,27 +295,32 @@ impl Line {
                     self.left = shuffled(&self.given, host.addresses());
                 }
                 self.address = self.left.pop().ok_or(DialFault::NoAddress)?;
-                let connecting = Connecting::to(&self.address, &self.place)?;
+                let connecting = Connecting::to(&self.address, &self.registration)?;
                 self.state = State::Connecting(connecting);
             }
             State::Connecting(connecting) => {
-                if let Some(next) = connecting.step(SOCKET, &self.options, &self.place, now)? {
+                if let Some(next) =
+                    connecting.step(SOCKET, &self.options, &self.registration, now)?
+                {
                     return Ok(next);
                 }
                 if let Some(stream) = connecting.stream.take() {
                     let proves = self.options.secret.is_some();
                     let (cluster, hears) = (ClusterId::from_bytes([0; 16]), false);
-                    let (from, to, serves) = (ANYBODY, ANYBODY, false);
+                    let (from, to, serves) = (ANY_NODE, ANY_NODE, false);
                     let hello = Hello { cluster, from, to, hears, proves, serves };
-                    let greeting = Greeting::new(stream, &hello, &self.options, false, now)?;
-                    self.state = State::Greeting(Box::new(greeting));
+                    let handshake =
+                        OutboundHandshake::new(stream, &hello, &self.options, false, now)?;
+                    self.state = State::OutboundHandshake(Box::new(handshake));
                 }
             }
-            State::Greeting(greeting) => match greeting.welcome(&self.options, &mut None)? {
-                None if now < greeting.until => return Ok(Next::At(greeting.until)),
-                None => return Err(io::Error::from(io::ErrorKind::TimedOut).into()),
-                Some(_) => self.welcomed(host),
-            },
+            State::OutboundHandshake(handshake) => {
+                match handshake.welcome(&self.options, &mut None)? {
+                    None if now < handshake.until => return Ok(Next::At(handshake.until)),
+                    None => return Err(io::Error::from(io::ErrorKind::TimedOut).into()),
+                    Some(_) => self.welcomed(host),
+                }
+            }
             State::Connected(connected) => {
                 connected.read(host)?;
                 return Ok(Next::At(Duration::MAX));
@@ -321,12 +331,12 @@ impl Line {
 
     fn welcomed(&mut self, host: &mut RemoteHost) {
         let state = std::mem::replace(&mut self.state, State::Pausing(Duration::ZERO));
-        if let State::Greeting(greeting) = state {
+        if let State::OutboundHandshake(handshake) = state {
             info!(self.options.logger, "connected to a member"; "address" => &self.address);
             self.faults.clear();
             self.rounds = 0;
             let reader = FrameReader::new(self.options.frame_bytes_max);
-            let (stream, batch) = (greeting.stream, FrameBatch::default());
+            let (stream, batch) = (handshake.stream, FrameBatch::default());
             self.state = State::Connected(Box::new(Connected { stream, reader, batch }));
             host.connected();
         }
@@ -338,21 +348,21 @@ impl Line {
             if let Err(error) = connected.write(host) {
                 self.fail(&error, host, now);
                 // The next turn goes on.
-                self.place.bell().ring();
+                self.registration.service_waker().wake();
             }
         }
     }
 
     /// This member cannot be asked, or not any more: the next one is.
     fn fail(&mut self, why: &dyn fmt::Display, host: &mut RemoteHost, now: Duration) {
-        let stood = matches!(self.state, State::Connected(_));
+        let was_connected = matches!(self.state, State::Connected(_));
         debug!(self.options.logger, "no connection to a member"; "address" => &self.address,
             "why" => %why);
         self.faults.retain(|(address, _)| *address != self.address);
         self.faults.push((self.address.clone(), why.to_string()));
-        let said = |(address, why): &(String, String)| format!("{address}: {why}");
-        let tried = self.faults.iter().map(said).collect::<Vec<_>>().join("; ");
-        let pause = if stood {
+        let transcript = |(address, why): &(String, String)| format!("{address}: {why}");
+        let tried = self.faults.iter().map(transcript).collect::<Vec<_>>().join("; ");
+        let pause = if was_connected {
             // All clients of a member that has ended look for another one at once.
             self.left.clear();
             SPREAD
@@ -377,7 +387,7 @@ impl State {
         match self {
             Self::Pausing(_) => None,
             Self::Connecting(connecting) => connecting.stream.as_mut(),
-            Self::Greeting(greeting) => Some(&mut greeting.stream),
+            Self::OutboundHandshake(handshake) => Some(&mut handshake.stream),
             Self::Connected(connected) => Some(&mut connected.stream),
         }
     }
@@ -445,6 +455,6 @@ const SOCKET: usize = 1;
 const FRAME_BYTES: usize = 64 << 10;
 /// As members have it, unless they are set up otherwise.
 const MAX_DRIFT_PPM: u32 = 10_000;
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the clients of a member that has ended wait at most before they look for another one.
 const SPREAD: Duration = Duration::from_millis(300);

@@ -13,14 +13,14 @@ use thiserror::Error;
 use super::{
     hello::{HELLO_BYTES, Hello, TcpRefusal, WELCOME_BYTES, Welcome},
     options::TcpOptions,
-    secret::{CHALLENGE_BYTES, CHALLENGE_MAGIC, SUM_BYTES, Said},
+    secret::{CHALLENGE_BYTES, CHALLENGE_MAGIC, SUM_BYTES, Transcript},
 };
 use crate::{
     id::NodeId,
-    net::{Errand, Place, Stream},
+    net::{BlockingTask, Registration, Stream},
 };
 
-type Lookup = Errand<io::Result<Vec<SocketAddr>>>;
+type Lookup = BlockingTask<io::Result<Vec<SocketAddr>>>;
 
 #[derive(Debug)]
 pub(super) struct Connecting {
@@ -38,12 +38,12 @@ pub(super) struct Connecting {
 
 /// The hello was sent, and has until then to be answered.
 #[derive(Debug)]
-pub(super) struct Greeting {
+pub(super) struct OutboundHandshake {
     pub(super) stream: Stream,
     pub(super) until: Duration,
     hello: [u8; HELLO_BYTES],
     /// How the peer's challenge was answered.
-    said: Option<Said>,
+    transcript: Option<Transcript>,
     answer: Vec<u8>,
 }
 
@@ -57,13 +57,13 @@ pub(super) enum Next {
 
 impl Connecting {
     /// To an address, or a name, which is looked up anew each time.
-    pub(super) fn to(address: &str, place: &Place) -> Result<Self, DialFault> {
+    pub(super) fn to(address: &str, registration: &Registration) -> Result<Self, DialFault> {
         if let Ok(address) = address.parse() {
             return Ok(Self::to_socket(address));
         }
         let name = address.to_owned();
         let look_up = move || name.to_socket_addrs().map(Iterator::collect);
-        Ok(Self::new(Vec::new(), Some(Errand::start(place.bell(), look_up)?)))
+        Ok(Self::new(Vec::new(), Some(BlockingTask::start(registration.service_waker(), look_up)?)))
     }
 
     /// Starts an attempt to connect to one socket address.
@@ -81,11 +81,11 @@ impl Connecting {
         &mut self,
         number: usize,
         options: &TcpOptions,
-        place: &Place,
+        registration: &Registration,
         now: Duration,
     ) -> Result<Option<Next>, DialFault> {
         if let Some(lookup) = &mut self.lookup {
-            let Some(found) = lookup.poll(place.bell()) else {
+            let Some(found) = lookup.poll(registration.service_waker()) else {
                 return Ok(Some(Next::At(Duration::MAX)));
             };
             self.lookup = None;
@@ -109,7 +109,7 @@ impl Connecting {
         self.until = now.saturating_add(options.connect_timeout);
         let connect = || {
             let mut stream = Stream::connect(address)?;
-            stream.register(place, number)?;
+            stream.register(registration, number)?;
             io::Result::Ok(stream)
         };
         match connect() {
@@ -120,7 +120,7 @@ impl Connecting {
     }
 }
 
-impl Greeting {
+impl OutboundHandshake {
     /// Says hello on a connection that stands.
     pub(super) fn new(
         mut stream: Stream,
@@ -129,7 +129,7 @@ impl Greeting {
         in_clear: bool,
         now: Duration,
     ) -> Result<Self, DialFault> {
-        stream.hurry()?;
+        stream.set_nodelay()?;
         #[cfg(feature = "tls-no-provider")]
         if let Some(certificates) = options.certificates.as_ref().filter(|_| !in_clear) {
             stream.secure(certificates.connect()?);
@@ -140,7 +140,7 @@ impl Greeting {
         // A new socket has room for it.
         stream.write_all(&hello)?;
         let until = now.saturating_add(options.handshake_timeout);
-        Ok(Self { stream, until, hello, said: None, answer: Vec::new() })
+        Ok(Self { stream, until, hello, transcript: None, answer: Vec::new() })
     }
 
     /// Answers the peer's challenge, and waits for its welcome.
@@ -154,11 +154,11 @@ impl Greeting {
             Ok(false) => return Ok(None),
             Ok(true) => {}
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && answer.is_empty() => {
-                return Err(DialFault::Unanswered);
+                return Err(DialFault::ProbeError);
             }
             Err(error) => return Err(error.into()),
         }
-        if self.said.is_none() && answer.starts_with(CHALLENGE_MAGIC) {
+        if self.transcript.is_none() && answer.starts_with(CHALLENGE_MAGIC) {
             let secret = options.secret.as_ref().ok_or(DialFault::NoSecret)?;
             if !fill(stream, answer, CHALLENGE_BYTES)? {
                 return Ok(None);
@@ -166,7 +166,7 @@ impl Greeting {
             if let Some(&challenge) = answer.first_chunk() {
                 let (hello, proof) = (self.hello, secret.prove(&self.hello, &challenge)?);
                 stream.write_all(&proof)?;
-                self.said = Some(Said { hello, challenge, proof });
+                self.transcript = Some(Transcript { hello, challenge, proof });
             }
             answer.clear();
         }
@@ -179,13 +179,13 @@ impl Greeting {
             *answerer = Some(welcome.from);
         }
         welcome.verdict.map_err(DialFault::Refused)?;
-        match (&options.secret, &self.said) {
-            (Some(secret), Some(said)) => {
+        match (&options.secret, &self.transcript) {
+            (Some(secret), Some(transcript)) => {
                 if !fill(stream, answer, WELCOME_BYTES + SUM_BYTES)? {
                     return Ok(None);
                 }
                 let (welcome, sum) = answer.split_at(WELCOME_BYTES);
-                if !secret.is_sealed(said, welcome, sum) {
+                if !secret.is_sealed(transcript, welcome, sum) {
                     return Err(DialFault::Unproven);
                 }
             }
@@ -233,7 +233,7 @@ pub(super) enum DialFault {
     #[error(
         "it closes the connection without an answer: is this where members listen for members?"
     )]
-    Unanswered,
+    ProbeError,
     #[error("the peer gave no sign of life")]
     Silent,
     #[error("the connection is no longer wanted")]

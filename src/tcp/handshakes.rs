@@ -17,12 +17,12 @@ use slog::{debug, warn};
 
 use super::{
     hello::{Hello, TcpRefusal, Welcome},
-    network::Home,
+    network::LocalContext,
     options::TcpOptions,
     responder::{Rejection, Responder},
     status::InboundStatus,
 };
-use crate::net::{Complaints, Place, Stream};
+use crate::net::{LogRateLimiter, Registration, Stream};
 
 /// The incoming connections that have not completed their handshake.
 #[derive(Debug)]
@@ -41,7 +41,7 @@ pub(super) struct Handshakes {
     ready: VecDeque<usize>,
     next_number: usize,
     authenticated: Vec<Authenticated>,
-    complaints: Complaints,
+    log_limiter: LogRateLimiter,
     /// Only the counters of accepted and refused connections are used.
     status: InboundStatus,
 }
@@ -92,7 +92,7 @@ impl Handshakes {
             ready: VecDeque::new(),
             next_number: FIRST_NUMBER,
             authenticated: Vec::new(),
-            complaints: Complaints::default(),
+            log_limiter: LogRateLimiter::default(),
             status: InboundStatus::default(),
         };
         // With a backlog no longer than the limit, a connection waits for about one handshake. In a
@@ -119,34 +119,38 @@ impl Handshakes {
     }
 
     /// Moves the sockets to another event loop.
-    pub(super) fn move_to(&mut self, home: &Home, place: &Place) -> io::Result<()> {
-        home.place.deregister(&mut self.listener);
-        place.register(&mut self.listener, LISTENER, mio::Interest::READABLE)?;
+    pub(super) fn move_to(
+        &mut self,
+        local: &LocalContext,
+        registration: &Registration,
+    ) -> io::Result<()> {
+        local.registration.deregister(&mut self.listener);
+        registration.register(&mut self.listener, LISTENER, mio::Interest::READABLE)?;
         self.accepts_at = Duration::ZERO;
         for (&number, pending) in &mut self.pending {
-            pending.stream.deregister(&home.place);
-            pending.stream.register(place, number)?;
+            pending.stream.deregister(&local.registration);
+            pending.stream.register(registration, number)?;
         }
         Ok(())
     }
 
     /// Advances handshakes and accepts connections for a bounded time, and returns the connections
     /// that have been authenticated.
-    pub(super) fn turn(&mut self, home: &Home, now: Duration) -> Vec<Authenticated> {
-        let steps_min = if home.options.has_certificates() { 1 } else { STEPS_MIN };
+    pub(super) fn turn(&mut self, local: &LocalContext, now: Duration) -> Vec<Authenticated> {
+        let steps_min = if local.options.has_certificates() { 1 } else { STEPS_MIN };
         for steps in 1.. {
             // Started handshakes come first, so that they finish before their deadlines under load.
             match self.ready.pop_front() {
-                Some(number) => self.step(number, home, now),
-                None if now >= self.next_accept(&home.options) => self.accept(home, now),
+                Some(number) => self.step(number, local, now),
+                None if now >= self.next_accept(&local.options) => self.accept(local, now),
                 None => break,
             }
-            if steps >= steps_min && home.clock.now().saturating_sub(now) >= TURN_MAX {
+            if steps >= steps_min && local.clock.now().saturating_sub(now) >= TURN_MAX {
                 break;
             }
         }
-        while let Some((oldest, _)) = self.next_deadline(&home.options).filter(|it| now >= it.1) {
-            self.close(oldest, TcpRefusal::Late.into(), home, now);
+        while let Some((oldest, _)) = self.next_deadline(&local.options).filter(|it| now >= it.1) {
+            self.close(oldest, TcpRefusal::Late.into(), local, now);
         }
         std::mem::take(&mut self.authenticated)
     }
@@ -157,21 +161,21 @@ impl Handshakes {
         mut stream: Stream,
         address: SocketAddr,
         Rejection { refusal, claimed }: Rejection,
-        home: &Home,
+        local: &LocalContext,
         now: Duration,
     ) {
         *self.status.refused.entry(refusal).or_default() += 1;
-        let speaks = [TcpRefusal::Version, TcpRefusal::Checksum, TcpRefusal::Clear];
-        if !claimed.is_empty() || speaks.contains(&refusal) {
-            let welcome = Welcome { from: home.id, verdict: Err(refusal) };
+        let protocol_refusals = [TcpRefusal::Version, TcpRefusal::Checksum, TcpRefusal::Clear];
+        if !claimed.is_empty() || protocol_refusals.contains(&refusal) {
+            let welcome = Welcome { from: local.id, verdict: Err(refusal) };
             // The send buffer of a new socket has room for it, so this fails only if it is closed.
             let _ = stream.write(&welcome.encode());
         }
-        let logger = &home.options.logger;
+        let logger = &local.options.logger;
         if refusal == TcpRefusal::Late {
             // TCP health checks connect without sending anything.
             debug!(logger, "a connection said nothing"; "address" => %address);
-        } else if self.complaints.is_due(address.ip(), format!("{refusal} {claimed}"), now) {
+        } else if self.log_limiter.is_due(address.ip(), format!("{refusal} {claimed}"), now) {
             warn!(logger, "connection refused: {}", refusal.remedy(); "address" => %address,
                 "why" => %refusal, "claimed" => claimed);
         }
@@ -225,20 +229,22 @@ impl Handshakes {
         self.accepts_at.max(evicts_at)
     }
 
-    fn accept(&mut self, home: &Home, now: Duration) {
+    fn accept(&mut self, local: &LocalContext, now: Duration) {
         let (socket, address) = match self.listener.accept() {
             Ok(accepted) => accepted,
-            Err(error) => return self.accept_failed(&error, home, now),
+            Err(error) => return self.accept_failed(&error, local, now),
         };
         self.status.accepted += 1;
-        if self.is_full(&home.options) {
-            self.evict_oldest(Stage::Silent, home, now);
+        if self.is_full(&local.options) {
+            self.evict_oldest(Stage::Silent, local, now);
         }
         let number = self.next_number;
         self.next_number += 1;
         let mut stream = Stream::new(socket);
-        if let Err(error) = stream.register(&home.place, number).and_then(|()| stream.hurry()) {
-            return self.accept_failed(&error, home, now);
+        if let Err(error) =
+            stream.register(&local.registration, number).and_then(|()| stream.set_nodelay())
+        {
+            return self.accept_failed(&error, local, now);
         }
         let responder = Responder::default();
         let pending =
@@ -247,7 +253,7 @@ impl Handshakes {
         self.ready.push_back(number);
     }
 
-    fn accept_failed(&mut self, error: &io::Error, home: &Home, now: Duration) {
+    fn accept_failed(&mut self, error: &io::Error, local: &LocalContext, now: Duration) {
         match error.kind() {
             io::ErrorKind::WouldBlock => self.accepts_at = Duration::MAX,
             // These do not affect the next connection in the backlog.
@@ -257,7 +263,7 @@ impl Handshakes {
                 let count = &mut self.status.accept_failures;
                 *count += 1;
                 if count.is_power_of_two() {
-                    warn!(home.options.logger, "connections of peers cannot be accepted: see the \
+                    warn!(local.options.logger, "connections of peers cannot be accepted: see the \
                         limit of open files"; "why" => %error, "count" => *count);
                 }
                 self.accepts_at = now.saturating_add(ACCEPT_PAUSE);
@@ -265,16 +271,16 @@ impl Handshakes {
         }
     }
 
-    fn step(&mut self, number: usize, home: &Home, now: Duration) {
+    fn step(&mut self, number: usize, local: &LocalContext, now: Duration) {
         let Some(mut pending) = self.remove(number) else { return };
         pending.is_ready = false;
-        match self.advance(&mut pending, home, now) {
+        match self.advance(&mut pending, local, now) {
             Ok(None) => self.insert(number, pending),
             Ok(Some((hello, welcome))) => {
                 let Pending { stream, address, .. } = pending;
                 self.authenticated.push(Authenticated { number, stream, address, hello, welcome });
             }
-            Err(rejection) => self.refuse(pending.stream, pending.address, rejection, home, now),
+            Err(rejection) => self.refuse(pending.stream, pending.address, rejection, local, now),
         }
     }
 
@@ -282,44 +288,49 @@ impl Handshakes {
     fn advance(
         &mut self,
         pending: &mut Pending,
-        home: &Home,
+        local: &LocalContext,
         now: Duration,
     ) -> Result<Option<(Hello, Vec<u8>)>, Rejection> {
         let Pending { stream, responder, .. } = pending;
         let hello = match pending.hello {
             Some(hello) => hello,
             None => {
-                let Some(hello) = responder.read_hello(stream, home)? else { return Ok(None) };
-                self.admit(&hello, home, now)?;
+                let Some(hello) = responder.read_hello(stream, local)? else { return Ok(None) };
+                self.admit(&hello, local, now)?;
                 *pending.hello.insert(hello)
             }
         };
-        let welcome = responder.authenticate(&hello, stream, home)?;
+        let welcome = responder.authenticate(&hello, stream, local)?;
         Ok(welcome.map(|welcome| (hello, welcome)))
     }
 
     /// Applies the limit for the kind of initiator that `hello` claims to be.
-    fn admit(&mut self, hello: &Hello, home: &Home, now: Duration) -> Result<(), Rejection> {
+    fn admit(
+        &mut self,
+        hello: &Hello,
+        local: &LocalContext,
+        now: Duration,
+    ) -> Result<(), Rejection> {
         if hello.serves {
             if self.stage(Stage::Member).len() >= MEMBER_HANDSHAKES_MAX {
-                self.evict_oldest(Stage::Member, home, now);
+                self.evict_oldest(Stage::Member, local, now);
             }
-        } else if self.stage(Stage::Client).len() >= self.shared_max(&home.options).div_ceil(2) {
+        } else if self.stage(Stage::Client).len() >= self.shared_max(&local.options).div_ceil(2) {
             // The other half stays available for reading hellos, which may be from members.
             return Err(Rejection::of(hello, TcpRefusal::Full));
         }
         Ok(())
     }
 
-    fn evict_oldest(&mut self, stage: Stage, home: &Home, now: Duration) {
+    fn evict_oldest(&mut self, stage: Stage, local: &LocalContext, now: Duration) {
         if let Some(&oldest) = self.stage(stage).first() {
-            self.close(oldest, TcpRefusal::Full.into(), home, now);
+            self.close(oldest, TcpRefusal::Full.into(), local, now);
         }
     }
 
-    fn close(&mut self, number: usize, rejection: Rejection, home: &Home, now: Duration) {
+    fn close(&mut self, number: usize, rejection: Rejection, local: &LocalContext, now: Duration) {
         if let Some(pending) = self.remove(number) {
-            self.refuse(pending.stream, pending.address, rejection, home, now);
+            self.refuse(pending.stream, pending.address, rejection, local, now);
         }
     }
 

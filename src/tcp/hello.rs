@@ -17,7 +17,7 @@ use std::fmt;
 use bytes::{Buf, BufMut};
 use thiserror::Error;
 
-use super::reception::ANYBODY;
+use super::discovery::ANY_NODE;
 use crate::id::{ClusterId, NodeId};
 
 /// What the dialing side says first.
@@ -74,7 +74,7 @@ impl Hello {
         if self.cluster != cluster {
             return Err(TcpRefusal::OtherCluster);
         }
-        if self.to == ANYBODY && answers {
+        if self.to == ANY_NODE && answers {
             return Ok(());
         }
         if self.to != id {
@@ -290,9 +290,9 @@ mod tests {
         assert_eq!(check(hello(), cluster, node(3)), Err(TcpRefusal::OtherReceiver));
         let echo = Hello { from: node(2), ..hello() };
         assert_eq!(check(echo, cluster, node(2)), Err(TcpRefusal::Itself));
-        let question = Hello { to: ANYBODY, ..echo };
-        assert_eq!(question.check(cluster, node(2), true), Ok(()));
-        assert_eq!(check(question, cluster, node(2)), Err(TcpRefusal::OtherReceiver));
+        let probe_request = Hello { to: ANY_NODE, ..echo };
+        assert_eq!(probe_request.check(cluster, node(2), true), Ok(()));
+        assert_eq!(check(probe_request, cluster, node(2)), Err(TcpRefusal::OtherReceiver));
     }
 
     #[test]

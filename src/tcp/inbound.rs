@@ -15,18 +15,18 @@ use slog::info;
 use thiserror::Error;
 
 use super::{
-    clients::Newcomer,
+    discovery::{ANY_NODE, InboundProbe},
     frames::{FrameReader, StreamFault},
     handshakes::{Authenticated, Handshakes},
     hello::TcpRefusal,
-    network::Home,
-    reception::{ANYBODY, Asking},
+    network::LocalContext,
+    remote_connections::AcceptedClient,
     responder::Rejection,
     status::InboundStatus,
 };
 use crate::{
     id::NodeId,
-    net::{Place, Stream},
+    net::{Registration, Stream},
 };
 
 /// Who is connected, and what came.
@@ -37,7 +37,7 @@ pub(super) struct Inbound {
     connections: BTreeMap<usize, Connection>,
     members: BTreeMap<NodeId, usize>,
     /// Clients outside the cluster that have just said hello.
-    clients: Vec<Newcomer>,
+    clients: Vec<AcceptedClient>,
     status: InboundStatus,
 }
 
@@ -50,17 +50,17 @@ struct Connection {
 
 #[derive(Debug)]
 enum Phase {
-    Serves(Box<Serves>),
+    PeerConnection(Box<PeerConnection>),
     /// Somebody asks who is here.
-    Asks(Box<Asking>),
+    Asks(Box<InboundProbe>),
 }
 
 /// What a member sends, and what it is told on its own connection.
 #[derive(Debug)]
-struct Serves {
+struct PeerConnection {
     from: NodeId,
     reader: FrameReader,
-    heard: Duration,
+    last_received: Duration,
     /// Newest first; `None` if it takes no frames here.
     answers: Option<VecDeque<Bytes>>,
     /// What is to be written.
@@ -98,7 +98,7 @@ impl Inbound {
     }
 
     /// Gives the clients outside the cluster that have said hello since the last call.
-    pub(super) fn take_clients(&mut self) -> Vec<Newcomer> {
+    pub(super) fn take_clients(&mut self) -> Vec<AcceptedClient> {
         std::mem::take(&mut self.clients)
     }
 
@@ -111,11 +111,15 @@ impl Inbound {
     }
 
     /// Another loop tells of its sockets from now on.
-    pub(super) fn move_to(&mut self, home: &Home, place: &Place) -> io::Result<()> {
-        self.handshakes.move_to(home, place)?;
+    pub(super) fn move_to(
+        &mut self,
+        local: &LocalContext,
+        registration: &Registration,
+    ) -> io::Result<()> {
+        self.handshakes.move_to(local, registration)?;
         for (&number, connection) in &mut self.connections {
-            connection.stream.deregister(&home.place);
-            connection.stream.register(place, number)?;
+            connection.stream.deregister(&local.registration);
+            connection.stream.register(registration, number)?;
         }
         Ok(())
     }
@@ -124,8 +128,9 @@ impl Inbound {
     /// wait, and only small ones: this says what is wrong, and carries no load.
     pub(super) fn answer(&mut self, to: NodeId, frame: Bytes) {
         let connection = self.members.get(&to).and_then(|number| self.connections.get_mut(number));
-        if let Some(Connection { phase: Phase::Serves(serves), .. }) = connection {
-            let answers = serves.answers.as_mut().filter(|_| frame.len() <= ANSWER_BYTES_MAX);
+        if let Some(Connection { phase: Phase::PeerConnection(peer_connection), .. }) = connection {
+            let answers =
+                peer_connection.answers.as_mut().filter(|_| frame.len() <= ANSWER_BYTES_MAX);
             if let Some(answers) = answers {
                 answers.truncate(ANSWERS_MAX - 1);
                 answers.push_front(frame);
@@ -134,32 +139,38 @@ impl Inbound {
     }
 
     /// Accepts, reads and answers a bounded amount. `clients` is the number of connected clients.
-    pub(super) fn turn(&mut self, home: &Home, clients: usize, now: Duration) -> Turn {
-        for connection in self.handshakes.turn(home, now) {
-            self.establish(connection, clients, home, now);
+    pub(super) fn turn(&mut self, local: &LocalContext, clients: usize, now: Duration) -> Turn {
+        for connection in self.handshakes.turn(local, now) {
+            self.establish(connection, clients, local, now);
         }
-        let next = self.handshakes.next_turn(&home.options);
+        let next = self.handshakes.next_turn(&local.options);
         let mut turn = Turn { more: next <= now, next };
         let mut from = 0;
         while let Some((&number, connection)) = self.connections.range_mut(from..).next() {
             from = number + 1;
-            match connection.step(home, now, &mut self.status) {
+            match connection.step(local, now, &mut self.status) {
                 Ok(deadline) => {
                     turn.next = turn.next.min(deadline);
                     turn.more |= connection.stream.is_readable();
                 }
-                Err(end) => self.leave(number, &end, home),
+                Err(end) => self.leave(number, &end, local),
             }
         }
         turn
     }
 
     /// Admits an authenticated connection if the limit for its kind allows it.
-    fn establish(&mut self, new: Authenticated, clients: usize, home: &Home, now: Duration) {
+    fn establish(
+        &mut self,
+        new: Authenticated,
+        clients: usize,
+        local: &LocalContext,
+        now: Duration,
+    ) {
         let Authenticated { number, stream, address, hello, welcome } = new;
-        let (options, from) = (&home.options, hello.from);
+        let (options, from) = (&local.options, hello.from);
         let has_room = if hello.serves {
-            hello.to == ANYBODY
+            hello.to == ANY_NODE
                 || self.members.len() < options.connections_max
                 || self.members.contains_key(&from)
         } else {
@@ -167,25 +178,25 @@ impl Inbound {
         };
         if !has_room {
             let rejection = Rejection::of(&hello, TcpRefusal::Full);
-            return self.handshakes.refuse(stream, address, rejection, home, now);
+            return self.handshakes.refuse(stream, address, rejection, local, now);
         }
         if !hello.serves {
-            return self.clients.push(Newcomer { number, stream, address, welcome });
+            return self.clients.push(AcceptedClient { number, stream, address, welcome });
         }
-        let phase = if hello.to == ANYBODY {
+        let phase = if hello.to == ANY_NODE {
             self.make_room_for_request();
             let until = now.saturating_add(options.handshake_timeout);
-            Phase::Asks(Box::new(Asking::new(address.ip(), welcome, until)))
+            Phase::Asks(Box::new(InboundProbe::new(address.ip(), welcome, until)))
         } else {
             if let Some(older) = self.members.insert(from, number) {
                 self.connections.remove(&older);
             }
             info!(options.logger, "a peer has connected"; "peer" => from.as_u64(),
                 "address" => %address);
-            Phase::Serves(Box::new(Serves {
+            Phase::PeerConnection(Box::new(PeerConnection {
                 from,
                 reader: FrameReader::new(options.frame_bytes_max),
-                heard: now,
+                last_received: now,
                 answers: hello.hears.then(VecDeque::new),
                 out: welcome,
             }))
@@ -204,19 +215,21 @@ impl Inbound {
         }
     }
 
-    fn leave(&mut self, number: usize, end: &End, home: &Home) {
+    fn leave(&mut self, number: usize, end: &End, local: &LocalContext) {
         match end {
             End::Fault(_) => self.status.damaged += 1,
             End::Silent => self.status.silent += 1,
             End::Closed | End::Io(_) => {}
         }
         let connection = self.connections.remove(&number);
-        let Some(Connection { address, phase: Phase::Serves(serves), .. }) = connection else {
+        let Some(Connection { address, phase: Phase::PeerConnection(peer_connection), .. }) =
+            connection
+        else {
             return;
         };
-        self.members.remove(&serves.from);
-        info!(home.options.logger, "the connection of a peer has ended";
-            "peer" => serves.from.as_u64(), "address" => %address, "why" => %end);
+        self.members.remove(&peer_connection.from);
+        info!(local.options.logger, "the connection of a peer has ended";
+            "peer" => peer_connection.from.as_u64(), "address" => %address, "why" => %end);
     }
 }
 
@@ -224,33 +237,34 @@ impl Connection {
     /// Reads and writes, and returns the time at which the connection times out.
     fn step(
         &mut self,
-        home: &Home,
+        local: &LocalContext,
         now: Duration,
         status: &mut InboundStatus,
     ) -> Result<Duration, End> {
         match &mut self.phase {
-            Phase::Serves(serves) => {
-                serves.read(&mut self.stream, home, now, status)?;
-                serves.write(&mut self.stream)?;
-                let silent_at = serves.heard.saturating_add(home.options.silence_max);
+            Phase::PeerConnection(peer_connection) => {
+                peer_connection.read(&mut self.stream, local, now, status)?;
+                peer_connection.write(&mut self.stream)?;
+                let silent_at =
+                    peer_connection.last_received.saturating_add(local.options.silence_max);
                 if now >= silent_at { Err(End::Silent) } else { Ok(silent_at) }
             }
-            Phase::Asks(asking) => {
-                let reception = home.reception.as_ref().ok_or(End::Closed)?;
-                let talked = asking.step(&mut self.stream, reception).map_err(End::Io)?;
-                talked.map_err(End::Fault)?;
-                if now >= asking.until { Err(End::Closed) } else { Ok(asking.until) }
+            Phase::Asks(probing) => {
+                let discovery_handler = local.discovery_handler.as_ref().ok_or(End::Closed)?;
+                let stepped = probing.step(&mut self.stream, discovery_handler).map_err(End::Io)?;
+                stepped.map_err(End::Fault)?;
+                if now >= probing.until { Err(End::Closed) } else { Ok(probing.until) }
             }
         }
     }
 }
 
-impl Serves {
+impl PeerConnection {
     /// Hands over frames, a bounded number of blocks at once.
     fn read(
         &mut self,
         stream: &mut Stream,
-        home: &Home,
+        local: &LocalContext,
         now: Duration,
         status: &mut InboundStatus,
     ) -> Result<(), End> {
@@ -260,7 +274,7 @@ impl Serves {
             }
             match self.reader.fill(stream) {
                 Ok(0) => return Err(End::Closed),
-                Ok(_) => self.heard = now,
+                Ok(_) => self.last_received = now,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(End::Io(error)),
             }
@@ -277,7 +291,7 @@ impl Serves {
             status.received_frames += count as u64;
             status.received_bytes += frames.iter().map(Bytes::len).sum::<usize>() as u64;
             if count > 0 {
-                let taken = home.inbox.deliver_all(self.from, frames);
+                let taken = local.inbox.deliver_all(self.from, frames);
                 status.undelivered_frames += (count - taken) as u64;
             }
             ended?;

@@ -19,9 +19,9 @@
 //! The module knows frames as opaque bytes, and nothing of consensus or of the namespace.
 #![expect(clippy::disallowed_types, reason = "this room is the transport on real sockets")]
 
-mod clients;
 mod connect;
 mod dialing;
+mod discovery;
 mod fallback;
 mod frames;
 mod handshakes;
@@ -30,7 +30,7 @@ mod inbound;
 mod network;
 mod options;
 mod outbound;
-mod reception;
+mod remote_connections;
 mod responder;
 mod secret;
 mod status;
@@ -47,10 +47,10 @@ use std::{
 
 use parking_lot::Mutex;
 
-use self::network::{Network, Served};
-pub(crate) use self::reception::{Answer, Reception, TALK_BYTES_MAX, Unanswered};
+pub(crate) use self::discovery::{Answer, DiscoveryHandler, PROBE_BYTES_MAX, ProbeError};
+use self::network::{LoopService, Network};
 #[cfg(all(any(test, fuzzing, feature = "sim"), feature = "tls"))]
-pub(crate) use self::secret::{greeting_seeds, read_greeting};
+pub(crate) use self::secret::{handshake_seeds, read_handshake};
 pub use self::{
     connect::Connect,
     hello::TcpRefusal,
@@ -112,10 +112,10 @@ impl TcpTransport {
         listener.set_nonblocking(true).map_err(refused)?;
         let listener = mio::net::TcpListener::from_std(listener);
         let mut made = None;
-        let spawned = EventLoop::spawn(format!("quorate-tcp-{id}"), |place| {
-            let network = Network::new((id, cluster), listener, inbox, options, place)?;
+        let spawned = EventLoop::spawn(format!("quorate-tcp-{id}"), |registration| {
+            let network = Network::new((id, cluster), listener, inbox, options, registration)?;
             let network = made.insert(Arc::new(Mutex::new(network)));
-            Ok(Box::new(Served::new(network)))
+            Ok(Box::new(LoopService::new(network)))
         });
         let (_, thread) = spawned.map_err(|source| TcpError::Thread { source })?;
         let network = made.ok_or_else(|| refused(io::ErrorKind::Other.into()))?;
@@ -193,13 +193,13 @@ fn checked_address(address: impl ToString) -> Result<String, TcpError> {
 impl Transport for TcpTransport {
     fn made_for(&self) -> MadeFor {
         let served = Arc::clone(&self.network);
-        let sockets = Sockets::new(move |driver| Served::move_to(&served, driver));
+        let sockets = Sockets::new(move |driver| LoopService::move_to(&served, driver));
         let network = self.network.lock();
-        let home = network.home();
+        let local = network.local();
         MadeFor {
-            id: Some(home.id),
-            cluster: Some(home.cluster),
-            inbox: Some(home.inbox.clone()),
+            id: Some(local.id),
+            cluster: Some(local.cluster),
+            inbox: Some(local.inbox.clone()),
             sockets: Some(sockets),
         }
     }
@@ -235,9 +235,9 @@ impl Drop for TcpTransport {
 
 /// The transport as a host of a [`Member`](crate::Member) has it.
 #[derive(Debug)]
-pub(crate) struct Line(Arc<Mutex<Network>>);
+pub(crate) struct SharedTransport(Arc<Mutex<Network>>);
 
-impl Transport for Line {
+impl Transport for SharedTransport {
     fn send(&mut self, message: Message) {
         self.0.lock().send(message);
     }
@@ -304,13 +304,13 @@ impl TcpHandle {
     }
 
     /// Takes questions, and hears what becomes of its own.
-    pub(crate) fn receive(&self, reception: Reception) {
-        self.network.lock().receive(Arc::new(reception));
+    pub(crate) fn receive(&self, discovery_handler: DiscoveryHandler) {
+        self.network.lock().receive(Arc::new(discovery_handler));
     }
 
     /// Asks whoever answers at this address.
-    pub(crate) fn ask(&self, address: String, question: Vec<u8>) {
-        self.network.lock().ask(address, question.into());
+    pub(crate) fn probe(&self, address: String, probe_request: Vec<u8>) {
+        self.network.lock().probe(address, probe_request.into());
     }
 
     /// The member has another id from now on, under which nobody has known it.
@@ -320,11 +320,11 @@ impl TcpHandle {
 
     /// This loop serves the sockets from now on.
     pub(crate) fn move_to(&self, sockets: &LoopHandle) -> io::Result<()> {
-        Served::move_to(&self.network, sockets)
+        LoopService::move_to(&self.network, sockets)
     }
 
     /// Carries the frames of one host after the other, and stays open.
-    pub(crate) fn line(&self) -> Line {
-        Line(Arc::clone(&self.network))
+    pub(crate) fn shared_transport(&self) -> SharedTransport {
+        SharedTransport(Arc::clone(&self.network))
     }
 }

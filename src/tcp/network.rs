@@ -20,25 +20,25 @@ use parking_lot::Mutex;
 
 use super::{
     TcpError,
-    clients::Clients,
+    discovery::{ANY_NODE, DiscoveryHandler},
     handshakes::{Handshakes, LISTENER},
     inbound::Inbound,
     options::TcpOptions,
     outbound::Peer,
-    reception::{ANYBODY, Reception},
+    remote_connections::RemoteConnections,
     status::{InboundStatus, TcpStatus},
 };
 use crate::{
     client::Clock,
     driver::{Inbox, SystemClock},
     id::{ClusterId, NodeId},
-    net::{After, LoopHandle, Place, Service},
+    net::{LoopHandle, NextTurn, Registration, Service},
     node::Message,
 };
 
 /// Who this member is, and where its sockets are.
 #[derive(Debug)]
-pub(super) struct Home {
+pub(super) struct LocalContext {
     pub(super) id: NodeId,
     /// The same, as the log shows it.
     logged_id: Arc<AtomicU64>,
@@ -49,21 +49,21 @@ pub(super) struct Home {
     pub(super) clock: Clock,
     #[cfg_attr(not(feature = "tls-no-provider"), expect(dead_code, reason = "certificates end"))]
     wall_clock: SystemClock,
-    pub(super) place: Place,
+    pub(super) registration: Registration,
     /// Who answers those that do not know who is here.
-    pub(super) reception: Option<Arc<Reception>>,
+    pub(super) discovery_handler: Option<Arc<DiscoveryHandler>>,
 }
 
 #[derive(Debug)]
 pub(super) struct Network {
-    home: Home,
+    local: LocalContext,
     local_addr: SocketAddr,
     peers: BTreeMap<NodeId, Peer>,
     /// Questions that are under way, by address.
-    questions: BTreeMap<String, Peer>,
+    probe_requests: BTreeMap<String, Peer>,
     /// `None` once it is closed.
     inbound: Option<Inbound>,
-    clients: Clients,
+    clients: RemoteConnections,
     /// How often it has moved to another loop.
     moves: u64,
     #[cfg(feature = "tls-no-provider")]
@@ -76,7 +76,7 @@ impl Network {
         mut listener: TcpListener,
         inbox: Inbox,
         mut options: TcpOptions,
-        place: Place,
+        registration: Registration,
     ) -> io::Result<Self> {
         let local_addr = listener.local_addr()?;
         let logged_id = Arc::new(AtomicU64::new(id.as_u64()));
@@ -84,11 +84,11 @@ impl Network {
         let member = slog::FnValue(move |_: &slog::Record<'_>| shown.load(Ordering::Relaxed));
         options.logger = options.logger.new(slog::o!("member" => member));
         options.warn(local_addr);
-        place.register(&mut listener, LISTENER, mio::Interest::READABLE)?;
+        registration.register(&mut listener, LISTENER, mio::Interest::READABLE)?;
         let handshakes = Handshakes::new(listener, &options)?;
         let wall_clock = SystemClock::start();
         let clock = wall_clock.handle();
-        let home = Home {
+        let local = LocalContext {
             id,
             logged_id,
             cluster,
@@ -96,28 +96,28 @@ impl Network {
             inbox,
             clock,
             wall_clock,
-            place,
-            reception: None,
+            registration,
+            discovery_handler: None,
         };
         #[cfg(feature = "tls-no-provider")]
-        let renewal = home.options.certificates.as_ref().map(|it| {
-            crate::tls::Renewal::new(it.certificates().clone(), home.options.logger.clone())
+        let renewal = local.options.certificates.as_ref().map(|it| {
+            crate::tls::Renewal::new(it.certificates().clone(), local.options.logger.clone())
         });
         Ok(Self {
             #[cfg(feature = "tls-no-provider")]
             renewal,
-            home,
+            local,
             local_addr,
             peers: BTreeMap::new(),
-            questions: BTreeMap::new(),
+            probe_requests: BTreeMap::new(),
             inbound: Some(Inbound::new(handshakes)),
-            clients: Clients::default(),
+            clients: RemoteConnections::default(),
             moves: 0,
         })
     }
 
-    pub(super) fn home(&self) -> &Home {
-        &self.home
+    pub(super) fn local(&self) -> &LocalContext {
+        &self.local
     }
 
     pub(super) fn local_addr(&self) -> SocketAddr {
@@ -129,18 +129,18 @@ impl Network {
         if self.inbound.is_none() {
             return Err(TcpError::Closed);
         }
-        if id == self.home.id {
+        if id == self.local.id {
             return Err(TcpError::Itself { id });
         }
         if let Some(peer) = self.peers.get_mut(&id) {
-            peer.redirect(address, &self.home, self.home.clock.now());
+            peer.redirect(address, &self.local, self.local.clock.now());
         } else {
-            let max = self.home.options.peers_max;
+            let max = self.local.options.peers_max;
             let is_free = |number: &usize| self.peers.values().all(|it| it.number() != *number);
             let number = (1..=max).find(is_free).ok_or(TcpError::TooManyPeers { max })?;
             self.peers.insert(id, Peer::new(id, address, number));
         }
-        self.home.place.bell().ring();
+        self.local.registration.service_waker().wake();
         Ok(())
     }
 
@@ -149,49 +149,50 @@ impl Network {
         let Some(peer) = self.peers.get_mut(&id) else {
             return self.connect(id, address);
         };
-        peer.relocate(address, &self.home, self.home.clock.now());
-        self.home.place.bell().ring();
+        peer.relocate(address, &self.local, self.local.clock.now());
+        self.local.registration.service_waker().wake();
         Ok(())
     }
 
     /// This member has another id from now on; nobody has known it yet.
     pub(super) fn set_id(&mut self, id: NodeId) {
-        self.home.id = id;
-        self.home.logged_id.store(id.as_u64(), Ordering::Relaxed);
+        self.local.id = id;
+        self.local.logged_id.store(id.as_u64(), Ordering::Relaxed);
         self.peers.clear();
     }
 
     /// Takes questions, and answers to its own, from now on.
-    pub(super) fn receive(&mut self, reception: Arc<Reception>) {
-        self.home.reception = Some(reception);
+    pub(super) fn receive(&mut self, discovery_handler: Arc<DiscoveryHandler>) {
+        self.local.discovery_handler = Some(discovery_handler);
     }
 
     /// Asks whoever answers at an address; the reception hears what became of it.
-    pub(super) fn ask(&mut self, address: String, question: Bytes) {
-        let first = self.home.options.peers_max + 1;
-        let is_free = |number: &usize| self.questions.values().all(|it| it.number() != *number);
-        let number = (first..first + QUESTIONS_MAX).find(is_free);
-        let Some(number) = number.filter(|_| !self.questions.contains_key(&address)) else {
+    pub(super) fn probe(&mut self, address: String, probe_request: Bytes) {
+        let first = self.local.options.peers_max + 1;
+        let is_free =
+            |number: &usize| self.probe_requests.values().all(|it| it.number() != *number);
+        let number = (first..first + PROBES_MAX).find(is_free);
+        let Some(number) = number.filter(|_| !self.probe_requests.contains_key(&address)) else {
             return;
         };
-        let mut asked = Peer::new(ANYBODY, address.clone(), number);
-        asked.offer(question, &self.home.options);
-        self.questions.insert(address, asked);
-        self.home.place.bell().ring();
+        let mut asked = Peer::new(ANY_NODE, address.clone(), number);
+        asked.offer(probe_request, &self.local.options);
+        self.probe_requests.insert(address, asked);
+        self.local.registration.service_waker().wake();
     }
 
     /// Goes on with the questions; returns when that is to happen again though there is no news.
-    fn ask_on(&mut self, now: Duration) -> Duration {
+    fn advance_probes(&mut self, now: Duration) -> Duration {
         let mut next = Duration::MAX;
         let mut ended = Vec::new();
-        for (address, asked) in &mut self.questions {
-            next = next.min(asked.turn(&self.home, now));
-            ended.extend(asked.take_answer(&self.home, now).map(|it| (address.clone(), it)));
+        for (address, asked) in &mut self.probe_requests {
+            next = next.min(asked.turn(&self.local, now));
+            ended.extend(asked.take_answer(&self.local, now).map(|it| (address.clone(), it)));
         }
         for (address, answer) in ended {
-            self.questions.remove(&address);
-            if let Some(reception) = &self.home.reception {
-                (reception.hear)(&address, answer);
+            self.probe_requests.remove(&address);
+            if let Some(discovery_handler) = &self.local.discovery_handler {
+                (discovery_handler.on_response)(&address, answer);
             }
         }
         next
@@ -204,7 +205,7 @@ impl Network {
 
     pub(super) fn send(&mut self, message: Message) {
         match (self.peers.get_mut(&message.to), &mut self.inbound) {
-            (Some(peer), _) => peer.offer(message.bytes, &self.home.options),
+            (Some(peer), _) => peer.offer(message.bytes, &self.local.options),
             (None, Some(inbound)) => inbound.answer(message.to, message.bytes),
             (None, None) => {}
         }
@@ -214,11 +215,11 @@ impl Network {
     pub(super) fn flush(&mut self) {
         let mut all_stand = true;
         for peer in self.peers.values_mut() {
-            all_stand &= peer.flush(&self.home);
+            all_stand &= peer.flush(&self.local);
         }
         if !all_stand {
             // The loop does not know yet when to dial again.
-            self.home.place.bell().ring();
+            self.local.registration.service_waker().wake();
         }
     }
 
@@ -231,7 +232,7 @@ impl Network {
             },
             #[cfg(feature = "tls-no-provider")]
             certificate_ends: {
-                let certificates = self.home.options.certificates.as_ref();
+                let certificates = self.local.options.certificates.as_ref();
                 certificates.and_then(|it| it.certificates().ends_at())
             },
         }
@@ -240,84 +241,88 @@ impl Network {
     /// Closes all sockets at once.
     pub(super) fn close(&mut self) {
         self.peers.clear();
-        self.questions.clear();
+        self.probe_requests.clear();
         self.inbound = None;
-        self.clients = Clients::default();
-        self.home.place.bell().ring();
+        self.clients = RemoteConnections::default();
+        self.local.registration.service_waker().wake();
     }
 
-    fn turn(&mut self) -> After {
+    fn turn(&mut self) -> NextTurn {
         let Some(inbound) = &mut self.inbound else {
-            return After::Over;
+            return NextTurn::Over;
         };
-        let now = self.home.clock.now();
-        let turn = inbound.turn(&self.home, self.clients.len(), now);
-        for newcomer in inbound.take_clients() {
-            self.clients.admit(newcomer, &self.home, now);
+        let now = self.local.clock.now();
+        let turn = inbound.turn(&self.local, self.clients.len(), now);
+        for accepted_client in inbound.take_clients() {
+            self.clients.admit(accepted_client, &self.local, now);
         }
         let addresses = || self.peers.values().map(|it| it.status().address.clone()).collect();
-        let (more, look_at) = self.clients.turn(&self.home, addresses, now);
-        let peers = self.peers.values_mut().map(|peer| peer.turn(&self.home, now));
-        let next = peers.fold(turn.next.min(look_at), Duration::min).min(self.ask_on(now));
+        let (more, look_at) = self.clients.turn(&self.local, addresses, now);
+        let peers = self.peers.values_mut().map(|peer| peer.turn(&self.local, now));
+        let next = peers.fold(turn.next.min(look_at), Duration::min).min(self.advance_probes(now));
         #[cfg(feature = "tls-no-provider")]
         let next = self.renewal.iter_mut().fold(next, |next, renewal| {
-            next.min(renewal.tick(now, self.home.wall_clock.now(), self.home.place.bell()))
+            next.min(renewal.tick(
+                now,
+                self.local.wall_clock.now(),
+                self.local.registration.service_waker(),
+            ))
         });
-        if turn.more || more { After::Again } else { After::Within(next.saturating_sub(now)) }
+        if turn.more || more { NextTurn::Again } else { NextTurn::Within(next.saturating_sub(now)) }
     }
 
     fn notice(&mut self, number: usize, event: &Event) {
         if self.clients.notice(number, event) {
             return;
         }
-        let dialed = self.peers.values_mut().chain(self.questions.values_mut());
+        let dialed = self.peers.values_mut().chain(self.probe_requests.values_mut());
         match { dialed }.find(|peer| peer.number() == number) {
             Some(peer) => peer.notice(event),
             None => self.inbound.iter_mut().for_each(|it| it.notice(number, event)),
         }
     }
 
-    fn move_to(&mut self, place: Place) -> io::Result<()> {
-        for peer in self.peers.values_mut().chain(self.questions.values_mut()) {
-            peer.move_to(&self.home, &place)?;
+    fn move_to(&mut self, registration: Registration) -> io::Result<()> {
+        for peer in self.peers.values_mut().chain(self.probe_requests.values_mut()) {
+            peer.move_to(&self.local, &registration)?;
         }
         if let Some(inbound) = &mut self.inbound {
-            inbound.move_to(&self.home, &place)?;
+            inbound.move_to(&self.local, &registration)?;
         }
-        self.clients.move_to(&self.home, &place)?;
-        let before = std::mem::replace(&mut self.home.place, place);
+        self.clients.move_to(&self.local, &registration)?;
+        let before = std::mem::replace(&mut self.local.registration, registration);
         self.moves += 1;
-        before.bell().ring();
+        before.service_waker().wake();
         Ok(())
     }
 }
 
 /// Questions that are under way at a time.
-const QUESTIONS_MAX: usize = 64;
+const PROBES_MAX: usize = 64;
 
 /// The network on the loop that serves it at present.
 #[derive(Debug)]
-pub(super) struct Served {
+pub(super) struct LoopService {
     network: Arc<Mutex<Network>>,
     moves: u64,
 }
 
-impl Served {
+impl LoopService {
     pub(super) fn new(network: &Arc<Mutex<Network>>) -> Self {
         Self { network: Arc::clone(network), moves: network.lock().moves }
     }
 
     /// Puts the network on another loop; the last one lets go of it.
     pub(super) fn move_to(network: &Arc<Mutex<Network>>, to: &LoopHandle) -> io::Result<()> {
-        let made = to.seat(|place| {
-            network.lock().move_to(place)?;
+        let made = to.register(|registration| {
+            network.lock().move_to(registration)?;
             Ok(Box::new(Self::new(network)))
         });
         made.map(drop)
     }
 }
 
-impl Service for Served {
+impl Service for LoopService {
     fn notice(&mut self, number: usize, event: &Event) {
         let mut network = self.network.lock();
         if network.moves == self.moves {
@@ -325,8 +330,8 @@ impl Service for Served {
         }
     }
 
-    fn turn(&mut self) -> After {
+    fn turn(&mut self) -> NextTurn {
         let mut network = self.network.lock();
-        if network.moves == self.moves { network.turn() } else { After::Over }
+        if network.moves == self.moves { network.turn() } else { NextTurn::Over }
     }
 }

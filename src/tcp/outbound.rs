@@ -15,14 +15,14 @@ use mio::event::Event;
 use slog::{debug, info, warn};
 
 use super::{
-    dialing::{Connecting, DialFault, Greeting, Next},
+    dialing::{Connecting, DialFault, Next, OutboundHandshake},
+    discovery::{ANY_NODE, Answer, PROBE_BYTES_MAX, ProbeError},
     fallback::Fallback,
     frames::FrameBatch,
     hello::{Hello, Welcome},
     inbound::{ANSWER, ANSWER_BYTES_MAX},
-    network::Home,
+    network::LocalContext,
     options::TcpOptions,
-    reception::{ANYBODY, Answer, TALK_BYTES_MAX, Unanswered},
     status::PeerStatus,
 };
 use crate::{id::NodeId, net::Stream};
@@ -59,7 +59,7 @@ enum State {
         until: Duration,
     },
     Connecting(Connecting),
-    Greeting(Box<Greeting>),
+    OutboundHandshake(Box<OutboundHandshake>),
     Connected(Box<Connection>),
 }
 
@@ -105,21 +105,21 @@ impl Peer {
     /// What became of a question, once that is known.
     pub(super) fn take_answer(
         &mut self,
-        home: &Home,
+        local: &LocalContext,
         now: Duration,
-    ) -> Option<Result<Answer, Unanswered>> {
+    ) -> Option<Result<Answer, ProbeError>> {
         if let Some(bytes) = self.answer.take() {
             let local_ip = self.state.stream().and_then(|it| it.local_ip());
             return Some(Ok(Answer { bytes: bytes.into(), local_ip }));
         }
         // Whoever takes both may have to be asked in both ways.
-        let tries = 1 + u64::from(home.options.accept_unproven);
+        let tries = 1 + u64::from(local.options.accept_unproven);
         let gives_up = self.status.failures >= tries;
         let is_late = matches!(self.state, State::Connected(_))
             && now.saturating_sub(self.began) >= ANSWER_WAIT;
         (gives_up || is_late).then(|| {
             let why = self.status.last_failure.take().unwrap_or("it does not answer".into());
-            Err(Unanswered { why, member: self.answerer })
+            Err(ProbeError { why, member: self.answerer })
         })
     }
 
@@ -142,32 +142,32 @@ impl Peer {
     }
 
     /// Changes the peer's address, and closes the connection to the old one.
-    pub(super) fn redirect(&mut self, address: String, home: &Home, now: Duration) {
+    pub(super) fn redirect(&mut self, address: String, local: &LocalContext, now: Duration) {
         if self.status.address != address {
-            self.restart(home, now);
+            self.restart(local, now);
             self.fallback = Fallback::default();
             self.status.address = address;
         }
     }
 
     /// Changes the peer's address for later attempts, and keeps an open connection.
-    pub(super) fn relocate(&mut self, address: String, home: &Home, now: Duration) {
+    pub(super) fn relocate(&mut self, address: String, local: &LocalContext, now: Duration) {
         if self.status.address == address {
             return;
         }
         match &mut self.state {
             State::Connected(connection) => connection.is_suspect = true,
             // The handshake either verifies the peer or times out soon.
-            State::Greeting(_) => {}
-            State::Due | State::Pausing { .. } | State::Connecting(_) => self.restart(home, now),
+            State::OutboundHandshake(_) => {}
+            State::Due | State::Pausing { .. } | State::Connecting(_) => self.restart(local, now),
         }
         self.attempt = 0;
         self.status.address = address;
     }
 
     /// Abandons the connection or attempt, and starts the next attempt without a pause.
-    fn restart(&mut self, home: &Home, now: Duration) {
-        self.fail(&DialFault::Closed, home, now);
+    fn restart(&mut self, local: &LocalContext, now: Duration) {
+        self.fail(&DialFault::Closed, local, now);
         (self.state, self.attempt) = (State::Due, 0);
     }
 
@@ -179,16 +179,20 @@ impl Peer {
     }
 
     /// Another loop tells of its socket from now on.
-    pub(super) fn move_to(&mut self, home: &Home, place: &crate::net::Place) -> io::Result<()> {
+    pub(super) fn move_to(
+        &mut self,
+        local: &LocalContext,
+        registration: &crate::net::Registration,
+    ) -> io::Result<()> {
         let number = self.number;
         self.state.stream().map_or(Ok(()), |stream| {
-            stream.deregister(&home.place);
-            stream.register(place, number)
+            stream.deregister(&local.registration);
+            stream.register(registration, number)
         })
     }
 
     /// Sends what is queued, as far as the connection takes it; returns whether it stands.
-    pub(super) fn flush(&mut self, home: &Home) -> bool {
+    pub(super) fn flush(&mut self, local: &LocalContext) -> bool {
         let State::Connected(connection) = &mut self.state else {
             return true;
         };
@@ -197,38 +201,38 @@ impl Peer {
         }
         let written = connection.write(&mut self.queue, &mut self.status);
         if let Err(error) = written {
-            self.fail(&error.into(), home, home.clock.now());
+            self.fail(&error.into(), local, local.clock.now());
             return false;
         }
         true
     }
 
     /// Goes on as far as it can. Returns when it is to go on though there is no news.
-    pub(super) fn turn(&mut self, home: &Home, now: Duration) -> Duration {
+    pub(super) fn turn(&mut self, local: &LocalContext, now: Duration) -> Duration {
         loop {
-            match self.step(home, now) {
+            match self.step(local, now) {
                 Ok(Next::Step) => {}
                 Ok(Next::At(moment)) => return moment,
                 Err(fault) => match self.fallback.failed(fault) {
                     Ok(address) => self.state = State::Connecting(Connecting::to_socket(address)),
-                    Err(fault) => self.fail(&fault, home, now),
+                    Err(fault) => self.fail(&fault, local, now),
                 },
             }
         }
     }
 
-    fn step(&mut self, home: &Home, now: Duration) -> Result<Next, DialFault> {
-        let options = &home.options;
+    fn step(&mut self, local: &LocalContext, now: Duration) -> Result<Next, DialFault> {
+        let options = &local.options;
         match &mut self.state {
             State::Pausing { until } if now < *until => return Ok(Next::At(*until)),
             State::Due | State::Pausing { .. } => {
                 self.began = now;
                 self.fallback.begin();
-                let connecting = Connecting::to(&self.status.address, &home.place)?;
+                let connecting = Connecting::to(&self.status.address, &local.registration)?;
                 self.state = State::Connecting(connecting);
             }
             State::Connecting(connecting) => {
-                let next = connecting.step(self.number, options, &home.place, now)?;
+                let next = connecting.step(self.number, options, &local.registration, now)?;
                 if let Some(address) = connecting.address {
                     self.fallback.dialing(address);
                 }
@@ -236,20 +240,22 @@ impl Peer {
                     return Ok(next);
                 }
                 if let Some(stream) = connecting.stream.take() {
-                    self.greet(stream, home, now)?;
+                    self.start_handshake(stream, local, now)?;
                 }
             }
-            State::Greeting(greeting) => match greeting.welcome(options, &mut self.answerer)? {
-                Some(welcome) => self.welcomed(&welcome, home, now)?,
-                None if now < greeting.until => return Ok(Next::At(greeting.until)),
-                None => return Err(io::Error::from(io::ErrorKind::TimedOut).into()),
-            },
+            State::OutboundHandshake(handshake) => {
+                match handshake.welcome(options, &mut self.answerer)? {
+                    Some(welcome) => self.welcomed(&welcome, local, now)?,
+                    None if now < handshake.until => return Ok(Next::At(handshake.until)),
+                    None => return Err(io::Error::from(io::ErrorKind::TimedOut).into()),
+                }
+            }
             State::Connected(connection) => {
                 let (peer, answer) = (self.status.peer, &mut self.answer);
                 connection.read(now, |frame| match peer {
-                    ANYBODY => *answer = Some(frame),
+                    ANY_NODE => *answer = Some(frame),
                     // A host without room for it asks again.
-                    _ => drop(home.inbox.deliver(peer, frame)),
+                    _ => drop(local.inbox.deliver(peer, frame)),
                 })?;
                 let next = connection.probe(options, now)?;
                 connection.write(&mut self.queue, &mut self.status)?;
@@ -259,33 +265,43 @@ impl Peer {
         Ok(Next::Step)
     }
 
-    fn greet(&mut self, stream: Stream, home: &Home, now: Duration) -> Result<(), DialFault> {
-        let (cluster, from, to) = (home.cluster, home.id, self.status.peer);
-        let proves = home.options.secret.is_some();
+    fn start_handshake(
+        &mut self,
+        stream: Stream,
+        local: &LocalContext,
+        now: Duration,
+    ) -> Result<(), DialFault> {
+        let (cluster, from, to) = (local.cluster, local.id, self.status.peer);
+        let proves = local.options.secret.is_some();
         let hello = Hello { cluster, from, to, hears: true, proves, serves: true };
-        let greeting = Greeting::new(stream, &hello, &home.options, self.in_clear, now)?;
-        self.state = State::Greeting(Box::new(greeting));
+        let handshake = OutboundHandshake::new(stream, &hello, &local.options, self.in_clear, now)?;
+        self.state = State::OutboundHandshake(Box::new(handshake));
         Ok(())
     }
 
-    fn welcomed(&mut self, welcome: &Welcome, home: &Home, now: Duration) -> Result<(), DialFault> {
-        let State::Greeting(greeting) = mem::replace(&mut self.state, State::Due) else {
+    fn welcomed(
+        &mut self,
+        welcome: &Welcome,
+        local: &LocalContext,
+        now: Duration,
+    ) -> Result<(), DialFault> {
+        let State::OutboundHandshake(handshake) = mem::replace(&mut self.state, State::Due) else {
             return Ok(());
         };
         let status = &mut self.status;
-        if welcome.from != status.peer && status.peer != ANYBODY {
+        if welcome.from != status.peer && status.peer != ANY_NODE {
             return Err(DialFault::OtherMember { id: welcome.from });
         }
         status.connected = true;
         status.connections += 1;
         self.away = None;
         let socket = self.fallback.succeeded();
-        if status.peer != ANYBODY {
-            info!(home.options.logger, "connected"; "peer" => status.peer.as_u64(),
+        if status.peer != ANY_NODE {
+            info!(local.options.logger, "connected"; "peer" => status.peer.as_u64(),
                 "address" => &status.address, "socket" => socket);
         }
         self.state = State::Connected(Box::new(Connection {
-            stream: greeting.stream,
+            stream: handshake.stream,
             batch: FrameBatch::default(),
             returned: BytesMut::new(),
             probed: now,
@@ -296,8 +312,8 @@ impl Peer {
     }
 
     /// The attempt or the connection is over: the next one follows after a pause.
-    fn fail(&mut self, fault: &DialFault, home: &Home, now: Duration) {
-        let options = &home.options;
+    fn fail(&mut self, fault: &DialFault, local: &LocalContext, now: Duration) {
+        let options = &local.options;
         let status = &mut self.status;
         // A peer that has no certificates yet closes a connection that begins with them.
         self.in_clear = options.accept_unproven && !status.connected && !self.in_clear;
@@ -311,12 +327,12 @@ impl Peer {
         if now.saturating_sub(self.began) > options.backoff_max + options.connect_timeout {
             self.attempt = 0;
         }
-        let pause = backoff(options, home.id, status.peer, self.attempt);
+        let pause = backoff(options, local.id, status.peer, self.attempt);
         debug!(options.logger, "not connected"; "peer" => status.peer.as_u64(),
             "address" => &status.address, "why" => %fault, "attempt" => self.attempt,
             "pause_ms" => pause.as_millis() as u64);
         let (since, told) = self.away.get_or_insert((now, false));
-        if !*told && status.peer != ANYBODY && now.saturating_sub(*since) >= MISSED {
+        if !*told && status.peer != ANY_NODE && now.saturating_sub(*since) >= MISSED {
             *told = true;
             warn!(options.logger, "a peer cannot be reached: start it, or correct its address";
                 "peer" => status.peer.as_u64(), "address" => &status.address, "why" => %fault);
@@ -331,7 +347,7 @@ impl State {
         match self {
             Self::Due | Self::Pausing { .. } => None,
             Self::Connecting(connecting) => connecting.stream.as_mut(),
-            Self::Greeting(greeting) => Some(&mut greeting.stream),
+            Self::OutboundHandshake(handshake) => Some(&mut handshake.stream),
             Self::Connected(connection) => Some(&mut connection.stream),
         }
     }
@@ -408,7 +424,7 @@ fn next_answer(returned: &mut BytesMut) -> Option<Bytes> {
     let start = returned.iter().position(|it| *it == ANSWER).unwrap_or(returned.len());
     returned.advance(start);
     let length = returned.get(1..5)?.iter().rev().fold(0, |sum, it| sum << 8 | usize::from(*it));
-    if length > TALK_BYTES_MAX {
+    if length > PROBE_BYTES_MAX {
         returned.clear();
         return None;
     }
@@ -432,7 +448,7 @@ fn backoff(options: &TcpOptions, id: NodeId, peer: NodeId, attempt: u32) -> Dura
 /// How long a peer may be away before that needs a person: a restart takes less.
 const MISSED: Duration = Duration::from_secs(30);
 /// More than the longest answer fills.
-const READS_PER_TURN: usize = 1 + TALK_BYTES_MAX / ANSWER_BYTES_MAX;
+const READS_PER_TURN: usize = 1 + PROBE_BYTES_MAX / ANSWER_BYTES_MAX;
 /// How long a question may take once somebody listens.
 const ANSWER_WAIT: Duration = Duration::from_secs(4);
 

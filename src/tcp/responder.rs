@@ -5,8 +5,8 @@ use std::io::{self, Write as _};
 use super::{
     dialing::fill,
     hello::{HELLO_BYTES, Hello, TcpRefusal, Welcome},
-    network::Home,
-    secret::{CHALLENGE_BYTES, PROOF_BYTES, Said, challenge},
+    network::LocalContext,
+    secret::{CHALLENGE_BYTES, PROOF_BYTES, Transcript, challenge},
 };
 use crate::net::Stream;
 
@@ -31,17 +31,17 @@ impl Responder {
     pub(super) fn read_hello(
         &mut self,
         stream: &mut Stream,
-        home: &Home,
+        local: &LocalContext,
     ) -> Result<Option<Hello>, Rejection> {
         #[cfg(feature = "tls-no-provider")]
-        if let Some(certificates) = &home.options.certificates {
+        if let Some(certificates) = &local.options.certificates {
             if self.hello.is_empty() && !stream.is_sealed() {
                 match stream.first_byte()? {
                     None => return Ok(None),
                     Some(TLS_HANDSHAKE) => {
                         stream.secure(certificates.certificates().accept(false)?)
                     }
-                    Some(_) if home.options.accept_unproven => {}
+                    Some(_) if local.options.accept_unproven => {}
                     Some(_) => return Err(TcpRefusal::Clear.into()),
                 }
             }
@@ -49,10 +49,10 @@ impl Responder {
         fill(stream, &mut self.hello, HELLO_BYTES)?;
         let Some(bytes) = self.hello.first_chunk() else { return Ok(None) };
         let hello = Hello::decode(bytes)?;
-        let checked = hello.check(home.cluster, home.id, home.reception.is_some());
+        let checked = hello.check(local.cluster, local.id, local.discovery_handler.is_some());
         checked.map_err(|refusal| Rejection::of(&hello, refusal))?;
         #[cfg(feature = "tls-no-provider")]
-        if let Some(certificates) = &home.options.certificates {
+        if let Some(certificates) = &local.options.certificates {
             let shown = stream.certificate();
             let is_member = || shown.is_some_and(|it| certificates.is_member(it));
             if stream.is_sealed() && hello.serves && !is_member() {
@@ -70,10 +70,10 @@ impl Responder {
         &mut self,
         hello: &Hello,
         stream: &mut Stream,
-        home: &Home,
+        local: &LocalContext,
     ) -> Result<Option<Vec<u8>>, Rejection> {
-        let options = &home.options;
-        let welcome = Welcome { from: home.id, verdict: Ok(()) }.encode();
+        let options = &local.options;
+        let welcome = Welcome { from: local.id, verdict: Ok(()) }.encode();
         if options.secret.is_none() || (!hello.proves && options.accept_unproven) {
             return Ok(Some(welcome.to_vec()));
         }
@@ -99,7 +99,7 @@ impl Responder {
         for secret in options.secrets_for(hello) {
             match secret.check(&bytes, &challenge, &proof) {
                 Ok(()) => {
-                    let sum = secret.seal(&Said { hello: bytes, challenge, proof }, &welcome);
+                    let sum = secret.seal(&Transcript { hello: bytes, challenge, proof }, &welcome);
                     return Ok(Some([&welcome[..], &sum].concat()));
                 }
                 Err(error) => refusal = error,

@@ -97,14 +97,14 @@ impl ClusterSecret {
     }
 
     /// The sum behind a welcome.
-    pub(super) fn seal(&self, said: &Said, welcome: &[u8; WELCOME_BYTES]) -> Vec<u8> {
-        let sum = self.sum(&said.with(welcome));
+    pub(super) fn seal(&self, transcript: &Transcript, welcome: &[u8; WELCOME_BYTES]) -> Vec<u8> {
+        let sum = self.sum(&transcript.with(welcome));
         sum.map(|it| it.finalize().into_bytes().to_vec()).unwrap_or_default()
     }
 
     /// Whether somebody who knows the secret says welcome.
-    pub(super) fn is_sealed(&self, said: &Said, welcome: &[u8], sum: &[u8]) -> bool {
-        self.sum(&said.with(welcome)).is_some_and(|it| it.verify_slice(sum).is_ok())
+    pub(super) fn is_sealed(&self, transcript: &Transcript, welcome: &[u8], sum: &[u8]) -> bool {
+        self.sum(&transcript.with(welcome)).is_some_and(|it| it.verify_slice(sum).is_ok())
     }
 }
 
@@ -116,13 +116,13 @@ impl fmt::Debug for ClusterSecret {
 
 /// What was said before a welcome.
 #[derive(Clone, Debug)]
-pub(super) struct Said {
+pub(super) struct Transcript {
     pub(super) hello: [u8; HELLO_BYTES],
     pub(super) challenge: [u8; CHALLENGE_BYTES],
     pub(super) proof: [u8; PROOF_BYTES],
 }
 
-impl Said {
+impl Transcript {
     fn with<'a>(&'a self, welcome: &'a [u8]) -> [&'a [u8]; 5] {
         [b"quorate answers", &self.hello, &self.challenge, &self.proof, welcome]
     }
@@ -147,7 +147,7 @@ fn head(magic: &[u8; 4]) -> io::Result<[u8; HEAD_BYTES]> {
 
 /// Reads all that a connection may begin with, for whoever tries any bytes there.
 #[cfg(all(any(test, fuzzing, feature = "sim"), feature = "tls"))]
-pub(crate) fn read_greeting(data: &[u8]) {
+pub(crate) fn read_handshake(data: &[u8]) {
     use super::hello::{Hello, Welcome};
 
     let _ = data.first_chunk().map(Welcome::decode);
@@ -162,7 +162,7 @@ pub(crate) fn read_greeting(data: &[u8]) {
 
 /// What members say, with a proof of another secret.
 #[cfg(all(any(test, fuzzing, feature = "sim"), feature = "tls"))]
-pub(crate) fn greeting_seeds() -> Option<Vec<u8>> {
+pub(crate) fn handshake_seeds() -> Option<Vec<u8>> {
     let secret = ClusterSecret(vec![8; SECRET_BYTES_MIN]);
     let (hello, challenge) = ([7; HELLO_BYTES], challenge().ok()?);
     let proof = secret.prove(&hello, &challenge).ok()?;
@@ -200,13 +200,16 @@ mod tests {
             bad[byte] ^= 1;
             assert!(ours.check(&hello, &first, &bad).is_err(), "byte {byte}");
         }
-        let said = Said { hello, challenge: first, proof };
+        let transcript = Transcript { hello, challenge: first, proof };
         let welcome = [3; WELCOME_BYTES];
-        let sum = ours.seal(&said, &welcome);
-        assert!(ours.is_sealed(&said, &welcome, &sum) && !other.is_sealed(&said, &welcome, &sum));
-        assert!(!ours.is_sealed(&said, &[4; WELCOME_BYTES], &sum));
+        let sum = ours.seal(&transcript, &welcome);
+        assert!(
+            ours.is_sealed(&transcript, &welcome, &sum)
+                && !other.is_sealed(&transcript, &welcome, &sum)
+        );
+        assert!(!ours.is_sealed(&transcript, &[4; WELCOME_BYTES], &sum));
         // What one side has said is no answer of the other one.
-        assert!(!ours.is_sealed(&said, &welcome, &proof[HEAD_BYTES..HEAD_BYTES + SUM_BYTES]));
+        assert!(!ours.is_sealed(&transcript, &welcome, &proof[HEAD_BYTES..HEAD_BYTES + SUM_BYTES]));
     }
 
     #[test]

@@ -137,7 +137,7 @@ impl Initiator {
     }
 
     fn client(member: &Member) -> Self {
-        Self::start(member, reception::ANYBODY, false)
+        Self::start(member, discovery::ANY_NODE, false)
     }
 
     /// Waits for the first response, and returns whether it is a challenge.
@@ -149,28 +149,29 @@ impl Initiator {
 
     /// Answers the challenge, and checks that a welcome proves the same secret.
     fn finish(&mut self, secret: &ClusterSecret) -> Result<(), TcpRefusal> {
-        let mut said = None;
+        let mut transcript = None;
         if self.is_challenged() {
             let mut challenge = [0; secret::CHALLENGE_BYTES];
             self.stream.read_exact(&mut challenge).unwrap();
             let proof = secret.prove(&self.hello, &challenge).unwrap();
             self.stream.write_all(&proof).unwrap();
-            said = Some(secret::Said { hello: self.hello, challenge, proof });
+            transcript = Some(secret::Transcript { hello: self.hello, challenge, proof });
         }
         let mut welcome = [0; hello::WELCOME_BYTES];
         self.stream.read_exact(&mut welcome).unwrap();
         hello::Welcome::decode(&welcome).unwrap().verdict?;
         let mut sum = [0; secret::SUM_BYTES];
         self.stream.read_exact(&mut sum).unwrap();
-        assert!(secret.is_sealed(&said.unwrap(), &welcome, &sum));
+        assert!(secret.is_sealed(&transcript.unwrap(), &welcome, &sum));
         Ok(())
     }
 }
 
 /// Makes `member` accept discovery requests.
 fn answer_requests(member: &Member) {
-    let reception = Reception { answer: Box::new(|_, _| vec![1]), hear: Box::new(|_, _| {}) };
-    member.transport.handle().receive(reception);
+    let discovery_handler =
+        DiscoveryHandler { answer: Box::new(|_, _| vec![1]), on_response: Box::new(|_, _| {}) };
+    member.transport.handle().receive(discovery_handler);
 }
 
 fn until(what: &str, mut holds: impl FnMut() -> bool) {

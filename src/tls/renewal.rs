@@ -6,7 +6,7 @@ use slog::{Logger, info, warn};
 
 use super::{Certificates, TlsError};
 use crate::{
-    net::{Bell, Errand},
+    net::{BlockingTask, ServiceWaker},
     time::Now,
 };
 
@@ -16,7 +16,7 @@ pub(crate) struct Renewal {
     certificates: Certificates,
     logger: Logger,
     looks_at: Duration,
-    look: Option<Errand<Result<bool, TlsError>>>,
+    look: Option<BlockingTask<Result<bool, TlsError>>>,
     warns_at: Duration,
 }
 
@@ -27,9 +27,14 @@ impl Renewal {
     }
 
     /// Runs any reload or expiry check that is due, and returns the time of the next reload check.
-    pub(crate) fn tick(&mut self, now: Duration, wall: Now, bell: &Bell) -> Duration {
+    pub(crate) fn tick(
+        &mut self,
+        now: Duration,
+        wall: Now,
+        service_waker: &ServiceWaker,
+    ) -> Duration {
         let logger = &self.logger;
-        match self.look.as_mut().and_then(|look| look.poll(bell)) {
+        match self.look.as_mut().and_then(|look| look.poll(service_waker)) {
             Some(Ok(true)) => info!(logger, "new certificates are in use"),
             Some(Err(error)) => {
                 warn!(logger, "the old certificates stay in use: mend the new files";
@@ -40,7 +45,7 @@ impl Renewal {
         if now >= self.looks_at {
             self.looks_at = now.saturating_add(LOOK_INTERVAL);
             let certificates = self.certificates.clone();
-            self.look = Errand::start(bell, move || certificates.reload()).ok();
+            self.look = BlockingTask::start(service_waker, move || certificates.reload()).ok();
         }
         let wall = SystemTime::UNIX_EPOCH + Duration::from_millis(wall.wall_ms);
         let left = self.certificates.ends_at().map(|end| end.duration_since(wall));

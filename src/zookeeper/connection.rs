@@ -183,8 +183,8 @@ impl Connection {
     }
 
     /// Takes an event of a watch that this connection had.
-    pub fn event(&mut self, told: (EventType, &Path), event: &Event) {
-        let (kind, path) = told;
+    pub fn event(&mut self, gateway_events: (EventType, &Path), event: &Event) {
+        let (kind, path) = gateway_events;
         let shown = match kind {
             EventType::NodeChildrenChanged => event.shows_above_to(&self.identities),
             _ => event.shows_to(&self.identities),
@@ -192,7 +192,7 @@ impl Connection {
         if !self.phase.has_session() || !shown {
             return;
         }
-        self.tell(Some(event.zxid), kind, path);
+        self.send_event(Some(event.zxid), kind, path);
     }
 
     /// Takes time: tells the node that the client lives, and ends what is past its time.
@@ -438,7 +438,7 @@ impl Connection {
 
     /// Sends an event. What a client has missed is told without a zxid: if it took one for seen,
     /// and were cut off before the rest, it would not ask for that again.
-    fn tell(&mut self, zxid: Option<Zxid>, kind: EventType, path: &Path) {
+    fn send_event(&mut self, zxid: Option<Zxid>, kind: EventType, path: &Path) {
         self.zxid = self.zxid.max(zxid.unwrap_or(Zxid::ZERO));
         let zxid = zxid.map_or(-1, |zxid| i64::try_from(zxid.as_u64()).unwrap_or(i64::MAX));
         self.traffic.sent += 1;

@@ -31,14 +31,14 @@ use crate::{
     client::{Client, Gateway, GatewayAnswer, GatewayEvent, GatewayRequest},
     driver::SystemClock,
     id::{NodeId, Secret},
-    net::{After, Bell, EventLoop, Place, Service, Stream},
+    net::{EventLoop, NextTurn, Registration, Service, ServiceWaker, Stream},
     node::ReadOutcome,
     zookeeper::{
+        client_socket::ClientSocket,
         connection::Connection,
-        inquiry::Inquiries,
-        line::Line,
         options::{ConnectionOptions, ListenerOptions, ServerAddress},
         reconfig::Reconfigs,
+        status_query::StatusQueries,
         system_znodes::SystemZnodes,
         traffic::Traffic,
         watches::Watches,
@@ -65,7 +65,7 @@ pub struct Listener {
     #[cfg_attr(not(feature = "tls-no-provider"), expect(dead_code, reason = "there are none"))]
     secure: Vec<SocketAddr>,
     stopping: Arc<AtomicBool>,
-    bell: Bell,
+    service_waker: ServiceWaker,
     drain_max: Duration,
     /// Ends when the last connection is closed.
     serves: Receiver<()>,
@@ -116,23 +116,25 @@ impl Listener {
         let drain_max = options.drain_max;
         let (ends, serves) = crossbeam_channel::bounded(0);
         let (stops, mut found) = (Arc::clone(&stopping), Arc::default());
-        let make = |place: Place| -> io::Result<Box<dyn Service>> {
+        let make = |registration: Registration| -> io::Result<Box<dyn Service>> {
             for port in &mut ports {
-                place.register(&mut port.socket, LISTENER, Interest::READABLE)?;
+                registration.register(&mut port.socket, LISTENER, Interest::READABLE)?;
             }
             let listens = (ports, address, secure_port);
-            let server = Server::new(place, listens, client, options, (stops, ends));
+            let server = Server::new(registration, listens, client, options, (stops, ends));
             found = server.system_znodes.found();
             Ok(Box::new(server))
         };
-        let (bell, thread) = match client.mailbox().event_loop().filter(|it| it.is_open()) {
-            Some(driver) => (driver.seat(make)?, None),
+        let (service_waker, thread) = match client.mailbox().event_loop().filter(|it| it.is_open())
+        {
+            Some(driver) => (driver.register(make)?, None),
             None => {
                 let name = format!("quorate-zookeeper-{}", address.port());
-                EventLoop::spawn(name, make).map(|(bell, thread)| (bell, Some(thread)))?
+                EventLoop::spawn(name, make)
+                    .map(|(service_waker, thread)| (service_waker, Some(thread)))?
             }
         };
-        Ok(Self { addresses, secure, drain_max, stopping, bell, serves, thread, found })
+        Ok(Self { addresses, secure, drain_max, stopping, service_waker, serves, thread, found })
     }
 
     /// Where it listens; the first address, if there are several.
@@ -166,7 +168,7 @@ impl Listener {
 
     fn join(&mut self) {
         self.stopping.store(true, Ordering::Release);
-        self.bell.ring();
+        self.service_waker.wake();
         // Nothing comes here: it waits for the end, unless the loop itself has come here.
         let _ = self.serves.recv_timeout(self.drain_max.saturating_add(STOP_GRACE));
         if let Some(thread) = self.thread.take() {
@@ -183,7 +185,7 @@ impl Drop for Listener {
 
 /// The loop's side.
 struct Server {
-    place: Place,
+    registration: Registration,
     /// Until no more connections are taken.
     ports: Vec<Port>,
     address: SocketAddr,
@@ -197,12 +199,12 @@ struct Server {
     options: ListenerOptions,
     shared: Arc<ConnectionOptions>,
     system_znodes: SystemZnodes,
-    lines: HashMap<u64, Line, FixedState>,
+    client_sockets: HashMap<u64, ClientSocket, FixedState>,
     /// How many of them each address has.
-    crowds: HashMap<IpAddr, usize, FixedState>,
+    connections_by_address: HashMap<IpAddr, usize, FixedState>,
     next: u64,
     watches: Watches,
-    inquiries: Inquiries,
+    status_queries: StatusQueries,
     reconfigs: Reconfigs,
     /// Connections that are answered a word.
     worded: BTreeSet<u64>,
@@ -211,7 +213,7 @@ struct Server {
     rejected: u64,
     started: Duration,
     clock: SystemClock,
-    told: VecDeque<GatewayEvent>,
+    gateway_events: VecDeque<GatewayEvent>,
     asks: Vec<(u64, GatewayRequest)>,
     /// Connections with something to read, to ask or to send.
     touched: Vec<u64>,
@@ -228,14 +230,14 @@ struct Server {
 
 impl Server {
     fn new(
-        place: Place,
+        registration: Registration,
         (ports, address, secure_port): (Vec<Port>, SocketAddr, Option<u16>),
         client: &Client,
         options: ListenerOptions,
         (stopping, ends): (Arc<AtomicBool>, Sender<()>),
     ) -> Self {
         let shared = Arc::new(options.connection.clone());
-        let waker = place.bell().waker();
+        let waker = registration.service_waker().waker();
         #[cfg(feature = "tls-no-provider")]
         let renewal = options.secure.as_ref().map(|it| {
             // The transport of the member tells its log.
@@ -248,25 +250,25 @@ impl Server {
             #[cfg(feature = "tls-no-provider")]
             renewal,
             client: client.clone(),
-            gateway: gateway(client, place.bell()),
-            place,
+            gateway: gateway(client, registration.service_waker()),
+            registration,
             stopping,
             _ends: ends,
             system_znodes: SystemZnodes::new(client, &options.servers),
             options,
             shared,
-            lines: HashMap::default(),
-            crowds: HashMap::default(),
+            client_sockets: HashMap::default(),
+            connections_by_address: HashMap::default(),
             next: FIRST_CONNECTION,
             watches: Watches::default(),
-            inquiries: Inquiries::new(client, waker.clone()),
+            status_queries: StatusQueries::new(client, waker.clone()),
             reconfigs: Reconfigs::new(client, waker),
             worded: BTreeSet::new(),
             traffic: Traffic::default(),
             rejected: 0,
             started: client.now(),
             clock: SystemClock::start(),
-            told: VecDeque::new(),
+            gateway_events: VecDeque::new(),
             asks: Vec::new(),
             touched: Vec::new(),
             buffer: vec![0; READ_BYTES],
@@ -303,9 +305,9 @@ impl Server {
     fn welcome(&mut self, (socket, is_secure): (TcpStream, bool), peer: SocketAddr, now: Duration) {
         // As ZooKeeper has it, an address of the old kind stays one on a socket of both.
         let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
-        let crowd = self.crowds.get(&peer.ip()).copied().unwrap_or(0);
-        let full = self.lines.len() >= self.options.connections_max
-            || crowd >= self.options.connections_of_address_max;
+        let address_count = self.connections_by_address.get(&peer.ip()).copied().unwrap_or(0);
+        let full = self.client_sockets.len() >= self.options.connections_max
+            || address_count >= self.options.connections_of_address_max;
         let mut secret = [0; 16];
         if full || self.gone || getrandom::fill(&mut secret).is_err() {
             self.rejected += 1;
@@ -315,7 +317,8 @@ impl Server {
         let Ok(number) = usize::try_from(id) else {
             return;
         };
-        if stream.register(&self.place, number).and_then(|()| stream.hurry()).is_err() {
+        if stream.register(&self.registration, number).and_then(|()| stream.set_nodelay()).is_err()
+        {
             return;
         }
         #[cfg(feature = "tls-no-provider")]
@@ -326,11 +329,11 @@ impl Server {
             stream.secure(session);
         }
         self.next += 1;
-        self.crowds.insert(peer.ip(), crowd + 1);
+        self.connections_by_address.insert(peer.ip(), address_count + 1);
         let (secret, who) = (Secret::from_bytes(secret), (id, peer.ip()));
         let connection = Connection::new(Arc::clone(&self.shared), who, secret, now);
         let connection = connection.takes_reconfig();
-        let line = Line {
+        let client_socket = ClientSocket {
             stream,
             connection,
             peer,
@@ -341,42 +344,42 @@ impl Server {
             touched: false,
             lingers: None,
         };
-        self.lines.entry(id).or_insert(line).touch(id, &mut self.touched);
+        self.client_sockets.entry(id).or_insert(client_socket).touch(id, &mut self.touched);
     }
 
     /// Hands over what the node has told. After long looks at the tree the rest waits for the next
     /// round, so that all are heard meanwhile.
-    fn take_told(&mut self, now: Duration) {
-        if self.told.is_empty() {
-            let mut buffer = Vec::from(mem::take(&mut self.told));
+    fn take_events(&mut self, now: Duration) {
+        if self.gateway_events.is_empty() {
+            let mut buffer = Vec::from(mem::take(&mut self.gateway_events));
             self.gateway.take(&mut buffer);
-            self.told = buffer.into();
+            self.gateway_events = buffer.into();
         }
-        let Self { lines, watches, touched, system_znodes, .. } = self;
+        let Self { client_sockets, watches, touched, system_znodes, .. } = self;
         let mut gone = false;
-        while let Some(told) = self.told.pop_front() {
-            let looks = looks(&told);
-            match told {
+        while let Some(gateway_events) = self.gateway_events.pop_front() {
+            let looks = looks(&gateway_events);
+            match gateway_events {
                 GatewayEvent::Guest(id, answer) => {
-                    if let Some(line) = lines.get_mut(&id) {
-                        line.connection.answer(answer, watches, now);
-                        line.touch(id, touched);
+                    if let Some(client_socket) = client_sockets.get_mut(&id) {
+                        client_socket.connection.answer(answer, watches, now);
+                        client_socket.touch(id, touched);
                     }
                 }
                 GatewayEvent::Changes(changes) => {
                     for event in &changes.events {
                         system_znodes.notice(&event.path);
                         watches.fire(event, |id, kind, path| {
-                            if let Some(line) = lines.get_mut(&id) {
-                                line.connection.event((kind, path), event);
-                                line.touch(id, touched);
+                            if let Some(client_socket) = client_sockets.get_mut(&id) {
+                                client_socket.connection.event((kind, path), event);
+                                client_socket.touch(id, touched);
                             }
                         });
                     }
                 }
                 GatewayEvent::Gone(_) => gone = true,
             }
-            if looks && self.client.now().saturating_sub(now) > LOOKS_MAX {
+            if looks && self.client.now().saturating_sub(now) > VIEW_READS_MAX {
                 break;
             }
         }
@@ -394,11 +397,11 @@ impl Server {
         self.system_znodes.tick(now);
         #[cfg(feature = "tls-no-provider")]
         if let Some(renewal) = &mut self.renewal {
-            renewal.tick(now, self.clock.now(), self.place.bell());
+            renewal.tick(now, self.clock.now(), self.registration.service_waker());
         }
         if self.gone && self.draining.is_none() {
             self.gone = false;
-            self.gateway = gateway(&self.client, self.place.bell());
+            self.gateway = gateway(&self.client, self.registration.service_waker());
         }
         if self.accepts_later {
             self.accept(now);
@@ -407,30 +410,32 @@ impl Server {
             self.draining = Some(now.saturating_add(self.options.drain_max));
             // Whoever comes now is to try another server at once.
             self.ports.clear();
-            self.lines.values_mut().for_each(|line| line.connection.stop_listening());
+            self.client_sockets
+                .values_mut()
+                .for_each(|client_socket| client_socket.connection.stop_listening());
         }
         let mut held = self.watches.held_bytes();
-        for (&id, line) in &mut self.lines {
-            line.connection.tick(now);
-            held += line.connection.held_bytes();
-            let late = line.lingers.is_some_and(|until| now >= until);
+        for (&id, client_socket) in &mut self.client_sockets {
+            client_socket.connection.tick(now);
+            held += client_socket.connection.held_bytes();
+            let late = client_socket.lingers.is_some_and(|until| now >= until);
             // Most of ten thousand have nothing to do.
-            if late || line.connection.wants_service() || self.draining.is_some() {
-                line.touch(id, &mut self.touched);
+            if late || client_socket.connection.wants_service() || self.draining.is_some() {
+                client_socket.touch(id, &mut self.touched);
             }
         }
-        self.relieve(held);
+        self.shed_load(held);
     }
 
     /// Closes those that hold most, if all together hold too much.
-    fn relieve(&mut self, mut held: usize) {
+    fn shed_load(&mut self, mut held: usize) {
         if held <= self.options.held_bytes_max {
             return;
         }
-        let holds = |(id, line): (&u64, &Line)| {
-            (line.connection.held_bytes() + self.watches.held_bytes_of(*id), *id)
+        let holds = |(id, client_socket): (&u64, &ClientSocket)| {
+            (client_socket.connection.held_bytes() + self.watches.held_bytes_of(*id), *id)
         };
-        let mut all: Vec<(usize, u64)> = self.lines.iter().map(holds).collect();
+        let mut all: Vec<(usize, u64)> = self.client_sockets.iter().map(holds).collect();
         all.sort_unstable();
         while held > self.options.held_bytes_max {
             let Some((bytes, id)) = all.pop() else { return };
@@ -443,50 +448,52 @@ impl Server {
 impl Service for Server {
     fn notice(&mut self, number: usize, event: &Readiness) {
         let id = number as u64;
-        match self.lines.get_mut(&id) {
-            Some(line) => {
-                line.stream.notice(event);
-                line.touch(id, &mut self.touched);
+        match self.client_sockets.get_mut(&id) {
+            Some(client_socket) => {
+                client_socket.stream.notice(event);
+                client_socket.touch(id, &mut self.touched);
             }
             None => self.accepts |= number == LISTENER,
         }
     }
 
-    fn turn(&mut self) -> After {
+    fn turn(&mut self) -> NextTurn {
         let now = self.client.now();
         if self.accepts {
             self.accept(now);
         }
-        self.take_told(now);
+        self.take_events(now);
         self.answer_words(now);
         self.answer_reconfigs(now);
         if now >= self.next_tick {
             self.tick(now);
         }
         self.serve(now);
-        if self.draining.is_some_and(|until| now >= until || self.lines.is_empty()) {
+        if self.draining.is_some_and(|until| now >= until || self.client_sockets.is_empty()) {
             self.close_all();
-            return After::Over;
+            return NextTurn::Over;
         }
-        let is_idle = self.touched.is_empty() && self.told.is_empty() && !self.inquiries.has_more();
+        let is_idle = self.touched.is_empty()
+            && self.gateway_events.is_empty()
+            && !self.status_queries.has_more();
         match is_idle {
-            true => After::Within(self.next_tick.saturating_sub(now)),
-            false => After::Again,
+            true => NextTurn::Within(self.next_tick.saturating_sub(now)),
+            false => NextTurn::Again,
         }
     }
 }
 
 /// Whether it is a whole tree to look at, which may take long.
-fn looks(told: &GatewayEvent) -> bool {
-    let GatewayEvent::Guest(_, GatewayAnswer::Read { result, .. }) = told else {
+fn looks(gateway_events: &GatewayEvent) -> bool {
+    let GatewayEvent::Guest(_, GatewayAnswer::Read { result, .. }) = gateway_events else {
         return false;
     };
     matches!(result, Ok(ReadOutcome::View(_)))
 }
 
-fn gateway(client: &Client, bell: &Bell) -> Gateway {
-    let bell = bell.clone();
-    client.gateway(move || bell.ring())
+fn gateway(client: &Client, service_waker: &ServiceWaker) -> Gateway {
+    let service_waker = service_waker.clone();
+    client.gateway(move || service_waker.wake())
 }
 
 /// How much longer than its answers may take a listener may take to end.
@@ -495,6 +502,6 @@ const LISTENER: usize = 0;
 const FIRST_CONNECTION: u64 = 1;
 const READ_BYTES: usize = 64 << 10;
 /// For how long a turn looks at whole trees, and for how long it reads.
-const LOOKS_MAX: Duration = Duration::from_millis(20);
+const VIEW_READS_MAX: Duration = Duration::from_millis(20);
 /// How often connections are told the time.
 const TICK: Duration = Duration::from_millis(100);

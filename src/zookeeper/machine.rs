@@ -32,10 +32,10 @@ pub(super) fn environment(version: &str) -> String {
 pub(super) fn descriptors() -> (Option<u64>, Option<u64>) {
     let max = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
     // Linux says so since 6.2; before it is 0, and they are counted.
-    let told = std::fs::metadata("/proc/self/fd").map_or(0, |it| it.len());
-    let open = match told {
+    let gateway_events = std::fs::metadata("/proc/self/fd").map_or(0, |it| it.len());
+    let open = match gateway_events {
         0 => std::fs::read_dir("/proc/self/fd").ok().map(|it| it.count() as u64),
-        told => Some(told),
+        gateway_events => Some(gateway_events),
     };
     (open, max)
 }

@@ -7,11 +7,10 @@
 //! what is refused.
 
 mod acl;
+mod client_socket;
 mod code;
 mod connection;
-mod inquiry;
 mod jute;
-mod line;
 mod listener;
 mod machine;
 mod options;
@@ -26,6 +25,7 @@ mod response;
 mod secure;
 mod servers;
 mod slot;
+mod status_query;
 mod system_znodes;
 mod traffic;
 mod view;

@@ -176,7 +176,8 @@ impl Plan {
         let others = |id: &NodeId| written.get(id).filter(|_| !plan.addresses.contains_key(id));
         let mut places = BTreeSet::new();
         let all = stays.iter().filter_map(others).chain(plan.addresses.values());
-        let unique = all.flat_map(ServerAddress::places).all(|place| places.insert(place));
+        let unique =
+            all.flat_map(ServerAddress::places).all(|address_text| places.insert(address_text));
         (unique && !voters.is_empty()).then_some(plan)
     }
 }
@@ -358,9 +359,10 @@ impl Change {
             let (data, stat) = read.await.map_err(refusal)?;
             let Status { mut members, zxid, .. } = self.client.status().await.map_err(refusal)?;
             members.retain(|id, _| Some(*id) != leaves);
-            let mut told = servers::addresses(&String::from_utf8_lossy(&data));
-            told.extend(addresses.iter().map(|(id, address)| (*id, address.clone())));
-            let text = Bytes::from(servers::text(&members, |id| told.get(&id).cloned(), zxid));
+            let mut gateway_events = servers::addresses(&String::from_utf8_lossy(&data));
+            gateway_events.extend(addresses.iter().map(|(id, address)| (*id, address.clone())));
+            let text =
+                Bytes::from(servers::text(&members, |id| gateway_events.get(&id).cloned(), zxid));
             let set = self.client.set(&self.config, text.clone(), Some(stat.version));
             match set.await.map(|written| written.outcome) {
                 Ok(Outcome::Set { stat }) => return Ok((text, stat)),

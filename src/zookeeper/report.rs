@@ -18,7 +18,7 @@ use crate::{
     node::{Role, Status},
     op::LeaseStat,
     zookeeper::{
-        line::Line,
+        client_socket::ClientSocket,
         machine,
         options::ListenerOptions,
         traffic::{Latency, Traffic},
@@ -37,7 +37,7 @@ pub(super) struct Report<'a> {
     pub(super) address: SocketAddr,
     /// Where clients speak TLS.
     pub(super) secure_port: Option<u16>,
-    pub(super) lines: &'a HashMap<u64, Line, FixedState>,
+    pub(super) client_sockets: &'a HashMap<u64, ClientSocket, FixedState>,
     pub(super) watches: &'a Watches,
     /// Of all connections, since the start or since it was set back.
     pub(super) traffic: &'a Traffic,
@@ -109,7 +109,7 @@ impl Report<'_> {
     }
 
     fn outstanding(&self) -> usize {
-        self.lines.values().map(|line| line.connection.pending()).sum()
+        self.client_sockets.values().map(|socket| socket.connection.pending()).sum()
     }
 
     fn server(&self) -> String {
@@ -119,7 +119,7 @@ impl Report<'_> {
         let _ = writeln!(out, "Latency min/avg/max: {min_ms}/{average:?}/{max_ms}");
         let _ = writeln!(out, "Received: {}", self.traffic.received);
         let _ = writeln!(out, "Sent: {}", self.traffic.sent);
-        let _ = writeln!(out, "Connections: {}", self.lines.len());
+        let _ = writeln!(out, "Connections: {}", self.client_sockets.len());
         let _ = writeln!(out, "Outstanding: {}", self.outstanding());
         let _ = writeln!(out, "Zxid: {:#x}", self.status.zxid.as_u64());
         let _ = writeln!(out, "Mode: {}", self.mode());
@@ -128,11 +128,11 @@ impl Report<'_> {
     }
 
     fn connections(&self, detail: Detail) -> String {
-        let mut ids: Vec<u64> = self.lines.keys().copied().collect();
+        let mut ids: Vec<u64> = self.client_sockets.keys().copied().collect();
         ids.sort_unstable();
         let mut out = String::new();
-        for line in ids.iter().filter_map(|id| self.lines.get(id)) {
-            connection(line, detail, &mut out);
+        for socket in ids.iter().filter_map(|id| self.client_sockets.get(id)) {
+            connection(socket, detail, &mut out);
             if is_long(&mut out) {
                 break;
             }
@@ -259,7 +259,7 @@ impl Report<'_> {
     }
 
     fn session_of(&self, connection: u64) -> Option<SessionId> {
-        self.lines.get(&connection)?.connection.session().map(|it| it.session)
+        self.client_sockets.get(&connection)?.connection.session().map(|it| it.session)
     }
 
     fn watches_by_session(&self) -> String {
@@ -304,7 +304,7 @@ impl Report<'_> {
         put("version", &VERSION);
         put("server_state", &self.mode());
         put("ephemerals_count", &status.ephemerals);
-        put("num_alive_connections", &self.lines.len());
+        put("num_alive_connections", &self.client_sockets.len());
         put("outstanding_requests", &self.outstanding());
         put("znode_count", &status.znodes);
         put("global_sessions", &status.sessions);
@@ -375,19 +375,19 @@ enum Detail {
     Whole,
 }
 
-fn connection(line: &Line, detail: Detail, out: &mut String) {
-    let traffic = &line.traffic;
+fn connection(socket: &ClientSocket, detail: Detail, out: &mut String) {
+    let traffic = &socket.traffic;
     // Who waits for a session or a word is not held back.
-    let free = line.connection.session().is_none() || line.connection.wants_input();
+    let free = socket.connection.session().is_none() || socket.connection.wants_input();
     let interest = u8::from(free);
-    let (queued, received, sent) = (line.connection.pending(), traffic.received, traffic.sent);
+    let (queued, received, sent) = (socket.connection.pending(), traffic.received, traffic.sent);
     let _ =
-        write!(out, " /{}[{interest}](queued={queued},recved={received},sent={sent}", line.peer);
-    if let Some(session) = line.connection.session().filter(|_| detail == Detail::Whole) {
+        write!(out, " /{}[{interest}](queued={queued},recved={received},sent={sent}", socket.peer);
+    if let Some(session) = socket.connection.session().filter(|_| detail == Detail::Whole) {
         let last = traffic.last;
         let op = last.map_or("NA", |it| it.op);
         let _ = write!(out, ",sid={:#x},lop={op}", session.session.as_u64());
-        let _ = write!(out, ",est={},to={}", line.since_ms, session.ttl.as_millis());
+        let _ = write!(out, ",est={},to={}", socket.since_ms, session.ttl.as_millis());
         if let Some(xid) = last.and_then(|it| it.xid) {
             let _ = write!(out, ",lcxid={xid:#x}");
         }

@@ -18,11 +18,11 @@ pub(super) struct Server {
 
 impl Server {
     pub(super) fn parse(line: &str) -> Option<Self> {
-        let (id, place) = line.strip_prefix("server.")?.split_once('=')?;
+        let (id, address_text) = line.strip_prefix("server.")?.split_once('=')?;
         let id = NodeId::new(id.trim().parse().ok()?)?;
-        let (servers, client) = match place.trim().split_once(';') {
+        let (servers, client) = match address_text.trim().split_once(';') {
             Some((servers, client)) => (servers, Some(client_of(client)?)),
-            None => (place.trim(), None),
+            None => (address_text.trim(), None),
         };
         let (before, last) = servers.rsplit_once(':')?;
         let (ports, votes) = match last.to_ascii_lowercase().as_str() {
@@ -31,7 +31,7 @@ impl Server {
             _ => (servers, true),
         };
         let (peer, election) = ports.rsplit_once(':')?;
-        let address = ServerAddress { peer: place_of(peer)?, election: port(election)?, client };
+        let address = ServerAddress { peer: address_of(peer)?, election: port(election)?, client };
         Some(Self { id, votes, address })
     }
 }
@@ -116,12 +116,12 @@ fn lines(
 fn client_of(text: &str) -> Option<String> {
     match port(text) {
         Some(port) => Some(format!("0.0.0.0:{port}")),
-        None => place_of(text),
+        None => address_of(text),
     }
 }
 
 /// `HOST:PORT`; a host that has colons stands in brackets.
-fn place_of(text: &str) -> Option<String> {
+fn address_of(text: &str) -> Option<String> {
     let (host, number) = text.rsplit_once(':')?;
     let whole = host.starts_with('[') && host.ends_with(']') || !host.contains(':');
     let readable = host.chars().all(|it| it.is_ascii_alphanumeric() || "-_.:[]%".contains(it));
@@ -159,9 +159,9 @@ mod tests {
         assert_eq!(rewrite(&first, 1, &[(1, "a:1"), (2, "elsewhere:2")]), None, "2 knows itself");
         let moved = rewrite(&first, 2, &[(2, "c:9")]).expect("it has moved");
         assert_eq!(moved, first.replace("b:2", "c:9"));
-        let told =
+        let gateway_events =
             "server.3=[::1]:5:6:participant;0.0.0.0:2181\nserver.9=x:1:1:observer\nrubbish\n";
-        let kept = rewrite(told, 7, &[]).expect("who is no member is left out");
+        let kept = rewrite(gateway_events, 7, &[]).expect("who is no member is left out");
         assert_eq!(kept, "server.3=[::1]:5:6:observer;0.0.0.0:2181\nversion=1f");
         assert_eq!(rewrite("", 1, &[]), None, "nobody is known, as in a server alone");
         let elects = first.replace("a:1:0", "a:1:7");

@@ -24,14 +24,14 @@ pub(super) struct SystemZnodes {
     left: Vec<Op>,
     step: Step,
     /// The members of whom the node is known to tell.
-    told: Option<BTreeMap<NodeId, MemberEntry>>,
+    gateway_events: Option<BTreeMap<NodeId, MemberEntry>>,
     /// What the node said when it was read last, and where the members are by it.
     config: String,
     found: Arc<Mutex<BTreeMap<NodeId, ServerAddress>>>,
     /// Whether it may say something else now.
     unread: bool,
     reads: Option<Completion<(Bytes, Stat)>>,
-    next_look: Duration,
+    next_check: Duration,
 }
 
 /// What is under way.
@@ -56,12 +56,12 @@ impl SystemZnodes {
             servers: servers.clone(),
             left: nodes(),
             step: Step::Nothing,
-            told: None,
+            gateway_events: None,
             config: String::new(),
             found: Arc::default(),
             unread: true,
             reads: None,
-            next_look: Duration::ZERO,
+            next_check: Duration::ZERO,
         };
         znodes.tick(Duration::ZERO);
         znodes
@@ -80,7 +80,7 @@ impl SystemZnodes {
     /// A node has changed.
     pub(super) fn notice(&mut self, path: &Path) {
         if path.as_str() == CONFIG {
-            (self.told, self.unread) = (None, true);
+            (self.gateway_events, self.unread) = (None, true);
         }
     }
 
@@ -100,7 +100,7 @@ impl SystemZnodes {
             },
             Step::Asks(mut asked) => match asked.try_take() {
                 None => Step::Asks(asked),
-                Some(Ok(status)) if self.is_news(&status) => match Path::new(CONFIG) {
+                Some(Ok(status)) if self.has_changed_since(&status) => match Path::new(CONFIG) {
                     Ok(path) => Step::Reads(self.client.get(&path, Consistency::Local)),
                     Err(_) => Step::Nothing,
                 },
@@ -133,10 +133,10 @@ impl SystemZnodes {
         if let Some(op) = self.left.last() {
             return Step::Makes(self.client.txn(Txn::new(op.clone())));
         }
-        if now < self.next_look {
+        if now < self.next_check {
             return Step::Nothing;
         }
-        self.next_look = now.saturating_add(LOOK_INTERVAL);
+        self.next_check = now.saturating_add(CHECK_INTERVAL);
         self.unread = true;
         Step::Asks(Box::new(self.client.status()))
     }
@@ -166,8 +166,8 @@ impl SystemZnodes {
         self.begin(now)
     }
 
-    fn is_news(&self, status: &Status) -> bool {
-        serves(status) && self.told.as_ref() != Some(&status.members)
+    fn has_changed_since(&self, status: &Status) -> bool {
+        serves(status) && self.gateway_events.as_ref() != Some(&status.members)
     }
 
     /// Writes what the node must say, unless it does: only over what was read.
@@ -179,7 +179,7 @@ impl SystemZnodes {
                 Step::Writes(self.client.set(&path, text, Some(stat.version)))
             }
             _ => {
-                self.told = Some(status.members);
+                self.gateway_events = Some(status.members);
                 Step::Nothing
             }
         }
@@ -205,4 +205,4 @@ fn nodes() -> Vec<Op> {
 
 pub(super) const CONFIG: &str = "/zookeeper/config";
 /// How often the members are looked at.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);

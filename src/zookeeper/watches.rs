@@ -108,24 +108,24 @@ impl Watches {
             EventKind::Deleted => EventType::NodeDeleted,
             EventKind::AclChanged => return,
         };
-        let mut told = self.take(Kind::Data, path);
-        told.extend(self.persistent.get(path).into_iter().flatten());
+        let mut gateway_events = self.take(Kind::Data, path);
+        gateway_events.extend(self.persistent.get(path).into_iter().flatten());
         if !self.recursive.is_empty() {
-            told.extend(path.upward().filter_map(|at| self.recursive.get(at)).flatten());
+            gateway_events.extend(path.upward().filter_map(|at| self.recursive.get(at)).flatten());
         }
         if kind == EventKind::Deleted {
-            told.extend(self.take(Kind::Children, path));
+            gateway_events.extend(self.take(Kind::Children, path));
         }
-        told.iter().for_each(|&connection| tell(connection, own, path));
+        gateway_events.iter().for_each(|&connection| tell(connection, own, path));
         if kind == EventKind::DataChanged {
             return;
         }
         let listed = !(self.children.is_empty() && self.persistent.is_empty());
         if let Some(parent) = listed.then(|| path.parent()).flatten() {
-            let mut told = self.take(Kind::Children, &parent);
-            told.extend(self.persistent.get(&parent).into_iter().flatten());
+            let mut gateway_events = self.take(Kind::Children, &parent);
+            gateway_events.extend(self.persistent.get(&parent).into_iter().flatten());
             let changed = EventType::NodeChildrenChanged;
-            told.iter().for_each(|&connection| tell(connection, changed, &parent));
+            gateway_events.iter().for_each(|&connection| tell(connection, changed, &parent));
         }
     }
 
@@ -201,13 +201,13 @@ impl Watches {
     fn take(&mut self, kind: Kind, path: &Path) -> BTreeSet<u64> {
         let taken = self.index(kind).remove(path).unwrap_or_default();
         for connection in &taken {
-            self.strike(*connection, kind, path);
+            self.remove_entry(*connection, kind, path);
         }
         taken
     }
 
     fn remove_one(&mut self, connection: u64, kind: Kind, path: &Path) -> bool {
-        let removed = self.strike(connection, kind, path);
+        let removed = self.remove_entry(connection, kind, path);
         if removed {
             unlist(self.index(kind), path, connection);
         }
@@ -215,7 +215,7 @@ impl Watches {
     }
 
     /// Takes one off its connection's list.
-    fn strike(&mut self, connection: u64, kind: Kind, path: &Path) -> bool {
+    fn remove_entry(&mut self, connection: u64, kind: Kind, path: &Path) -> bool {
         let Some(own) = self.of.get_mut(&connection) else {
             return false;
         };

@@ -95,7 +95,7 @@ impl Word {
     }
 
     /// Whether it is answered by whoever lives, also without a leader.
-    pub(super) fn asks_nobody(self) -> bool {
+    pub(super) fn is_local(self) -> bool {
         matches!(self, Self::Ruok | Self::Envi | Self::Gtmk)
     }
 }

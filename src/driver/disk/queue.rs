@@ -16,8 +16,8 @@ use std::{
 use crossbeam_channel::Receiver;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use super::{End, Job, Worker};
-use crate::{client::mailbox::Mailbox, driver::crew::Crew, node::DiskUse};
+use super::{Job, JobResult, Worker};
+use crate::{client::mailbox::Mailbox, driver::run_loop::RunLoop, node::DiskUse};
 
 /// Jobs for a log, and their ends.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub(in crate::driver) struct Queue {
     state: Mutex<State>,
     changed: Condvar,
     /// How often the thread that stands by looks. A write that it sees twice has stalled.
-    look_interval: Duration,
+    check_interval: Duration,
 }
 
 #[derive(Debug, Default)]
@@ -34,12 +34,12 @@ struct State {
     jobs: Vec<Job>,
     /// Whether `jobs` is one small write of a member that has nothing else to do.
     is_lone: bool,
-    ends: VecDeque<End>,
+    ends: VecDeque<JobResult>,
     disk_use: DiskUse,
     /// Unless a thread is doing jobs, or has panicked over them.
     worker: Option<Worker>,
     /// The loop, while no thread runs it.
-    crew: Option<Box<Crew>>,
+    run_loop: Option<Box<RunLoop>>,
     /// Lone writes are left to the loop's thread.
     stands_by: bool,
     /// How many of them it has begun.
@@ -49,12 +49,12 @@ struct State {
 
 impl Queue {
     pub(super) fn new(tick_interval: Duration) -> Self {
-        let look_interval = (tick_interval / LOOKS_PER_TICK).min(LOOK_INTERVAL_MAX);
-        Self { state: Mutex::default(), changed: Condvar::new(), look_interval }
+        let check_interval = (tick_interval / CHECKS_PER_TICK).min(CHECK_INTERVAL_MAX);
+        Self { state: Mutex::default(), changed: Condvar::new(), check_interval }
     }
 
-    pub(super) fn employ(&self, worker: Worker) {
-        self.state.lock().tell(worker, VecDeque::new());
+    pub(super) fn set_worker(&self, worker: Worker) {
+        self.state.lock().publish_results(worker, VecDeque::new());
     }
 
     /// What ends when the log is closed; to be asked before anybody works.
@@ -84,7 +84,7 @@ impl Queue {
         self.changed.notify_one();
     }
 
-    pub(super) fn ended(&self) -> VecDeque<End> {
+    pub(super) fn ended(&self) -> VecDeque<JobResult> {
         mem::take(&mut self.state.lock().ends)
     }
 
@@ -99,44 +99,44 @@ impl Queue {
 
     /// Does the lone write that waits. Gives the loop back, unless the other thread has taken it:
     /// then this one is to [`work`](Self::work).
-    pub(in crate::driver) fn write_lone(&self, crew: Box<Crew>) -> Option<Box<Crew>> {
+    pub(in crate::driver) fn write_lone(&self, run_loop: Box<RunLoop>) -> Option<Box<RunLoop>> {
         let mut state = self.state.lock();
         if !state.has_lone_write() {
-            return Some(crew);
+            return Some(run_loop);
         }
-        state.crew = Some(crew);
+        state.run_loop = Some(run_loop);
         state.begun += 1;
         let was_quick = self.run(&mut state);
         state.stands_by &= was_quick;
-        state.crew.take()
+        state.run_loop.take()
     }
 
     /// Leaves the loop to the other thread if that has nothing to do: then this one is to
     /// [`work`](Self::work).
-    pub(in crate::driver) fn hand_back(&self, crew: Box<Crew>) -> Option<Box<Crew>> {
+    pub(in crate::driver) fn hand_back(&self, run_loop: Box<RunLoop>) -> Option<Box<RunLoop>> {
         let mut state = self.state.lock();
         if state.worker.is_none() {
-            return Some(crew);
+            return Some(run_loop);
         }
-        (state.crew, state.stands_by) = (Some(crew), false);
+        (state.run_loop, state.stands_by) = (Some(run_loop), false);
         self.changed.notify_one();
-        self.changed.wait_while(&mut state, |state| state.crew.is_some());
+        self.changed.wait_while(&mut state, |state| state.run_loop.is_some());
         None
     }
 
     /// Does what comes, until the host is gone, or until this thread is to run the loop. `mailbox`
     /// is nudged when there is news for the host.
-    pub(in crate::driver) fn work(&self, mailbox: &Mailbox) -> Option<Box<Crew>> {
+    pub(in crate::driver) fn work(&self, mailbox: &Mailbox) -> Option<Box<RunLoop>> {
         let mut state = self.state.lock();
         loop {
             if !state.ends.is_empty() {
-                MutexGuard::unlocked(&mut state, || mailbox.nudge());
+                MutexGuard::unlocked(&mut state, || mailbox.request_turn());
             }
             self.stand_by(&mut state);
             self.await_jobs(&mut state);
-            if let Some(crew) = state.crew.take() {
+            if let Some(run_loop) = state.run_loop.take() {
                 self.changed.notify_one();
-                return Some(crew);
+                return Some(run_loop);
             }
             // What was given before the end is still done: it may say why.
             if state.jobs.is_empty() && state.closed {
@@ -155,16 +155,16 @@ impl Queue {
     fn stand_by(&self, state: &mut MutexGuard<'_, State>) {
         while state.stands_by {
             let begun = state.begun;
-            let waited = self.changed.wait_for(state, self.look_interval);
+            let waited = self.changed.wait_for(state, self.check_interval);
             state.stands_by &= !waited.timed_out() || state.begun > begun;
         }
     }
 
     /// Or the loop, or the time to try again what lacked something.
     fn await_jobs(&self, state: &mut MutexGuard<'_, State>) {
-        let rests = |it: &mut State| it.jobs.is_empty() && it.crew.is_none() && !it.closed;
+        let rests = |it: &mut State| it.jobs.is_empty() && it.run_loop.is_none() && !it.closed;
         match state.worker.as_ref().is_some_and(Worker::is_waiting) {
-            true => drop(self.changed.wait_while_for(state, rests, AGAIN)),
+            true => drop(self.changed.wait_while_for(state, rests, RETRY_INTERVAL)),
             false => self.changed.wait_while(state, rests),
         }
     }
@@ -178,8 +178,8 @@ impl Queue {
         let mut ends = VecDeque::new();
         MutexGuard::unlocked(state, || worker.run(jobs, &mut ends));
         let is_done = !worker.is_waiting();
-        state.tell(worker, ends);
-        is_done && began.elapsed() <= self.look_interval / QUICK_WRITES_PER_LOOK
+        state.publish_results(worker, ends);
+        is_done && began.elapsed() <= self.check_interval / QUICK_WRITES_PER_CHECK
     }
 }
 
@@ -189,7 +189,7 @@ impl State {
     }
 
     /// Takes the worker back, with what it has done.
-    fn tell(&mut self, worker: Worker, mut ends: VecDeque<End>) {
+    fn publish_results(&mut self, worker: Worker, mut ends: VecDeque<JobResult>) {
         self.ends.append(&mut ends);
         self.disk_use = worker.disk_use;
         self.worker = Some(worker);
@@ -203,7 +203,7 @@ impl State {
 pub(crate) struct Writer {
     queue: std::sync::Arc<Queue>,
     worker: Worker,
-    ends: VecDeque<End>,
+    ends: VecDeque<JobResult>,
 }
 
 #[cfg(feature = "sim")]
@@ -223,11 +223,11 @@ impl Writer {
 
     /// How long it rests before it tries again what lacked something.
     pub(crate) fn rests(&self) -> Duration {
-        if self.worker.is_waiting() { AGAIN } else { Duration::ZERO }
+        if self.worker.is_waiting() { RETRY_INTERVAL } else { Duration::ZERO }
     }
 
     /// The host can know of it from here on.
-    pub(crate) fn tell(&mut self) {
+    pub(crate) fn publish_results(&mut self) {
         let mut state = self.queue.state.lock();
         state.ends.append(&mut self.ends);
         state.disk_use = self.worker.disk_use;
@@ -235,9 +235,9 @@ impl Writer {
 }
 
 /// How often a write is tried again that lacked something.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// A write that stalls holds the loop up for two looks at most.
-const LOOKS_PER_TICK: u32 = 10;
-const LOOK_INTERVAL_MAX: Duration = Duration::from_millis(5);
+const CHECKS_PER_TICK: u32 = 10;
+const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(5);
 /// So many writes of a quick disk fit between two looks: by default, one takes 1 ms at most.
-const QUICK_WRITES_PER_LOOK: u32 = 5;
+const QUICK_WRITES_PER_CHECK: u32 = 5;

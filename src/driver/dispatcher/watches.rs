@@ -8,7 +8,7 @@ use crate::{
     driver::routes::{Waiter, Watching},
     namespace::View,
     op::EventKind,
-    remote::Telling,
+    remote::ServerPayload,
     request::{Consistency, Endpoint, Read, ReadOp, SubmitError, Watch, WatchEnd, WatchId},
 };
 
@@ -77,7 +77,7 @@ impl Dispatcher {
             }
             Watching::Remote(client, number) => {
                 let Changes { zxid, events } = changes;
-                self.remotes.tell(client, number, Telling::Events { zxid, events });
+                self.remote_server.send(client, number, ServerPayload::Events { zxid, events });
             }
             // Nothing is told before it stands.
             Watching::Arming(..) => {}
@@ -102,8 +102,8 @@ impl Dispatcher {
                 self.follows.watch_ended(cell.id, endpoint, &mut self.routes);
             }
             Some(Watching::Remote(client, number)) => {
-                self.remotes.watch_ended(client, number);
-                self.remotes.tell(client, number, Telling::WatchEnded(cause));
+                self.remote_server.watch_ended(client, number);
+                self.remote_server.send(client, number, ServerPayload::WatchEnded(cause));
             }
             Some(Watching::Arming(promise, _)) => promise.fill(Err(Error::WatchEnded(cause))),
             None => {}

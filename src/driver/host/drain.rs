@@ -4,7 +4,7 @@ use super::Host;
 use crate::{
     driver::{
         BackgroundTask,
-        disk::{End, Job},
+        disk::{Job, JobResult},
     },
     node::{Message, Ready},
     time::Now,
@@ -56,7 +56,7 @@ impl Host {
 
     /// A disk on another thread, and the other members, go to work before the node applies.
     fn ready(&mut self) -> Option<Ready> {
-        let is_away = self.disk.is_away();
+        let is_offloaded = self.disk.is_offloaded();
         let mut ahead = |Ready { messages, write, .. }| {
             messages.into_iter().for_each(|message| self.transport.send(message));
             self.transport.flush();
@@ -64,7 +64,7 @@ impl Host {
                 self.disk.give(Job::Write(write, token));
             }
         };
-        self.meter.drain(&mut self.node, &self.shared.clock, |node| match is_away {
+        self.meter.drain(&mut self.node, &self.shared.clock, |node| match is_offloaded {
             true => node.ready_ahead(Some(&mut ahead)),
             false => node.ready(),
         })
@@ -76,15 +76,15 @@ impl Host {
         for end in self.disk.ended() {
             settled = true;
             match end {
-                End::Durable(token) => {
+                JobResult::Durable(token) => {
                     if let Ok(messages) = self.node.persisted(token) {
                         self.send(messages);
                     }
                 }
-                End::Failed(token, why) => self.node.failed(token, why),
-                End::Broken(why) => self.node.disk_failed(why),
-                End::SnapshotDropped => self.node.snapshot_dropped(),
-                End::Chore(chore) => {
+                JobResult::Failed(token, why) => self.node.failed(token, why),
+                JobResult::Broken(why) => self.node.disk_failed(why),
+                JobResult::SnapshotDropped => self.node.snapshot_dropped(),
+                JobResult::Chore(chore) => {
                     self.log_tasks_out += 1;
                     self.background.push(BackgroundTask::log(chore));
                 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::Standing;
+use super::RecipeStatus;
 use crate::{
     client::{
         Error, LeaderGuard, LockGuard, Session,
@@ -35,7 +35,7 @@ pub(in crate::driver) enum Grant {
 
 impl Contention {
     /// Publishes the contender's phase, and completes the calls that wait for it.
-    pub(super) fn settle(&mut self) -> Standing {
+    pub(super) fn settle(&mut self) -> RecipeStatus {
         let phase = match self.contender.phase() {
             Phase::Held => PlacePhase::Held,
             Phase::Lost => PlacePhase::Lost,
@@ -45,10 +45,10 @@ impl Contention {
         };
         self.cell.set(phase.clone());
         match (&phase, self.contender.held()) {
-            (PlacePhase::Held, Some(_)) if self.grant.is_none() => Standing::Running,
+            (PlacePhase::Held, Some(_)) if self.grant.is_none() => RecipeStatus::Running,
             // A guard must report `Held` when it is handed out.
             (PlacePhase::Held, Some(_)) if self.session.client().now() >= self.session.until() => {
-                Standing::Suspended
+                RecipeStatus::Suspended
             }
             (PlacePhase::Held, Some(own)) => {
                 let place = QueuePlace::new(Arc::clone(&self.cell), self.session.clone());
@@ -58,7 +58,7 @@ impl Contention {
                     Some(Grant::Leader(promise)) => promise.fill(Ok(LeaderGuard::new(held))),
                     None => drop(held),
                 }
-                Standing::Running
+                RecipeStatus::Running
             }
             (PlacePhase::Lost | PlacePhase::Failed(_), _) => {
                 if let Some(grant) = self.grant.take() {
@@ -66,15 +66,15 @@ impl Contention {
                 }
                 let released = if phase == PlacePhase::Lost { Ok(()) } else { Err(phase.error()) };
                 self.released.drain(..).for_each(|promise| promise.fill(released.clone()));
-                if self.contender.has_znode() { Standing::Orphaned } else { Standing::Over }
+                if self.contender.has_znode() { RecipeStatus::Orphaned } else { RecipeStatus::Over }
             }
             _ if *self.contender.phase() == Phase::Idle => {
                 for promise in self.released.drain(..) {
                     promise.fill(Ok(()));
                 }
-                Standing::Over
+                RecipeStatus::Over
             }
-            _ => Standing::Running,
+            _ => RecipeStatus::Running,
         }
     }
 

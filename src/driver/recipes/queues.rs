@@ -76,7 +76,7 @@ impl Queues {
 
 impl Recipes {
     /// Passes a contender's listing to the shared queue. Returns `false` if it must be performed.
-    pub(super) fn ask_shared_queue(&mut self, id: u64, action: &Action) -> bool {
+    pub(super) fn query_shared_queue(&mut self, id: u64, action: &Action) -> bool {
         let Action::List { path, after: None, at_least } = action else { return false };
         let machine = self.running.get_mut(&id).map(|recipe| &mut recipe.machine);
         let Some(Machine::Contender(contention)) = machine else { return false };

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::{Machine, Question, Recipes};
+use super::{Machine, RecipeRequest, Recipes};
 use crate::{
     driver::routes::{Routes, Waiter},
     recipes::Input,
@@ -44,7 +44,11 @@ impl Recipes {
                     };
                     // If this is refused, the next sweep asks again.
                     if let Ok(ticket) = endpoint.read(read) {
-                        routes.expect(ticket, None, Waiter::Recipe(id, Question::Exists(watch)));
+                        routes.expect(
+                            ticket,
+                            None,
+                            Waiter::Recipe(id, RecipeRequest::Exists(watch)),
+                        );
                     }
                 }
                 Machine::Orphan(contender, _) => {

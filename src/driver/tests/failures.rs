@@ -338,7 +338,7 @@ fn a_host_that_waits_for_its_disk_takes_nothing_and_does_not_spin() {
     let (log, restored) = open(&fs, 1, 1);
     let mut host =
         Host::new(config.build().expect("valid"), log, restored, line, inbox).expect("it opens");
-    let queue = host.move_disk_away().expect("it has one");
+    let queue = host.offload_disk().expect("it has one");
     let client = host.client();
     let mailbox = Arc::clone(client.mailbox());
     let turn_after = |host: &mut Host, ms| {

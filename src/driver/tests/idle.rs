@@ -38,10 +38,10 @@ impl Sleepers {
     fn turn(&mut self, at: usize) -> bool {
         let mono = *self.trio.now.lock().unwrap();
         let Some(host) = &mut self.trio.hosts[at] else { return false };
-        if mono < self.wake_at[at] && !host.client().mailbox().has_news(false) {
+        if mono < self.wake_at[at] && !host.client().mailbox().has_work(false) {
             return false;
         }
-        host.client().mailbox().heed();
+        host.client().mailbox().poll_stopped();
         let turn = host.turn(Now { mono, wall_ms: 7 });
         self.wake_at[at] = if turn.more { mono } else { host.sleep_until(turn.next_tick) };
         true
@@ -79,7 +79,7 @@ fn members_that_sleep_miss_their_leader_as_soon_as_those_that_do_not() {
         all.trio.hosts[leader as usize - 1] = None;
         all.until(|trio| {
             let hosts = || trio.hosts.iter().flatten();
-            hosts().filter(|_| is_kept_awake).for_each(|it| it.client().mailbox().nudge());
+            hosts().filter(|_| is_kept_awake).for_each(|it| it.client().mailbox().request_turn());
             hosts().any(|it| it.node().status().leader != Some(id(leader)))
         })
     });
@@ -99,7 +99,7 @@ fn a_session_ends_at_the_same_moment_whenever_its_leader_wakes() {
         Sleepers::new(trio).until(|trio| {
             ms += 1;
             if ms % woken_each_ms == 0 {
-                trio.client(leader).mailbox().nudge();
+                trio.client(leader).mailbox().request_turn();
             }
             host_of(trio, leader).node().zxid() > zxid
         })

@@ -5,7 +5,7 @@ use super::{
     *,
 };
 use crate::{
-    net::lines::Lines,
+    net::log_capture::LogCapture,
     node::Waiting,
     wal::{Fault, Fs, MemoryFs},
 };
@@ -103,7 +103,7 @@ fn a_write_that_lacks_something_waits_and_the_member_lives() {
 #[test]
 fn a_sole_voter_whose_disk_is_filled_at_once_reports_a_full_disk_and_not_a_slow_one() {
     let (board, now) = (MemoryNetwork::new(), Arc::new(Mutex::new(Duration::ZERO)));
-    let (disk, lines) = (MemoryFs::new(), Lines::default());
+    let (disk, lines) = (MemoryFs::new(), LogCapture::default());
     let config = Config::founding(ClusterId::named("trio"), id(1), [id(1)])
         .found_at_once(true)
         .tick_interval(Duration::from_millis(10))

@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     Acl, DigestId, Grant, Identities, Identity, Principal, Quota, Rights, Secret, View,
     client::{Changes, Completion, SessionKey, Watcher},
-    net::lines::Lines,
+    net::log_capture::LogCapture,
     node::Consistency::Linearizable,
 };
 
@@ -241,7 +241,7 @@ fn what_is_asked_too_often_is_refused_with_a_time_and_nothing_passes_it() {
 
 #[test]
 fn secrets_are_in_no_reply_no_log_and_no_debug_text() {
-    let logged = Lines::default();
+    let logged = LogCapture::default();
     let logger = || logged.logger();
     let (board, now) = (MemoryNetwork::new(), Arc::new(Mutex::new(Duration::ZERO)));
     let hosts = (1..=3).map(|n| Some(host_with(n, &board, &now, |it| it.logger(logger()))));

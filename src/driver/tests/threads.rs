@@ -313,16 +313,16 @@ fn stall_lone_write(client: &Client, disk: &OddFs) -> Completion<Written> {
 #[test]
 fn the_loop_goes_on_beside_a_lone_write_that_stalls_and_then_returns_to_its_thread() {
     let (driver, disk) = odd_to_the_loop();
-    let is_away = || disk.oddity.loop_is_away.load(Ordering::SeqCst);
+    let is_offloaded = || disk.oddity.loop_is_away.load(Ordering::SeqCst);
     for _ in 0..20 {
         let stuck = stall_lone_write(driver.client(), &disk);
         let status = driver.client().status().wait_timeout(Duration::from_secs(10));
         assert!(status.expect("the other thread runs the loop").is_ok());
-        until("the loop is away", || is_away().then_some(()));
+        until("the loop is away", || is_offloaded().then_some(()));
         assert!(!stuck.is_done(), "answered before it was durable");
         disk.stall(false);
         stuck.wait().expect("it is durable now");
-        until("the loop is back", || (!is_away()).then_some(()));
+        until("the loop is back", || (!is_offloaded()).then_some(()));
     }
     assert_eq!(driver.stop(), None);
 }

@@ -16,7 +16,7 @@ use crate::{
         peers::Responder,
     },
     node::Role,
-    tcp::{Answer, Unanswered},
+    tcp::{Answer, ProbeError},
 };
 
 impl Controller {
@@ -46,7 +46,7 @@ impl Controller {
     pub(crate) fn probe_finished(
         &mut self,
         address: &str,
-        result: Result<Answer, Unanswered>,
+        result: Result<Answer, ProbeError>,
         now: Duration,
     ) {
         let responder = match result.and_then(decode) {
@@ -176,11 +176,11 @@ impl Controller {
 }
 
 /// Returns the introduction in a response, and the local address of its connection.
-fn decode(answer: Answer) -> Result<(Introduction, Option<IpAddr>), Unanswered> {
+fn decode(answer: Answer) -> Result<(Introduction, Option<IpAddr>), ProbeError> {
     let why = match Introduction::decode(&answer.bytes) {
         Some(introduction) => return Ok((introduction, answer.local_ip)),
         None if answer.bytes.is_empty() => "it is still starting",
         None => "its response is malformed",
     };
-    Err(Unanswered { why: why.into(), member: None })
+    Err(ProbeError { why: why.into(), member: None })
 }

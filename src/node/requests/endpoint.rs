@@ -6,7 +6,7 @@ use crate::{
     id::{ClusterId, LeaseId, Lineage, Secret, SessionId, Zxid},
     namespace::View,
     node::Node,
-    request::{Endpoint, Inquiry, Pieces, Read, Request, SubmitError, Ticket, Watch, WatchId},
+    request::{AdminRequest, Chunks, Endpoint, Read, Request, SubmitError, Ticket, Watch, WatchId},
     time::as_micros,
 };
 
@@ -35,8 +35,8 @@ impl Endpoint for Node {
         self.counted(armed)
     }
 
-    fn inquire(&self, what: Inquiry) -> Option<Pieces> {
-        Some(Self::inquire(self, what))
+    fn admin_request(&self, what: AdminRequest) -> Option<Chunks> {
+        Some(Self::admin_request(self, what))
     }
 
     fn reload(&mut self, _: WatchId) -> bool {

@@ -14,20 +14,20 @@ use crate::{
     },
     proto,
     release::Release,
-    request::{Inquiry, Pieces},
+    request::{AdminRequest, Chunks},
 };
 
 impl Node {
-    pub(in crate::node) fn inquire(&self, what: Inquiry) -> Pieces {
+    pub(in crate::node) fn admin_request(&self, what: AdminRequest) -> Chunks {
         match what {
-            Inquiry::Status => {
+            AdminRequest::Status => {
                 let mut record = to_record(self.status());
                 record.limits = Some(self.namespace.parameters().to_record());
-                Pieces::new(std::iter::once(record.encode_to_vec().into()))
+                Chunks::new(std::iter::once(record.encode_to_vec().into()))
             }
-            Inquiry::Image => {
+            AdminRequest::Image => {
                 let image = self.image();
-                Pieces::new(std::iter::once(image.head()).chain(image.into_chunks()))
+                Chunks::new(std::iter::once(image.head()).chain(image.into_chunks()))
             }
         }
     }

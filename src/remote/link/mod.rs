@@ -8,8 +8,8 @@
 //! connections until they are answered; what outside a session may have left once does not leave
 //! again.
 
+mod admin;
 mod affinity;
-mod inquiries;
 mod requests;
 mod sessions;
 mod watches;
@@ -23,20 +23,23 @@ use std::{
 use bytes::{Bytes, BytesMut};
 
 use self::{
+    admin::PendingAdminRequest,
     affinity::Affinity,
-    inquiries::Inquiring,
     requests::Pending,
     sessions::{Attempt, LinkSession, Renewal},
     watches::LinkWatch,
 };
-use super::{Ask, Asked, MemberState, Placed, TALK_VERSION, TalkFault, Tell, Telling};
+use super::{
+    ClientMessage, ClientPayload, MemberState, PROTOCOL_VERSION, ProtocolError, ServerMessage,
+    ServerPayload, ZnodeEntry,
+};
 use crate::{
     id::{ClusterId, LeaseId, Lineage, Secret, SessionId, Zxid},
     mutant::Mutant,
     namespace::View,
     op::Identities,
     request::{
-        Caller, Consistency, Endpoint, Inquiry, Output, Pieces, Read, ReadOp, Request,
+        AdminRequest, Caller, Chunks, Consistency, Endpoint, Output, Read, ReadOp, Request,
         RequestError, SubmitError, Ticket, Watch, WatchId,
     },
     time::as_micros,
@@ -48,7 +51,7 @@ pub(crate) struct LinkOptions {
     /// By how much the clocks of the client and of the members may drift apart.
     pub(crate) max_drift_ppm: u32,
     /// How long a request waits for its answer.
-    pub(crate) patience: Duration,
+    pub(crate) request_timeout: Duration,
 }
 
 /// A client's requests, sessions and watches, whichever member serves them at present.
@@ -60,7 +63,7 @@ pub(crate) struct Link {
     now: Duration,
     /// The last number that was given to a request, a watch or a keep-alive.
     last: u64,
-    line: Line,
+    connection: ConnectionState,
     pending: BTreeMap<u64, Pending>,
     pending_bytes: usize,
     sessions: BTreeMap<SessionId, LinkSession>,
@@ -84,7 +87,7 @@ pub(crate) struct Link {
     /// The shortest TTL of any session, updated at each tick.
     ttl_min: Duration,
     /// What a member is asked about itself.
-    inquiries: BTreeMap<u64, Inquiring>,
+    admin_requests: BTreeMap<u64, PendingAdminRequest>,
     /// Watches that the member refused for now, and that are retried at the next tick.
     early: Vec<u64>,
     /// The newest state that was shown: nothing older is shown after it.
@@ -93,8 +96,8 @@ pub(crate) struct Link {
     /// The reason why the connected member is unusable, if that is not just the lack of a leader.
     rejection: Option<String>,
     /// What goes to the member next.
-    out: VecDeque<Ask>,
-    told: VecDeque<Told>,
+    out: VecDeque<ClientMessage>,
+    link_events: VecDeque<LinkEvent>,
     /// Where members are, as the last one has said.
     addresses: Vec<String>,
     /// Whom was tried in vain, and what each said.
@@ -103,7 +106,7 @@ pub(crate) struct Link {
 
 /// How the connection stands.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Line {
+enum ConnectionState {
     /// There is none.
     Down,
     /// The member has not said how it stands.
@@ -123,7 +126,7 @@ enum Line {
 
 /// What a link tells whoever asked.
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) enum Told {
+pub(crate) enum LinkEvent {
     /// As a member in the same process tells it.
     Output(Output),
     /// Not taken: nothing happened, and nothing will. Of a session's write, its number is free.
@@ -133,7 +136,7 @@ pub(crate) enum Told {
     /// A watch stands: it tells of all after this.
     Armed { watch: WatchId, zxid: Zxid, lineage: Lineage },
     /// All that was there then, before the first event of a watch.
-    Content { watch: WatchId, zxid: Zxid, nodes: Vec<Placed> },
+    Content { watch: WatchId, zxid: Zxid, nodes: Vec<ZnodeEntry> },
     /// A watch cannot be armed.
     Unarmed(WatchId, SubmitError),
     /// The answer to an inquiry.
@@ -153,7 +156,7 @@ impl Link {
             login: None,
             now,
             last: 0,
-            line: Line::Down,
+            connection: ConnectionState::Down,
             pending: BTreeMap::new(),
             pending_bytes: 0,
             sessions: BTreeMap::new(),
@@ -165,15 +168,15 @@ impl Link {
             lagging: BTreeSet::new(),
             arming: BTreeMap::new(),
             reloads: Vec::new(),
-            member_version: TALK_VERSION,
+            member_version: PROTOCOL_VERSION,
             ttl_min: Duration::MAX,
-            inquiries: BTreeMap::new(),
+            admin_requests: BTreeMap::new(),
             early: Vec::new(),
             seen: Zxid::ZERO,
             affinity: Affinity::Any,
             rejection: None,
             out: VecDeque::new(),
-            told: VecDeque::new(),
+            link_events: VecDeque::new(),
             addresses: Vec::new(),
             tried_members: None,
         }
@@ -197,15 +200,15 @@ impl Link {
     /// A connection to a member stands. Nothing leaves before that says how it is.
     pub(crate) fn connected(&mut self) {
         self.disconnected();
-        self.line = Line::New { since: self.now };
+        self.connection = ConnectionState::New { since: self.now };
     }
 
     /// The connection has ended, or is no longer wanted.
     pub(crate) fn disconnected(&mut self) {
-        if self.line == Line::Down {
+        if self.connection == ConnectionState::Down {
             return;
         }
-        self.line = Line::Down;
+        self.connection = ConnectionState::Down;
         self.rejection = None;
         self.out.clear();
         self.attempts.clear();
@@ -213,10 +216,10 @@ impl Link {
         self.early.clear();
         self.lagging.clear();
         self.reloads.clear();
-        self.member_version = TALK_VERSION;
+        self.member_version = PROTOCOL_VERSION;
         self.sessions.values_mut().for_each(LinkSession::disconnected);
         self.watches.values_mut().for_each(LinkWatch::disconnected);
-        self.doubt();
+        self.mark_in_doubt();
     }
 
     /// Whom was tried in vain since the last connection, and what each said.
@@ -226,8 +229,8 @@ impl Link {
 
     /// Why the connection is to be closed, and another member to be asked, if it is.
     pub(crate) fn leaves(&self) -> Option<&str> {
-        match self.line {
-            Line::Left(why) if !Mutant::NeverLeaves.active() => {
+        match self.connection {
+            ConnectionState::Left(why) if !Mutant::NeverLeaves.active() => {
                 Some(self.rejection.as_deref().unwrap_or(why))
             }
             _ => None,
@@ -240,9 +243,9 @@ impl Link {
     }
 
     /// Takes what the member has sent.
-    pub(crate) fn receive(&mut self, frame: Bytes) -> Result<(), TalkFault> {
-        for tell in Tell::all(frame) {
-            self.hear(tell?);
+    pub(crate) fn receive(&mut self, frame: Bytes) -> Result<(), ProtocolError> {
+        for tell in ServerMessage::all(frame) {
+            self.handle_message(tell?);
         }
         Ok(())
     }
@@ -255,7 +258,7 @@ impl Link {
                 break;
             };
             // The request may have been accepted before the member's version was known.
-            if let Asked::Request(request) = &ask.what {
+            if let ClientPayload::Request(request) = &ask.what {
                 if let Err(error) = self.check_version(request) {
                     self.refused(ask.number, error);
                     continue;
@@ -270,14 +273,14 @@ impl Link {
     }
 
     /// What there is to tell, in order.
-    pub(crate) fn told(&mut self) -> Option<Told> {
-        self.told.pop_front()
+    pub(crate) fn next_event(&mut self) -> Option<LinkEvent> {
+        self.link_events.pop_front()
     }
 
     /// Gives up what has waited for too long, and a member that says nothing.
     pub(crate) fn tick(&mut self) {
         self.give_up();
-        self.give_up_inquiries();
+        self.time_out_admin_requests();
         self.time_out_watches();
         self.start_reloads();
         let now = self.now;
@@ -285,26 +288,28 @@ impl Link {
         let is_used =
             !(self.watches.is_empty() && self.sessions.is_empty() && self.pending.is_empty());
         let quiet_max = if is_used { QUIET_MAX } else { UNUSED_QUIET_MAX };
-        let asks_status = self.asks_status();
-        match &mut self.line {
-            Line::Leaderless { since }
-                if !asks_status || now.saturating_sub(*since) >= SILENCE_MAX =>
+        let awaits_status = self.awaits_status();
+        match &mut self.connection {
+            ConnectionState::Leaderless { since }
+                if !awaits_status || now.saturating_sub(*since) >= SILENCE_MAX =>
             {
-                self.line = Line::Left(LEADERLESS);
+                self.connection = ConnectionState::Left(LEADERLESS);
             }
-            Line::New { since } if now.saturating_sub(*since) >= SILENCE_MAX => {
-                self.line = Line::Left("it does not say how it stands");
+            ConnectionState::New { since } if now.saturating_sub(*since) >= SILENCE_MAX => {
+                self.connection = ConnectionState::Left("it does not say how it stands");
             }
-            Line::Up { probe: Some((_, asked)), .. }
-                if now.saturating_sub(*asked) >= SILENCE_MAX =>
+            ConnectionState::Up { probe: Some((_, requested_at)), .. }
+                if now.saturating_sub(*requested_at) >= SILENCE_MAX =>
             {
-                self.line = Line::Left("it hears no majority");
+                self.connection = ConnectionState::Left("it hears no majority");
             }
-            Line::Up { led, probe: None } if now.saturating_sub(*led) >= quiet_max => self.probe(),
+            ConnectionState::Up { led, probe: None } if now.saturating_sub(*led) >= quiet_max => {
+                self.probe()
+            }
             _ => {}
         }
         self.arm_early();
-        self.look_after_sessions();
+        self.maintain_sessions();
     }
 
     /// How long it can do without a tick.
@@ -316,46 +321,51 @@ impl Link {
         if is_idle { (self.ttl_min / 16).min(REST_MAX) } else { REST_MIN }
     }
 
-    fn hear(&mut self, Tell { number, what }: Tell) {
+    fn handle_message(&mut self, ServerMessage { number, what }: ServerMessage) {
         // What a session has asked for behind something that this member has refused is asked
         // again, in order, at the next one.
         // Events still come before the answers that show them.
-        let is_event = matches!(what, Telling::Events { .. } | Telling::Progress(_));
-        if matches!(self.line, Line::Left(_)) && !is_event && !self.is_plain(number) {
+        let is_event = matches!(what, ServerPayload::Events { .. } | ServerPayload::Progress(_));
+        if matches!(self.connection, ConnectionState::Left(_))
+            && !is_event
+            && !self.is_plain(number)
+        {
             return;
         }
-        if self.inquiries.contains_key(&number) {
+        if self.admin_requests.contains_key(&number) {
             return match what {
-                Telling::Piece { data, last } => self.piece(number, data, last),
-                Telling::Reply { result: Err(error), .. } => {
-                    self.inquiries.remove(&number);
-                    self.told.push_back(Told::Learned(Ticket(number), Err(error)));
+                ServerPayload::Chunk { data, last } => self.receive_chunk(number, data, last),
+                ServerPayload::Reply { result: Err(error), .. } => {
+                    self.admin_requests.remove(&number);
+                    self.link_events.push_back(LinkEvent::Learned(Ticket(number), Err(error)));
                 }
                 _ => self.leave("it answers something else"),
             };
         }
         match what {
-            Telling::Piece { .. } => {}
-            Telling::State(state) => self.hear_state(state),
-            Telling::Reply { zxid, result } => self.replied(number, zxid, result),
-            Telling::Found { zxid, outcome } => self.found(number, zxid, outcome),
-            Telling::Attached(attachment) => self.attached(number, attachment),
-            Telling::Refused(error) => self.refused(number, error),
-            Telling::Renewed => self.renewed(number),
-            Telling::LeaseEnded { session, lease } => self.lease_ended(session, lease),
-            Telling::Detached { session, epoch, cause } => self.detached(session, epoch, cause),
-            Telling::Events { zxid, events } => self.events(number, zxid, events),
-            Telling::Progress(zxid) => self.progressed(number, zxid),
-            Telling::WatchEnded(cause) => self.watch_ended(number, cause),
-            Telling::Armed { zxid, lineage } => self.armed(number, zxid, lineage),
-            Telling::Content { zxid, nodes, last } => self.content(number, zxid, nodes, last),
+            ServerPayload::Chunk { .. } => {}
+            ServerPayload::State(state) => self.handle_state(state),
+            ServerPayload::Reply { zxid, result } => self.replied(number, zxid, result),
+            ServerPayload::Found { zxid, outcome } => self.found(number, zxid, outcome),
+            ServerPayload::Attached(attachment) => self.attached(number, attachment),
+            ServerPayload::Refused(error) => self.refused(number, error),
+            ServerPayload::Renewed => self.renewed(number),
+            ServerPayload::LeaseEnded { session, lease } => self.lease_ended(session, lease),
+            ServerPayload::Detached { session, epoch, cause } => {
+                self.detached(session, epoch, cause)
+            }
+            ServerPayload::Events { zxid, events } => self.events(number, zxid, events),
+            ServerPayload::Progress(zxid) => self.progressed(number, zxid),
+            ServerPayload::WatchEnded(cause) => self.watch_ended(number, cause),
+            ServerPayload::Armed { zxid, lineage } => self.armed(number, zxid, lineage),
+            ServerPayload::Content { zxid, nodes, last } => self.content(number, zxid, nodes, last),
         }
     }
 
-    fn hear_state(&mut self, state: MemberState) {
+    fn handle_state(&mut self, state: MemberState) {
         if let Err(foreign) = self.affinity.check(&state) {
             self.rejection = Some(foreign.to_string());
-            self.line = Line::Left(LEADERLESS);
+            self.connection = ConnectionState::Left(LEADERLESS);
             return;
         }
         // A member that refuses clients may be a restored copy of a cluster that is still running.
@@ -374,13 +384,17 @@ impl Link {
         }
         self.member_version = state.version;
         let serves = state.led && has_history && self.rejection.is_none();
-        if !serves && matches!(self.line, Line::New { .. }) && self.asks_status() {
-            self.line = Line::Leaderless { since: self.now };
-            self.inquire_again();
+        if !serves && matches!(self.connection, ConnectionState::New { .. }) && self.awaits_status()
+        {
+            self.connection = ConnectionState::Leaderless { since: self.now };
+            self.resend_admin_requests();
         } else if !serves {
-            self.line = Line::Left(LEADERLESS);
-        } else if matches!(self.line, Line::New { .. } | Line::Leaderless { .. }) {
-            self.line = Line::Up { led: self.now, probe: None };
+            self.connection = ConnectionState::Left(LEADERLESS);
+        } else if matches!(
+            self.connection,
+            ConnectionState::New { .. } | ConnectionState::Leaderless { .. }
+        ) {
+            self.connection = ConnectionState::Up { led: self.now, probe: None };
             self.tried_members = None;
             self.resume();
         }
@@ -389,7 +403,10 @@ impl Link {
     /// A member answers again: it is asked for all that is not answered.
     fn resume(&mut self) {
         if let Some((user, password)) = self.login.clone() {
-            self.out.push_back(Ask { number: 0, what: Asked::Login { user, password } });
+            self.out.push_back(ClientMessage {
+                number: 0,
+                what: ClientPayload::Login { user, password },
+            });
         }
         for session in self.sessions.keys().copied().collect::<Vec<_>>() {
             self.attach_again(session);
@@ -397,38 +414,38 @@ impl Link {
         for watch in self.watches.keys().copied().collect::<Vec<_>>() {
             self.arm(watch);
         }
-        self.inquire_again();
-        self.ask_all();
+        self.resend_admin_requests();
+        self.send_all();
     }
 
     /// Asks what only a member can answer that hears a majority: another one may have been told
     /// everything for long, and know nothing new.
     fn probe(&mut self) {
         let number = self.next_number();
-        if let Line::Up { probe, .. } = &mut self.line {
+        if let ConnectionState::Up { probe, .. } = &mut self.connection {
             *probe = Some((number, self.now));
         }
         let (caller, op, consistency) =
             (Caller::world(), ReadOp::Barrier, Consistency::Linearizable);
-        let what = Asked::Read(Read { caller, op, consistency });
-        self.out.push_back(Ask { number, what });
+        let what = ClientPayload::Read(Read { caller, op, consistency });
+        self.out.push_back(ClientMessage { number, what });
     }
 
     /// Whether this answers the last probe.
     fn is_probed(&mut self, number: u64) -> bool {
-        let Line::Up { led, probe } = &mut self.line else { return false };
-        let asked = probe.take_if(|(probe, _)| *probe == number);
-        asked.map(|(_, asked)| *led = asked).is_some()
+        let ConnectionState::Up { led, probe } = &mut self.connection else { return false };
+        let requested_at = probe.take_if(|(probe, _)| *probe == number);
+        requested_at.map(|(_, requested_at)| *led = requested_at).is_some()
     }
 
     fn leave(&mut self, why: &'static str) {
-        if matches!(self.line, Line::Up { .. }) {
-            self.line = Line::Left(why);
+        if matches!(self.connection, ConnectionState::Up { .. }) {
+            self.connection = ConnectionState::Left(why);
         }
     }
 
     fn is_up(&self) -> bool {
-        matches!(self.line, Line::Up { .. })
+        matches!(self.connection, ConnectionState::Up { .. })
     }
 
     fn next_number(&mut self) -> u64 {
@@ -440,8 +457,8 @@ impl Link {
         self.seen = self.seen.max(zxid);
     }
 
-    fn tell(&mut self, output: Output) {
-        self.told.push_back(Told::Output(output));
+    fn emit(&mut self, output: Output) {
+        self.link_events.push_back(LinkEvent::Output(output));
     }
 }
 
@@ -461,7 +478,7 @@ impl Endpoint for Link {
             return Err(NO_VIEW);
         }
         check_caller(&read.caller)?;
-        self.take(requests::Wanted::Read(read), 0)
+        self.take(requests::Operation::Read(read), 0)
     }
 
     fn watch(&mut self, watch: Watch) -> Result<WatchId, SubmitError> {
@@ -472,7 +489,7 @@ impl Endpoint for Link {
         Ok((self.begin_watch(watch, content)?, None))
     }
 
-    fn inquire(&self, _: Inquiry) -> Option<Pieces> {
+    fn admin_request(&self, _: AdminRequest) -> Option<Chunks> {
         None
     }
 
@@ -486,7 +503,7 @@ impl Endpoint for Link {
     }
 
     fn progress(&mut self, watch: WatchId) {
-        self.ask_progress(watch);
+        self.request_progress(watch);
     }
 
     fn unwatch(&mut self, watch: WatchId) {
@@ -539,17 +556,17 @@ impl Endpoint for Link {
         self.now
     }
 
-    fn earliest_end(&self, asked: Duration, ttl: Duration) -> Duration {
+    fn earliest_end(&self, requested_at: Duration, ttl: Duration) -> Duration {
         let drift = u128::from(self.options.max_drift_ppm.min(1_000_000));
         let safe_us = u128::from(as_micros(ttl)) * (1_000_000 - drift) / 1_000_000;
-        asked.saturating_add(Duration::from_micros(u64::try_from(safe_us).unwrap_or(0)))
+        requested_at.saturating_add(Duration::from_micros(u64::try_from(safe_us).unwrap_or(0)))
     }
 }
 
 impl fmt::Debug for Link {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Link")
-            .field("line", &self.line)
+            .field("line", &self.connection)
             .field("pending", &self.pending.len())
             .field("sessions", &self.sessions.len())
             .field("watches", &self.watches.len())

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use super::{Link, PENDING_BYTES_MAX, PENDING_MAX, Told, check_identities, sessions::LinkSession};
+use super::{
+    Link, LinkEvent, PENDING_BYTES_MAX, PENDING_MAX, check_identities, sessions::LinkSession,
+};
 use crate::{
     config::TXN_OPS_MAX,
     id::{SessionId, Zxid},
@@ -10,7 +12,7 @@ use crate::{
     op::{LimitName, OpError, Outcome},
     path::Path,
     release::Release,
-    remote::{Ask, Asked},
+    remote::{ClientMessage, ClientPayload},
     request::{
         Caller, Consistency, Detach, Output, Read, ReadOutcome, Request, RequestError, SubmitError,
         Ticket, Unknown,
@@ -20,13 +22,13 @@ use crate::{
 /// A request that is not answered.
 #[derive(Debug)]
 pub(super) struct Pending {
-    pub(super) what: Wanted,
-    asked: Duration,
+    pub(super) what: Operation,
+    requested_at: Duration,
     bytes: usize,
     /// It may have reached a member.
     pub(super) sent: bool,
     /// The member that is asked at present has it, or is about to.
-    pub(super) under_way: bool,
+    pub(super) in_flight: bool,
     /// Whoever asked was told that the outcome is unknown. It keeps its place in its session.
     given_up: bool,
     /// Whether the request timeout applies.
@@ -38,12 +40,12 @@ pub(super) struct Pending {
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Wanted {
+pub(super) enum Operation {
     Request(Request),
     Read(Read),
 }
 
-impl Wanted {
+impl Operation {
     /// The session and the number of a write of one.
     fn place(&self) -> Option<(SessionId, u64)> {
         match self {
@@ -95,7 +97,7 @@ impl Link {
             Request::CloseSession { seq } => self.check_attached(seq.session, seq.epoch)?,
             _ => {}
         }
-        self.take(Wanted::Request(request), bytes)
+        self.take(Operation::Request(request), bytes)
     }
 
     /// Refuses operations that the connected member cannot decode: it would close the connection.
@@ -113,7 +115,7 @@ impl Link {
         }
     }
 
-    pub(super) fn take(&mut self, what: Wanted, bytes: usize) -> Result<Ticket, SubmitError> {
+    pub(super) fn take(&mut self, what: Operation, bytes: usize) -> Result<Ticket, SubmitError> {
         let overloaded = |what, max| SubmitError::Overloaded { what, max: max as u64 };
         if self.pending.len() >= PENDING_MAX {
             return Err(overloaded("requests under way", PENDING_MAX));
@@ -123,29 +125,29 @@ impl Link {
         }
         let number = self.next_number();
         self.pending_bytes += bytes;
-        if let Wanted::Request(Request::CloseSession { seq }) = &what {
+        if let Operation::Request(Request::CloseSession { seq }) = &what {
             self.closes(seq.session, number);
         }
         let pending = Pending {
             what,
-            asked: self.now,
+            requested_at: self.now,
             bytes,
             sent: false,
-            under_way: false,
+            in_flight: false,
             given_up: false,
             times_out: true,
             draws_again: false,
             refusals: 0,
         };
         self.pending.insert(number, pending);
-        self.ask(number);
+        self.send_request(number);
         Ok(Ticket(number))
     }
 
     /// Sends a request, unless it has to wait: for a connection, or for its session.
-    pub(super) fn ask(&mut self, number: u64) {
+    pub(super) fn send_request(&mut self, number: u64) {
         let may_ask = self.is_up() && !self.catches_up();
-        let Some(pending) = self.pending.get(&number).filter(|it| may_ask && !it.under_way) else {
+        let Some(pending) = self.pending.get(&number).filter(|it| may_ask && !it.in_flight) else {
             return;
         };
         if let Some(session) = pending.what.session() {
@@ -158,71 +160,76 @@ impl Link {
             }
         }
         let what = match pending.what.clone() {
-            Wanted::Read(read) => Asked::Read(self.fresh(read)),
-            Wanted::Request(Request::OpenSession { secret, ttl, identities }) => {
+            Operation::Read(read) => ClientPayload::Read(self.fresh(read)),
+            Operation::Request(Request::OpenSession { secret, ttl, identities }) => {
                 // Rule 1: a late copy of the last attempt must not be taken for this one.
                 let again = pending.sent && !Mutant::SecretKept.active();
-                let drawn = if again { self.draw_secret() } else { Some(secret) };
+                let drawn = if again { self.generate_secret() } else { Some(secret) };
                 let Some(secret) = drawn else { return };
                 self.begin_opening(number, secret);
-                Asked::Request(Request::OpenSession { secret, ttl, identities })
+                ClientPayload::Request(Request::OpenSession { secret, ttl, identities })
             }
-            Wanted::Request(Request::Attach { session, secret, epoch, .. }) => {
+            Operation::Request(Request::Attach { session, secret, epoch, .. }) => {
                 return self.take_up(number, session, secret, epoch);
             }
             // Rule 7: the replies that are kept go with the session.
-            Wanted::Request(Request::CloseSession { seq })
+            Operation::Request(Request::CloseSession { seq })
                 if self.first_of(seq.session) != Some(number) && !Mutant::ClosesFirst.active() =>
             {
                 return;
             }
-            Wanted::Request(mut request) => {
+            Operation::Request(mut request) => {
                 if let Request::SessionTxn { seq, .. } | Request::CloseSession { seq } =
                     &mut request
                 {
                     seq.epoch = self.sessions.get(&seq.session).map_or(seq.epoch, |it| it.epoch);
                 }
-                Asked::Request(request)
+                ClientPayload::Request(request)
             }
         };
-        self.put_under_way(number);
-        self.out.push_back(Ask { number, what });
+        self.mark_in_flight(number);
+        self.out.push_back(ClientMessage { number, what });
     }
 
-    pub(super) fn put_under_way(&mut self, number: u64) {
+    pub(super) fn mark_in_flight(&mut self, number: u64) {
         if let Some(pending) = self.pending.get_mut(&number) {
-            pending.under_way = true;
+            pending.in_flight = true;
         }
     }
 
     /// It is to be asked for once more, when its session is attached again.
     pub(super) fn put_back(&mut self, number: u64) {
         if let Some(pending) = self.pending.get_mut(&number) {
-            pending.under_way = false;
+            pending.in_flight = false;
         }
     }
 
     /// Sends all that waited for something, in order.
-    pub(super) fn ask_all(&mut self) {
-        self.pending.keys().copied().collect::<Vec<_>>().into_iter().for_each(|it| self.ask(it));
+    pub(super) fn send_all(&mut self) {
+        self.pending
+            .keys()
+            .copied()
+            .collect::<Vec<_>>()
+            .into_iter()
+            .for_each(|it| self.send_request(it));
     }
 
     /// Sends what a session has asked for and is not answered, in order.
-    pub(super) fn ask_all_of(&mut self, session: SessionId) {
+    pub(super) fn send_all_of(&mut self, session: SessionId) {
         let its = self.pending.iter().filter(|(_, it)| it.what.session() == Some(session));
         let its: Vec<u64> = its.map(|(&number, _)| number).collect();
-        its.into_iter().for_each(|number| self.ask(number));
+        its.into_iter().for_each(|number| self.send_request(number));
     }
 
     /// The connection has ended: what must not be done twice is not asked for again.
-    pub(super) fn doubt(&mut self) {
-        self.pending.values_mut().for_each(|it| it.under_way = false);
+    pub(super) fn mark_in_doubt(&mut self) {
+        self.pending.values_mut().for_each(|it| it.in_flight = false);
         let plain = |it: &Pending| match &it.what {
             // With the same secret it could move the session away that it has opened.
-            Wanted::Request(Request::OpenSession { .. }) => !it.draws_again,
-            Wanted::Request(Request::Attach { .. }) => false,
-            Wanted::Request(_) => it.what.place().is_none(),
-            Wanted::Read(_) => false,
+            Operation::Request(Request::OpenSession { .. }) => !it.draws_again,
+            Operation::Request(Request::Attach { .. }) => false,
+            Operation::Request(_) => it.what.place().is_none(),
+            Operation::Read(_) => false,
         };
         let lost = self.pending.iter().filter(|(_, it)| it.sent && plain(it));
         for number in lost.map(|(&number, _)| number).collect::<Vec<_>>() {
@@ -232,14 +239,15 @@ impl Link {
 
     /// Answers who has waited for too long.
     pub(super) fn give_up(&mut self) {
-        let (now, patience) = (self.now, self.options.patience);
+        let (now, request_timeout) = (self.now, self.options.request_timeout);
         let late = self.pending.iter();
-        let late = late.take_while(|(_, it)| now.saturating_sub(it.asked) >= patience);
+        let late =
+            late.take_while(|(_, it)| now.saturating_sub(it.requested_at) >= request_timeout);
         let late = late.filter(|(_, it)| it.times_out && !it.given_up).map(|(&number, _)| number);
         for number in late.collect::<Vec<_>>() {
             let Some(pending) = self.pending.get_mut(&number) else { continue };
             let error = match (&pending.what, pending.sent) {
-                (Wanted::Read(_), _) => RequestError::TimedOut,
+                (Operation::Read(_), _) => RequestError::TimedOut,
                 (_, true) => RequestError::Unknown(Unknown::TimedOut),
                 (it, false) if it.place().is_some() => RequestError::Unknown(Unknown::TimedOut),
                 (_, false) => RequestError::NoLeader,
@@ -247,11 +255,11 @@ impl Link {
             if pending.what.place().is_some() {
                 pending.given_up = true;
                 let (ticket, zxid) = (Ticket(number), self.seen);
-                self.tell(Output::Reply { ticket, zxid, result: Err(error) });
+                self.emit(Output::Reply { ticket, zxid, result: Err(error) });
             } else if let Some(tried) = self.tried_members.clone().filter(|_| !pending.sent) {
                 self.remove(number);
                 let error = SubmitError::Unreachable { tried };
-                self.told.push_back(Told::Refused(Ticket(number), error));
+                self.link_events.push_back(LinkEvent::Refused(Ticket(number), error));
             } else {
                 self.fail(number, error);
             }
@@ -262,12 +270,12 @@ impl Link {
     fn fail(&mut self, number: u64, error: RequestError) {
         let Some(pending) = self.remove(number) else { return };
         let (ticket, zxid) = (Ticket(number), self.seen);
-        self.tell(match pending.what {
-            Wanted::Read(_) => Output::Read { ticket, zxid, result: Err(error) },
-            Wanted::Request(Request::OpenSession { .. } | Request::Attach { .. }) => {
+        self.emit(match pending.what {
+            Operation::Read(_) => Output::Read { ticket, zxid, result: Err(error) },
+            Operation::Request(Request::OpenSession { .. } | Request::Attach { .. }) => {
                 Output::Session { ticket, result: Err(error) }
             }
-            Wanted::Request(_) => Output::Reply { ticket, zxid, result: Err(error) },
+            Operation::Request(_) => Output::Reply { ticket, zxid, result: Err(error) },
         });
     }
 
@@ -288,34 +296,34 @@ impl Link {
         };
         let ticket = Ticket(number);
         match (&pending.what, result) {
-            (Wanted::Read(_), Ok(Some(outcome))) => {
+            (Operation::Read(_), Ok(Some(outcome))) => {
                 let Some(outcome) = read_outcome(outcome) else {
                     return self.leave("it answers something else");
                 };
                 self.saw(zxid);
                 self.remove(number);
-                self.tell(Output::Read { ticket, zxid, result: Ok(outcome) });
+                self.emit(Output::Read { ticket, zxid, result: Ok(outcome) });
             }
-            (Wanted::Read(_), Err(RequestError::Op(OpError::SessionEnded { .. }))) => {
+            (Operation::Read(_), Err(RequestError::Op(OpError::SessionEnded { .. }))) => {
                 // What becomes of the session is told next, or with the next connection.
                 self.put_back(number);
             }
-            (Wanted::Request(Request::OpenSession { .. }), Err(error)) => {
+            (Operation::Request(Request::OpenSession { .. }), Err(error)) => {
                 self.fail(number, error);
             }
-            (Wanted::Request(Request::Attach { .. }), result) => {
+            (Operation::Request(Request::Attach { .. }), result) => {
                 self.attach_failed(number, result.err());
             }
-            (Wanted::Request(_), result) if pending.what.place().is_some() => {
+            (Operation::Request(_), result) if pending.what.place().is_some() => {
                 self.write_answered(number, zxid, result);
             }
             (_, Err(error)) => self.fail(number, error),
-            (Wanted::Request(_), Ok(outcome)) => {
+            (Operation::Request(_), Ok(outcome)) => {
                 self.saw(zxid);
                 self.remove(number);
-                self.tell(Output::Reply { ticket, zxid, result: Ok(outcome) });
+                self.emit(Output::Reply { ticket, zxid, result: Ok(outcome) });
             }
-            (Wanted::Read(_), Ok(None)) => self.leave("it answers something else"),
+            (Operation::Read(_), Ok(None)) => self.leave("it answers something else"),
         }
     }
 
@@ -346,14 +354,14 @@ impl Link {
             self.learn_lease(session, *lease, *ttl);
         }
         if !pending.given_up {
-            self.tell(Output::Reply { ticket: Ticket(number), zxid, result });
+            self.emit(Output::Reply { ticket: Ticket(number), zxid, result });
         }
-        if matches!(pending.what, Wanted::Request(Request::CloseSession { .. })) {
+        if matches!(pending.what, Operation::Request(Request::CloseSession { .. })) {
             return self.session_over(session, Detach::Closed);
         }
         // A close may have waited for this.
         if let Some(close) = self.sessions.get(&session).and_then(|session| session.closed_by) {
-            self.ask(close);
+            self.send_request(close);
         }
     }
 
@@ -361,7 +369,7 @@ impl Link {
         if self.is_probed(number) {
             return;
         }
-        let Some(Pending { what: Wanted::Read(read), .. }) = self.pending.get(&number) else {
+        let Some(Pending { what: Operation::Read(read), .. }) = self.pending.get(&number) else {
             return;
         };
         if let (Some(session), ReadOutcome::Lease(stat)) = (read.caller.session(), &outcome) {
@@ -369,7 +377,7 @@ impl Link {
         }
         self.saw(zxid);
         self.remove(number);
-        self.tell(Output::Read { ticket: Ticket(number), zxid, result: Ok(outcome) });
+        self.emit(Output::Read { ticket: Ticket(number), zxid, result: Ok(outcome) });
     }
 
     pub(super) fn refused(&mut self, number: u64, error: SubmitError) {
@@ -397,15 +405,15 @@ impl Link {
         }
         let Some((session, seq)) = pending.what.place() else {
             self.remove(number);
-            return self.told.push_back(Told::Refused(Ticket(number), error));
+            return self.link_events.push_back(LinkEvent::Refused(Ticket(number), error));
         };
         if pending.given_up {
             // It was said to take effect unless the session ends, and later ones behind it.
             return self.session_over(session, Detach::Moved);
         }
-        let closes = matches!(pending.what, Wanted::Request(Request::CloseSession { .. }));
+        let closes = matches!(pending.what, Operation::Request(Request::CloseSession { .. }));
         self.remove(number);
-        self.told.push_back(Told::Refused(Ticket(number), error));
+        self.link_events.push_back(LinkEvent::Refused(Ticket(number), error));
         if closes {
             // Nobody keeps it alive any more.
             return self.session_over(session, Detach::Moved);
@@ -420,7 +428,7 @@ impl Link {
         let (mut behind, mut close) = (Vec::new(), None);
         for (&number, pending) in its {
             match &mut pending.what {
-                Wanted::Request(Request::CloseSession { seq }) if close.is_none() => {
+                Operation::Request(Request::CloseSession { seq }) if close.is_none() => {
                     seq.seq = free;
                     close = Some(number);
                 }
@@ -430,9 +438,9 @@ impl Link {
         }
         for number in behind {
             self.remove(number);
-            self.told.push_back(Told::Withheld(Ticket(number)));
+            self.link_events.push_back(LinkEvent::Withheld(Ticket(number)));
         }
-        close.into_iter().for_each(|close| self.ask(close));
+        close.into_iter().for_each(|close| self.send_request(close));
     }
 
     /// A session is over: nobody knows what becomes of its writes.
@@ -443,16 +451,16 @@ impl Link {
             let (ticket, zxid) = (Ticket(number), self.seen);
             let ended = OpError::SessionEnded { session };
             let is_closed = cause != Detach::Moved;
-            self.tell(match pending.what {
-                Wanted::Read(_) => Output::Read { ticket, zxid, result: Err(ended.into()) },
+            self.emit(match pending.what {
+                Operation::Read(_) => Output::Read { ticket, zxid, result: Err(ended.into()) },
                 // That is what it was to bring about.
-                Wanted::Request(Request::CloseSession { .. }) if is_closed => {
+                Operation::Request(Request::CloseSession { .. }) if is_closed => {
                     Output::Reply { ticket, zxid, result: Ok(Some(Outcome::Closed)) }
                 }
-                Wanted::Request(_) if is_closed && !pending.sent => {
+                Operation::Request(_) if is_closed && !pending.sent => {
                     Output::Reply { ticket, zxid, result: Err(ended.into()) }
                 }
-                Wanted::Request(_) => {
+                Operation::Request(_) => {
                     let result = Err(RequestError::Unknown(Unknown::SessionEnded));
                     Output::Reply { ticket, zxid, result }
                 }
@@ -468,7 +476,7 @@ impl Link {
     /// Whether something is to be answered yet.
     pub(crate) fn is_waited_for(&self) -> bool {
         // The caller of a request without a timeout keeps a handle for as long as it waits.
-        !self.inquiries.is_empty()
+        !self.admin_requests.is_empty()
             || !self.arming.is_empty()
             || self.pending.values().any(|it| it.times_out && !it.given_up)
     }

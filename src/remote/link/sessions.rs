@@ -7,7 +7,7 @@ use crate::{
     id::{LeaseId, Secret, SessionId},
     mutant::Mutant,
     op::{Identities, OpError},
-    remote::{Ask, Asked},
+    remote::{ClientMessage, ClientPayload},
     request::{
         Attachment, Detach, Endpoint as _, Output, Request, RequestError, SubmitError, Ticket,
         WatchEnd, WatchId,
@@ -37,7 +37,7 @@ pub(super) struct Attempt {
     /// `None` while it is being opened.
     session: Option<SessionId>,
     secret: Secret,
-    asked: Duration,
+    requested_at: Duration,
 }
 
 /// A keep-alive that is under way.
@@ -55,7 +55,7 @@ impl LinkSession {
 
     /// What whoever has the session knows as its epoch: no attachment of this link comes after it,
     /// so that the next one of somebody else does.
-    fn told_epoch(&self) -> u64 {
+    fn reported_epoch(&self) -> u64 {
         self.epoch | ((1 << HOLDER_SHIFT) - 1)
     }
 
@@ -75,12 +75,12 @@ impl LinkSession {
 }
 
 impl Link {
-    pub(super) fn draw_secret(&mut self) -> Option<Secret> {
+    pub(super) fn generate_secret(&mut self) -> Option<Secret> {
         (self.draw)().map(Secret::from_bytes)
     }
 
     pub(super) fn begin_opening(&mut self, number: u64, secret: Secret) {
-        self.attempts.insert(number, Attempt { session: None, secret, asked: self.now });
+        self.attempts.insert(number, Attempt { session: None, secret, requested_at: self.now });
     }
 
     pub(super) fn check_attached(&self, session: SessionId, epoch: u64) -> Result<(), SubmitError> {
@@ -119,43 +119,43 @@ impl Link {
 
     fn attach(&mut self, number: u64, session: SessionId, secret: Secret, epoch: u64) {
         self.tried.insert(session, epoch);
-        let attempt = Attempt { session: Some(session), secret, asked: self.now };
+        let attempt = Attempt { session: Some(session), secret, requested_at: self.now };
         self.attempts.insert(number, attempt);
-        self.put_under_way(number);
+        self.mark_in_flight(number);
         let request = Request::Attach { session, secret, epoch, identities: Identities::none() };
-        self.out.push_back(Ask { number, what: Asked::Request(request) });
+        self.out.push_back(ClientMessage { number, what: ClientPayload::Request(request) });
     }
 
     pub(super) fn attached(&mut self, number: u64, attachment: Attachment) {
-        let Some(Attempt { secret, asked, .. }) = self.attempts.remove(&number) else {
+        let Some(Attempt { secret, requested_at, .. }) = self.attempts.remove(&number) else {
             // Nobody waits for it any more, and nobody keeps it alive.
             return;
         };
         let Attachment { session, epoch, ttl, .. } = attachment;
-        let until = self.earliest_end(asked, ttl);
+        let until = self.earliest_end(requested_at, ttl);
         if let Some(its) = self.sessions.get_mut(&session) {
-            (its.epoch, its.attached, its.answered) = (epoch, true, asked);
-            let epoch = its.told_epoch();
-            self.tell(Output::Renewed { session, epoch, until });
+            (its.epoch, its.attached, its.answered) = (epoch, true, requested_at);
+            let epoch = its.reported_epoch();
+            self.emit(Output::Renewed { session, epoch, until });
         } else if self.remove(number).is_some() {
             let its = LinkSession {
                 secret,
                 epoch,
                 ttl,
                 attached: true,
-                answered: asked,
+                answered: requested_at,
                 closed_by: None,
                 leases: vec![],
             };
-            let epoch = its.told_epoch();
+            let epoch = its.reported_epoch();
             self.sessions.insert(session, its);
             self.ttl_min = self.ttl_min.min(ttl);
             let attachment =
                 Attachment { epoch, until, lineage: self.affinity.lineage(), ..attachment };
-            self.tell(Output::Session { ticket: Ticket(number), result: Ok(attachment) });
+            self.emit(Output::Session { ticket: Ticket(number), result: Ok(attachment) });
         }
         self.arm_all_of(session);
-        self.ask_all_of(session);
+        self.send_all_of(session);
     }
 
     /// An opening or an attachment came to nothing.
@@ -173,7 +173,7 @@ impl Link {
                 match is_asked_for {
                     true => {
                         self.put_back(number);
-                        self.ask(number);
+                        self.send_request(number);
                     }
                     false => self.attach_again(session),
                 }
@@ -182,7 +182,7 @@ impl Link {
                 self.tried.remove(&session);
                 self.remove(number);
                 let result = Err(error.into());
-                self.tell(Output::Session { ticket: Ticket(number), result });
+                self.emit(Output::Session { ticket: Ticket(number), result });
             }
             RequestError::Op(OpError::SessionEnded { .. }) => {
                 self.session_over(session, Detach::Expired);
@@ -235,7 +235,8 @@ impl Link {
         let number = self.next_number();
         if attached && self.is_up() {
             self.renewals.insert(number, Renewal { session, lease, sent: self.now });
-            self.out.push_back(Ask { number, what: Asked::Request(request(epoch)) });
+            self.out
+                .push_back(ClientMessage { number, what: ClientPayload::Request(request(epoch)) });
         }
         Ok(Ticket(number))
     }
@@ -244,16 +245,16 @@ impl Link {
         let Some(Renewal { session, lease, sent }) = self.renewals.remove(&number) else { return };
         let sent = if Mutant::CountsFromAnswer.active() { self.now } else { sent };
         let Some(its) = self.sessions.get_mut(&session) else { return };
-        let epoch = its.told_epoch();
+        let epoch = its.reported_epoch();
         let Some(lease) = lease else {
             its.answered = its.answered.max(sent);
             let ttl = its.ttl;
             let until = self.earliest_end(sent, ttl);
-            return self.tell(Output::Renewed { session, epoch, until });
+            return self.emit(Output::Renewed { session, epoch, until });
         };
         if let Some(&(_, ttl)) = its.leases.iter().find(|(id, _)| *id == lease) {
             let until = self.earliest_end(sent, ttl);
-            self.tell(Output::LeaseRenewed { session, epoch, lease, until });
+            self.emit(Output::LeaseRenewed { session, epoch, lease, until });
         }
     }
 
@@ -275,8 +276,8 @@ impl Link {
     pub(super) fn lease_ended(&mut self, session: SessionId, lease: LeaseId) {
         if let Some(its) = self.sessions.get_mut(&session) {
             its.leases.retain(|(id, _)| *id != lease);
-            let epoch = its.told_epoch();
-            self.tell(Output::LeaseEnded { session, epoch, lease });
+            let epoch = its.reported_epoch();
+            self.emit(Output::LeaseEnded { session, epoch, lease });
         }
     }
 
@@ -297,9 +298,9 @@ impl Link {
         self.end_requests_of(session, cause);
         for watch in self.forget_watches_of(session) {
             let (watch, cause) = (WatchId(watch), WatchEnd::Detached);
-            self.tell(Output::WatchEnded { watch, cause });
+            self.emit(Output::WatchEnded { watch, cause });
         }
-        self.tell(Output::Detached { session, epoch: its.told_epoch(), cause });
+        self.emit(Output::Detached { session, epoch: its.reported_epoch(), cause });
     }
 
     /// Nobody here has the session any more: it lives on, to be attached elsewhere.
@@ -311,7 +312,7 @@ impl Link {
     }
 
     /// Leaves a member in time that keeps no session alive (rule 3).
-    pub(super) fn look_after_sessions(&mut self) {
+    pub(super) fn maintain_sessions(&mut self) {
         self.ttl_min = self.sessions.values().map(LinkSession::ttl).min().unwrap_or(Duration::MAX);
         if !self.is_up() {
             return;
@@ -321,7 +322,7 @@ impl Link {
             let is_kept = it.attached && it.closed_by.is_none();
             is_kept && now.saturating_sub(it.answered) >= it.silence_max()
         };
-        let late = |it: &Attempt| now.saturating_sub(it.asked) >= ATTACH_MAX;
+        let late = |it: &Attempt| now.saturating_sub(it.requested_at) >= ATTACH_MAX;
         if self.sessions.values().any(silent) {
             self.leave("it answers no keep-alive");
         } else if self.attempts.values().any(late) {

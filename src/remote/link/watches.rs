@@ -2,12 +2,12 @@
 
 use std::num::NonZeroU32;
 
-use super::{Link, Told, check_caller};
+use super::{Link, LinkEvent, check_caller};
 use crate::{
     id::{Lineage, SessionId, Zxid},
     mutant::Mutant,
     op::Event,
-    remote::{Ask, Asked, Placed},
+    remote::{ClientMessage, ClientPayload, ZnodeEntry},
     request::{Caller, Output, SubmitError, Watch, WatchEnd, WatchId},
 };
 
@@ -23,9 +23,9 @@ pub(super) struct LinkWatch {
     /// The newest zxid that the client had seen when it requested the content.
     content_floor: Zxid,
     /// What has come of it so far.
-    nodes: Vec<Placed>,
+    nodes: Vec<ZnodeEntry>,
     /// The member that is asked at present was asked for it.
-    asked: bool,
+    requested_at: bool,
     /// Whoever watches knows that it stands.
     known: bool,
     /// All up to here was told, of this history.
@@ -56,7 +56,7 @@ impl LinkWatch {
     }
 
     pub(super) fn disconnected(&mut self) {
-        self.asked = false;
+        self.requested_at = false;
         self.nodes.clear();
     }
 }
@@ -83,7 +83,7 @@ impl Link {
             content: content.then_some(Load::Pending),
             content_floor: Zxid::ZERO,
             nodes: Vec::new(),
-            asked: false,
+            requested_at: false,
             known: false,
             cursor: None,
             wants_progress: content,
@@ -96,7 +96,7 @@ impl Link {
     /// Asks the member for a watch, from where it stood.
     pub(super) fn arm(&mut self, number: u64) {
         let is_up = self.is_up();
-        let Some(its) = self.watches.get_mut(&number).filter(|it| is_up && !it.asked) else {
+        let Some(its) = self.watches.get_mut(&number).filter(|it| is_up && !it.requested_at) else {
             return;
         };
         if let Some(session) = its.watch.caller.session() {
@@ -104,7 +104,7 @@ impl Link {
                 return;
             }
         }
-        its.asked = true;
+        its.requested_at = true;
         its.granted = its.window();
         its.content_floor = self.seen;
         let mut watch = Watch { credit: its.granted, ..its.watch.clone() };
@@ -119,20 +119,20 @@ impl Link {
             watch.caller = Caller::world();
         }
         let lags = its.known && its.granted > 0;
-        let what = Asked::Watch { watch, content: its.needs_content() };
-        self.out.push_back(Ask { number, what });
+        let what = ClientPayload::Watch { watch, content: its.needs_content() };
+        self.out.push_back(ClientMessage { number, what });
         if lags {
             self.lagging.insert(number);
         }
         if lags || its.wants_progress {
-            self.out.push_back(Ask { number, what: Asked::Progress });
+            self.out.push_back(ClientMessage { number, what: ClientPayload::Progress });
         }
     }
 
     /// Loads a follower's znodes again. New requests wait until that is done.
     pub(super) fn reload_watch(&mut self, number: u64) {
         let Some(watch) = self.watches.get_mut(&number) else { return };
-        if watch.content.replace(Load::Pending) != Some(Load::Pending) && watch.asked {
+        if watch.content.replace(Load::Pending) != Some(Load::Pending) && watch.requested_at {
             self.lagging.insert(number);
             self.reloads.push(number);
             self.start_reloads();
@@ -141,7 +141,7 @@ impl Link {
 
     /// Until all responses have arrived, the old watches must deliver the events that precede them.
     pub(super) fn start_reloads(&mut self) {
-        if self.reloads.is_empty() || self.pending.values().any(|request| request.under_way) {
+        if self.reloads.is_empty() || self.pending.values().any(|request| request.in_flight) {
             return;
         }
         for number in std::mem::take(&mut self.reloads) {
@@ -152,13 +152,14 @@ impl Link {
 
     /// Fails the new watches that have made no progress within the request timeout.
     pub(super) fn time_out_watches(&mut self) {
-        let Some(cutoff) = self.now.checked_sub(self.options.patience) else { return };
+        let Some(cutoff) = self.now.checked_sub(self.options.request_timeout) else { return };
         let late = self.arming.iter().filter(|(_, since)| **since <= cutoff);
         for watch in late.map(|(&number, _)| WatchId(number)).collect::<Vec<_>>() {
             self.end_watch(watch);
             let tried = self.tried_members.clone();
             let tried = tried.unwrap_or_else(|| "the watch request timed out".to_owned());
-            self.told.push_back(Told::Unarmed(watch, SubmitError::Unreachable { tried }));
+            self.link_events
+                .push_back(LinkEvent::Unarmed(watch, SubmitError::Unreachable { tried }));
         }
     }
 
@@ -170,7 +171,7 @@ impl Link {
     /// A watch has told what it had to, or can tell no more now.
     fn caught_up(&mut self, number: u64) {
         if self.lagging.remove(&number) && !self.catches_up() {
-            self.ask_all();
+            self.send_all();
         }
     }
 
@@ -196,23 +197,23 @@ impl Link {
         its.cursor.get_or_insert((its.watch.from.unwrap_or(zxid), lineage));
         if !its.known {
             its.known = true;
-            self.told.push_back(Told::Armed { watch: WatchId(number), zxid, lineage });
+            self.link_events.push_back(LinkEvent::Armed { watch: WatchId(number), zxid, lineage });
         }
     }
 
-    pub(super) fn content(&mut self, number: u64, zxid: Zxid, nodes: Vec<Placed>, last: bool) {
+    pub(super) fn content(&mut self, number: u64, zxid: Zxid, nodes: Vec<ZnodeEntry>, last: bool) {
         let lineage = self.affinity.lineage();
         let Some(its) = self.watches.get_mut(&number) else { return };
         its.nodes.extend(nodes);
         self.arming.entry(number).and_modify(|since| *since = self.now);
         if !last {
-            return self.out.push_back(Ask { number, what: Asked::More });
+            return self.out.push_back(ClientMessage { number, what: ClientPayload::More });
         }
         its.content = Some(Load::CatchingUp);
         its.cursor = Some((zxid, lineage));
         let nodes = std::mem::take(&mut its.nodes);
         self.saw(zxid);
-        self.told.push_back(Told::Content { watch: WatchId(number), zxid, nodes });
+        self.link_events.push_back(LinkEvent::Content { watch: WatchId(number), zxid, nodes });
     }
 
     pub(super) fn events(&mut self, number: u64, zxid: Zxid, events: Vec<Event>) {
@@ -225,7 +226,7 @@ impl Link {
         let is_full = its.watch.credit == 0;
         self.saw(zxid);
         self.grant(number);
-        self.tell(Output::Events { watch: WatchId(number), zxid, events });
+        self.emit(Output::Events { watch: WatchId(number), zxid, events });
         if is_full {
             self.caught_up(number);
         }
@@ -250,9 +251,9 @@ impl Link {
                 its.watch.credit = its.watch.credit.saturating_sub(1);
                 its.granted = its.granted.saturating_sub(1);
             }
-            self.tell(Output::Progress { watch: WatchId(number), zxid });
+            self.emit(Output::Progress { watch: WatchId(number), zxid });
         } else {
-            self.out.push_back(Ask { number, what: Asked::Credit(1) });
+            self.out.push_back(ClientMessage { number, what: ClientPayload::Credit(1) });
         }
         self.caught_up(number);
     }
@@ -280,14 +281,14 @@ impl Link {
             WatchEnd::NodeEnded => self.leave("its node has ended"),
             cause => {
                 self.remove_watch(number);
-                self.tell(Output::WatchEnded { watch: WatchId(number), cause });
+                self.emit(Output::WatchEnded { watch: WatchId(number), cause });
             }
         }
     }
 
     pub(super) fn watch_refused(&mut self, number: u64, error: SubmitError) {
         let Some(its) = self.watches.get_mut(&number) else { return };
-        its.asked = false;
+        its.requested_at = false;
         match error {
             SubmitError::Behind { .. } => self.early.push(number),
             // Another member would limit the rate just as this one does.
@@ -305,7 +306,7 @@ impl Link {
             }
             error => {
                 self.remove_watch(number);
-                self.told.push_back(Told::Unarmed(WatchId(number), error));
+                self.link_events.push_back(LinkEvent::Unarmed(WatchId(number), error));
             }
         }
     }
@@ -319,29 +320,30 @@ impl Link {
 
     /// Lets the member tell more, a bounded part of what whoever watches would take.
     fn grant(&mut self, number: u64) {
-        let Some(its) = self.watches.get_mut(&number).filter(|it| it.asked) else { return };
+        let Some(its) = self.watches.get_mut(&number).filter(|it| it.requested_at) else { return };
         let wanted = its.window();
         if its.granted <= wanted / 2 {
             let more = wanted - its.granted;
             its.granted = wanted;
             if more > 0 {
-                self.out.push_back(Ask { number, what: Asked::Credit(more) });
+                self.out.push_back(ClientMessage { number, what: ClientPayload::Credit(more) });
             }
         }
     }
 
-    pub(super) fn ask_progress(&mut self, watch: WatchId) {
+    pub(super) fn request_progress(&mut self, watch: WatchId) {
         if let Some(its) = self.watches.get_mut(&watch.0) {
             its.wants_progress = true;
-            if its.asked {
-                self.out.push_back(Ask { number: watch.0, what: Asked::Progress });
+            if its.requested_at {
+                self.out
+                    .push_back(ClientMessage { number: watch.0, what: ClientPayload::Progress });
             }
         }
     }
 
     pub(super) fn end_watch(&mut self, watch: WatchId) {
-        if self.remove_watch(watch.0).is_some_and(|it| it.asked) {
-            self.out.push_back(Ask { number: watch.0, what: Asked::Unwatch });
+        if self.remove_watch(watch.0).is_some_and(|it| it.requested_at) {
+            self.out.push_back(ClientMessage { number: watch.0, what: ClientPayload::Unwatch });
         }
     }
 

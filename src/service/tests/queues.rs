@@ -7,7 +7,7 @@ use crate::{
     client::{Acquire, LockGuard, Session},
     op::{Acl, CreateMode, Grant, Identities, Op, Principal, Rights},
     path::Path,
-    remote::Telling,
+    remote::ServerPayload,
 };
 
 fn open_session(world: &mut Outside, member: u64) -> Session {
@@ -59,9 +59,13 @@ fn a_handover_does_not_list_the_queue() {
         let mut next = waiters.pop_front().unwrap();
         holder = world.until("the next holder", |_| next.try_take()).unwrap();
     }
-    let is_listing = |telling: &Telling| match telling {
-        Telling::Reply { result, .. } => matches!(result, Ok(Some(crate::Outcome::Listed(_)))),
-        Telling::Found { outcome, .. } => matches!(outcome, crate::node::ReadOutcome::Listed(_)),
+    let is_listing = |telling: &ServerPayload| match telling {
+        ServerPayload::Reply { result, .. } => {
+            matches!(result, Ok(Some(crate::Outcome::Listed(_))))
+        }
+        ServerPayload::Found { outcome, .. } => {
+            matches!(outcome, crate::node::ReadOutcome::Listed(_))
+        }
         _ => false,
     };
     assert_eq!(world.told.iter().filter(|tell| is_listing(&tell.what)).count(), 0);

@@ -9,10 +9,10 @@ use crate::{
     client::{
         Client, Clock, Error, LeaseState, LockGuard, Session, SessionKey,
         call::Call,
-        desk::{Desk, Knock},
+        remote_queue::{ConnectionEvent, RemoteQueue},
     },
     driver::{
-        Inbox, RemoteHost, Seat,
+        HostContext, Inbox, RemoteHost,
         tests::{
             Trio,
             failures::{fill_up, on_disks},
@@ -21,7 +21,7 @@ use crate::{
     node::{Consistency, Detach, RequestError, SubmitError},
     op::{Identities, Identity},
     recipes::State,
-    remote::{Ask, LinkOptions, Tell, Telling},
+    remote::{ClientMessage, LinkOptions, ServerMessage, ServerPayload},
     request::Unknown,
     service::Service,
 };
@@ -48,17 +48,17 @@ pub(super) struct Outside {
     /// Members that it may be connected to, the next one first.
     members: Vec<u64>,
     /// What of the member's words gets lost.
-    loses: fn(&Tell) -> bool,
+    loses: fn(&ServerMessage) -> bool,
     who: Identities,
     /// Whether nothing passes, and nobody notices.
     swallows: bool,
-    pub(super) told: Vec<Tell>,
+    pub(super) told: Vec<ServerMessage>,
 }
 
 struct Line {
     member: u64,
     number: u64,
-    desk: Arc<Desk>,
+    remote_queue: Arc<RemoteQueue>,
 }
 
 impl Outside {
@@ -69,17 +69,18 @@ impl Outside {
     pub(super) fn of(trio: Trio) -> Self {
         let now = Arc::clone(&trio.now);
         let clock = Clock::new(move || *now.lock().unwrap());
-        let seat = Seat::simulated(Inbox::new(), clock);
-        let options = LinkOptions { max_drift_ppm: 1_000, patience: Duration::from_secs(10) };
+        let host_context = HostContext::simulated(Inbox::new(), clock);
+        let options =
+            LinkOptions { max_drift_ppm: 1_000, request_timeout: Duration::from_secs(10) };
         let mut drawn = 0_u128;
         let draw = move || {
             drawn += 1 << 64;
             Ok((drawn + 77).to_le_bytes())
         };
-        let host = RemoteHost::new(options, &seat, draw);
-        let (client, members) = (seat.client(), vec![1, 2, 3]);
+        let host = RemoteHost::new(options, &host_context, draw);
+        let (client, members) = (host_context.client(), vec![1, 2, 3]);
         let (lines, told) = (0, Vec::new());
-        let (loses, swallows): (fn(&Tell) -> bool, _) = (|_| false, false);
+        let (loses, swallows): (fn(&ServerMessage) -> bool, _) = (|_| false, false);
         let who = Identities::none();
         Self { trio, host, client, line: None, lines, members, loses, who, swallows, told }
     }
@@ -88,18 +89,21 @@ impl Outside {
         *self.trio.now.lock().unwrap()
     }
 
-    fn knock(&self, line: &Line, knocks: Vec<Knock>) {
+    fn connection_events(&self, line: &Line, connection_events: Vec<ConnectionEvent>) {
         if let Some(host) = &self.trio.hosts[line.member as usize - 1] {
-            let (desk, number) = (Arc::clone(&line.desk), line.number);
-            let knocks = knocks.into_iter().map(|knock| (number, knock)).collect();
-            host.client().call(Call::Remote { desk, knocks });
+            let (remote_queue, number) = (Arc::clone(&line.remote_queue), line.number);
+            let connection_events = connection_events
+                .into_iter()
+                .map(|connection_event| (number, connection_event))
+                .collect();
+            host.client().call(Call::Remote { remote_queue, connection_events });
         }
     }
 
     /// The connection breaks.
     pub(super) fn hang_up(&mut self) {
         if let Some(line) = self.line.take() {
-            self.knock(&line, vec![Knock::Gone]);
+            self.connection_events(&line, vec![ConnectionEvent::Gone]);
             self.host.disconnected(None);
         }
     }
@@ -110,9 +114,9 @@ impl Outside {
         let member = self.members.remove(at);
         self.members.push(member);
         self.lines += 1;
-        let desk = Arc::new(Desk::new(self.lines, || {}));
-        let line = Line { member, number: self.lines, desk };
-        self.knock(&line, vec![Knock::Here(self.who.clone())]);
+        let remote_queue = Arc::new(RemoteQueue::new(self.lines, || {}));
+        let line = Line { member, number: self.lines, remote_queue };
+        self.connection_events(&line, vec![ConnectionEvent::Here(self.who.clone())]);
         self.host.connected();
         self.line = Some(line);
     }
@@ -121,8 +125,9 @@ impl Outside {
         self.trio.step();
         let now = self.now();
         self.host.begin_turn(now);
-        let is_over =
-            |it: &Line| it.desk.is_over() || self.trio.hosts[it.member as usize - 1].is_none();
+        let is_over = |it: &Line| {
+            it.remote_queue.is_over() || self.trio.hosts[it.member as usize - 1].is_none()
+        };
         if self.line.as_ref().is_some_and(is_over) || self.host.leaves().is_some() {
             self.hang_up();
         }
@@ -131,7 +136,7 @@ impl Outside {
         }
         if let Some(line) = self.line.take() {
             let mut tells = Vec::new();
-            line.desk.take(&mut tells);
+            line.remote_queue.take(&mut tells);
             for (number, tell) in tells {
                 if number == line.number && !self.swallows && !(self.loses)(&tell) {
                     let mut frame = bytes::BytesMut::new();
@@ -144,11 +149,12 @@ impl Outside {
         }
         while self.host.turn(now).more {}
         while let Some(frame) = self.host.send(1 << 20) {
-            let asks = Ask::all(frame)
-                .map(|it| Knock::Ask(Box::new(it.expect("it was written by a link"))));
-            let asks: Vec<Knock> = asks.collect();
+            let asks = ClientMessage::all(frame).map(|it| {
+                ConnectionEvent::ClientMessage(Box::new(it.expect("it was written by a link")))
+            });
+            let asks: Vec<ConnectionEvent> = asks.collect();
             if let Some(line) = self.line.as_ref().filter(|_| !self.swallows) {
-                self.knock(line, asks);
+                self.connection_events(line, asks);
             }
         }
     }
@@ -337,7 +343,7 @@ fn run_1_an_answer_that_was_lost_comes_from_the_next_member() {
     let mut out = Outside::new();
     let session = out.session(6);
     out.wait(session.create(&path("/q"), "", CreateMode::Persistent)).expect("it lives");
-    out.loses = |tell| matches!(tell.what, Telling::Reply { .. });
+    out.loses = |tell| matches!(tell.what, ServerPayload::Reply { .. });
     let prefix = Path::sequential_prefix("/q/n-").expect("valid");
     let made: Vec<_> = (0..5)
         .map(|_| session.create_sequential(prefix.clone(), "", CreateMode::Persistent))
@@ -427,7 +433,7 @@ fn run_5_a_quiet_watch_outlives_its_member_and_the_history() {
 fn run_6_a_link_knows_its_own_lost_attempts_from_a_rival() {
     let mut out = Outside::new();
     let session = out.session(30);
-    out.loses = |tell| matches!(tell.what, Telling::Attached(_));
+    out.loses = |tell| matches!(tell.what, ServerPayload::Attached(_));
     for _ in 0..3 {
         out.hang_up();
         out.run(Duration::from_secs(1));
@@ -479,7 +485,7 @@ fn run_12_a_full_disk_answers_again_and_is_left_for_what_is_new() {
     let (leader, mut out) = (trio.leader(), Outside::of(trio));
     out.members = [leader % 3 + 1, leader, (leader + 1) % 3 + 1].into();
     let session = out.session(6);
-    out.loses = |tell| matches!(tell.what, Telling::Reply { .. });
+    out.loses = |tell| matches!(tell.what, ServerPayload::Reply { .. });
     let mut done = session.create(&path("/done"), "", CreateMode::Persistent);
     out.run(Duration::from_secs(1));
     assert!(done.try_take().is_none());
@@ -526,8 +532,9 @@ fn whatever_a_client_sends_its_member_goes_on() {
     let mut out = Outside::new();
     let client = out.client.clone();
     out.wait(client.create(&path("/a"), "1", CreateMode::Persistent)).expect("a leader");
-    let line = Line { member: 1, number: 1, desk: Arc::new(Desk::new(1 << 40, || {})) };
-    out.knock(&line, vec![Knock::Here(Identities::none())]);
+    let line =
+        Line { member: 1, number: 1, remote_queue: Arc::new(RemoteQueue::new(1 << 40, || {})) };
+    out.connection_events(&line, vec![ConnectionEvent::Here(Identities::none())]);
     let mut draw = 0x9e37_79b9_7f4a_7c15_u64;
     let mut below = |n: usize| {
         draw ^= draw << 13;
@@ -539,21 +546,22 @@ fn whatever_a_client_sends_its_member_goes_on() {
     for _ in 0..20_000 {
         let mut frame = BytesMut::new();
         let number = below(40) as u64;
-        Ask { number, what: asks[below(asks.len())].clone() }.put(&mut frame);
+        ClientMessage { number, what: asks[below(asks.len())].clone() }.put(&mut frame);
         for _ in 0..below(4) {
             let at = below(frame.len());
             frame[at] ^= 1 << below(8);
         }
-        let read = Ask::all(frame.freeze()).flatten();
-        let knocks: Vec<_> = read.map(|ask| Knock::Ask(Box::new(ask))).collect();
-        taken += knocks.len();
-        out.knock(&line, knocks);
+        let read = ClientMessage::all(frame.freeze()).flatten();
+        let connection_events: Vec<_> =
+            read.map(|ask| ConnectionEvent::ClientMessage(Box::new(ask))).collect();
+        taken += connection_events.len();
+        out.connection_events(&line, connection_events);
         if below(20) == 0 {
             out.step();
-            line.desk.take(&mut told);
+            line.remote_queue.take(&mut told);
         }
     }
     assert!(taken > 5_000 && told.len() > 1_000, "{taken} were read, {} answered", told.len());
-    out.knock(&line, vec![Knock::Gone]);
+    out.connection_events(&line, vec![ConnectionEvent::Gone]);
     out.wait(client.set(&path("/a"), "2", None)).expect("it goes on");
 }

@@ -7,8 +7,8 @@ use crate::{
     client::{
         Error, Written,
         completion::{Promise, wake},
+        ownership::without_fence,
         session::SessionCell,
-        tenure::without_fence,
     },
     op::Txn,
     request::SubmitError,

@@ -159,7 +159,7 @@ impl World {
             writer.next_at = self.now + WRITE_INTERVAL;
             let path = Path::new(&format!("/write-{at}-{}", writer.count)).expect("a valid path");
             writer.pending = Some(PendingWrite {
-                result: process.seat.client().create(&path, "", CreateMode::Persistent),
+                result: process.host_context.client().create(&path, "", CreateMode::Persistent),
                 path,
                 start: machine.starts,
                 histories: checks.histories.len(),

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use crate::{
     config::{Config, ConfigBuilder},
-    driver::{Host, HostError, Inbox, Log, MemoryNetwork, Seat, Vacancy},
+    driver::{Host, HostContext, HostError, Inbox, Log, MemoryNetwork, PlaceholderEndpoint},
     id::{ClusterId, NodeId},
     member::{Controller, DataDir, Instance, Links, MemberError, Settings, TransportAction},
     node::{Ended, Message, Node},
@@ -44,9 +44,9 @@ pub(super) struct Machine {
 
 pub(super) struct Process {
     pub(super) instance: Instance,
-    pub(super) seat: Seat,
+    pub(super) host_context: HostContext,
     inbox: Inbox,
-    vacancy: Vacancy,
+    placeholder: PlaceholderEndpoint,
     host: Option<Host>,
     ended: Option<Ended>,
     /// The member id of the transport, and the frames that the node has sent.
@@ -112,7 +112,7 @@ impl Machine {
     pub(super) fn start(&mut self, now: Duration) -> Result<(), MemberError> {
         let mut rng = self.boot(now);
         let inbox = Inbox::new();
-        let seat = Seat::simulated(inbox.clone(), self.clock.handle());
+        let host_context = HostContext::simulated(inbox.clone(), self.clock.handle());
         let settings = Settings {
             cluster: CLUSTER.to_owned(),
             founders: self.founders.clone(),
@@ -132,13 +132,14 @@ impl Machine {
             random: Box::new(move || Ok(random.bytes())),
         };
         let outbox = Arc::new(Mutex::new(None));
-        let (disk, host_seat, host_outbox) = (self.disk.clone(), seat.clone(), Arc::clone(&outbox));
+        let (disk, host_seat, host_outbox) =
+            (self.disk.clone(), host_context.clone(), Arc::clone(&outbox));
         let mut secrets = Rng::new(rng.next());
         let make_host = Box::new(move |config: Config, log, restored| {
             let line = Line::new(disk.clone());
             *host_outbox.lock() = Some((config.id(), line.clone()));
             let mut own = Rng::new(secrets.next());
-            let host = Host::on_seat(config, log, restored, line, &host_seat)?;
+            let host = Host::with_context(config, log, restored, line, &host_seat)?;
             Ok(host.drawing(move || own.bytes()))
         });
         let node_seed = rng.next();
@@ -146,16 +147,16 @@ impl Machine {
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let controller = Controller::new(settings);
         let mut instance =
-            Instance::new(controller, seat.client(), dir, configure, make_host, logger);
+            Instance::new(controller, host_context.client(), dir, configure, make_host, logger);
         let host = instance.start(Duration::ZERO)?;
         let vacant = Config::joining(cluster, NodeId::new(1).expect("not 0")).build()?;
-        let vacancy =
-            Vacancy::new(vacant, Arc::clone(&instance.waiting)).map_err(HostError::from)?;
+        let placeholder = PlaceholderEndpoint::new(vacant, Arc::clone(&instance.waiting))
+            .map_err(HostError::from)?;
         self.process = Some(Process {
             instance,
-            seat,
+            host_context,
             inbox,
-            vacancy,
+            placeholder,
             host,
             ended: None,
             outbox,
@@ -253,10 +254,10 @@ impl Process {
     /// Returns the time of the next turn, or `None` if it is due at once.
     fn turn_host(&mut self, now: Now) -> Option<Duration> {
         let Some(host) = &mut self.host else {
-            return Some(self.vacancy.turn(&self.seat.shared, now));
+            return Some(self.placeholder.turn(&self.host_context.shared, now));
         };
-        let mailbox = &self.seat.shared.mailbox;
-        mailbox.heed();
+        let mailbox = &self.host_context.shared.mailbox;
+        mailbox.poll_stopped();
         let turn = run_host(host, now);
         if turn.ended.is_some() {
             self.ended = turn.ended;

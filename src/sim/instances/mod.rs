@@ -95,7 +95,7 @@ impl World {
 
     fn client(&self, at: usize) -> Result<Client, String> {
         let process = self.machines[at].process.as_ref();
-        process.map(|it| it.seat.client()).ok_or_else(|| format!("machine {at} is down"))
+        process.map(|it| it.host_context.client()).ok_or_else(|| format!("machine {at} is down"))
     }
 
     fn status(&self, at: usize) -> Option<Status> {

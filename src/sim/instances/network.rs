@@ -14,7 +14,7 @@ use crate::{
     id::NodeId,
     node::Message,
     sim::Rng,
-    tcp::{Answer, Unanswered},
+    tcp::{Answer, ProbeError},
 };
 
 pub(super) struct Network {
@@ -247,7 +247,7 @@ impl World {
                 let is_current = machine.starts == start;
                 let Some(process) = machine.process.as_mut().filter(|_| is_current) else { return };
                 let result = response.map(|bytes| Answer { bytes, local_ip });
-                let result = result.map_err(|why| Unanswered { why: why.into(), member: None });
+                let result = result.map_err(|why| ProbeError { why: why.into(), member: None });
                 process.instance.controller.lock().probe_finished(&address, result, mono);
                 // A real thread handles several results in one turn as well.
                 process.controller_due =

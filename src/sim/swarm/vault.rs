@@ -56,7 +56,7 @@ impl Visitor {
         books: &mut Books,
         rng: &mut Rng,
     ) {
-        if client.is_outside() {
+        if client.is_remote() {
             // Nobody there can be several people at once.
             return;
         }

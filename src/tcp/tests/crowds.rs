@@ -15,7 +15,7 @@ fn patient() -> TcpOptions {
 fn clients_beyond_the_limit_are_refused_and_evict_no_handshake() {
     let b = member(2, TcpOptions { handshakes_max: 8, ..patient() });
     answer_requests(&b);
-    let start_members = || [node(2), reception::ANYBODY].map(|to| Initiator::start(&b, to, true));
+    let start_members = || [node(2), discovery::ANY_NODE].map(|to| Initiator::start(&b, to, true));
     let mut early = start_members();
     assert!(early.iter().all(Initiator::is_challenged));
     let mut clients = Vec::new();

@@ -1,7 +1,7 @@
 //! Who may speak: members with a secret, with certificates, and while a cluster changes over.
 
 use super::*;
-use crate::net::lines::Lines;
+use crate::net::log_capture::LogCapture;
 
 fn secret(text: &str) -> TcpOptions {
     let secret = Some(ClusterSecret::new(text).expect("long enough"));
@@ -105,7 +105,7 @@ fn a_client_secret_admits_clients_but_neither_members_nor_discovery_requests() {
         (wrong, false, false),
     ] {
         assert_eq!(Initiator::client(&b).finish(&secret), verdict(as_client));
-        for to in [node(2), reception::ANYBODY] {
+        for to in [node(2), discovery::ANY_NODE] {
             assert_eq!(Initiator::start(&b, to, true).finish(&secret), verdict(as_member));
         }
     }
@@ -130,7 +130,7 @@ fn secrets_that_would_not_protect_the_members_are_refused() {
 
 #[test]
 fn a_port_that_strangers_reach_is_told_of_and_so_is_who_is_refused() {
-    let logged = Lines::default();
+    let logged = LogCapture::default();
     let open = TcpOptions { logger: logged.logger(), ..quick() };
     let [loopback, reachable] = ["127.0.0.1:7001", "192.0.2.1:7001"].map(|it| it.parse().unwrap());
     open.warn(loopback);
@@ -142,8 +142,8 @@ fn a_port_that_strangers_reach_is_told_of_and_so_is_who_is_refused() {
     assert!(text.contains("can pose as a member") && text.contains("192.0.2.1:7001"), "{text}");
     assert_refused(quick(), ours, Some(TcpRefusal::Unproven));
     let text = logged.text();
-    let said: Vec<_> = text.lines().filter(|it| it.contains("connection refused")).collect();
-    let [once] = said[..] else { panic!("once a minute, for all attempts: {said:?}") };
+    let transcript: Vec<_> = text.lines().filter(|it| it.contains("connection refused")).collect();
+    let [once] = transcript[..] else { panic!("once a minute, for all attempts: {transcript:?}") };
     assert!(once.contains("address=127.0.0.1:") && once.contains("claimed"), "{once}");
 }
 
@@ -232,15 +232,15 @@ mod certificates {
         a.dial(&b);
         until("connected", || a.peer(2).connected);
         // To each of them the other side answers with its certificate and a signature.
-        let mut greeting = Vec::new();
+        let mut handshake = Vec::new();
         let name = "member.tests".try_into().expect("a plain name");
         let mut client = own("three").connect(name).expect("sound certificates");
-        client.write_tls(&mut greeting).expect("a vector takes all");
+        client.write_tls(&mut handshake).expect("a vector takes all");
         let address = b.transport.local_addr();
         let crowd = thread::spawn(move || {
             let connect = |_| TcpStream::connect(address).expect("it listens");
             let mut all: Vec<_> = (0..1000).map(connect).collect();
-            all.iter_mut().map(|it| it.write_all(&greeting)).filter(Result::is_ok).count()
+            all.iter_mut().map(|it| it.write_all(&handshake)).filter(Result::is_ok).count()
         });
         let (mut beats, mut longest) = (0, Duration::ZERO);
         while !crowd.is_finished() || beats < 100 {

@@ -267,14 +267,14 @@ impl Connection {
         let watcher = self.watcher();
         let mut watch = |kind, path| watches.add(watcher, kind, path);
         if let Some(all) = view::all_watches(&request) {
-            let mut told = Vec::new();
-            let tell = |kind, path: &Path| told.push((kind, path.clone()));
+            let mut gateway_events = Vec::new();
+            let tell = |kind, path: &Path| gateway_events.push((kind, path.clone()));
             if view::set_watches(&all, tree, watch, tell).is_err() {
                 // Clients do not look at a refusal: they would wait for events that never come.
                 return self.abort();
             }
-            for (kind, path) in told {
-                self.tell(None, kind, &path);
+            for (kind, path) in gateway_events {
+                self.send_event(None, kind, &path);
             }
             return self.outbox.reply(at, ErrorCode::Ok, |_| {});
         }

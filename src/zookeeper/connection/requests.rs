@@ -25,7 +25,7 @@ impl Connection {
                 self.identify(header.xid, (request.scheme, request.auth.unwrap_or_default()));
             }
             Ok((_, Request::Reconfig(it))) if self.reconfigures => self.reconfigure(header, &it),
-            Ok((_, request)) => self.ask(header, &request, &packet),
+            Ok((_, request)) => self.submit(header, &request, &packet),
             // As the server does: what it cannot do ends the connection, what it cannot read not.
             // No part of a multi is another one.
             Err(JuteError::Operation(op)) if op == header.op && !is_multi(op) => {
@@ -43,7 +43,7 @@ impl Connection {
         }
     }
 
-    fn ask(&mut self, header: RequestHeader, request: &Request<'_>, packet: &Bytes) {
+    fn submit(&mut self, header: RequestHeader, request: &Request<'_>, packet: &Bytes) {
         let waits = match request {
             Request::Ping => Ok(Waits::Turn(Turn::Ping)),
             Request::WhoAmI => Ok(Waits::Turn(Turn::WhoAmI)),

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use super::{LOOKS_MAX, Server};
+use super::{Server, VIEW_READS_MAX};
 
 impl Server {
     /// Reads, asks and sends for all that have something to do.
@@ -15,7 +15,7 @@ impl Server {
         let mut touched = mem::take(&mut self.touched);
         let mut read = 0;
         // A thousand handshakes at once must not keep the node from its heartbeats.
-        while read < touched.len() && self.client.now().saturating_sub(now) <= LOOKS_MAX {
+        while read < touched.len() && self.client.now().saturating_sub(now) <= VIEW_READS_MAX {
             self.read(touched[read], now);
             read += 1;
         }
@@ -30,116 +30,122 @@ impl Server {
     }
 
     fn read(&mut self, id: u64, now: Duration) {
-        let Some(line) = self.lines.get_mut(&id) else {
+        let Some(client_socket) = self.client_sockets.get_mut(&id) else {
             return;
         };
-        line.touched = false;
-        if line.lingers.is_some() {
-            if !line.pass_over(&mut self.buffer, now) {
+        client_socket.touched = false;
+        if client_socket.lingers.is_some() {
+            if !client_socket.pass_over(&mut self.buffer, now) {
                 self.close(id);
-            } else if line.stream.is_readable() {
-                line.touch(id, &mut self.touched);
+            } else if client_socket.stream.is_readable() {
+                client_socket.touch(id, &mut self.touched);
             }
             return;
         }
         let (mut left, mut word) = (READS_PER_TURN, None);
-        while line.stream.is_readable() && self.draining.is_none() && line.connection.wants_input()
+        while client_socket.stream.is_readable()
+            && self.draining.is_none()
+            && client_socket.connection.wants_input()
         {
             if left == 0 {
-                line.touch(id, &mut self.touched);
+                client_socket.touch(id, &mut self.touched);
                 break;
             }
             left -= 1;
-            match line.stream.read(&mut self.buffer) {
-                Ok(0) => line.connection.hang_up(),
+            match client_socket.stream.read(&mut self.buffer) {
+                Ok(0) => client_socket.connection.hang_up(),
                 Ok(count) => {
                     #[cfg(feature = "tls-no-provider")]
-                    line.certify();
-                    line.connection.receive(&self.buffer[..count], &mut self.watches, now);
+                    client_socket.certify();
+                    client_socket.connection.receive(&self.buffer[..count], &mut self.watches, now);
                     // Who asks a word may say at once that there is no more.
-                    word = line.connection.take_word();
+                    word = client_socket.connection.take_word();
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(_) => line.connection.abort(),
+                Err(_) => client_socket.connection.abort(),
             }
         }
-        line.connection.take_asks(|ask| self.asks.push((id, ask)));
-        self.attend(id);
+        client_socket.connection.take_asks(|ask| self.asks.push((id, ask)));
+        self.serve_connection(id);
         if let Some(letters) = word {
             self.take_word(id, letters);
         }
     }
 
     /// Adds up what went through a connection, and begins the change of members that it asks for.
-    fn attend(&mut self, id: u64) {
-        if let Some(line) = self.lines.get_mut(&id) {
-            if let Some(asked) = line.connection.take_reconfig() {
+    fn serve_connection(&mut self, id: u64) {
+        if let Some(client_socket) = self.client_sockets.get_mut(&id) {
+            if let Some(asked) = client_socket.connection.take_reconfig() {
                 self.reconfigs.begin(id, asked);
             }
-            let news = line.connection.take_traffic();
-            line.traffic.absorb(&news);
+            let news = client_socket.connection.take_traffic();
+            client_socket.traffic.absorb(&news);
             self.traffic.absorb(&news);
         }
     }
 
     pub(super) fn write(&mut self, id: u64, now: Duration) {
-        let Some(line) = self.lines.get_mut(&id) else {
+        let Some(client_socket) = self.client_sockets.get_mut(&id) else {
             return;
         };
-        while line.stream.is_writable() && !line.connection.output().is_empty() {
-            match line.send() {
+        while client_socket.stream.is_writable() && !client_socket.connection.output().is_empty() {
+            match client_socket.send() {
                 Ok(0) => {
-                    line.connection.abort();
+                    client_socket.connection.abort();
                     break;
                 }
-                Ok(count) => line.connection.sent(count, &mut self.watches, now),
+                Ok(count) => client_socket.connection.sent(count, &mut self.watches, now),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(_) => {
-                    line.connection.abort();
+                    client_socket.connection.abort();
                     break;
                 }
             }
         }
         // What had to wait for room may be asked now.
-        line.connection.take_asks(|ask| self.asks.push((id, ask)));
-        if self.draining.is_some() && line.connection.is_idle() {
-            line.connection.leave();
-            line.connection.take_asks(|ask| self.asks.push((id, ask)));
+        client_socket.connection.take_asks(|ask| self.asks.push((id, ask)));
+        if self.draining.is_some() && client_socket.connection.is_idle() {
+            client_socket.connection.leave();
+            client_socket.connection.take_asks(|ask| self.asks.push((id, ask)));
         }
         // The last responses may still be in the TLS buffer. The connection's timeout applies.
-        let is_flushing = line.connection.is_finished() && line.stream.has_unsent();
-        if line.connection.is_finished() && !is_flushing && !line.has_parted() {
-            line.linger(now);
+        let is_flushing =
+            client_socket.connection.is_finished() && client_socket.stream.has_unsent();
+        if client_socket.connection.is_finished() && !is_flushing && !client_socket.has_parted() {
+            client_socket.linger(now);
         }
-        let reads = self.draining.is_none() && line.connection.wants_input();
-        if line.stream.is_readable() && (reads || line.lingers.is_some()) {
-            line.touch(id, &mut self.touched);
+        let reads = self.draining.is_none() && client_socket.connection.wants_input();
+        if client_socket.stream.is_readable() && (reads || client_socket.lingers.is_some()) {
+            client_socket.touch(id, &mut self.touched);
         }
-        let is_over = line.connection.is_over() && !is_flushing && line.lingers.is_none();
-        self.attend(id);
+        let is_over =
+            client_socket.connection.is_over() && !is_flushing && client_socket.lingers.is_none();
+        self.serve_connection(id);
         if is_over {
             self.close(id);
         }
     }
 
     pub(super) fn close(&mut self, id: u64) {
-        let Some(mut line) = self.lines.remove(&id) else {
+        let Some(mut client_socket) = self.client_sockets.remove(&id) else {
             return;
         };
-        line.connection.abort();
-        line.connection.take_asks(|ask| self.asks.push((id, ask)));
+        client_socket.connection.abort();
+        client_socket.connection.take_asks(|ask| self.asks.push((id, ask)));
         self.watches.leave(id);
-        if let Entry::Occupied(mut crowd) = self.crowds.entry(line.peer.ip()) {
-            *crowd.get_mut() -= 1;
-            if *crowd.get() == 0 {
-                crowd.remove();
+        if let Entry::Occupied(mut address_count) =
+            self.connections_by_address.entry(client_socket.peer.ip())
+        {
+            *address_count.get_mut() -= 1;
+            if *address_count.get() == 0 {
+                address_count.remove();
             }
         }
-        line.stream.deregister(&self.place);
+        client_socket.stream.deregister(&self.registration);
     }
 
     pub(super) fn close_all(&mut self) {
-        let all: Vec<u64> = self.lines.keys().copied().collect();
+        let all: Vec<u64> = self.client_sockets.keys().copied().collect();
         all.into_iter().for_each(|id| self.close(id));
         self.gateway.send(mem::take(&mut self.asks));
     }

@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::Server;
 use crate::zookeeper::{
-    inquiry::Findings,
     report::{self, NOT_SERVING, Report, serves},
+    status_query::QueryResult,
     traffic::Traffic,
     words::Word,
 };
@@ -15,7 +15,7 @@ use crate::zookeeper::{
 impl Server {
     /// Answers the words that waited for the node.
     pub(super) fn answer_words(&mut self, now: Duration) {
-        let Some(Findings { words, status, view }) = self.inquiries.poll() else {
+        let Some(QueryResult { words, status, view }) = self.status_queries.poll() else {
             return;
         };
         let status = status.ok();
@@ -36,7 +36,7 @@ impl Server {
                     config: self.system_znodes.config(),
                     address: self.address,
                     secure_port: self.secure_port,
-                    lines: &self.lines,
+                    client_sockets: &self.client_sockets,
                     watches: &self.watches,
                     traffic: &self.traffic,
                     rejected: self.rejected,
@@ -61,33 +61,38 @@ impl Server {
     fn set_back(&mut self, word: Word) {
         match word {
             Word::Srst => self.traffic = Traffic::default(),
-            _ => self.lines.values_mut().for_each(|line| line.traffic = Traffic::default()),
+            _ => self
+                .client_sockets
+                .values_mut()
+                .for_each(|client_socket| client_socket.traffic = Traffic::default()),
         }
     }
 
     fn answer_word(&mut self, id: u64, text: Bytes) {
-        let Self { lines, worded, .. } = self;
-        worded.retain(|id| lines.contains_key(id));
-        let held = |id: &u64| lines.get(id).map_or(0, |line| line.connection.held_bytes());
+        let Self { client_sockets, worded, .. } = self;
+        worded.retain(|id| client_sockets.contains_key(id));
+        let held = |id: &u64| {
+            client_sockets.get(id).map_or(0, |client_socket| client_socket.connection.held_bytes())
+        };
         let waiting: usize = worded.iter().map(held).sum();
-        let Some(line) = lines.get_mut(&id) else {
+        let Some(client_socket) = client_sockets.get_mut(&id) else {
             return;
         };
         // Words are answered to whoever comes: those who do not take the answers share one room.
         if waiting + text.len() > WORDS_BYTES_MAX {
-            line.connection.abort();
+            client_socket.connection.abort();
         } else {
-            line.connection.answer_word(text);
+            client_socket.connection.answer_word(text);
             worded.insert(id);
         }
-        line.touch(id, &mut self.touched);
+        client_socket.touch(id, &mut self.touched);
     }
 
     pub(super) fn take_word(&mut self, id: u64, letters: [u8; 4]) {
         let known = std::str::from_utf8(&letters).ok().and_then(Word::from_letters);
         let Some(word) = known else {
-            if let Some(line) = self.lines.get_mut(&id) {
-                line.connection.abort();
+            if let Some(client_socket) = self.client_sockets.get_mut(&id) {
+                client_socket.connection.abort();
             }
             return;
         };
@@ -95,18 +100,18 @@ impl Server {
             let why = "is not executed because it is not in the whitelist.";
             return self.answer_word(id, format!("{} {why}\n", word.letters()).into());
         }
-        match word.asks_nobody() {
+        match word.is_local() {
             true => self.answer_word(id, report::plain(word).into()),
-            false => self.inquiries.ask(id, word),
+            false => self.status_queries.submit(id, word),
         }
     }
 
     /// Tells clients what became of the changes of members that they have asked for.
     pub(super) fn answer_reconfigs(&mut self, now: Duration) {
         for (id, result) in self.reconfigs.poll() {
-            if let Some(line) = self.lines.get_mut(&id) {
-                line.connection.reconfigured(result, &mut self.watches, now);
-                line.touch(id, &mut self.touched);
+            if let Some(client_socket) = self.client_sockets.get_mut(&id) {
+                client_socket.connection.reconfigured(result, &mut self.watches, now);
+                client_socket.touch(id, &mut self.touched);
             }
         }
     }

@@ -64,12 +64,12 @@ impl Worker {
     /// One of its own, or one that somebody else has, or has left.
     fn seek_session(&self, books: &mut Books, at: &mut Instance<'_>) -> Tenure {
         // Outside the cluster its connection says who it is.
-        let client = match at.client.is_outside() {
+        let client = match at.client.is_remote() {
             true => at.client.clone(),
             false => at.client.with_identities(self.visitor.identities()),
         };
         let Some(key) = books.offered.pop_front() else {
-            if at.client.is_outside() && at.rng.chance(700_000) {
+            if at.client.is_remote() && at.rng.chance(700_000) {
                 return Tenure::Opening(vec![client.open_session(TTL)], None);
             }
             let times = if at.rng.chance(300_000) { 2 } else { 1 };

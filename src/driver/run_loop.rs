@@ -17,7 +17,7 @@ use crossbeam_channel::{Receiver, Sender, TryRecvError};
 use parking_lot::Mutex;
 
 #[cfg(feature = "tcp")]
-pub(crate) use self::hosts::Hosts;
+pub(crate) use self::hosts::HostSequence;
 use crate::{
     client::{mailbox::Mailbox, timers::HOST_SLEEP_MAX},
     driver::{BackgroundTask, BackgroundTaskDone, Host, SystemClock, disk::Queue},
@@ -26,24 +26,24 @@ use crate::{
 };
 
 /// A member's loop: it turns a host, and serves sockets between the turns.
-pub(super) struct Crew {
-    hosted: Option<Hosted>,
+pub(super) struct RunLoop {
+    running_host: Option<RunningHost>,
     /// If hosts follow each other.
     #[cfg(feature = "tcp")]
-    succession: Option<hosts::Succession>,
+    sequence: Option<hosts::SequenceState>,
     clock: SystemClock,
     sockets: EventLoop,
-    helpers: Helpers,
+    spawner: Spawner,
     work: Sender<BackgroundTask>,
     done: Arc<Mutex<Vec<BackgroundTaskDone>>>,
-    course: Arc<Mutex<Course>>,
+    loop_status: Arc<Mutex<LoopStatus>>,
     /// The last field: it goes when the sockets are closed.
     _runs: Sender<()>,
 }
 
 /// A host whose threads run.
 #[derive(Debug)]
-struct Hosted {
+struct RunningHost {
     host: Host,
     /// Unless it has no disk.
     queue: Option<Arc<Queue>>,
@@ -57,7 +57,7 @@ struct Hosted {
 
 /// What it takes to start a thread that works for a member.
 #[derive(Clone, Debug)]
-struct Helpers {
+struct Spawner {
     name: String,
     mailbox: Arc<Mailbox>,
     sockets: LoopHandle,
@@ -68,13 +68,13 @@ struct Helpers {
 /// What it takes to wait for the end of a member's threads.
 #[derive(Debug)]
 pub(super) struct Threads {
-    course: Arc<Mutex<Course>>,
+    loop_status: Arc<Mutex<LoopStatus>>,
     loop_runs: Receiver<()>,
     any_runs: Receiver<()>,
 }
 
 #[derive(Debug, Default)]
-struct Course {
+struct LoopStatus {
     /// The one that runs the loop.
     thread: Option<ThreadId>,
     /// Why the last host has ended.
@@ -82,12 +82,12 @@ struct Course {
 }
 
 /// What a thread does.
-enum Part {
-    Loop(Box<Crew>),
+enum ThreadRole {
+    Loop(Box<RunLoop>),
     Disk(Arc<Queue>),
 }
 
-impl Crew {
+impl RunLoop {
     pub(super) fn new(
         name: &str,
         mailbox: &Arc<Mailbox>,
@@ -98,48 +98,48 @@ impl Crew {
         let (running, any_runs) = crossbeam_channel::bounded(0);
         let (runs, loop_runs) = crossbeam_channel::bounded(0);
         let (name, mailbox) = (name.to_owned(), Arc::clone(mailbox));
-        let helpers = Helpers { name, mailbox, sockets: sockets.handle(), running };
+        let spawner = Spawner { name, mailbox, sockets: sockets.handle(), running };
         let (work, tasks) = crossbeam_channel::bounded(TASKS_MAX);
         let done = Arc::new(Mutex::new(Vec::new()));
         let results = Arc::clone(&done);
-        helpers.spawn("-tasks", move |mailbox| {
+        spawner.spawn("-tasks", move |mailbox| {
             for finished in tasks.into_iter().filter_map(BackgroundTask::run) {
                 results.lock().push(finished);
-                mailbox.nudge();
+                mailbox.request_turn();
             }
         })?;
-        let threads = Threads { course: Arc::default(), loop_runs, any_runs };
-        let crew = Self {
-            hosted: None,
+        let threads = Threads { loop_status: Arc::default(), loop_runs, any_runs };
+        let run_loop = Self {
+            running_host: None,
             #[cfg(feature = "tcp")]
-            succession: None,
+            sequence: None,
             clock,
             sockets,
-            helpers,
+            spawner,
             work,
             done,
-            course: Arc::clone(&threads.course),
+            loop_status: Arc::clone(&threads.loop_status),
             _runs: runs,
         };
-        Ok((crew, threads))
+        Ok((run_loop, threads))
     }
 
     /// It runs this host, and no other one.
-    pub(super) fn take_on(&mut self, host: Host) -> io::Result<()> {
-        self.hosted = Some(self.helpers.take_on(host)?);
+    pub(super) fn attach_host(&mut self, host: Host) -> io::Result<()> {
+        self.running_host = Some(self.spawner.attach_host(host)?);
         Ok(())
     }
 
     /// Starts the loop.
     pub(super) fn spawn(self) -> io::Result<()> {
-        let (helpers, part) = (self.helpers.clone(), Part::Loop(Box::new(self)));
-        helpers.spawn("", |mailbox| part.play(mailbox)).map(drop)
+        let (spawner, role) = (self.spawner.clone(), ThreadRole::Loop(Box::new(self)));
+        spawner.spawn("", |mailbox| role.run(mailbox)).map(drop)
     }
 
     /// Runs to the end, or until the other thread has the loop: then this one has the queue.
     fn run(mut self: Box<Self>) -> Option<Arc<Queue>> {
         let thread = Some(thread::current().id());
-        self.course.lock().thread = thread;
+        self.loop_status.lock().thread = thread;
         loop {
             let Some(pause) = self.turn() else {
                 #[cfg(feature = "tcp")]
@@ -150,13 +150,14 @@ impl Crew {
                 return None;
             };
             #[cfg(feature = "tcp")]
-            self.show_node();
-            let hosted = self.hosted.as_ref()?;
-            let (queue, is_writer) = (hosted.queue.clone(), hosted.writer == thread);
+            self.notify_observer();
+            let running_host = self.running_host.as_ref()?;
+            let (queue, is_writer) = (running_host.queue.clone(), running_host.writer == thread);
             let has_write = queue.as_ref().is_some_and(|it| it.has_lone_write());
-            let (mailbox, takes_nothing) = (&self.helpers.mailbox, hosted.host.node().is_blocked());
+            let (mailbox, takes_nothing) =
+                (&self.spawner.mailbox, running_host.host.node().is_blocked());
             let pause = if has_write { Duration::ZERO } else { pause.min(HOST_SLEEP_MAX) };
-            self.sockets.serve_until(pause, || mailbox.has_news(takes_nothing));
+            self.sockets.serve_until(pause, || mailbox.has_work(takes_nothing));
             let kept = match &queue {
                 // Allocators keep memory by thread, so the tree is best changed by one.
                 Some(queue) if is_writer => queue.hand_back(self),
@@ -170,12 +171,12 @@ impl Crew {
 
     /// One turn of the host. Returns how long it is until the next one, unless the host is over.
     fn turn(&mut self) -> Option<Duration> {
-        let Hosted { host, stopped_at, .. } = self.hosted.as_mut()?;
-        if self.helpers.mailbox.heed() {
+        let RunningHost { host, stopped_at, .. } = self.running_host.as_mut()?;
+        if self.spawner.mailbox.poll_stopped() {
             let now = self.clock.now().mono;
             let waited = now.saturating_sub(*stopped_at.get_or_insert(now));
-            if waited >= FAREWELL_MAX || !host.is_leaving() {
-                self.course.lock().ended = None;
+            if waited >= SHUTDOWN_TIMEOUT || !host.is_leaving() {
+                self.loop_status.lock().ended = None;
                 return None;
             }
         }
@@ -192,7 +193,7 @@ impl Crew {
             }
         }
         if turn.ended.is_some() {
-            self.course.lock().ended = turn.ended;
+            self.loop_status.lock().ended = turn.ended;
             return None;
         }
         Some(match turn.more {
@@ -202,22 +203,22 @@ impl Crew {
     }
 
     fn drop_host(&mut self) {
-        if self.hosted.take().is_some() {
+        if self.running_host.take().is_some() {
             // Protocols tell their clients what the host has said last.
             self.sockets.serve_until(Duration::ZERO, || true);
         }
     }
 }
 
-impl Helpers {
+impl Spawner {
     /// Serves the sockets of a host with its node, and starts a thread for its disk.
-    fn take_on(&self, mut host: Host) -> io::Result<Hosted> {
+    fn attach_host(&self, mut host: Host) -> io::Result<RunningHost> {
         host.move_sockets(&self.sockets)?;
-        let queue = host.move_disk_away();
+        let queue = host.offload_disk();
         let log_closed = queue.as_ref().map(|queue| queue.log_closed());
-        let spawn = |queue| self.spawn("-disk", |mailbox| Part::Disk(queue).play(mailbox));
+        let spawn = |queue| self.spawn("-disk", |mailbox| ThreadRole::Disk(queue).run(mailbox));
         let writer = queue.clone().map(spawn).transpose()?;
-        Ok(Hosted { host, queue, log_closed, writer, stopped_at: None })
+        Ok(RunningHost { host, queue, log_closed, writer, stopped_at: None })
     }
 
     fn spawn(
@@ -235,12 +236,12 @@ impl Helpers {
     }
 }
 
-impl Part {
-    fn play(self, mailbox: &Mailbox) {
+impl ThreadRole {
+    fn run(self, mailbox: &Mailbox) {
         let mut next = Some(self);
-        while let Some(part) = next {
-            next = match part {
-                Self::Loop(crew) => crew.run().map(Self::Disk),
+        while let Some(role) = next {
+            next = match role {
+                Self::Loop(run_loop) => run_loop.run().map(Self::Disk),
                 Self::Disk(queue) => queue.work(mailbox).map(Self::Loop),
             };
         }
@@ -254,7 +255,7 @@ impl Threads {
 
     /// Returns `false` on the loop's own thread, where a waker may drop the last handle.
     pub(super) fn may_wait(&self) -> bool {
-        self.course.lock().thread != Some(thread::current().id())
+        self.loop_status.lock().thread != Some(thread::current().id())
     }
 
     /// Waits for the end of a member that was stopped. Returns why its node had ended, if it had.
@@ -262,21 +263,21 @@ impl Threads {
         if self.may_wait() {
             let _ = self.loop_runs.recv();
             // What they were given last may be half of a file: let them finish.
-            let _ = self.any_runs.recv_timeout(DISK_PATIENCE);
+            let _ = self.any_runs.recv_timeout(DISK_TIMEOUT);
         }
-        self.course.lock().ended.take()
+        self.loop_status.lock().ended.take()
     }
 }
 
-impl fmt::Debug for Crew {
+impl fmt::Debug for RunLoop {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Crew").field("name", &self.helpers.name).finish_non_exhaustive()
+        f.debug_struct("RunLoop").field("name", &self.spawner.name).finish_non_exhaustive()
     }
 }
 
 /// How long a node that is stopped goes on for what others wait for.
-const FAREWELL_MAX: Duration = Duration::from_secs(1);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for threads that a disk may keep.
-const DISK_PATIENCE: Duration = Duration::from_secs(5);
+const DISK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Tasks that wait for the thread for background tasks.
 const TASKS_MAX: usize = 64;

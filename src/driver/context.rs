@@ -13,13 +13,13 @@ use crate::{
 
 /// What the hosts of one member have in common: whoever has a handle of one has it of the next.
 #[derive(Clone)]
-pub(crate) struct Seat {
+pub(crate) struct HostContext {
     pub(crate) inbox: Inbox,
     pub(crate) shared: Arc<Shared>,
     pub(crate) clock: SystemClock,
 }
 
-impl Seat {
+impl HostContext {
     #[cfg(feature = "tcp")]
     pub(crate) fn new(inbox: Inbox) -> Self {
         let clock = SystemClock::start();
@@ -29,9 +29,9 @@ impl Seat {
 
     /// Of a client outside the cluster.
     #[cfg(feature = "tcp")]
-    pub(crate) fn outside() -> Self {
+    pub(crate) fn remote() -> Self {
         let (inbox, clock) = (Inbox::new(), SystemClock::start());
-        let shared = Arc::new(Shared::outside(Arc::clone(&inbox.mailbox), clock.handle()));
+        let shared = Arc::new(Shared::remote(Arc::clone(&inbox.mailbox), clock.handle()));
         Self { inbox, shared, clock }
     }
 
@@ -45,10 +45,10 @@ impl Seat {
 
     /// Of a client outside the cluster in such a world.
     #[cfg(feature = "sim")]
-    pub(crate) fn simulated_outside(clock: Clock) -> Self {
+    pub(crate) fn simulated_remote(clock: Clock) -> Self {
         let inbox = Inbox::new();
         inbox.mailbox.simulate();
-        let shared = Arc::new(Shared::outside(Arc::clone(&inbox.mailbox), clock));
+        let shared = Arc::new(Shared::remote(Arc::clone(&inbox.mailbox), clock));
         Self { inbox, shared, clock: SystemClock::start() }
     }
 
@@ -58,8 +58,8 @@ impl Seat {
     }
 }
 
-impl fmt::Debug for Seat {
+impl fmt::Debug for HostContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Seat").finish_non_exhaustive()
+        f.debug_struct("HostContext").finish_non_exhaustive()
     }
 }

@@ -6,8 +6,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message as _;
 
 use super::{
-    Records, TalkFault,
-    ask::{kind_code, kind_from_code, lineage, path, text},
+    ProtocolError, Records,
+    client_message::{kind_code, kind_from_code, lineage, path, text},
     failure::{failed_from_record, failed_to_record, refused_from_record, refused_to_record},
 };
 use crate::{
@@ -24,14 +24,14 @@ use crate::{
 
 /// One thing that a member tells.
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) struct Tell {
+pub(crate) struct ServerMessage {
     /// What it answers; of a watch or a keep-alive: which one. 0 if it was not asked for.
     pub(crate) number: u64,
-    pub(crate) what: Telling,
+    pub(crate) what: ServerPayload,
 }
 
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) enum Telling {
+pub(crate) enum ServerPayload {
     /// The answer to a transaction, a close, a change of the members, and to a look at the tree.
     Reply {
         zxid: Zxid,
@@ -63,7 +63,7 @@ pub(crate) enum Telling {
     },
     Progress(Zxid),
     /// Of the answer to an inquiry.
-    Piece {
+    Chunk {
         data: Bytes,
         last: bool,
     },
@@ -75,7 +75,7 @@ pub(crate) enum Telling {
     /// Some of what is there, before the first event.
     Content {
         zxid: Zxid,
-        nodes: Vec<Placed>,
+        nodes: Vec<ZnodeEntry>,
         last: bool,
     },
     State(MemberState),
@@ -83,7 +83,7 @@ pub(crate) enum Telling {
 
 /// A znode where it stands.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Placed {
+pub(crate) struct ZnodeEntry {
     pub(crate) path: Path,
     pub(crate) content: Content,
 }
@@ -106,10 +106,10 @@ pub(crate) struct MemberState {
     pub(crate) refusal: Option<String>,
 }
 
-impl Tell {
+impl ServerMessage {
     /// Data that comes without being asked for each time.
     pub(crate) fn event_bytes(&self) -> usize {
-        let Telling::Events { events, .. } = &self.what else { return 0 };
+        let ServerPayload::Events { events, .. } = &self.what else { return 0 };
         let contents = events.iter().flat_map(|it| [&it.before, &it.after]).flatten();
         contents.map(|it| it.data.len()).sum()
     }
@@ -124,15 +124,16 @@ impl Tell {
         Records { rest: frame, read: Self::take }
     }
 
-    fn take(bytes: &mut Bytes) -> Result<Self, TalkFault> {
+    fn take(bytes: &mut Bytes) -> Result<Self, ProtocolError> {
         let record = proto::TellRecord::decode_length_delimited(bytes);
-        let record = record.map_err(|_| TalkFault("answer"))?;
-        let what = record.kind.and_then(Telling::from_record).ok_or(TalkFault("answer"))?;
+        let record = record.map_err(|_| ProtocolError("answer"))?;
+        let what =
+            record.kind.and_then(ServerPayload::from_record).ok_or(ProtocolError("answer"))?;
         Ok(Self { number: record.number, what })
     }
 }
 
-impl Telling {
+impl ServerPayload {
     fn to_record(&self) -> tell_record::Kind {
         use tell_record::Kind as Record;
         match self {
@@ -168,7 +169,7 @@ impl Telling {
                 events: delimited(events.iter().map(event_to_record)),
             }),
             Self::Progress(zxid) => Record::Progress(zxid.as_u64()),
-            Self::Piece { data, last } => {
+            Self::Chunk { data, last } => {
                 Record::Piece(proto::PieceRecord { data: data.clone(), last: *last })
             }
             Self::WatchEnded(end) => Record::WatchEnded(match end {
@@ -232,7 +233,7 @@ impl Telling {
             Record::Renewed(_) => Self::Renewed,
             // A copy: it outlives the frame.
             Record::Piece(it) => {
-                Self::Piece { data: Bytes::copy_from_slice(&it.data), last: it.last }
+                Self::Chunk { data: Bytes::copy_from_slice(&it.data), last: it.last }
             }
             Record::LeaseEnded(it) => Self::LeaseEnded {
                 session: SessionId::new(it.session)?,
@@ -289,7 +290,10 @@ impl Telling {
             Record::Content(it) => Self::Content {
                 zxid: Zxid::new(it.zxid),
                 nodes: all(it.nodes, |it: proto::PlacedRecord| {
-                    Some(Placed { path: path(&it.path)?, content: content_from_record(it.node?)? })
+                    Some(ZnodeEntry {
+                        path: path(&it.path)?,
+                        content: content_from_record(it.node?)?,
+                    })
                 })?,
                 last: it.last,
             },

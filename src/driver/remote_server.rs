@@ -11,7 +11,7 @@ use std::{
 use foldhash::fast::FixedState;
 
 use crate::{
-    client::desk::{Desk, Knock},
+    client::remote_queue::{ConnectionEvent, RemoteQueue},
     driver::{
         routes::{Routes, Waiter, Watching},
         sessions::Owner,
@@ -20,16 +20,19 @@ use crate::{
     namespace::Contents,
     op::{Filter, Identities, OpError, Outcome, Rights},
     path::Path,
-    remote::{Ask, Asked, MemberState, Placed, TALK_VERSION, Tell, Telling},
+    remote::{
+        ClientMessage, ClientPayload, MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload,
+        ZnodeEntry,
+    },
     request::{
-        Attachment, Caller, Detach, Endpoint, Output, Pieces, Read, ReadOutcome, Request,
+        Attachment, Caller, Chunks, Detach, Endpoint, Output, Read, ReadOutcome, Request,
         RequestError, SubmitError, Watch, WatchId,
     },
 };
 
 #[derive(Debug, Default)]
-pub(super) struct Remotes {
-    desks: BTreeMap<u64, OpenDesk>,
+pub(super) struct RemoteServer {
+    remote_queues: BTreeMap<u64, OpenQueue>,
     clients: HashMap<RemoteId, RemoteClient, FixedState>,
     /// Since when nobody leads, if the clients do not know it yet.
     led_at: Duration,
@@ -38,16 +41,16 @@ pub(super) struct Remotes {
 /// A client outside the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(super) struct RemoteId {
-    desk: u64,
+    remote_queue: u64,
     /// Of its connection.
-    line: u64,
+    connection: u64,
 }
 
 #[derive(Debug)]
-struct OpenDesk {
-    desk: Arc<Desk>,
+struct OpenQueue {
+    remote_queue: Arc<RemoteQueue>,
     /// What was not handed over yet.
-    news: Vec<(u64, Tell)>,
+    outgoing: Vec<(u64, ServerMessage)>,
 }
 
 #[derive(Debug)]
@@ -59,7 +62,7 @@ pub(super) struct RemoteClient {
     /// Watches of which not all was told that is there, with the credit that they get then.
     contents: HashMap<u64, (Contents, u32), FixedState>,
     /// Answers to inquiries that are not told to their ends.
-    pub(super) pieces: HashMap<u64, Pieces, FixedState>,
+    pub(super) chunks: HashMap<u64, Chunks, FixedState>,
 }
 
 #[derive(Debug)]
@@ -77,36 +80,36 @@ struct Renewal {
     until: Duration,
 }
 
-impl Remotes {
+impl RemoteServer {
     /// Takes what has happened at the connections of a desk.
-    pub(super) fn knock(
+    pub(super) fn connection_events(
         &mut self,
-        desk: &Arc<Desk>,
-        knocks: Vec<(u64, Knock)>,
+        remote_queue: &Arc<RemoteQueue>,
+        connection_events: Vec<(u64, ConnectionEvent)>,
         endpoint: &mut dyn Endpoint,
         routes: &mut Routes,
     ) {
-        let open = || OpenDesk { desk: Arc::clone(desk), news: Vec::new() };
-        self.desks.entry(desk.id).or_insert_with(open);
-        for (line, knock) in knocks {
-            let id = RemoteId { desk: desk.id, line };
-            match knock {
-                Knock::Here(who) => {
-                    let (sessions, watches, contents, pieces) = Default::default();
-                    let client = RemoteClient { who, sessions, watches, contents, pieces };
+        let open = || OpenQueue { remote_queue: Arc::clone(remote_queue), outgoing: Vec::new() };
+        self.remote_queues.entry(remote_queue.id).or_insert_with(open);
+        for (connection, connection_event) in connection_events {
+            let id = RemoteId { remote_queue: remote_queue.id, connection };
+            match connection_event {
+                ConnectionEvent::Here(who) => {
+                    let (sessions, watches, contents, chunks) = Default::default();
+                    let client = RemoteClient { who, sessions, watches, contents, chunks };
                     self.clients.insert(id, client);
-                    self.tell(id, 0, state(endpoint));
+                    self.send(id, 0, state(endpoint));
                 }
-                Knock::Known(who) => {
+                ConnectionEvent::Known(who) => {
                     if let Some(client) = self.clients.get_mut(&id) {
                         client.who = who;
                     }
                 }
-                Knock::Ask(ask) => {
-                    let Ask { number, what } = *ask;
-                    self.ask(id, number, what, endpoint, routes);
+                ConnectionEvent::ClientMessage(ask) => {
+                    let ClientMessage { number, what } = *ask;
+                    self.handle_request(id, number, what, endpoint, routes);
                 }
-                Knock::Gone => self.gone(id, endpoint, routes),
+                ConnectionEvent::Gone => self.gone(id, endpoint, routes),
             }
         }
     }
@@ -118,46 +121,46 @@ impl Remotes {
         } else if now.saturating_sub(self.led_at) >= LEADERLESS_MAX {
             self.led_at = now;
             for id in self.clients.keys().copied().collect::<Vec<_>>() {
-                self.tell(id, 0, state(endpoint));
+                self.send(id, 0, state(endpoint));
             }
         }
     }
 
     /// Hands over what there is to tell.
     pub(super) fn hand_over(&mut self) {
-        self.desks.values_mut().for_each(|it| it.desk.tell(&mut it.news));
+        self.remote_queues.values_mut().for_each(|it| it.remote_queue.deliver(&mut it.outgoing));
     }
 
     /// The node has ended: another one, or another member, answers what is asked now.
     pub(super) fn end(&mut self) {
         self.clients.clear();
-        for mut it in mem::take(&mut self.desks).into_values() {
-            it.desk.tell(&mut it.news);
-            it.desk.end();
+        for mut it in mem::take(&mut self.remote_queues).into_values() {
+            it.remote_queue.deliver(&mut it.outgoing);
+            it.remote_queue.end();
         }
     }
 
-    pub(super) fn tell(&mut self, id: RemoteId, number: u64, what: Telling) {
-        if let Some(its) = self.desks.get_mut(&id.desk) {
-            its.news.push((id.line, Tell { number, what }));
+    pub(super) fn send(&mut self, id: RemoteId, number: u64, what: ServerPayload) {
+        if let Some(its) = self.remote_queues.get_mut(&id.remote_queue) {
+            its.outgoing.push((id.connection, ServerMessage { number, what }));
         }
     }
 
     /// Hands on the answer to a request.
     pub(super) fn answer(&mut self, id: RemoteId, number: u64, output: Output) {
-        let told = match output {
-            Output::Reply { zxid, result, .. } => Telling::Reply { zxid, result },
+        let link_event = match output {
+            Output::Reply { zxid, result, .. } => ServerPayload::Reply { zxid, result },
             Output::Read { zxid, result: Ok(found), .. } => found_at(zxid, found),
             Output::Read { zxid, result: Err(error), .. } => {
-                Telling::Reply { zxid, result: Err(error) }
+                ServerPayload::Reply { zxid, result: Err(error) }
             }
-            Output::Session { result: Ok(attachment), .. } => Telling::Attached(attachment),
+            Output::Session { result: Ok(attachment), .. } => ServerPayload::Attached(attachment),
             Output::Session { result: Err(error), .. } => {
-                Telling::Reply { zxid: Zxid::ZERO, result: Err(error) }
+                ServerPayload::Reply { zxid: Zxid::ZERO, result: Err(error) }
             }
             _ => return,
         };
-        self.tell(id, number, told);
+        self.send(id, number, link_event);
     }
 
     /// Whether a client is still connected.
@@ -191,14 +194,14 @@ impl Remotes {
             !covered
         });
         if let Some(number) = newest {
-            self.tell(id, number, Telling::Renewed);
+            self.send(id, number, ServerPayload::Renewed);
         }
     }
 
     pub(super) fn detached(&mut self, id: RemoteId, session: SessionId, cause: Detach) {
         let client = self.clients.get_mut(&id);
         if let Some(its) = client.and_then(|it| it.sessions.remove(&session)) {
-            self.tell(id, 0, Telling::Detached { session, epoch: its.epoch, cause });
+            self.send(id, 0, ServerPayload::Detached { session, epoch: its.epoch, cause });
         }
     }
 
@@ -210,45 +213,45 @@ impl Remotes {
         }
     }
 
-    fn ask(
+    fn handle_request(
         &mut self,
         id: RemoteId,
         number: u64,
-        what: Asked,
+        what: ClientPayload,
         endpoint: &mut dyn Endpoint,
         routes: &mut Routes,
     ) {
         let Some(client) = self.clients.get_mut(&id) else { return };
         let taken = match what {
-            Asked::Request(request) => client.request(number, request, endpoint),
-            Asked::Read(Read { caller, op, consistency }) => client
+            ClientPayload::Request(request) => client.request(number, request, endpoint),
+            ClientPayload::Read(Read { caller, op, consistency }) => client
                 .caller(&caller)
                 .and_then(|caller| endpoint.read(Read { caller, op, consistency }).map(Some)),
-            Asked::Watch { watch, content } => {
+            ClientPayload::Watch { watch, content } => {
                 return self.watch(id, number, watch, content, endpoint, routes);
             }
-            Asked::More => {
-                if !self.tell_piece(id, number) {
-                    self.tell_contents(id, number, endpoint);
+            ClientPayload::More => {
+                if !self.send_chunk(id, number) {
+                    self.send_contents(id, number, endpoint);
                 }
                 return;
             }
-            Asked::Inquire(what) => return self.inquire(id, number, what, endpoint),
-            Asked::Credit(events) => {
+            ClientPayload::Admin(what) => return self.admin_request(id, number, what, endpoint),
+            ClientPayload::Credit(events) => {
                 let watch = client.watches.get(&number);
                 return watch.into_iter().for_each(|&watch| endpoint.credit(watch, events));
             }
-            Asked::Progress => {
+            ClientPayload::Progress => {
                 let watch = client.watches.get(&number);
                 return watch.into_iter().for_each(|&watch| endpoint.progress(watch));
             }
-            Asked::Unwatch => {
+            ClientPayload::Unwatch => {
                 client.contents.remove(&number);
                 let watch = client.watches.remove(&number);
                 return watch.into_iter().for_each(|watch| routes.unwatch(watch, endpoint));
             }
             // Whoever has the sockets has taken it.
-            Asked::Login { .. } => return,
+            ClientPayload::Login { .. } => return,
         };
         match taken {
             Ok(Some(ticket)) => routes.expect(ticket, None, Waiter::Remote(id, number)),
@@ -257,7 +260,7 @@ impl Remotes {
                 let right = Rights::ADMIN;
                 self.fail(id, number, OpError::NoAuth { path: Path::root(), right }, endpoint);
             }
-            Err(error) => self.tell(id, number, Telling::Refused(error)),
+            Err(error) => self.send(id, number, ServerPayload::Refused(error)),
         }
     }
 
@@ -273,7 +276,7 @@ impl Remotes {
         endpoint: &dyn Endpoint,
     ) {
         let (zxid, result) = (endpoint.zxid(), Err(RequestError::Op(error)));
-        self.tell(id, number, Telling::Reply { zxid, result });
+        self.send(id, number, ServerPayload::Reply { zxid, result });
     }
 
     fn watch(
@@ -295,7 +298,7 @@ impl Remotes {
         let (watch, view) = match armed {
             Ok((watch, Some(view))) => (watch, view),
             Ok((watch, None)) => return endpoint.unwatch(watch),
-            Err(error) => return self.tell(id, number, Telling::Refused(error)),
+            Err(error) => return self.send(id, number, ServerPayload::Refused(error)),
         };
         if let Some(before) = client.watches.insert(number, watch) {
             routes.unwatch(before, endpoint);
@@ -305,14 +308,14 @@ impl Remotes {
         if content {
             client.contents.insert(number, (Contents::new(view, &filter), credit));
         }
-        self.tell(id, number, Telling::Armed { zxid, lineage });
+        self.send(id, number, ServerPayload::Armed { zxid, lineage });
         if content {
-            self.tell_contents(id, number, endpoint);
+            self.send_contents(id, number, endpoint);
         }
     }
 
     /// Tells the next piece of what is there; the watch goes on behind the last one.
-    fn tell_contents(&mut self, id: RemoteId, number: u64, endpoint: &mut dyn Endpoint) {
+    fn send_contents(&mut self, id: RemoteId, number: u64, endpoint: &mut dyn Endpoint) {
         let Some(client) = self.clients.get_mut(&id) else { return };
         let Some((contents, credit)) = client.contents.get_mut(&number) else { return };
         let (zxid, credit) = (contents.zxid(), *credit);
@@ -325,7 +328,7 @@ impl Remotes {
                 break true;
             };
             bytes += path.as_str().len() + content.data.len();
-            nodes.push(Placed { path, content });
+            nodes.push(ZnodeEntry { path, content });
         };
         if last {
             client.contents.remove(&number);
@@ -333,7 +336,7 @@ impl Remotes {
                 endpoint.credit(watch, credit);
             }
         }
-        self.tell(id, number, Telling::Content { zxid, nodes, last });
+        self.send(id, number, ServerPayload::Content { zxid, nodes, last });
     }
 
     /// The connection is gone; the sessions live on, without keep-alives.
@@ -423,25 +426,25 @@ impl RemoteClient {
 }
 
 /// What is the outcome of an operation, too, goes the same way.
-fn found_at(zxid: Zxid, found: ReadOutcome) -> Telling {
+fn found_at(zxid: Zxid, found: ReadOutcome) -> ServerPayload {
     let outcome = match found {
         ReadOutcome::Node { data, stat } => Outcome::Node { data, stat },
         ReadOutcome::Exists(stat) => Outcome::Exists(stat),
         ReadOutcome::Listed(page) => Outcome::Listed(page),
         ReadOutcome::Acl { acl, stat } => Outcome::Acl { acl, stat },
-        outcome => return Telling::Found { zxid, outcome },
+        outcome => return ServerPayload::Found { zxid, outcome },
     };
-    Telling::Reply { zxid, result: Ok(Some(outcome)) }
+    ServerPayload::Reply { zxid, result: Ok(Some(outcome)) }
 }
 
-fn state(endpoint: &dyn Endpoint) -> Telling {
+fn state(endpoint: &dyn Endpoint) -> ServerPayload {
     let refusal = endpoint.refusal();
-    Telling::State(MemberState {
+    ServerPayload::State(MemberState {
         zxid: endpoint.zxid(),
         lineage: endpoint.lineage(),
         // Clients of release 0.2 ignore the refusal, but leave a member without a leader.
         led: endpoint.has_leader() && refusal.is_none(),
-        version: TALK_VERSION,
+        version: PROTOCOL_VERSION,
         addresses: Vec::new(),
         cluster: endpoint.cluster(),
         predecessors: endpoint.predecessors().to_vec(),

@@ -4,19 +4,19 @@ use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 /// The warnings logged in the last minute, by address and message.
 #[derive(Debug, Default)]
-pub(crate) struct Complaints {
-    said: BTreeMap<(IpAddr, String), Duration>,
+pub(crate) struct LogRateLimiter {
+    logged: BTreeMap<(IpAddr, String), Duration>,
 }
 
-impl Complaints {
+impl LogRateLimiter {
     /// Returns `true`, and records the warning, if it should be logged: it was not logged for this
     /// address in the last minute, and the overall limit has not been reached.
     pub(crate) fn is_due(&mut self, of: IpAddr, what: String, now: Duration) -> bool {
-        self.said.retain(|_, said_at| now.saturating_sub(*said_at) < MINUTE);
+        self.logged.retain(|_, said_at| now.saturating_sub(*said_at) < MINUTE);
         let is_due =
-            self.said.len() < COMPLAINTS_MAX && !self.said.contains_key(&(of, what.clone()));
+            self.logged.len() < WARNINGS_MAX && !self.logged.contains_key(&(of, what.clone()));
         if is_due {
-            self.said.insert((of, what), now);
+            self.logged.insert((of, what), now);
         }
         is_due
     }
@@ -24,22 +24,22 @@ impl Complaints {
 
 const MINUTE: Duration = Duration::from_secs(60);
 /// The maximum number of warnings per minute, across all addresses.
-const COMPLAINTS_MAX: usize = 256;
+const WARNINGS_MAX: usize = 256;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn each_is_said_once_a_minute_and_few_in_all() {
-        let (mut complaints, second) = (Complaints::default(), Duration::from_secs(1));
+    fn warnings_are_limited_per_message_and_in_total() {
+        let (mut log_limiter, second) = (LogRateLimiter::default(), Duration::from_secs(1));
         let mut says = |of: u16, what: &str, at: u32| {
             let of = IpAddr::from([127, 0, (of >> 8) as u8, of as u8]);
-            complaints.is_due(of, what.to_owned(), second * at)
+            log_limiter.is_due(of, what.to_owned(), second * at)
         };
         assert!(says(1, "late", 0) && !says(1, "late", 59) && says(1, "full", 59));
         assert!(says(2, "late", 59) && says(1, "late", 60));
-        assert_eq!((0..1_000).filter(|it| says(*it, "many", 61)).count(), COMPLAINTS_MAX - 3);
+        assert_eq!((0..1_000).filter(|it| says(*it, "many", 61)).count(), WARNINGS_MAX - 3);
         assert!(says(7, "late", 200));
     }
 }

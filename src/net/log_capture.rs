@@ -6,9 +6,9 @@ use slog::{Drain, KV, Logger, Never, OwnedKVList, Record, o};
 
 /// A drain that collects all log records as text.
 #[derive(Clone, Default)]
-pub(crate) struct Lines(Arc<Mutex<String>>);
+pub(crate) struct LogCapture(Arc<Mutex<String>>);
 
-impl Lines {
+impl LogCapture {
     pub(crate) fn logger(&self) -> Logger {
         Logger::root(self.clone().fuse(), o!())
     }
@@ -18,7 +18,7 @@ impl Lines {
     }
 }
 
-impl Drain for Lines {
+impl Drain for LogCapture {
     type Ok = ();
     type Err = Never;
 

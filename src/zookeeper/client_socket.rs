@@ -12,7 +12,7 @@ use crate::{
     zookeeper::{connection::Connection, traffic::Traffic},
 };
 
-pub(super) struct Line {
+pub(super) struct ClientSocket {
     pub(super) stream: Stream,
     pub(super) connection: Connection,
     pub(super) peer: SocketAddr,
@@ -29,7 +29,7 @@ pub(super) struct Line {
     pub(super) lingers: Option<Duration>,
 }
 
-impl Line {
+impl ClientSocket {
     /// Puts it among those that have something to do.
     pub(super) fn touch(&mut self, id: u64, touched: &mut Vec<u64>) {
         if !mem::replace(&mut self.touched, true) {

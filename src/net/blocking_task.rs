@@ -8,10 +8,10 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::Bell;
+use super::ServiceWaker;
 
 /// A handle to a blocking task that runs on its own thread.
-pub(crate) struct Errand<T> {
+pub(crate) struct BlockingTask<T> {
     shared: Arc<Mutex<Shared<T>>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -19,27 +19,28 @@ pub(crate) struct Errand<T> {
 struct Shared<T> {
     result: Option<T>,
     /// The waker of the service that last polled the task.
-    bell: Bell,
+    service_waker: ServiceWaker,
 }
 
-impl<T: Send + 'static> Errand<T> {
-    /// Runs `work` on a new thread, and wakes the service through `bell` when it finishes.
+impl<T: Send + 'static> BlockingTask<T> {
+    /// Runs `work` on a new thread, and wakes the service through `service_waker` when it finishes.
     ///
     /// # Errors
     ///
     /// Fails if the thread cannot be spawned.
     pub(crate) fn start(
-        bell: &Bell,
+        service_waker: &ServiceWaker,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<Self> {
-        let shared = Arc::new(Mutex::new(Shared { result: None, bell: bell.clone() }));
+        let shared =
+            Arc::new(Mutex::new(Shared { result: None, service_waker: service_waker.clone() }));
         let theirs = Arc::clone(&shared);
         let thread = Builder::new().name("quorate-errand".into()).stack_size(STACK_BYTES);
         let thread = thread.spawn(move || {
             let result = work();
             let mut shared = theirs.lock();
             shared.result = Some(result);
-            shared.bell.ring();
+            shared.service_waker.wake();
         })?;
         Ok(Self { shared, thread: Some(thread) })
     }
@@ -47,12 +48,12 @@ impl<T: Send + 'static> Errand<T> {
     /// Takes the result. Returns `None` if the task is still running or the result was already
     /// taken.
     ///
-    /// As with a future, only the `bell` of the latest call is woken, so a service can move to
+    /// As with a future, only the `service_waker` of the latest call is woken, so a service can move to
     /// another event loop while the task runs.
-    pub(crate) fn poll(&mut self, bell: &Bell) -> Option<T> {
+    pub(crate) fn poll(&mut self, service_waker: &ServiceWaker) -> Option<T> {
         let found = {
             let mut shared = self.shared.lock();
-            shared.bell = bell.clone();
+            shared.service_waker = service_waker.clone();
             shared.result.take()?
         };
         if let Some(thread) = self.thread.take() {
@@ -63,9 +64,9 @@ impl<T: Send + 'static> Errand<T> {
     }
 }
 
-impl<T> fmt::Debug for Errand<T> {
+impl<T> fmt::Debug for BlockingTask<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Errand").finish_non_exhaustive()
+        f.debug_struct("BlockingTask").finish_non_exhaustive()
     }
 }
 
@@ -79,22 +80,22 @@ mod tests {
     use mio::event::Event;
 
     use super::*;
-    use crate::net::{After, EventLoop, Place, Service};
+    use crate::net::{EventLoop, NextTurn, Registration, Service};
 
     /// A service that polls a task, and reports the result of each turn.
     struct Polls {
-        errand: Errand<u8>,
-        place: Place,
+        blocking_task: BlockingTask<u8>,
+        registration: Registration,
         results: mpsc::Sender<Option<u8>>,
     }
 
     impl Service for Polls {
         fn notice(&mut self, _: usize, _: &Event) {}
 
-        fn turn(&mut self) -> After {
-            let result = self.errand.poll(self.place.bell());
+        fn turn(&mut self) -> NextTurn {
+            let result = self.blocking_task.poll(self.registration.service_waker());
             self.results.send(result).unwrap();
-            if result.is_some() { After::Over } else { After::Within(Duration::MAX) }
+            if result.is_some() { NextTurn::Over } else { NextTurn::Within(Duration::MAX) }
         }
     }
 
@@ -104,13 +105,15 @@ mod tests {
         let first = EventLoop::new().unwrap();
         let (results, turns) = mpsc::channel();
         let mut started = None;
-        let _ = first.handle().seat(|place| {
-            started = Some(Errand::start(place.bell(), move || finished.recv().unwrap())?);
+        let _ = first.handle().register(|registration| {
+            started = Some(BlockingTask::start(registration.service_waker(), move || {
+                finished.recv().unwrap()
+            })?);
             Err(io::ErrorKind::Other.into())
         });
-        let errand = started.unwrap();
-        let (_, thread) = EventLoop::spawn("second".into(), |place| {
-            Ok(Box::new(Polls { errand, place, results }))
+        let blocking_task = started.unwrap();
+        let (_, thread) = EventLoop::spawn("second".into(), |registration| {
+            Ok(Box::new(Polls { blocking_task, registration, results }))
         })
         .unwrap();
         let next_turn = || turns.recv_timeout(Duration::from_secs(10));

@@ -9,14 +9,14 @@ use super::{
 
 /// A publisher of the series with the label `member="none"`. Dropping it retires them.
 #[derive(Debug)]
-pub(in crate::driver) struct VacancyMeter {
+pub(in crate::driver) struct PlaceholderMeter {
     series: Series,
     /// The gauges of the previous node, which show that it has ended until it is replaced.
     previous: Gauges,
     publishes_at: Duration,
 }
 
-impl VacancyMeter {
+impl PlaceholderMeter {
     /// Creates a meter that first publishes one interval after `now`, so that a member that gets
     /// its node promptly creates no additional series.
     pub(in crate::driver) fn new(now: Duration, previous: Option<Gauges>) -> Self {
@@ -45,7 +45,7 @@ impl VacancyMeter {
     }
 }
 
-impl Drop for VacancyMeter {
+impl Drop for PlaceholderMeter {
     fn drop(&mut self) {
         self.series.take_gauges().retire();
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 /// An administrative request from a remote client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Inquiry {
+pub(crate) enum AdminRequest {
     /// The status of the member and the cluster.
     Status,
     /// A snapshot of the member's applied state.
@@ -14,12 +14,12 @@ pub(crate) enum Inquiry {
 }
 
 /// The chunks of a response, produced lazily.
-pub(crate) struct Pieces(Peekable<Box<dyn Iterator<Item = Bytes> + Send>>);
+pub(crate) struct Chunks(Peekable<Box<dyn Iterator<Item = Bytes> + Send>>);
 
-impl Pieces {
-    pub(crate) fn new(pieces: impl Iterator<Item = Bytes> + Send + 'static) -> Self {
-        let pieces: Box<dyn Iterator<Item = Bytes> + Send> = Box::new(pieces);
-        Self(pieces.peekable())
+impl Chunks {
+    pub(crate) fn new(chunks: impl Iterator<Item = Bytes> + Send + 'static) -> Self {
+        let chunks: Box<dyn Iterator<Item = Bytes> + Send> = Box::new(chunks);
+        Self(chunks.peekable())
     }
 
     /// Returns the next chunk, and whether it is the last.
@@ -29,8 +29,8 @@ impl Pieces {
     }
 }
 
-impl fmt::Debug for Pieces {
+impl fmt::Debug for Chunks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Pieces")
+        f.write_str("Chunks")
     }
 }

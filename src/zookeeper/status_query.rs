@@ -17,63 +17,63 @@ use crate::{
 };
 
 /// The words that wait for the node.
-pub(super) struct Inquiries {
+pub(super) struct StatusQueries {
     client: Client,
     waker: Waker,
     /// By whom, in the order in which they came.
     waiting: Vec<(u64, Word)>,
-    out: Option<Inquiry>,
+    out: Option<StatusQuery>,
 }
 
-struct Inquiry {
+struct StatusQuery {
     words: Vec<(u64, Word)>,
-    status: Asked<Status>,
+    status: Fetch<Status>,
     /// Only for words that need it: while views are asked for, writes are dearer.
-    view: Option<Asked<View>>,
+    view: Option<Fetch<View>>,
 }
 
-enum Asked<T> {
+enum Fetch<T> {
     Waits(Completion<T>),
     Done(Result<T, Error>),
 }
 
 /// What the node said.
-pub(super) struct Findings {
+pub(super) struct QueryResult {
     pub(super) words: Vec<(u64, Word)>,
     pub(super) status: Result<Status, Error>,
     pub(super) view: Option<View>,
 }
 
-impl Inquiries {
+impl StatusQueries {
     pub(super) fn new(client: &Client, waker: Waker) -> Self {
         let client = client.with_identities(Identities::superuser());
         Self { client, waker, waiting: Vec::new(), out: None }
     }
 
-    pub(super) fn ask(&mut self, connection: u64, word: Word) {
+    pub(super) fn submit(&mut self, connection: u64, word: Word) {
         self.waiting.push((connection, word));
     }
 
     /// What there is, when the node has answered; asks what waits, when nothing is out.
-    pub(super) fn poll(&mut self) -> Option<Findings> {
+    pub(super) fn poll(&mut self) -> Option<QueryResult> {
         if self.out.is_none() && !self.waiting.is_empty() {
             let words = std::mem::take(&mut self.waiting);
             let looks = words.iter().any(|(_, word)| *word == Word::Dump);
-            let status = Asked::Waits(self.client.status());
-            let view = looks.then(|| Asked::Waits(self.client.view()));
-            self.out = Some(Inquiry { words, status, view });
+            let status = Fetch::Waits(self.client.status());
+            let view = looks.then(|| Fetch::Waits(self.client.view()));
+            self.out = Some(StatusQuery { words, status, view });
         }
-        let mut inquiry = self.out.take()?;
+        let mut status_query = self.out.take()?;
         let mut context = Context::from_waker(&self.waker);
-        let known = inquiry.status.poll(&mut context);
-        let seen = inquiry.view.as_mut().is_none_or(|view| view.poll(&mut context));
+        let known = status_query.status.poll(&mut context);
+        let seen = status_query.view.as_mut().is_none_or(|view| view.poll(&mut context));
         if !(known && seen) {
-            self.out = Some(inquiry);
+            self.out = Some(status_query);
             return None;
         }
-        let status = inquiry.status.done()?;
-        let view = inquiry.view.and_then(Asked::done).and_then(Result::ok);
-        Some(Findings { words: inquiry.words, status, view })
+        let status = status_query.status.done()?;
+        let view = status_query.view.and_then(Fetch::done).and_then(Result::ok);
+        Some(QueryResult { words: status_query.words, status, view })
     }
 
     /// Whether something waits that could be asked now.
@@ -82,7 +82,7 @@ impl Inquiries {
     }
 }
 
-impl<T> Asked<T> {
+impl<T> Fetch<T> {
     /// Whether it is answered; else the waker is called then.
     fn poll(&mut self, context: &mut Context<'_>) -> bool {
         if let Self::Waits(answer) = self {

@@ -1,6 +1,6 @@
 //! Questions to whoever answers at an address: so members find each other before they know any id.
 //!
-//! A question is the first frame of a connection whose hello is for [`ANYBODY`], and its answer
+//! A question is the first frame of a connection whose hello is for [`ANY_NODE`], and its answer
 //! comes back on the same one. What they say is not known here.
 
 use std::{fmt, io, net::IpAddr, time::Duration};
@@ -15,11 +15,11 @@ use crate::{id::NodeId, net::Stream};
 
 #[expect(clippy::type_complexity, reason = "two functions, each with its line above")]
 /// Takes questions and answers on the thread that serves the sockets, so neither may wait.
-pub(crate) struct Reception {
+pub(crate) struct DiscoveryHandler {
     /// Answers a question that came from this address.
     pub(crate) answer: Box<dyn Fn(IpAddr, &[u8]) -> Vec<u8> + Send + Sync>,
     /// Hears what became of a question to this address (`host:port`).
-    pub(crate) hear: Box<dyn Fn(&str, Result<Answer, Unanswered>) + Send + Sync>,
+    pub(crate) on_response: Box<dyn Fn(&str, Result<Answer, ProbeError>) + Send + Sync>,
 }
 
 /// The response to a probe.
@@ -32,21 +32,21 @@ pub(crate) struct Answer {
 
 /// Why a question has no answer.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Unanswered {
+pub(crate) struct ProbeError {
     pub(crate) why: String,
     /// Who listens there, and takes no questions: release 0.1 does not.
     pub(crate) member: Option<NodeId>,
 }
 
-impl fmt::Debug for Reception {
+impl fmt::Debug for DiscoveryHandler {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Reception")
+        f.write_str("DiscoveryHandler")
     }
 }
 
 /// A connection on which somebody asks.
 #[derive(Debug)]
-pub(super) struct Asking {
+pub(super) struct InboundProbe {
     address: IpAddr,
     reader: FrameReader,
     /// What is to be written.
@@ -55,16 +55,16 @@ pub(super) struct Asking {
     pub(super) until: Duration,
 }
 
-impl Asking {
+impl InboundProbe {
     pub(super) fn new(address: IpAddr, welcome: Vec<u8>, until: Duration) -> Self {
-        Self { address, reader: FrameReader::new(TALK_BYTES_MAX), out: welcome, until }
+        Self { address, reader: FrameReader::new(PROBE_BYTES_MAX), out: welcome, until }
     }
 
     /// Reads questions, and answers them.
     pub(super) fn step(
         &mut self,
         stream: &mut Stream,
-        reception: &Reception,
+        discovery_handler: &DiscoveryHandler,
     ) -> io::Result<Result<(), StreamFault>> {
         while stream.is_readable() {
             match self.reader.fill(stream) {
@@ -75,9 +75,9 @@ impl Asking {
             }
             loop {
                 match self.reader.next() {
-                    Ok(Some(question)) if question.is_empty() => {}
-                    Ok(Some(question)) if self.out.len() < TALK_BYTES_MAX => {
-                        let answer = (reception.answer)(self.address, &question);
+                    Ok(Some(probe_request)) if probe_request.is_empty() => {}
+                    Ok(Some(probe_request)) if self.out.len() < PROBE_BYTES_MAX => {
+                        let answer = (discovery_handler.answer)(self.address, &probe_request);
                         self.out.put_u8(ANSWER);
                         self.out.put_u32_le(u32::try_from(answer.len()).unwrap_or(0));
                         self.out.put_slice(&answer);
@@ -101,9 +101,9 @@ impl Asking {
 }
 
 /// The receiver of a hello by whoever does not know who answers there.
-pub(super) const ANYBODY: NodeId = match NodeId::new((1 << 62) - 1) {
+pub(super) const ANY_NODE: NodeId = match NodeId::new((1 << 62) - 1) {
     Some(id) => id,
     None => panic!("it is the greatest id"),
 };
 /// Of one question or answer.
-pub(crate) const TALK_BYTES_MAX: usize = 64 << 10;
+pub(crate) const PROBE_BYTES_MAX: usize = 64 << 10;

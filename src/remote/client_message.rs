@@ -5,7 +5,7 @@ use std::{num::NonZeroU32, time::Duration};
 use bytes::{BufMut, Bytes};
 use prost::Message as _;
 
-use super::{Records, TalkFault};
+use super::{ProtocolError, Records};
 use crate::{
     command::{step_from_record, step_to_record, txn_from_record, txn_to_record},
     id::{LeaseId, Lineage, NodeId, Secret, SessionId, Zxid},
@@ -13,21 +13,21 @@ use crate::{
     path::Path,
     proto::{self, ask_record, op_record, read_ask},
     record::put_delimited,
-    request::{Caller, Consistency, Inquiry, Read, ReadOp, Request, Seq, Watch},
+    request::{AdminRequest, Caller, Consistency, Read, ReadOp, Request, Seq, Watch},
     time::as_micros,
 };
 
 /// One thing that a client asks for, under a number of its own.
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) struct Ask {
+pub(crate) struct ClientMessage {
     /// What the answer is told under; it stands for a watch, too. Of a keep-alive: which one it is.
     pub(crate) number: u64,
-    pub(crate) what: Asked,
+    pub(crate) what: ClientPayload,
 }
 
 /// What is asked for. Who asks is not said: the member knows whose connection it is.
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) enum Asked {
+pub(crate) enum ClientPayload {
     Request(Request),
     Read(Read),
     Watch {
@@ -48,10 +48,10 @@ pub(crate) enum Asked {
     /// More of what is there to begin with, or of the answer to an inquiry.
     More,
     /// What the member itself knows.
-    Inquire(Inquiry),
+    Admin(AdminRequest),
 }
 
-impl Ask {
+impl ClientMessage {
     pub(crate) fn put(&self, out: &mut impl BufMut) {
         let kind = Some(self.what.to_record());
         put_delimited(out, &proto::AskRecord { number: self.number, kind });
@@ -62,15 +62,16 @@ impl Ask {
         Records { rest: frame, read: Self::take }
     }
 
-    fn take(bytes: &mut Bytes) -> Result<Self, TalkFault> {
+    fn take(bytes: &mut Bytes) -> Result<Self, ProtocolError> {
         let record = proto::AskRecord::decode_length_delimited(bytes);
-        let record = record.map_err(|_| TalkFault("request"))?;
-        let what = record.kind.and_then(Asked::from_record).ok_or(TalkFault("request"))?;
+        let record = record.map_err(|_| ProtocolError("request"))?;
+        let what =
+            record.kind.and_then(ClientPayload::from_record).ok_or(ProtocolError("request"))?;
         Ok(Self { number: record.number, what })
     }
 }
 
-impl Asked {
+impl ClientPayload {
     fn to_record(&self) -> ask_record::Kind {
         use ask_record::Kind as Record;
         match self {
@@ -84,8 +85,8 @@ impl Asked {
                 Record::Login(proto::LoginAsk { user: text(user), password: text(password) })
             }
             Self::More => Record::More(true),
-            Self::Inquire(Inquiry::Status) => Record::Inquiry(1),
-            Self::Inquire(Inquiry::Image) => Record::Inquiry(2),
+            Self::Admin(AdminRequest::Status) => Record::Inquiry(1),
+            Self::Admin(AdminRequest::Image) => Record::Inquiry(2),
         }
     }
 
@@ -105,8 +106,8 @@ impl Asked {
                 password: String::from_utf8(it.password.to_vec()).ok()?,
             },
             Record::More(_) => Self::More,
-            Record::Inquiry(1) => Self::Inquire(Inquiry::Status),
-            Record::Inquiry(2) => Self::Inquire(Inquiry::Image),
+            Record::Inquiry(1) => Self::Admin(AdminRequest::Status),
+            Record::Inquiry(2) => Self::Admin(AdminRequest::Image),
             request => Self::Request(request_from_record(request)?),
         })
     }

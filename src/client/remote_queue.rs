@@ -13,57 +13,57 @@ use parking_lot::Mutex;
 use crate::{
     client::completion::guarded,
     op::Identities,
-    remote::{Ask, Tell},
+    remote::{ClientMessage, ServerMessage},
 };
 
 /// What happens at the connection of a client.
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) enum Knock {
+pub(crate) enum ConnectionEvent {
     /// It is new, and this is who speaks there.
     Here(Identities),
     /// It has proven more of who speaks there.
     Known(Identities),
-    Ask(Box<Ask>),
+    ClientMessage(Box<ClientMessage>),
     Gone,
 }
 
 /// What the sockets and the host share.
-pub(crate) struct Desk {
+pub(crate) struct RemoteQueue {
     pub(crate) id: u64,
-    told: Mutex<Vec<(u64, Tell)>>,
+    outgoing: Mutex<Vec<(u64, ServerMessage)>>,
     over: AtomicBool,
-    ring: Mutex<Box<dyn Fn() + Send + Sync>>,
+    wake: Mutex<Box<dyn Fn() + Send + Sync>>,
 }
 
-impl Desk {
-    /// `ring` is called, from the member's thread, when there is something to take.
-    pub(crate) fn new(id: u64, ring: impl Fn() + Send + Sync + 'static) -> Self {
-        let ring = Mutex::new(Box::new(ring) as Box<_>);
-        Self { id, told: Mutex::default(), over: AtomicBool::new(false), ring }
+impl RemoteQueue {
+    /// `wake` is called, from the member's thread, when there is something to take.
+    pub(crate) fn new(id: u64, wake: impl Fn() + Send + Sync + 'static) -> Self {
+        let wake = Mutex::new(Box::new(wake) as Box<_>);
+        Self { id, outgoing: Mutex::default(), over: AtomicBool::new(false), wake }
     }
 
     /// Somebody else takes what there is from now on.
-    pub(crate) fn ring_there(&self, ring: impl Fn() + Send + Sync + 'static) {
-        *self.ring.lock() = Box::new(ring);
+    pub(crate) fn set_waker(&self, wake: impl Fn() + Send + Sync + 'static) {
+        *self.wake.lock() = Box::new(wake);
     }
 
     /// Hands over what there is to tell, by connection.
-    pub(crate) fn tell(&self, news: &mut Vec<(u64, Tell)>) {
-        if !news.is_empty() {
-            self.told.lock().append(news);
-            guarded(&*self.ring.lock());
+    pub(crate) fn deliver(&self, batch: &mut Vec<(u64, ServerMessage)>) {
+        if !batch.is_empty() {
+            self.outgoing.lock().append(batch);
+            guarded(&*self.wake.lock());
         }
     }
 
     /// Swaps what was told for `empty`, whose buffer is used again.
-    pub(crate) fn take(&self, empty: &mut Vec<(u64, Tell)>) {
-        mem::swap(&mut *self.told.lock(), empty);
+    pub(crate) fn take(&self, empty: &mut Vec<(u64, ServerMessage)>) {
+        mem::swap(&mut *self.outgoing.lock(), empty);
     }
 
     /// The node has ended: its clients are to ask elsewhere.
     pub(crate) fn end(&self) {
         self.over.store(true, Ordering::Release);
-        guarded(&*self.ring.lock());
+        guarded(&*self.wake.lock());
     }
 
     pub(crate) fn is_over(&self) -> bool {
@@ -71,8 +71,8 @@ impl Desk {
     }
 }
 
-impl fmt::Debug for Desk {
+impl fmt::Debug for RemoteQueue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Desk({})", self.id)
+        write!(f, "RemoteQueue({})", self.id)
     }
 }

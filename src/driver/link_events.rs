@@ -10,21 +10,26 @@ use crate::{
         routes::{Waiter, Watching},
     },
     namespace::View,
-    remote::Told,
+    remote::LinkEvent,
     request::{Endpoint, SubmitError, Ticket, WatchId},
 };
 
 impl Dispatcher {
     /// Hands what a link tells to whom it belongs.
-    pub(super) fn hear(&mut self, told: Told, endpoint: &mut dyn Endpoint, now: Duration) {
-        match told {
-            Told::Output(output) => self.deliver(output, endpoint, now),
-            Told::Refused(ticket, error) => self.refused(ticket, error, endpoint),
-            Told::Withheld(ticket) => {
+    pub(super) fn handle_link_event(
+        &mut self,
+        link_event: LinkEvent,
+        endpoint: &mut dyn Endpoint,
+        now: Duration,
+    ) {
+        match link_event {
+            LinkEvent::Output(output) => self.deliver(output, endpoint, now),
+            LinkEvent::Refused(ticket, error) => self.refused(ticket, error, endpoint),
+            LinkEvent::Withheld(ticket) => {
                 let Some((waiter, write)) = self.routes.refused(ticket) else { return };
                 match waiter {
-                    Waiter::Recipe(id, question) => {
-                        self.recipes.refused(id, question, SubmitError::NoLeader);
+                    Waiter::Recipe(id, recipe_request) => {
+                        self.recipes.refused(id, recipe_request, SubmitError::NoLeader);
                     }
                     waiter => {
                         let write = write.filter(|_| waiter.is_looked_at());
@@ -33,7 +38,7 @@ impl Dispatcher {
                     }
                 }
             }
-            Told::Armed { watch, zxid, lineage } => {
+            LinkEvent::Armed { watch, zxid, lineage } => {
                 if let Some(Watching::Arming(..)) = self.routes.watching(watch) {
                     if let Some(Watching::Arming(promise, buffer)) = self.routes.watch_ended(watch)
                     {
@@ -41,14 +46,14 @@ impl Dispatcher {
                     }
                 }
             }
-            Told::Content { watch, zxid, nodes } => {
+            LinkEvent::Content { watch, zxid, nodes } => {
                 if let Some(Watching::Follower(cell)) = self.routes.watching(watch) {
                     cell.load_znodes(zxid, nodes);
                 }
             }
-            Told::Unarmed(watch, error) => self.unarmed(watch, error),
+            LinkEvent::Unarmed(watch, error) => self.unarmed(watch, error),
             // Whoever has the link takes it.
-            Told::Learned(..) => {}
+            LinkEvent::Learned(..) => {}
         }
     }
 
@@ -61,7 +66,7 @@ impl Dispatcher {
             Waiter::Barrier => {
                 self.follows.barrier_done(ticket, Err(error.into()), endpoint, &mut self.routes);
             }
-            Waiter::Recipe(id, question) => self.recipes.refused(id, question, error),
+            Waiter::Recipe(id, recipe_request) => self.recipes.refused(id, recipe_request, error),
             waiter => waiter.refuse(error.into(), adopt),
         }
     }

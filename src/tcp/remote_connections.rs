@@ -19,53 +19,53 @@ use slog::{debug, warn};
 
 use super::{
     frames::{PREFIX_BYTES, length_of, prefix_of},
-    network::Home,
+    network::LocalContext,
 };
 use crate::{
-    client::desk::{Desk, Knock},
-    net::{Place, Stream},
+    client::remote_queue::{ConnectionEvent, RemoteQueue},
+    net::{Registration, Stream},
     op::{DigestId, Identities, Identity},
-    remote::{Ask, Asked, Tell, Telling},
+    remote::{ClientMessage, ClientPayload, ServerMessage, ServerPayload},
     request::Request,
 };
 
 #[derive(Debug, Default)]
-pub(super) struct Clients {
+pub(super) struct RemoteConnections {
     /// By the number of the socket.
-    lines: HashMap<usize, Line, FixedState>,
+    connections: HashMap<usize, RemoteConnection, FixedState>,
     /// Those that may have something to do.
     touched: Vec<usize>,
     /// Where the node that answers at present is met.
-    desk: Option<Arc<Desk>>,
-    desks: u64,
-    told: Vec<(u64, Tell)>,
-    knocks: Vec<(u64, Knock)>,
+    remote_queue: Option<Arc<RemoteQueue>>,
+    remote_queues: u64,
+    responses: Vec<(u64, ServerMessage)>,
+    connection_events: Vec<(u64, ConnectionEvent)>,
     /// For whatever comes, from whom ever.
     buffer: Vec<u8>,
-    next_look: Duration,
+    next_check: Duration,
 }
 
 #[derive(Debug)]
-struct Line {
+struct RemoteConnection {
     stream: Stream,
     address: SocketAddr,
     who: Vec<Identity>,
     /// What has come of a frame that is not whole.
     rest: BytesMut,
-    tells: VecDeque<Tell>,
+    outgoing: VecDeque<ServerMessage>,
     /// Of the events among them.
     event_bytes: usize,
     /// What is being written, and how much of it has left.
     out: Vec<u8>,
     written: usize,
-    unanswered: usize,
-    heard: Duration,
+    in_flight: usize,
+    last_received: Duration,
     touched: bool,
 }
 
 /// A connection that has said a right hello.
 #[derive(Debug)]
-pub(super) struct Newcomer {
+pub(super) struct AcceptedClient {
     pub(super) number: usize,
     pub(super) stream: Stream,
     pub(super) address: SocketAddr,
@@ -73,161 +73,174 @@ pub(super) struct Newcomer {
     pub(super) welcome: Vec<u8>,
 }
 
-impl Clients {
+impl RemoteConnections {
     pub(super) fn len(&self) -> usize {
-        self.lines.len()
+        self.connections.len()
     }
 
     /// Takes what the loop says of a socket, if it is one of these.
     pub(super) fn notice(&mut self, number: usize, event: &Event) -> bool {
-        let Some(line) = self.lines.get_mut(&number) else { return false };
-        line.stream.notice(event);
-        line.touch(number, &mut self.touched);
+        let Some(connection) = self.connections.get_mut(&number) else { return false };
+        connection.stream.notice(event);
+        connection.touch(number, &mut self.touched);
         true
     }
 
     /// Another loop tells of their sockets from now on.
-    pub(super) fn move_to(&mut self, home: &Home, place: &Place) -> io::Result<()> {
-        for (&number, line) in &mut self.lines {
-            line.stream.deregister(&home.place);
-            line.stream.register(place, number)?;
-            line.touch(number, &mut self.touched);
+    pub(super) fn move_to(
+        &mut self,
+        local: &LocalContext,
+        registration: &Registration,
+    ) -> io::Result<()> {
+        for (&number, connection) in &mut self.connections {
+            connection.stream.deregister(&local.registration);
+            connection.stream.register(registration, number)?;
+            connection.touch(number, &mut self.touched);
         }
-        if let Some(desk) = &self.desk {
-            let bell = place.bell().clone();
-            desk.ring_there(move || bell.ring());
+        if let Some(remote_queue) = &self.remote_queue {
+            let service_waker = registration.service_waker().clone();
+            remote_queue.set_waker(move || service_waker.wake());
         }
         Ok(())
     }
 
-    pub(super) fn admit(&mut self, newcomer: Newcomer, home: &Home, now: Duration) {
-        let Newcomer { number, stream, address, welcome } = newcomer;
+    pub(super) fn admit(
+        &mut self,
+        accepted_client: AcceptedClient,
+        local: &LocalContext,
+        now: Duration,
+    ) {
+        let AcceptedClient { number, stream, address, welcome } = accepted_client;
         let who = identities(&stream, address);
-        debug!(home.options.logger, "a client has connected"; "address" => %address,
+        debug!(local.options.logger, "a client has connected"; "address" => %address,
             "identities" => ?who);
-        let mut line = Line {
+        let mut connection = RemoteConnection {
             stream,
             address,
             who: who.clone(),
             rest: BytesMut::new(),
-            tells: VecDeque::new(),
+            outgoing: VecDeque::new(),
             event_bytes: 0,
             out: welcome,
             written: 0,
-            unanswered: 0,
-            heard: now,
+            in_flight: 0,
+            last_received: now,
             touched: false,
         };
-        line.touch(number, &mut self.touched);
-        self.lines.insert(number, line);
-        self.knocks.push((number as u64, Knock::Here(all(who, home))));
+        connection.touch(number, &mut self.touched);
+        self.connections.insert(number, connection);
+        self.connection_events.push((number as u64, ConnectionEvent::Here(all(who, local))));
     }
 
     /// Reads, asks and answers, a bounded part of what there is. Returns whether there is more, and
     /// when something is due though there is no news.
     pub(super) fn turn(
         &mut self,
-        home: &Home,
+        local: &LocalContext,
         addresses: impl Fn() -> Vec<String>,
         now: Duration,
     ) -> (bool, Duration) {
-        self.take_told(home, addresses);
-        if self.buffer.is_empty() && !self.lines.is_empty() {
+        self.take_responses(local, addresses);
+        if self.buffer.is_empty() && !self.connections.is_empty() {
             self.buffer = vec![0; READ_BYTES];
         }
         for number in mem::take(&mut self.touched) {
-            let Some(line) = self.lines.get_mut(&number) else { continue };
-            line.touched = false;
-            let (buffer, knocks) = (&mut self.buffer, &mut self.knocks);
-            let served = line.write().and_then(|()| line.read(number, buffer, knocks, home, now));
-            let served = served.and_then(|()| line.check_events());
+            let Some(connection) = self.connections.get_mut(&number) else { continue };
+            connection.touched = false;
+            let (buffer, connection_events) = (&mut self.buffer, &mut self.connection_events);
+            let served = connection
+                .write()
+                .and_then(|()| connection.read(number, buffer, connection_events, local, now));
+            let served = served.and_then(|()| connection.check_events());
             match served {
-                Ok(()) if line.stream.is_readable() && line.takes_more() => {
-                    line.touch(number, &mut self.touched);
+                Ok(()) if connection.stream.is_readable() && connection.takes_more() => {
+                    connection.touch(number, &mut self.touched);
                 }
                 Ok(()) => {}
-                Err(error) => self.close(number, &error.to_string(), home),
+                Err(error) => self.close(number, &error.to_string(), local),
             }
         }
-        if now >= self.next_look {
-            self.next_look = now.saturating_add(LOOK_INTERVAL);
-            self.look(home, now);
+        if now >= self.next_check {
+            self.next_check = now.saturating_add(CHECK_INTERVAL);
+            self.check_timeouts(local, now);
         }
-        self.hand_over(home);
-        let next = if self.lines.is_empty() { Duration::MAX } else { self.next_look };
+        self.hand_over(local);
+        let next = if self.connections.is_empty() { Duration::MAX } else { self.next_check };
         (!self.touched.is_empty(), next)
     }
 
-    fn take_told(&mut self, home: &Home, addresses: impl Fn() -> Vec<String>) {
-        let Some(desk) = self.desk.clone() else { return };
-        desk.take(&mut self.told);
-        for (number, mut tell) in self.told.drain(..) {
+    fn take_responses(&mut self, local: &LocalContext, addresses: impl Fn() -> Vec<String>) {
+        let Some(remote_queue) = self.remote_queue.clone() else { return };
+        remote_queue.take(&mut self.responses);
+        for (number, mut tell) in self.responses.drain(..) {
             let Some(number) = usize::try_from(number).ok() else { continue };
-            let Some(line) = self.lines.get_mut(&number) else { continue };
+            let Some(connection) = self.connections.get_mut(&number) else { continue };
             match &mut tell.what {
-                Telling::State(state) => state.addresses = addresses(),
-                Telling::Reply { .. }
-                | Telling::Found { .. }
-                | Telling::Attached(_)
-                | Telling::Refused(_)
-                | Telling::Piece { last: true, .. }
-                | Telling::Armed { .. } => line.unanswered = line.unanswered.saturating_sub(1),
+                ServerPayload::State(state) => state.addresses = addresses(),
+                ServerPayload::Reply { .. }
+                | ServerPayload::Found { .. }
+                | ServerPayload::Attached(_)
+                | ServerPayload::Refused(_)
+                | ServerPayload::Chunk { last: true, .. }
+                | ServerPayload::Armed { .. } => {
+                    connection.in_flight = connection.in_flight.saturating_sub(1)
+                }
                 _ => {}
             }
-            line.event_bytes += tell.event_bytes();
-            line.tells.push_back(tell);
-            line.touch(number, &mut self.touched);
+            connection.event_bytes += tell.event_bytes();
+            connection.outgoing.push_back(tell);
+            connection.touch(number, &mut self.touched);
         }
-        if desk.is_over() {
+        if remote_queue.is_over() {
             // Another member answers, or the next node of this one.
-            self.desk = None;
-            self.knocks.clear();
-            for number in self.lines.keys().copied().collect::<Vec<_>>() {
-                if let Some(line) = self.lines.get_mut(&number) {
+            self.remote_queue = None;
+            self.connection_events.clear();
+            for number in self.connections.keys().copied().collect::<Vec<_>>() {
+                if let Some(connection) = self.connections.get_mut(&number) {
                     // What is told last still leaves, if there is room for it.
-                    let _ = line.write();
+                    let _ = connection.write();
                 }
-                self.close(number, "the node has ended", home);
+                self.close(number, "the node has ended", local);
             }
         }
     }
 
     /// Closes those that say nothing, or take nothing.
-    fn look(&mut self, home: &Home, now: Duration) {
-        let idle = |it: &Line| {
-            let is_silent = now.saturating_sub(it.heard) >= SILENCE_MAX;
+    fn check_timeouts(&mut self, local: &LocalContext, now: Duration) {
+        let idle = |it: &RemoteConnection| {
+            let is_silent = now.saturating_sub(it.last_received) >= SILENCE_MAX;
             let why = if is_silent { "it says nothing" } else { "it takes no answers" };
-            (is_silent || it.tells.len() > TELLS_MAX).then_some(why)
+            (is_silent || it.outgoing.len() > OUTGOING_MAX).then_some(why)
         };
         let idle: Vec<_> =
-            self.lines.iter().filter_map(|(&number, it)| Some((number, idle(it)?))).collect();
-        idle.into_iter().for_each(|(number, why)| self.close(number, why, home));
+            self.connections.iter().filter_map(|(&number, it)| Some((number, idle(it)?))).collect();
+        idle.into_iter().for_each(|(number, why)| self.close(number, why, local));
     }
 
-    fn close(&mut self, number: usize, why: &str, home: &Home) {
-        let Some(mut line) = self.lines.remove(&number) else { return };
-        line.stream.deregister(&home.place);
-        self.knocks.push((number as u64, Knock::Gone));
-        debug!(home.options.logger, "the connection of a client has ended";
-            "address" => %line.address, "why" => why);
+    fn close(&mut self, number: usize, why: &str, local: &LocalContext) {
+        let Some(mut connection) = self.connections.remove(&number) else { return };
+        connection.stream.deregister(&local.registration);
+        self.connection_events.push((number as u64, ConnectionEvent::Gone));
+        debug!(local.options.logger, "the connection of a client has ended";
+            "address" => %connection.address, "why" => why);
     }
 
     /// Hands over what was asked.
-    fn hand_over(&mut self, home: &Home) {
-        if self.knocks.is_empty() {
+    fn hand_over(&mut self, local: &LocalContext) {
+        if self.connection_events.is_empty() {
             return;
         }
-        let desks = &mut self.desks;
-        let desk = self.desk.get_or_insert_with(|| {
-            *desks += 1;
-            let bell = home.place.bell().clone();
-            Arc::new(Desk::new(*desks, move || bell.ring()))
+        let remote_queues = &mut self.remote_queues;
+        let remote_queue = self.remote_queue.get_or_insert_with(|| {
+            *remote_queues += 1;
+            let service_waker = local.registration.service_waker().clone();
+            Arc::new(RemoteQueue::new(*remote_queues, move || service_waker.wake()))
         });
-        home.inbox.knock(desk, mem::take(&mut self.knocks));
+        local.inbox.connection_events(remote_queue, mem::take(&mut self.connection_events));
     }
 }
 
-impl Line {
+impl RemoteConnection {
     fn touch(&mut self, number: usize, touched: &mut Vec<usize>) {
         if !mem::replace(&mut self.touched, true) {
             touched.push(number);
@@ -236,7 +249,7 @@ impl Line {
 
     /// Whether it may ask for more: not while much waits to be answered, or to be sent.
     fn takes_more(&self) -> bool {
-        self.unanswered < UNANSWERED_MAX && self.tells.len() < UNANSWERED_MAX
+        self.in_flight < IN_FLIGHT_MAX && self.outgoing.len() < IN_FLIGHT_MAX
     }
 
     /// A watch goes on elsewhere, or here on the next connection, from what has arrived.
@@ -250,8 +263,8 @@ impl Line {
         &mut self,
         number: usize,
         buffer: &mut [u8],
-        knocks: &mut Vec<(u64, Knock)>,
-        home: &Home,
+        connection_events: &mut Vec<(u64, ConnectionEvent)>,
+        local: &LocalContext,
         now: Duration,
     ) -> io::Result<()> {
         if !self.stream.is_readable() || !self.takes_more() {
@@ -263,24 +276,28 @@ impl Line {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
             Err(error) => return Err(error),
         }
-        self.heard = now;
-        while let Some(frame) = self.next_frame(home.options.frame_bytes_max)? {
-            for ask in Ask::all(frame) {
+        self.last_received = now;
+        while let Some(frame) = self.next_frame(local.options.frame_bytes_max)? {
+            for ask in ClientMessage::all(frame) {
                 let ask = ask.map_err(|it| {
-                    warn!(home.options.logger, "a client sends what no client of this release or \
+                    warn!(local.options.logger, "a client sends what no client of this release or \
                         an earlier one does: its connection is closed";
                         "address" => %self.address, "why" => %it);
                     io::Error::new(io::ErrorKind::InvalidData, it)
                 })?;
-                if let Asked::Login { user, password } = &ask.what {
+                if let ClientPayload::Login { user, password } = &ask.what {
                     self.who
                         .extend(DigestId::of_password(user, password).ok().map(Identity::Digest));
                     self.who.truncate(Identities::MAX - 1);
-                    knocks.push((number as u64, Knock::Known(all(self.who.clone(), home))));
+                    connection_events.push((
+                        number as u64,
+                        ConnectionEvent::Known(all(self.who.clone(), local)),
+                    ));
                     continue;
                 }
-                self.unanswered += usize::from(is_answered(&ask.what));
-                knocks.push((number as u64, Knock::Ask(Box::new(ask))));
+                self.in_flight += usize::from(is_answered(&ask.what));
+                connection_events
+                    .push((number as u64, ConnectionEvent::ClientMessage(Box::new(ask))));
             }
         }
         if self.rest.is_empty() {
@@ -326,12 +343,12 @@ impl Line {
             self.out = Vec::new();
         }
         self.out.clear();
-        if self.tells.is_empty() {
+        if self.outgoing.is_empty() {
             return;
         }
         self.out.extend_from_slice(&[0; PREFIX_BYTES]);
         while self.out.len() < OUT_BYTES {
-            let Some(tell) = self.tells.pop_front() else { break };
+            let Some(tell) = self.outgoing.pop_front() else { break };
             self.event_bytes -= tell.event_bytes();
             tell.put(&mut self.out);
         }
@@ -357,17 +374,20 @@ fn identities(stream: &Stream, address: SocketAddr) -> Vec<Identity> {
 }
 
 /// With the right to do everything, if one of them has it.
-fn all(mut who: Vec<Identity>, home: &Home) -> Identities {
-    if who.iter().any(|it| home.options.superusers.contains(it)) {
+fn all(mut who: Vec<Identity>, local: &LocalContext) -> Identities {
+    if who.iter().any(|it| local.options.superusers.contains(it)) {
         who.push(Identity::Super);
     }
     Identities::new(who).unwrap_or_default()
 }
 
-fn is_answered(what: &Asked) -> bool {
+fn is_answered(what: &ClientPayload) -> bool {
     match what {
-        Asked::Request(Request::KeepAlive { .. } | Request::KeepLeaseAlive { .. }) => false,
-        Asked::Request(_) | Asked::Read(_) | Asked::Watch { .. } | Asked::Inquire(_) => true,
+        ClientPayload::Request(Request::KeepAlive { .. } | Request::KeepLeaseAlive { .. }) => false,
+        ClientPayload::Request(_)
+        | ClientPayload::Read(_)
+        | ClientPayload::Watch { .. }
+        | ClientPayload::Admin(_) => true,
         _ => false,
     }
 }
@@ -378,11 +398,11 @@ const READ_BYTES: usize = 64 << 10;
 const OUT_BYTES: usize = 64 << 10;
 const OUT_BYTES_KEPT: usize = 1 << 10;
 /// Requests of one client that are not answered, before no more are read.
-const UNANSWERED_MAX: usize = 1_024;
+const IN_FLIGHT_MAX: usize = 1_024;
 /// Answers and events that wait for one client, before it is given up.
-const TELLS_MAX: usize = 65_536;
+const OUTGOING_MAX: usize = 65_536;
 /// Data in events that wait for one client: they keep old values in memory.
 const EVENT_BYTES_MAX: usize = 32 << 20;
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A client that lives says so every few seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(20);

@@ -22,7 +22,7 @@ use crate::{
 /// What there is to know of a lock or a leadership that was won; it keeps neither that nor the
 /// session.
 #[derive(Clone, Debug)]
-pub(crate) struct Tenure {
+pub(crate) struct Ownership {
     place: Arc<PlaceCell>,
     session: Arc<SessionCell>,
     client: Client,
@@ -30,7 +30,7 @@ pub(crate) struct Tenure {
     token: Zxid,
 }
 
-impl Tenure {
+impl Ownership {
     pub(super) fn new(place: Arc<PlaceCell>, session: &Session, path: Path, token: Zxid) -> Self {
         let (session, client) = (Arc::clone(session.cell()), session.client().clone());
         Self { place, session, client, path, token }
@@ -101,7 +101,7 @@ impl Tenure {
     }
 }
 
-impl Observable for Tenure {
+impl Observable for Ownership {
     fn state(&self, _: &Client) -> LeaseState {
         self.lease_state()
     }

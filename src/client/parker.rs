@@ -14,12 +14,12 @@ use crate::client::{Client, completion::refuse_to_wait};
 
 /// What wakes a thread that waits.
 #[derive(Debug, Default)]
-pub(super) struct Parked {
+pub(super) struct Parker {
     woken: Mutex<bool>,
     changed: Condvar,
 }
 
-impl Parked {
+impl Parker {
     /// Blocks until it was woken since the last call, at most for `timeout`.
     pub(super) fn wait(&self, timeout: Option<Duration>) {
         let mut woken = self.woken.lock();
@@ -34,7 +34,7 @@ impl Parked {
     }
 }
 
-impl Wake for Parked {
+impl Wake for Parker {
     fn wake(self: Arc<Self>) {
         *self.woken.lock() = true;
         self.changed.notify_one();
@@ -53,8 +53,8 @@ impl Client {
         future: impl Future<Output = T>,
     ) -> Option<T> {
         let mut future = pin!(future);
-        let parked = Arc::new(Parked::default());
-        let waker = Arc::clone(&parked).into();
+        let parker = Arc::new(Parker::default());
+        let waker = Arc::clone(&parker).into();
         let until = timeout.map(|timeout| self.now().saturating_add(timeout));
         loop {
             if let Poll::Ready(result) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
@@ -65,7 +65,7 @@ impl Client {
                 return None;
             }
             refuse_to_wait(self.mailbox().is_simulated());
-            parked.wait(left);
+            parker.wait(left);
         }
     }
 }
