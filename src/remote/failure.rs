@@ -14,43 +14,84 @@ use crate::{
     time::as_micros,
 };
 
+/// Wire codes of a `RequestError`, in `FailureRecord::code`. They must never change.
+mod failed {
+    pub(super) const UNKNOWN: u32 = 1;
+    pub(super) const MEMBERSHIP: u32 = 2;
+    pub(super) const NO_MAJORITY_LEFT: u32 = 3;
+    pub(super) const NO_LEADER: u32 = 4;
+    pub(super) const TIMED_OUT: u32 = 5;
+}
+
+/// Wire codes of the reason for `failed::UNKNOWN`, in `FailureRecord::a`. They must never change.
+mod unknown {
+    pub(super) const TIMED_OUT: u64 = 1;
+    pub(super) const SNAPSHOT_INSTALLED: u64 = 2;
+    pub(super) const SESSION_ENDED: u64 = 3;
+    pub(super) const NODE_ENDED: u64 = 4;
+    pub(super) const CONNECTION_LOST: u64 = 5;
+}
+
+/// Wire codes of a `SubmitError`, in `FailureRecord::code`. They must never change.
+mod refused {
+    pub(super) const NOT_ATTACHED: u32 = 1;
+    pub(super) const NO_LEASE: u32 = 2;
+    pub(super) const OUT_OF_SEQUENCE: u32 = 3;
+    pub(super) const LIMIT: u32 = 4;
+    pub(super) const OVERLOADED: u32 = 5;
+    pub(super) const RATE_LIMITED: u32 = 6;
+    pub(super) const DISK_FULL: u32 = 7;
+    pub(super) const DISK_HANGS: u32 = 8;
+    pub(super) const QUARANTINED: u32 = 9;
+    pub(super) const NO_LEADER: u32 = 10;
+    pub(super) const MEMBERSHIP: u32 = 11;
+    pub(super) const BEHIND: u32 = 12;
+    pub(super) const COMPACTED: u32 = 13;
+    pub(super) const NEEDS_RELEASE: u32 = 14;
+    pub(super) const ENDED: u32 = 15;
+    /// An error that is sent as text only.
+    pub(super) const OTHER: u32 = 16;
+}
+
 /// Refusals of the state machine go as replies, and not this way.
 pub(super) fn failed_to_record(error: &RequestError) -> FailureRecord {
     let record = |code| FailureRecord { code, ..FailureRecord::default() };
     match error {
         RequestError::Unknown(why) => {
             let a = match why {
-                Unknown::TimedOut => 1,
-                Unknown::SnapshotInstalled => 2,
-                Unknown::SessionEnded => 3,
-                Unknown::NodeEnded => 4,
-                Unknown::ConnectionLost => 5,
+                Unknown::TimedOut => unknown::TIMED_OUT,
+                Unknown::SnapshotInstalled => unknown::SNAPSHOT_INSTALLED,
+                Unknown::SessionEnded => unknown::SESSION_ENDED,
+                Unknown::NodeEnded => unknown::NODE_ENDED,
+                Unknown::ConnectionLost => unknown::CONNECTION_LOST,
             };
-            FailureRecord { a, ..record(1) }
+            FailureRecord { a, ..record(failed::UNKNOWN) }
         }
-        RequestError::Membership(why) => membership(2, *why),
+        RequestError::Membership(why) => membership(failed::MEMBERSHIP, *why),
         RequestError::NoMajorityLeft { silent } => {
-            FailureRecord { nodes: nodes_to_bytes(silent), ..record(3) }
+            FailureRecord { nodes: nodes_to_bytes(silent), ..record(failed::NO_MAJORITY_LEFT) }
         }
-        RequestError::NoLeader => record(4),
-        RequestError::TimedOut | RequestError::Op(_) => record(5),
+        RequestError::NoLeader => record(failed::NO_LEADER),
+        RequestError::TimedOut | RequestError::Op(_) => record(failed::TIMED_OUT),
     }
 }
 
 pub(super) fn failed_from_record(record: &FailureRecord) -> Option<RequestError> {
     Some(match record.code {
-        1 => RequestError::Unknown(match record.a {
-            1 => Unknown::TimedOut,
-            2 => Unknown::SnapshotInstalled,
-            3 => Unknown::SessionEnded,
-            4 => Unknown::NodeEnded,
-            5 => Unknown::ConnectionLost,
+        failed::UNKNOWN => RequestError::Unknown(match record.a {
+            unknown::TIMED_OUT => Unknown::TimedOut,
+            unknown::SNAPSHOT_INSTALLED => Unknown::SnapshotInstalled,
+            unknown::SESSION_ENDED => Unknown::SessionEnded,
+            unknown::NODE_ENDED => Unknown::NodeEnded,
+            unknown::CONNECTION_LOST => Unknown::ConnectionLost,
             _ => return None,
         }),
-        2 => RequestError::Membership(membership_from(record)?),
-        3 => RequestError::NoMajorityLeft { silent: nodes_from_bytes(&record.nodes)? },
-        4 => RequestError::NoLeader,
-        5 => RequestError::TimedOut,
+        failed::MEMBERSHIP => RequestError::Membership(membership_from(record)?),
+        failed::NO_MAJORITY_LEFT => {
+            RequestError::NoMajorityLeft { silent: nodes_from_bytes(&record.nodes)? }
+        }
+        failed::NO_LEADER => RequestError::NoLeader,
+        failed::TIMED_OUT => RequestError::TimedOut,
         _ => return None,
     })
 }
@@ -58,36 +99,58 @@ pub(super) fn failed_from_record(record: &FailureRecord) -> Option<RequestError>
 pub(super) fn refused_to_record(error: &SubmitError) -> FailureRecord {
     let record = |code, a, b, c| FailureRecord { code, a, b, c, ..FailureRecord::default() };
     match error {
-        SubmitError::NotAttached { session, epoch } => record(1, session.as_u64(), *epoch, 0),
-        SubmitError::NoLease { session, lease } => record(2, session.as_u64(), lease.as_u64(), 0),
-        SubmitError::OutOfSequence { expected, actual } => record(3, *expected, *actual, 0),
-        SubmitError::Limit { limit, value, max } => {
-            FailureRecord { text: text(limit_name(*limit)), ..record(4, *value, *max, 0) }
+        SubmitError::NotAttached { session, epoch } => {
+            record(refused::NOT_ATTACHED, session.as_u64(), *epoch, 0)
         }
+        SubmitError::NoLease { session, lease } => {
+            record(refused::NO_LEASE, session.as_u64(), lease.as_u64(), 0)
+        }
+        SubmitError::OutOfSequence { expected, actual } => {
+            record(refused::OUT_OF_SEQUENCE, *expected, *actual, 0)
+        }
+        SubmitError::Limit { limit, value, max } => FailureRecord {
+            text: text(limit_name(*limit)),
+            ..record(refused::LIMIT, *value, *max, 0)
+        },
         SubmitError::Overloaded { what, max } => {
-            FailureRecord { text: text(what), ..record(5, *max, 0, 0) }
+            FailureRecord { text: text(what), ..record(refused::OVERLOADED, *max, 0, 0) }
         }
         SubmitError::RateLimited { session, what, max, retry_after } => FailureRecord {
             text: text(what),
-            ..record(6, session.as_u64(), *max, as_micros(*retry_after))
+            ..record(refused::RATE_LIMITED, session.as_u64(), *max, as_micros(*retry_after))
         },
-        SubmitError::DiskFull => record(7, 0, 0, 0),
-        SubmitError::DiskHangs { waited } => record(8, as_micros(*waited), 0, 0),
+        SubmitError::DiskFull => record(refused::DISK_FULL, 0, 0, 0),
+        SubmitError::DiskHangs { waited } => record(refused::DISK_HANGS, as_micros(*waited), 0, 0),
         // For this code, clients of all releases try another member.
-        SubmitError::Quarantined | SubmitError::Conflict { .. } => record(9, 0, 0, 0),
-        SubmitError::NoLeader => record(10, 0, 0, 0),
-        SubmitError::Membership(why) => membership(11, *why),
-        SubmitError::Behind { from, applied } => record(12, from.as_u64(), applied.as_u64(), 0),
+        SubmitError::Quarantined | SubmitError::Conflict { .. } => {
+            record(refused::QUARANTINED, 0, 0, 0)
+        }
+        SubmitError::NoLeader => record(refused::NO_LEADER, 0, 0, 0),
+        SubmitError::Membership(why) => membership(refused::MEMBERSHIP, *why),
+        SubmitError::Behind { from, applied } => {
+            record(refused::BEHIND, from.as_u64(), applied.as_u64(), 0)
+        }
         SubmitError::Compacted { from, resume_at } => {
-            record(13, from.as_u64(), resume_at.as_u64(), 0)
+            record(refused::COMPACTED, from.as_u64(), resume_at.as_u64(), 0)
         }
         SubmitError::NeedsRelease { needed, held_back_by } => FailureRecord {
             nodes: nodes_to_bytes(held_back_by),
-            ..record(14, needed.to_u32().into(), 0, 0)
+            ..record(refused::NEEDS_RELEASE, needed.to_u32().into(), 0, 0)
         },
-        SubmitError::Ended(why) => FailureRecord { text: text(why), ..record(15, 0, 0, 0) },
-        SubmitError::Refused { why } => FailureRecord { text: text(why), ..record(16, 0, 0, 0) },
-        other => FailureRecord { text: text(&other.to_string()), ..record(16, 0, 0, 0) },
+        SubmitError::Ended(why) => {
+            FailureRecord { text: text(why), ..record(refused::ENDED, 0, 0, 0) }
+        }
+        SubmitError::Refused { why } => {
+            FailureRecord { text: text(why), ..record(refused::OTHER, 0, 0, 0) }
+        }
+        SubmitError::Path(_)
+        | SubmitError::Reserved { .. }
+        | SubmitError::Limits(_)
+        | SubmitError::NotHere { .. }
+        | SubmitError::Unreachable { .. }
+        | SubmitError::Misuse(_) => {
+            FailureRecord { text: text(&error.to_string()), ..record(refused::OTHER, 0, 0, 0) }
+        }
     }
 }
 
@@ -95,30 +158,36 @@ pub(super) fn refused_from_record(record: &FailureRecord) -> Option<SubmitError>
     let &FailureRecord { code, a, b, c, .. } = record;
     let said = || String::from_utf8_lossy(&record.text).into_owned();
     Some(match code {
-        1 => SubmitError::NotAttached { session: SessionId::new(a)?, epoch: b },
-        2 => SubmitError::NoLease { session: SessionId::new(a)?, lease: LeaseId::new(b)? },
-        3 => SubmitError::OutOfSequence { expected: a, actual: b },
-        4 => SubmitError::Limit { limit: limit_named(&record.text)?, value: a, max: b },
-        5 => SubmitError::Overloaded { what: known(&record.text), max: a },
-        6 => SubmitError::RateLimited {
+        refused::NOT_ATTACHED => SubmitError::NotAttached { session: SessionId::new(a)?, epoch: b },
+        refused::NO_LEASE => {
+            SubmitError::NoLease { session: SessionId::new(a)?, lease: LeaseId::new(b)? }
+        }
+        refused::OUT_OF_SEQUENCE => SubmitError::OutOfSequence { expected: a, actual: b },
+        refused::LIMIT => {
+            SubmitError::Limit { limit: limit_named(&record.text)?, value: a, max: b }
+        }
+        refused::OVERLOADED => SubmitError::Overloaded { what: known(&record.text), max: a },
+        refused::RATE_LIMITED => SubmitError::RateLimited {
             session: SessionId::new(a)?,
             what: known(&record.text),
             max: b,
             retry_after: Duration::from_micros(c),
         },
-        7 => SubmitError::DiskFull,
-        8 => SubmitError::DiskHangs { waited: Duration::from_micros(a) },
-        9 => SubmitError::Quarantined,
-        10 => SubmitError::NoLeader,
-        11 => SubmitError::Membership(membership_from(record)?),
-        12 => SubmitError::Behind { from: Zxid::new(a), applied: Zxid::new(b) },
-        13 => SubmitError::Compacted { from: Zxid::new(a), resume_at: Zxid::new(b) },
-        14 => SubmitError::NeedsRelease {
+        refused::DISK_FULL => SubmitError::DiskFull,
+        refused::DISK_HANGS => SubmitError::DiskHangs { waited: Duration::from_micros(a) },
+        refused::QUARANTINED => SubmitError::Quarantined,
+        refused::NO_LEADER => SubmitError::NoLeader,
+        refused::MEMBERSHIP => SubmitError::Membership(membership_from(record)?),
+        refused::BEHIND => SubmitError::Behind { from: Zxid::new(a), applied: Zxid::new(b) },
+        refused::COMPACTED => {
+            SubmitError::Compacted { from: Zxid::new(a), resume_at: Zxid::new(b) }
+        }
+        refused::NEEDS_RELEASE => SubmitError::NeedsRelease {
             needed: Release::from_u32(u32::try_from(a).ok()?)?,
             held_back_by: nodes_from_bytes(&record.nodes)?,
         },
-        15 => SubmitError::Ended(said()),
-        // A later release may have more of them.
+        refused::ENDED => SubmitError::Ended(said()),
+        // `refused::OTHER`, or a code that a later release has added.
         _ => SubmitError::Refused { why: said() },
     })
 }
