@@ -164,6 +164,8 @@ mod record;
 mod release;
 #[cfg(feature = "driver")]
 mod remote;
+#[cfg(feature = "driver")]
+mod remote_client;
 mod request;
 #[cfg(feature = "driver")]
 pub mod service;

@@ -4,6 +4,7 @@
 //! Whoever waits for an answer is woken when all are filled that came together, or each would be
 //! awake before the next one is: two switches of threads for every answer.
 
+mod deferred;
 mod watches;
 
 use std::{sync::Arc, task::Waker, time::Duration};
@@ -39,7 +40,7 @@ use crate::{
     },
 };
 
-pub(super) struct Dispatcher {
+pub(crate) struct Dispatcher {
     pub(super) shared: Arc<Shared>,
     entropy: Entropy,
     pub(super) routes: Routes,
@@ -54,10 +55,10 @@ pub(super) struct Dispatcher {
 }
 
 /// Gives random bytes, or says why there are none.
-pub(super) struct Entropy(Box<dyn FnMut() -> Result<[u8; 16], String> + Send>);
+pub(crate) struct Entropy(Box<dyn FnMut() -> Result<[u8; 16], String> + Send>);
 
 impl Entropy {
-    pub(super) fn new(draw: impl FnMut() -> Result<[u8; 16], String> + Send + 'static) -> Self {
+    pub(crate) fn new(draw: impl FnMut() -> Result<[u8; 16], String> + Send + 'static) -> Self {
         Self(Box::new(draw))
     }
 
@@ -67,7 +68,7 @@ impl Entropy {
 }
 
 impl Dispatcher {
-    pub(super) fn new(shared: Arc<Shared>, entropy: Entropy) -> Self {
+    pub(crate) fn new(shared: Arc<Shared>, entropy: Entropy) -> Self {
         Self {
             follows: Follows::new(Arc::clone(&shared)),
             shared,
@@ -82,7 +83,7 @@ impl Dispatcher {
     }
 
     /// Takes a call of a handle.
-    pub(super) fn call(&mut self, call: Call, endpoint: &mut dyn Endpoint) {
+    pub(crate) fn call(&mut self, call: Call, endpoint: &mut dyn Endpoint) {
         match call {
             Call::Txn { identities, txn, promise } => {
                 let request = Request::Txn { identities, txn };
@@ -180,7 +181,7 @@ impl Dispatcher {
     }
 
     /// Hands an output to whom it belongs.
-    pub(super) fn deliver(&mut self, output: Output, endpoint: &mut dyn Endpoint, now: Duration) {
+    pub(crate) fn deliver(&mut self, output: Output, endpoint: &mut dyn Endpoint, now: Duration) {
         match output {
             Output::Reply { ticket, .. }
             | Output::Read { ticket, .. }
@@ -241,19 +242,19 @@ impl Dispatcher {
     }
 
     /// Wakes those whose answers were delivered.
-    pub(super) fn wake(&mut self, endpoint: &mut dyn Endpoint) {
+    pub(crate) fn wake(&mut self, endpoint: &mut dyn Endpoint) {
         self.gateways.hand_over(endpoint, &mut self.routes);
         self.remote_server.hand_over();
         self.wakers.drain(..).for_each(wake);
     }
 
     /// What is asked for from now on is asked for at this moment.
-    pub(super) fn begin_turn(&mut self, now: Duration) {
+    pub(crate) fn begin_turn(&mut self, now: Duration) {
         (self.now, self.routes.now) = (now, now);
     }
 
     /// Feeds the recipes and the sessions with time.
-    pub(super) fn tick(&mut self, endpoint: &mut dyn Endpoint) {
+    pub(crate) fn tick(&mut self, endpoint: &mut dyn Endpoint) {
         self.recipes.tick(endpoint, &mut self.routes);
         self.gateways.tick(endpoint);
         self.remote_server.tick(endpoint, self.now);
@@ -262,7 +263,7 @@ impl Dispatcher {
     }
 
     /// Whether something is put off until the next tick.
-    pub(super) fn waits_for_a_tick(&self) -> bool {
+    pub(crate) fn waits_for_a_tick(&self) -> bool {
         self.recipes.waits_for_a_tick() || self.follows.waits_for_a_tick()
     }
 
@@ -273,7 +274,7 @@ impl Dispatcher {
 
     /// Does what the recipes ask for, and what clients of gateways have waited for. Returns whether
     /// the endpoint has something to do because of it.
-    pub(super) fn pump(&mut self, endpoint: &mut dyn Endpoint) -> bool {
+    pub(crate) fn pump(&mut self, endpoint: &mut dyn Endpoint) -> bool {
         let recipes = self.recipes.pump(endpoint, &mut self.routes);
         let follows = self.follows.adopt(endpoint, &mut self.routes);
         self.gateways.pump(endpoint, &mut self.routes) || recipes || follows
@@ -281,7 +282,7 @@ impl Dispatcher {
 
     /// Answers those who have waited since before `late`. The endpoint does so itself while its own
     /// time goes on.
-    pub(super) fn give_up(&mut self, late: Duration) {
+    pub(crate) fn give_up(&mut self, late: Duration) {
         self.routes.give_up(late);
         self.recipes.give_up(late);
     }
@@ -292,7 +293,7 @@ impl Dispatcher {
     }
 
     /// Answers everything that waits: the endpoint is gone.
-    pub(super) fn end(&mut self, gone: &NodeGone) {
+    pub(crate) fn end(&mut self, gone: &NodeGone) {
         self.routes.end(gone);
         self.recipes.end(gone);
         self.gateways.end(gone);

@@ -19,9 +19,9 @@ use crate::{
     },
     config::Config,
     driver::{
-        BackgroundTask, BackgroundTaskDone, Differs, Inbox, Log, Meter, SystemClock, Transport,
+        BackgroundTask, BackgroundTaskDone, Differs, HostContext, Inbox, Log, Meter, SystemClock,
+        Transport,
         clock::TurnClock,
-        context::HostContext,
         disk::{Disk, Job, Queue},
         dispatcher::{Dispatcher, Entropy},
         transport::Sockets,

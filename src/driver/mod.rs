@@ -4,16 +4,14 @@
 //! by hand. [`Driver`] is a thread that calls it, beside one that writes. An application can write
 //! its own on the public loop of [`Node`](crate::node::Node).
 
-mod admin;
 mod background;
 mod clock;
 mod context;
 mod disk;
-mod dispatcher;
+pub(crate) mod dispatcher;
 mod follows;
 mod gateways;
 mod host;
-mod link_events;
 mod log;
 mod memory_network;
 #[cfg(feature = "metrics")]
@@ -23,8 +21,6 @@ mod no_meter;
 #[cfg(feature = "tcp")]
 mod placeholder;
 mod recipes;
-#[cfg(any(feature = "sim", feature = "tcp"))]
-mod remote_host;
 mod remote_server;
 mod routes;
 mod run_loop;
@@ -53,8 +49,6 @@ use no_meter::{DiskTimer, Meter};
 use no_meter::{Gauges, PlaceholderMeter};
 #[cfg(feature = "tcp")]
 pub(crate) use placeholder::PlaceholderEndpoint;
-#[cfg(any(feature = "sim", feature = "tcp"))]
-pub(crate) use remote_host::RemoteHost;
 #[cfg(feature = "tcp")]
 pub(crate) use run_loop::HostSequence;
 pub use thread::Driver;

@@ -74,13 +74,14 @@ pub(super) fn remote(data: &[u8]) {
 
 /// A client that waits for some of everything.
 #[cfg(any(test, fuzzing))]
-fn busy() -> crate::remote::Link {
+fn busy() -> crate::remote_client::Link {
     use std::time::Duration;
 
     use crate::{
         id::{Lineage, Secret, SessionId, Zxid},
         op::Filter,
-        remote::{Link, LinkOptions, MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload},
+        remote::{MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload},
+        remote_client::{Link, LinkOptions},
         request::{Attachment, Caller, Consistency, Endpoint as _, Read, ReadOp, Seq, Watch},
     };
     let options = LinkOptions { max_drift_ppm: 1_000, request_timeout: Duration::from_secs(10) };

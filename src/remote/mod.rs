@@ -1,12 +1,11 @@
-//! Clients outside the cluster: what they and members say to each other, and a client's side of it.
+//! The protocol between remote clients and members: its messages and their encoding.
 //!
-//! Both speak in the words of [`request`](crate::request), so handles do not know whether a member
-//! of their own process answers or one elsewhere. Nothing here stands on a node, on consensus or on
-//! a log, and nothing does IO. docs/design/remote.md has the rules that are named by number.
+//! The messages carry the types of [`request`](crate::request), so a handle works the same with a
+//! local or a remote member. The client side is in `remote_client`, and the member side in
+//! `driver::remote_server`. docs/design/remote.md has the rules that comments refer to by number.
 
 mod client_message;
 mod failure;
-mod link;
 mod server_message;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -16,7 +15,6 @@ use thiserror::Error;
 
 pub(crate) use self::{
     client_message::{ClientMessage, ClientPayload},
-    link::{Link, LinkEvent, LinkOptions, NO_VIEW},
     server_message::{MemberState, ServerMessage, ServerPayload, ZnodeEntry},
 };
 

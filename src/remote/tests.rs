@@ -13,9 +13,8 @@ use crate::{
         Page, Usage,
     },
     request::{
-        AdminRequest, Attachment, Caller, Consistency, Detach, Endpoint as _, MembershipError,
-        Read, ReadOp, ReadOutcome, Request, RequestError, Seq, SubmitError, Ticket, Unknown, Watch,
-        WatchEnd,
+        AdminRequest, Attachment, Caller, Consistency, Detach, MembershipError, Read, ReadOp,
+        ReadOutcome, Request, RequestError, Seq, SubmitError, Unknown, Watch, WatchEnd,
     },
 };
 
@@ -308,114 +307,4 @@ fn the_words_of_version_1_stay_as_they_are() {
     let said: Vec<String> = asks.chain(tells).collect();
     let known: Vec<&str> = include_str!("version_1.txt").lines().collect();
     assert!(said == known, "what was said is said no more:\n{}", said.join("\n"));
-}
-
-/// Run 10: a cluster that was restored from a backup counts anew.
-#[test]
-fn nothing_waits_for_a_history_that_is_gone() {
-    let options = LinkOptions { max_drift_ppm: 0, request_timeout: Duration::from_secs(10) };
-    let mut link = Link::new(options, Duration::ZERO, || None);
-    let mut asked_after = |lineage: u8, zxid: u64| {
-        let lineage = Lineage::from_bytes([lineage; 16]);
-        let state = MemberState {
-            zxid: Zxid::new(zxid),
-            lineage,
-            led: true,
-            version: PROTOCOL_VERSION,
-            predecessors: vec![Lineage::from_bytes([1; 16])],
-            ..MemberState::default()
-        };
-        link.connected();
-        let mut frame = BytesMut::new();
-        ServerMessage { number: 0, what: ServerPayload::State(state) }.put(&mut frame);
-        link.receive(frame.freeze()).expect("valid");
-        let op = ReadOp::Exists(path("/a"));
-        let caller = Caller::world();
-        let read = Read { caller, op, consistency: Consistency::Local };
-        let Ticket(number) = link.read(read).expect("there is room");
-        let asks = ClientMessage::all(link.send(1 << 20).expect("it is asked")).flatten();
-        let Some(ClientPayload::Read(read)) = asks.map(|it| it.what).last() else {
-            panic!("no read")
-        };
-        let mut frame = BytesMut::new();
-        let (zxid, result) = (Zxid::new(zxid), Ok(Some(Outcome::Exists(None))));
-        ServerMessage { number, what: ServerPayload::Reply { zxid, result } }.put(&mut frame);
-        link.receive(frame.freeze()).expect("valid");
-        read.consistency
-    };
-    assert_eq!(asked_after(1, 50), Consistency::Local);
-    // This member lags.
-    assert_eq!(asked_after(1, 40), Consistency::AtLeast(Zxid::new(50)));
-    assert_eq!(asked_after(2, 7), Consistency::Local);
-    assert_eq!(asked_after(2, 7), Consistency::AtLeast(Zxid::new(7)));
-}
-
-/// Returns the state of a serving member. The lineages are given by their repeated byte.
-fn member(name: &str, lineage: u8, predecessors: &[u8]) -> MemberState {
-    MemberState {
-        lineage: Lineage::from_bytes([lineage; 16]),
-        led: true,
-        version: PROTOCOL_VERSION,
-        addresses: vec![format!("{name}-{lineage}:1")],
-        cluster: Some(crate::ClusterId::named(name)),
-        predecessors: predecessors.iter().map(|&byte| Lineage::from_bytes([byte; 16])).collect(),
-        ..MemberState::default()
-    }
-}
-
-/// Connects to a member with a write pending. Fails with the reason if the link leaves it.
-fn contact(link: &mut Link, state: MemberState) -> Result<(), String> {
-    link.connected();
-    let txn = Op::Get { path: path("/a") }.into();
-    link.submit(Request::Txn { identities: Identities::none(), txn }).expect("there is room");
-    let mut frame = BytesMut::new();
-    ServerMessage { number: 0, what: ServerPayload::State(state) }.put(&mut frame);
-    link.receive(frame.freeze()).expect("valid");
-    assert_eq!(link.send(1 << 20).is_some(), link.leaves().is_none());
-    link.leaves().map_or(Ok(()), |why| Err(why.to_owned()))
-}
-
-fn link() -> Link {
-    let options = LinkOptions { max_drift_ppm: 0, request_timeout: Duration::from_secs(10) };
-    Link::new(options, Duration::ZERO, || None)
-}
-
-#[test]
-fn a_client_accepts_only_its_own_lineage_and_its_successors() {
-    let mut link = link();
-    assert!(contact(&mut link, member("orders", 0, &[])).is_err(), "it has no history yet");
-    assert_eq!(contact(&mut link, member("orders", 1, &[])), Ok(()));
-    for foreign in [member("billing", 2, &[]), member("orders", 2, &[9])] {
-        let why = contact(&mut link, foreign).expect_err("another cluster");
-        assert!(why.contains("another cluster"), "{why}");
-    }
-    assert!(contact(&mut link, member("billing", 0, &[])).is_err());
-    assert_eq!(link.addresses(), ["orders-1:1"]);
-
-    assert_eq!(contact(&mut link, member("renamed", 4, &[3, 1])), Ok(()));
-    assert!(contact(&mut link, member("orders", 1, &[])).is_err(), "a predecessor");
-    assert!(contact(&mut link, member("renamed", 5, &[3, 1])).is_err(), "a sibling");
-}
-
-#[test]
-fn a_client_does_not_follow_a_restored_copy_that_is_not_in_service() {
-    let mut link = link();
-    assert_eq!(contact(&mut link, member("orders", 1, &[])), Ok(()));
-    let refusal = Some("it waits for voters".to_owned());
-    let copy = MemberState { led: false, refusal: refusal.clone(), ..member("orders", 2, &[1]) };
-    assert_eq!(contact(&mut link, copy).err(), refusal);
-    assert_eq!(link.addresses(), ["orders-1:1"]);
-    assert_eq!(contact(&mut link, member("orders", 1, &[])), Ok(()));
-}
-
-#[test]
-fn the_name_of_the_cluster_is_checked_at_first_contact() {
-    let mut link = link();
-    link.expect_cluster(crate::ClusterId::named("orders"));
-    let of_0_2 = MemberState { cluster: None, ..member("orders", 1, &[]) };
-    assert!(contact(&mut link, member("billing", 2, &[])).is_err());
-    assert!(contact(&mut link, of_0_2.clone()).is_err());
-    assert_eq!(contact(&mut link, member("orders", 1, &[])), Ok(()));
-    assert_eq!(contact(&mut link, of_0_2), Ok(()));
-    assert_eq!(contact(&mut link, member("renamed", 3, &[1])), Ok(()));
 }

@@ -14,10 +14,11 @@ use crate::{
         Client, Clock,
         remote_queue::{ConnectionEvent, RemoteQueue},
     },
-    driver::{HostContext, RemoteHost},
+    driver::HostContext,
     id::NodeId,
     op::Identities,
-    remote::{ClientMessage, LinkOptions},
+    remote::ClientMessage,
+    remote_client::{LinkOptions, RemoteHost},
     sim::Rng,
 };
 

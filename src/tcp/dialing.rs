@@ -23,8 +23,8 @@ use crate::{
 type Lookup = BlockingTask<io::Result<Vec<SocketAddr>>>;
 
 #[derive(Debug)]
-pub(super) struct Connecting {
-    pub(super) stream: Option<Stream>,
+pub(crate) struct Connecting {
+    pub(crate) stream: Option<Stream>,
     /// The socket address that was tried last.
     pub(super) address: Option<SocketAddr>,
     /// Finds what a name stands for.
@@ -38,9 +38,9 @@ pub(super) struct Connecting {
 
 /// The hello was sent, and has until then to be answered.
 #[derive(Debug)]
-pub(super) struct OutboundHandshake {
-    pub(super) stream: Stream,
-    pub(super) until: Duration,
+pub(crate) struct OutboundHandshake {
+    pub(crate) stream: Stream,
+    pub(crate) until: Duration,
     hello: [u8; HELLO_BYTES],
     /// How the peer's challenge was answered.
     transcript: Option<Transcript>,
@@ -48,7 +48,7 @@ pub(super) struct OutboundHandshake {
 }
 
 /// What is next.
-pub(super) enum Next {
+pub(crate) enum Next {
     /// Another step.
     Step,
     /// Nothing before this moment, unless there is news.
@@ -57,7 +57,7 @@ pub(super) enum Next {
 
 impl Connecting {
     /// To an address, or a name, which is looked up anew each time.
-    pub(super) fn to(address: &str, registration: &Registration) -> Result<Self, DialFault> {
+    pub(crate) fn to(address: &str, registration: &Registration) -> Result<Self, DialFault> {
         if let Ok(address) = address.parse() {
             return Ok(Self::to_socket(address));
         }
@@ -77,7 +77,7 @@ impl Connecting {
     }
 
     /// Tries one address after the other; `None` as soon as a stream is connected.
-    pub(super) fn step(
+    pub(crate) fn step(
         &mut self,
         number: usize,
         options: &TcpOptions,
@@ -122,7 +122,7 @@ impl Connecting {
 
 impl OutboundHandshake {
     /// Says hello on a connection that stands.
-    pub(super) fn new(
+    pub(crate) fn new(
         mut stream: Stream,
         hello: &Hello,
         options: &TcpOptions,
@@ -144,7 +144,7 @@ impl OutboundHandshake {
     }
 
     /// Answers the peer's challenge, and waits for its welcome.
-    pub(super) fn welcome(
+    pub(crate) fn welcome(
         &mut self,
         options: &TcpOptions,
         answerer: &mut Option<NodeId>,
@@ -213,7 +213,7 @@ pub(super) fn fill(stream: &mut Stream, bytes: &mut Vec<u8>, length: usize) -> i
 
 /// Why there is no connection to a peer.
 #[derive(Debug, Error)]
-pub(super) enum DialFault {
+pub(crate) enum DialFault {
     #[error("the address cannot be resolved: {0}")]
     Resolve(#[source] io::Error),
     #[error("the name stands for no address")]

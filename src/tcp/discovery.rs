@@ -101,7 +101,7 @@ impl InboundProbe {
 }
 
 /// The receiver of a hello by whoever does not know who answers there.
-pub(super) const ANY_NODE: NodeId = match NodeId::new((1 << 62) - 1) {
+pub(crate) const ANY_NODE: NodeId = match NodeId::new((1 << 62) - 1) {
     Some(id) => id,
     None => panic!("it is the greatest id"),
 };

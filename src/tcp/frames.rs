@@ -15,7 +15,7 @@ use thiserror::Error;
 
 /// Cuts a stream into frames.
 #[derive(Debug)]
-pub(super) struct FrameReader {
+pub(crate) struct FrameReader {
     /// Initialised to its full length; the first `filled` bytes came from the stream.
     block: BytesMut,
     filled: usize,
@@ -23,12 +23,12 @@ pub(super) struct FrameReader {
 }
 
 impl FrameReader {
-    pub(super) fn new(frame_bytes_max: usize) -> Self {
+    pub(crate) fn new(frame_bytes_max: usize) -> Self {
         Self { block: BytesMut::new(), filled: 0, frame_bytes_max }
     }
 
     /// Reads once; 0 is the end of the stream.
-    pub(super) fn fill(&mut self, stream: &mut impl Read) -> io::Result<usize> {
+    pub(crate) fn fill(&mut self, stream: &mut impl Read) -> io::Result<usize> {
         if self.block.len() - self.filled < READ_BYTES_MIN {
             self.grow();
         }
@@ -38,7 +38,7 @@ impl FrameReader {
     }
 
     /// The next whole frame; an empty one is a probe.
-    pub(super) fn next(&mut self) -> Result<Option<Bytes>, StreamFault> {
+    pub(crate) fn next(&mut self) -> Result<Option<Bytes>, StreamFault> {
         let Some(length) = self.length()? else {
             return Ok(None);
         };
@@ -73,7 +73,7 @@ impl FrameReader {
 
 /// Why a stream of frames cannot go on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
-pub(super) enum StreamFault {
+pub(crate) enum StreamFault {
     #[error("the prefix of a frame is damaged")]
     Prefix,
     #[error("a frame has at most {max} bytes, not {actual}")]
@@ -82,7 +82,7 @@ pub(super) enum StreamFault {
 
 /// Frames that leave together.
 #[derive(Debug, Default)]
-pub(super) struct FrameBatch {
+pub(crate) struct FrameBatch {
     /// Prefixes, and the frames that are cheaper to copy than to point at.
     scratch: Vec<u8>,
     large: Vec<Bytes>,
@@ -102,7 +102,7 @@ enum Part {
 }
 
 impl FrameBatch {
-    pub(super) fn push(&mut self, frame: Bytes) {
+    pub(crate) fn push(&mut self, frame: Bytes) {
         self.count += 1;
         self.frames += usize::from(!frame.is_empty());
         self.bytes += frame.len();
@@ -124,11 +124,11 @@ impl FrameBatch {
     }
 
     /// Whether it is worth a system call of its own.
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.bytes >= BATCH_BYTES || self.parts.len() >= BATCH_PARTS || self.count >= BATCH_FRAMES
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.count == 0
     }
 
@@ -143,12 +143,12 @@ impl FrameBatch {
     }
 
     /// Whether some of it has left: nothing can be added then.
-    pub(super) fn is_begun(&self) -> bool {
+    pub(crate) fn is_begun(&self) -> bool {
         self.written > 0
     }
 
     /// Writes as much as the stream takes; returns whether that was all.
-    pub(super) fn write_to(&mut self, stream: &mut impl Write) -> io::Result<bool> {
+    pub(crate) fn write_to(&mut self, stream: &mut impl Write) -> io::Result<bool> {
         while self.written < self.bytes + self.count * PREFIX_BYTES {
             let slice = |part: &Part| match part {
                 Part::Scratch(range) => &self.scratch[range.clone()],
@@ -167,7 +167,7 @@ impl FrameBatch {
         Ok(true)
     }
 
-    pub(super) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.scratch.clear();
         self.large.clear();
         self.parts.clear();

@@ -22,16 +22,16 @@ use crate::id::{ClusterId, NodeId};
 
 /// What the dialing side says first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Hello {
-    pub(super) cluster: ClusterId,
-    pub(super) from: NodeId,
-    pub(super) to: NodeId,
+pub(crate) struct Hello {
+    pub(crate) cluster: ClusterId,
+    pub(crate) from: NodeId,
+    pub(crate) to: NodeId,
     /// Whether the dialing side takes frames on this connection: release 0.1 does not.
-    pub(super) hears: bool,
+    pub(crate) hears: bool,
     /// Whether it answers a challenge: see `secret`.
-    pub(super) proves: bool,
+    pub(crate) proves: bool,
     /// Whether it is a member, and no client of any.
-    pub(super) serves: bool,
+    pub(crate) serves: bool,
 }
 
 impl Hello {

@@ -19,13 +19,12 @@
 //! The module knows frames as opaque bytes, and nothing of consensus or of the namespace.
 #![expect(clippy::disallowed_types, reason = "this room is the transport on real sockets")]
 
-mod connect;
-mod dialing;
-mod discovery;
+pub(crate) mod dialing;
+pub(crate) mod discovery;
 mod fallback;
-mod frames;
+pub(crate) mod frames;
 mod handshakes;
-mod hello;
+pub(crate) mod hello;
 mod inbound;
 mod network;
 mod options;
@@ -52,12 +51,12 @@ use self::network::{LoopService, Network};
 #[cfg(all(any(test, fuzzing, feature = "sim"), feature = "tls"))]
 pub(crate) use self::secret::{handshake_seeds, read_handshake};
 pub use self::{
-    connect::Connect,
     hello::TcpRefusal,
     options::{TcpError, TcpOptions},
     secret::ClusterSecret,
     status::{InboundStatus, PeerStatus, TcpStatus},
 };
+pub use crate::remote_client::Connect;
 use crate::{
     driver::{Inbox, MadeFor, Sockets, Transport},
     id::{ClusterId, NodeId},

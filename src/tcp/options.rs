@@ -14,7 +14,7 @@ use crate::{id::NodeId, wire::FRAME_BYTES_MAX};
 pub struct TcpOptions {
     /// Bytes of one frame, in and out: what any member may send, so that no setting can keep two
     /// members apart. Less only in tests.
-    pub(super) frame_bytes_max: usize,
+    pub(crate) frame_bytes_max: usize,
     /// Bytes that wait for one peer; what comes on top is dropped. A frame for which nothing else
     /// waits is taken whatever its size. Default: 64 MiB.
     pub queue_bytes_max: usize,
@@ -119,7 +119,7 @@ impl TcpOptions {
         }
     }
 
-    pub(super) fn has_certificates(&self) -> bool {
+    pub(crate) fn has_certificates(&self) -> bool {
         #[cfg(feature = "tls-no-provider")]
         return self.certificates.is_some();
         #[cfg(not(feature = "tls-no-provider"))]

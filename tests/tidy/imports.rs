@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::{Finding, source::Source};
 
 /// Modules by row; a module knows those in rows before its own.
-const ROWS: [&[&str]; 14] = [
+const ROWS: [&[&str]; 16] = [
     &["config", "path", "id", "time", "proto", "record", "release", "mutant"],
     &["op"],
     &["command", "wire"],
@@ -16,19 +16,26 @@ const ROWS: [&[&str]; 14] = [
     &["net"],
     &["client"],
     &["driver", "tls"],
-    &["service", "tcp", "zookeeper"],
+    &["tcp", "zookeeper"],
+    &["remote_client"],
+    &["service"],
     &["member"],
     &["sim"],
     &["fuzz"],
 ];
 
 /// What a module must not know although its row would allow it.
-const STRANGERS: [(&str, &[&str]); 4] = [
+const STRANGERS: [(&str, &[&str]); 6] = [
     ("consensus", &["path", "op", "command"]),
     ("namespace", &["wire"]),
     ("recipes", &["wire"]),
     ("remote", &["consensus", "wire"]),
+    ("remote_client", &["consensus", "wire", "zookeeper"]),
+    ("service", &["tcp", "zookeeper"]),
 ];
+
+/// The only import from a later row. It keeps the public path `quorate::tcp::Connect`.
+const REEXPORT: (&str, [&str; 2]) = ("src/tcp/mod.rs", ["remote_client", "Connect"]);
 
 /// Where the names at the crate's root live.
 #[derive(Debug)]
@@ -81,6 +88,14 @@ pub(super) fn rows(file: &Source, root: &Root) -> Vec<Finding> {
             finding(line, format!("`crate::{module}` is no module: import it from where it lives"));
             continue;
         };
+        if file.path == REEXPORT.0 && path == REEXPORT.1 {
+            continue;
+        }
+        let is_link = file.path.starts_with("src/remote_client/link/");
+        let is_sans_io = module == "remote" || Some(their_row) < row("remote");
+        if is_link && module != own && !is_sans_io {
+            finding(line, format!("the link is sans-IO and must not import `{module}`"));
+        }
         let strange = STRANGERS.iter().any(|(who, whom)| *who == own && whom.contains(&module));
         if module != own && (strange || (their_row >= own_row && own_row > 0)) {
             finding(
@@ -336,6 +351,8 @@ mod tests {
             ("src/node/mod.rs", "use crate::wal::Log;"),
             ("src/wal/mod.rs", "use crate::driver::Host;"),
             ("src/driver/mod.rs", "use crate::tcp::TcpTransport;"),
+            ("src/tcp/mod.rs", "use crate::remote_client::Link;"),
+            ("src/remote_client/link/mod.rs", "use crate::net::Stream;"),
             ("src/cellar/mod.rs", ""),
         ];
         for (path, text) in bad {

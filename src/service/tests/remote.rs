@@ -12,7 +12,7 @@ use crate::{
         remote_queue::{ConnectionEvent, RemoteQueue},
     },
     driver::{
-        HostContext, Inbox, RemoteHost,
+        HostContext, Inbox,
         tests::{
             Trio,
             failures::{fill_up, on_disks},
@@ -21,7 +21,8 @@ use crate::{
     node::{Consistency, Detach, RequestError, SubmitError},
     op::{Identities, Identity},
     recipes::State,
-    remote::{ClientMessage, LinkOptions, ServerMessage, ServerPayload},
+    remote::{ClientMessage, ServerMessage, ServerPayload},
+    remote_client::{LinkOptions, RemoteHost},
     request::Unknown,
     service::Service,
 };

@@ -12,6 +12,8 @@ mod admin;
 mod affinity;
 mod requests;
 mod sessions;
+#[cfg(test)]
+mod tests;
 mod watches;
 
 use std::{
@@ -29,15 +31,15 @@ use self::{
     sessions::{Attempt, LinkSession, Renewal},
     watches::LinkWatch,
 };
-use super::{
-    ClientMessage, ClientPayload, MemberState, PROTOCOL_VERSION, ProtocolError, ServerMessage,
-    ServerPayload, ZnodeEntry,
-};
 use crate::{
     id::{ClusterId, LeaseId, Lineage, Secret, SessionId, Zxid},
     mutant::Mutant,
     namespace::View,
     op::Identities,
+    remote::{
+        ClientMessage, ClientPayload, MemberState, PROTOCOL_VERSION, ProtocolError, ServerMessage,
+        ServerPayload, ZnodeEntry,
+    },
     request::{
         AdminRequest, Caller, Chunks, Consistency, Endpoint, Output, Read, ReadOp, Request,
         RequestError, SubmitError, Ticket, Watch, WatchId,

@@ -1,5 +1,10 @@
-//! The clients outside the cluster that this member serves: what they ask, in order, and what they
-//! are told. A connection speaks for no session but those that it has attached.
+//! The member side of the [remote protocol](crate::remote).
+//!
+//! The transport (`tcp::remote_connections`) decodes the messages of remote clients and passes them
+//! to the run loop. [`RemoteServer`] submits them to the node in order, and returns the responses
+//! through a [`RemoteQueue`]. A connection can use only the sessions that it has attached.
+
+mod admin;
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},

@@ -14,12 +14,13 @@ use crate::{
         mailbox::Arrivals,
     },
     driver::{
-        context::HostContext,
+        HostContext,
         dispatcher::{Dispatcher, Entropy},
     },
     id::ClusterId,
     node::{Image, Status},
-    remote::{Link, LinkEvent, LinkOptions, NO_VIEW, ProtocolError},
+    remote::ProtocolError,
+    remote_client::{Link, LinkEvent, LinkOptions, NO_VIEW},
     request::{AdminRequest, SubmitError, Ticket},
 };
 
@@ -189,9 +190,20 @@ impl RemoteHost {
                         let call = self.admin_requests.remove(&ticket);
                         call.into_iter().for_each(|call| call.refuse(error.clone().into()));
                     }
-                    link_event => {
-                        self.dispatcher.handle_link_event(link_event, &mut self.link, now)
+                    LinkEvent::Refused(ticket, error) => {
+                        self.dispatcher.refused(ticket, error, &mut self.link)
                     }
+                    LinkEvent::Output(output) => {
+                        self.dispatcher.deliver(output, &mut self.link, now)
+                    }
+                    LinkEvent::Withheld(ticket) => self.dispatcher.withheld(ticket),
+                    LinkEvent::Armed { watch, zxid, lineage } => {
+                        self.dispatcher.armed(watch, zxid, lineage)
+                    }
+                    LinkEvent::Content { watch, zxid, nodes } => {
+                        self.dispatcher.content(watch, zxid, nodes)
+                    }
+                    LinkEvent::Unarmed(watch, error) => self.dispatcher.unarmed(watch, error),
                 }
             }
             if !self.dispatcher.pump(&mut self.link) {

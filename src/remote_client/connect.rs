@@ -14,21 +14,20 @@ use mio::event::Event;
 use parking_lot::Mutex;
 use slog::{Logger, debug, info, warn};
 
-use super::{
-    ClusterSecret, TcpError,
-    dialing::{Connecting, DialFault, Next, OutboundHandshake},
-    discovery::ANY_NODE,
-    frames::{FrameBatch, FrameReader},
-    hello::Hello,
-    is_address,
-    options::TcpOptions,
-};
 use crate::{
     client::{Client, exit},
-    driver::{HostContext, RemoteHost},
+    driver::HostContext,
     id::ClusterId,
     net::{EventLoop, NextTurn, Registration, Service, Stream},
-    remote::LinkOptions,
+    remote_client::{LinkOptions, RemoteHost},
+    tcp::{
+        ClusterSecret, TcpError, TcpOptions,
+        dialing::{Connecting, DialFault, Next, OutboundHandshake},
+        discovery::ANY_NODE,
+        frames::{FrameBatch, FrameReader},
+        hello::Hello,
+        is_address,
+    },
 };
 
 /// How a client outside the cluster finds its members; see [`Client::connect`].

@@ -1,6 +1,6 @@
 //! What clients outside the cluster learn of the member itself, in pieces that they ask for.
 
-use super::remote_server::{RemoteId, RemoteServer};
+use super::{RemoteId, RemoteServer};
 use crate::{
     op::{OpError, Rights},
     path::Path,

@@ -1,0 +1,18 @@
+//! The client side of the [remote protocol](crate::remote).
+//!
+//! - `link` is the sans-IO state machine. It implements `Endpoint`, and retries requests and
+//!   resumes sessions and watches across connections.
+//! - `host` is the run loop, which connects the handles to the link.
+//! - `connect` has `Client::connect`, the client's thread and its socket.
+
+#[cfg(feature = "tcp")]
+mod connect;
+#[cfg(any(feature = "sim", feature = "tcp"))]
+mod host;
+mod link;
+
+#[cfg(feature = "tcp")]
+pub use connect::Connect;
+#[cfg(any(feature = "sim", feature = "tcp"))]
+pub(crate) use host::RemoteHost;
+pub(crate) use link::{Link, LinkEvent, LinkOptions, NO_VIEW};
