@@ -23,9 +23,10 @@ use crate::{
     },
     driver::{
         follows::Follows,
-        gateways::{ClientId, Gateways},
+        gateways::Gateways,
+        ids::{ClientId, RemoteId},
         recipes::{Grant, Recipes},
-        remote_server::{RemoteId, RemoteServer},
+        remote_server::RemoteServer,
         routes::{Routes, Waiter, Watching},
         sessions::{Owner, over},
     },

@@ -16,6 +16,7 @@ use crate::{
         gateway::{GatewayAnswer, GatewayCell, GatewayEvent, GatewayRequest},
     },
     driver::{
+        ids::ClientId,
         routes::{Routes, Waiter, Watching},
         sessions::{SessionWrite, Sessions},
     },
@@ -33,14 +34,6 @@ pub(super) struct Gateways {
     open: BTreeMap<u64, OpenGateway>,
     /// Clients whose requests wait for room, in the order of their turns.
     queue: VecDeque<ClientId>,
-}
-
-/// A client of a gateway.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct ClientId {
-    gateway: u64,
-    /// As the adapter has numbered it.
-    client: u64,
 }
 
 #[derive(Debug)]

@@ -12,6 +12,7 @@ pub(crate) mod dispatcher;
 mod follows;
 mod gateways;
 mod host;
+mod ids;
 mod log;
 mod memory_network;
 #[cfg(feature = "metrics")]

@@ -20,6 +20,7 @@ use self::{contention::Contention, queues::Queues, sweep::Sweep};
 use crate::{
     client::{Error, NodeGone, Session, completion::Promise, recipe::PlaceCell, watcher::Stream},
     driver::{
+        ids::RecipeRequest,
         routes::{Routes, Waiter, Watching},
         sessions::over,
     },
@@ -53,16 +54,6 @@ pub(super) struct Recipes {
     suspended: BTreeSet<u64>,
     /// Who waits for the end of a place, and since when, in order.
     releasing: VecDeque<(Duration, u64)>,
-}
-
-/// What kind of answer a recipe waits for.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum RecipeRequest {
-    Submit,
-    List,
-    Get,
-    /// Whether the znode of this watch still exists.
-    Exists(WatchId),
 }
 
 #[derive(Debug)]

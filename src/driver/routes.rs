@@ -14,9 +14,7 @@ use crate::{
         watcher::Stream,
     },
     driver::{
-        gateways::ClientId,
-        recipes::RecipeRequest,
-        remote_server::RemoteId,
+        ids::{ClientId, RecipeRequest, RemoteId},
         sessions::{SessionWrite, Sessions},
     },
     id::Secret,

@@ -13,7 +13,7 @@ use foldhash::fast::FixedState;
 
 use crate::{
     client::{Error, NodeGone, completion::Adopt, lease::LeaseCell, session::SessionCell},
-    driver::{gateways::ClientId, remote_server::RemoteId},
+    driver::ids::{ClientId, RemoteId},
     id::{LeaseId, SessionId},
     mutant::Mutant,
     request::{Attachment, Detach, Endpoint, Request, Seq, SubmitError, Ticket},

@@ -5,9 +5,12 @@
 
 use std::time::Duration;
 
-use super::{Machine, RecipeRequest, Recipes};
+use super::{Machine, Recipes};
 use crate::{
-    driver::routes::{Routes, Waiter},
+    driver::{
+        ids::RecipeRequest,
+        routes::{Routes, Waiter},
+    },
     recipes::Input,
     request::{Caller, Consistency, Endpoint, Output, Read, ReadOp, ReadOutcome, WatchId},
 };

@@ -1,7 +1,8 @@
 //! What clients outside the cluster learn of the member itself, in pieces that they ask for.
 
-use super::{RemoteId, RemoteServer};
+use super::RemoteServer;
 use crate::{
+    driver::ids::RemoteId,
     op::{OpError, Rights},
     path::Path,
     remote::ServerPayload,

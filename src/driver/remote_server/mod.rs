@@ -18,6 +18,7 @@ use foldhash::fast::FixedState;
 use crate::{
     client::remote_queue::{ConnectionEvent, RemoteQueue},
     driver::{
+        ids::RemoteId,
         routes::{Routes, Waiter, Watching},
         sessions::Owner,
     },
@@ -41,14 +42,6 @@ pub(super) struct RemoteServer {
     clients: HashMap<RemoteId, RemoteClient, FixedState>,
     /// Since when nobody leads, if the clients do not know it yet.
     led_at: Duration,
-}
-
-/// A client outside the cluster.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub(super) struct RemoteId {
-    remote_queue: u64,
-    /// Of its connection.
-    connection: u64,
 }
 
 #[derive(Debug)]
