@@ -19,7 +19,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::client::{Error, NodeGone, parker::Parker, tasks::CancelOnDrop};
+use crate::client::{Error, NodeGone, parker::Parker};
 
 /// The pending result of a request. Await it on any runtime, or call [`wait`](Self::wait).
 ///
@@ -50,6 +50,15 @@ pub struct Completion<T> {
     _task: Option<CancelOnDrop>,
 }
 
+/// Cancels a task when it is dropped, by waking a waker that does so.
+struct CancelOnDrop(Waker);
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        self.0.wake_by_ref();
+    }
+}
+
 enum Inner<T> {
     Ready(Option<Result<T, Error>>),
     Pending(Arc<Slot<T>>),
@@ -73,8 +82,8 @@ impl<T> Completion<T> {
     }
 
     /// Ties a task to this completion.
-    pub(super) fn cancelling(self, task: CancelOnDrop) -> Self {
-        Self { _task: Some(task), ..self }
+    pub(super) fn cancelling(self, cancel: Waker) -> Self {
+        Self { _task: Some(CancelOnDrop(cancel)), ..self }
     }
 
     /// Blocks until the answer is there. It always comes: a node that ends answers everything.

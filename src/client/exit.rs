@@ -13,7 +13,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::client::{Completion, Shared, call::Call, shutdown::CLOSE_WAIT};
+use crate::client::{Completion, Shared, call::Call, state::services::CLOSE_WAIT};
 
 static CLIENTS: Mutex<Vec<Weak<Shared>>> = Mutex::new(Vec::new());
 

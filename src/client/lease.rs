@@ -13,8 +13,8 @@ use bytes::Bytes;
 
 use crate::{
     client::{
-        Client, Completion, Session, States, Written, answer::ReadPromise, expiry::Expiry,
-        notify::Subscription, states::Observable,
+        Client, Completion, Session, States, Written, answer::ReadPromise, notify::Subscription,
+        state::expiry::Expiry, states::Observable,
     },
     id::LeaseId,
     op::{CreateMode, LeaseStat, Op, Owned, Txn},

@@ -19,9 +19,7 @@ pub(crate) mod completion;
 mod error;
 #[cfg(feature = "tcp")]
 pub(crate) mod exit;
-mod expiry;
-pub(crate) mod followed;
-pub(crate) mod gateway;
+mod gateway;
 pub(crate) mod lease;
 pub(crate) mod local;
 pub(crate) mod mailbox;
@@ -29,26 +27,20 @@ pub(crate) mod notify;
 pub(crate) mod ownership;
 mod parker;
 pub(crate) mod recipe;
-pub(crate) mod remote_queue;
-pub(crate) mod session;
-pub(crate) mod shutdown;
+mod runtime;
+mod session;
+mod shared;
+pub(crate) mod state;
 pub(crate) mod states;
-pub(crate) mod tasks;
-pub(crate) mod timers;
-pub(crate) mod watcher;
+mod watcher;
 
 use std::{
-    collections::BTreeMap,
-    fmt, mem,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
-    },
+    fmt,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 
 use crate::{
     Limits,
@@ -57,21 +49,14 @@ use crate::{
         call::Call,
         calls::{WATCH_BUFFER, calls},
         completion::Promise,
-        followed::FollowedCell,
         local::LocalCall,
         mailbox::Mailbox,
-        shutdown::Services,
-        tasks::Tasks,
-        timers::Timers,
-        watcher::Stream,
+        state::stream::Stream,
     },
     id::{LeaseId, NodeId, Secret, Zxid},
     namespace::{Past, View},
     node::{Image, Status},
-    op::{
-        Acl, CreateMode, Filter, Identities, List, Op, Outcome, Owned, Page, Quota, Stat, Txn,
-        Usage,
-    },
+    op::{Acl, CreateMode, Filter, Identities, List, Op, Owned, Page, Quota, Stat, Txn, Usage},
     path::{Path, PathPrefix},
     request::{Caller, Consistency, Read, ReadOp, Request, Watch},
 };
@@ -82,21 +67,28 @@ pub(crate) use clock::Pauses;
 pub use completion::Completion;
 pub use error::Error;
 pub(crate) use error::NodeGone;
-#[deprecated(since = "0.2.0", note = "renamed to `GatewayAnswer`")]
-#[doc(hidden)]
-pub use gateway::GatewayAnswer as GuestAnswer;
-#[deprecated(since = "0.2.0", note = "renamed to `GatewayEvent`")]
-#[doc(hidden)]
-pub use gateway::GatewayEvent as Told;
-#[deprecated(since = "0.2.0", note = "renamed to `GatewayRequest`")]
-#[doc(hidden)]
-pub use gateway::GatewayRequest as Ask;
-pub use gateway::{Gateway, GatewayAnswer, GatewayEvent, GatewayRequest};
+pub use gateway::Gateway;
 pub use lease::{Lease, LeaseState};
 pub use recipe::{Acquire, LeaderGuard, LockGuard};
-pub use session::{Session, SessionKey};
+pub use session::Session;
+pub(crate) use shared::Shared;
+#[deprecated(since = "0.2.0", note = "renamed to `GatewayAnswer`")]
+#[doc(hidden)]
+pub use state::gateway::GatewayAnswer as GuestAnswer;
+#[deprecated(since = "0.2.0", note = "renamed to `GatewayEvent`")]
+#[doc(hidden)]
+pub use state::gateway::GatewayEvent as Told;
+#[deprecated(since = "0.2.0", note = "renamed to `GatewayRequest`")]
+#[doc(hidden)]
+pub use state::gateway::GatewayRequest as Ask;
+pub use state::{
+    gateway::{GatewayAnswer, GatewayEvent, GatewayRequest},
+    session::SessionKey,
+    stream::Changes,
+    written::Written,
+};
 pub use states::States;
-pub use watcher::{Changes, Observation, Watcher};
+pub use watcher::{Observation, Watcher};
 
 /// A handle of one node; see the [module](self).
 ///
@@ -117,23 +109,6 @@ pub struct Client {
     who: Identities,
     /// Of a client outside the cluster, which ends when nobody has a handle.
     _count: Option<HandleCount>,
-}
-
-/// What the handles of a node share with its host.
-pub(crate) struct Shared {
-    pub(crate) mailbox: Arc<Mailbox>,
-    pub(crate) clock: Clock,
-    pub(crate) published: Published,
-    pub(crate) timers: Timers,
-    pub(crate) services: Services,
-    pub(crate) tasks: Tasks,
-    /// Followers that no node has adopted yet.
-    pub(crate) followed: Mutex<BTreeMap<u64, Arc<FollowedCell>>>,
-    /// The time after which a request fails. Set by the host.
-    pub(crate) request_timeout: Mutex<Duration>,
-    next_id: AtomicU64,
-    /// Handles of a client outside the cluster; `None` if they are those of a member.
-    handles: Option<AtomicUsize>,
 }
 
 /// Counts as a handle as long as it lives.
@@ -160,36 +135,6 @@ impl Drop for HandleCount {
         exit::install();
         if self.0.handles.as_ref().is_some_and(|it| it.fetch_sub(1, Ordering::AcqRel) == 1) {
             self.0.mailbox.request_turn();
-        }
-    }
-}
-
-/// What a write did.
-#[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub struct Written {
-    /// The cluster's zxid after it; a read elsewhere with [`Consistency::AtLeast`] sees it.
-    pub zxid: Zxid,
-    /// What it did.
-    pub outcome: Outcome,
-}
-
-impl Written {
-    /// The path of the node that was made.
-    pub fn path(&self) -> Option<&Path> {
-        match &self.outcome {
-            Outcome::Created { path, .. } => Some(path),
-            _ => None,
-        }
-    }
-
-    /// The stat of the node that was made or set, or whose list was.
-    pub fn stat(&self) -> Option<&Stat> {
-        match &self.outcome {
-            Outcome::Created { stat, .. } | Outcome::Set { stat } | Outcome::AclSet { stat } => {
-                Some(stat)
-            }
-            _ => None,
         }
     }
 }
@@ -453,82 +398,5 @@ impl Client {
 impl fmt::Debug for Client {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Client").finish_non_exhaustive()
-    }
-}
-
-impl Shared {
-    pub(crate) fn new(mailbox: Arc<Mailbox>, clock: Clock) -> Self {
-        Self {
-            mailbox,
-            clock,
-            published: Published::default(),
-            timers: Timers::default(),
-            services: Services::default(),
-            request_timeout: Mutex::new(Duration::from_secs(10)),
-            tasks: Tasks::default(),
-            followed: Mutex::default(),
-            next_id: AtomicU64::new(1),
-            handles: None,
-        }
-    }
-
-    /// Of a client outside the cluster: it ends when nobody has a handle.
-    #[cfg(any(feature = "sim", feature = "tcp"))]
-    pub(crate) fn remote(mailbox: Arc<Mailbox>, clock: Clock) -> Self {
-        Self { handles: Some(AtomicUsize::new(0)), ..Self::new(mailbox, clock) }
-    }
-
-    /// Returns whether the handles are those of a remote client.
-    pub(crate) fn is_remote(&self) -> bool {
-        self.handles.is_some()
-    }
-
-    /// Whether anybody has a handle.
-    #[cfg(any(feature = "sim", feature = "tcp"))]
-    pub(crate) fn has_handles(&self) -> bool {
-        self.handles.as_ref().is_none_or(|it| it.load(Ordering::Acquire) > 0)
-    }
-
-    /// The member has ended: nothing waits any more.
-    pub(crate) fn end(self: &Arc<Self>, why: &str) {
-        let gone = NodeGone::Closed(why.to_owned());
-        self.mailbox.detach_host(&gone);
-        let followed = mem::take(&mut *self.followed.lock());
-        followed.into_values().for_each(|it| it.end(gone.error(false)));
-        self.timers.stop();
-        // Lets the tasks that were just woken report the reason.
-        self.tasks.run();
-        self.tasks.stop();
-    }
-}
-
-/// The newest view, while somebody reads it: sharing the tree makes each write dearer.
-#[derive(Default)]
-pub(crate) struct Published {
-    view: Mutex<Option<View>>,
-    wanted: AtomicBool,
-}
-
-impl Published {
-    fn view(&self) -> Option<View> {
-        if !self.wanted.load(Ordering::Relaxed) {
-            self.wanted.store(true, Ordering::Relaxed);
-        }
-        self.view.lock().clone()
-    }
-
-    /// Whether somebody has read since the last call.
-    pub(crate) fn take_wanted(&self) -> bool {
-        self.wanted.swap(false, Ordering::Relaxed)
-    }
-
-    /// Whether there is a view, and the tree has changed since.
-    pub(crate) fn is_older(&self, zxid: Zxid) -> bool {
-        self.view.lock().as_ref().is_some_and(|view| view.zxid() < zxid)
-    }
-
-    /// Replaces the view, and gives back the old one to be dropped outside the lock.
-    pub(crate) fn publish(&self, view: Option<View>) -> Option<View> {
-        std::mem::replace(&mut *self.view.lock(), view)
     }
 }

@@ -7,8 +7,10 @@ use crate::{
         Client, Completion, Error, LeaseState, Session, States, Written,
         call::Timeout,
         notify::Subscription,
-        recipe::{PlaceCell, PlacePhase},
-        session::SessionCell,
+        state::{
+            place::{PlaceCell, PlacePhase},
+            session::SessionCell,
+        },
         states::Observable,
     },
     id::Zxid,

@@ -1,16 +1,8 @@
 //! A thread that waits as a task does: woken by a waker.
 
-use std::{
-    future::Future,
-    pin::pin,
-    sync::Arc,
-    task::{Context, Poll, Wake},
-    time::Duration,
-};
+use std::{sync::Arc, task::Wake, time::Duration};
 
 use parking_lot::{Condvar, Mutex};
-
-use crate::client::{Client, completion::refuse_to_wait};
 
 /// What wakes a thread that waits.
 #[derive(Debug, Default)]
@@ -38,34 +30,5 @@ impl Wake for Parker {
     fn wake(self: Arc<Self>) {
         *self.woken.lock() = true;
         self.changed.notify_one();
-    }
-}
-
-impl Client {
-    /// Polls a future on this thread until it is ready, at most for `timeout`.
-    ///
-    /// # Panics
-    ///
-    /// In a simulation, if it would block.
-    pub(crate) fn block_on<T>(
-        &self,
-        timeout: Option<Duration>,
-        future: impl Future<Output = T>,
-    ) -> Option<T> {
-        let mut future = pin!(future);
-        let parker = Arc::new(Parker::default());
-        let waker = Arc::clone(&parker).into();
-        let until = timeout.map(|timeout| self.now().saturating_add(timeout));
-        loop {
-            if let Poll::Ready(result) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
-                return Some(result);
-            }
-            let left = until.map(|until| until.saturating_sub(self.now()));
-            if left == Some(Duration::ZERO) {
-                return None;
-            }
-            refuse_to_wait(self.mailbox().is_simulated());
-            parker.wait(left);
-        }
     }
 }

@@ -4,27 +4,25 @@ use std::{
     fmt,
     future::Future,
     pin::Pin,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 
 use crate::{
     client::{
-        Completion, Error, Session, States, Written, call::Call, completion::Promise,
-        notify::Notify, ownership::Ownership,
+        Completion, Error, Session, States, Written,
+        call::Call,
+        completion::Promise,
+        ownership::Ownership,
+        state::place::{PlaceCell, PlacePhase},
     },
     id::Zxid,
-    op::{Guard, Op, OpError, Txn},
+    op::{Guard, Op, Txn},
     path::Path,
     recipes::State,
-    request::RequestError,
 };
 
 /// A wait for a lock or for the leadership. Dropping it gives up the place in the queue.
@@ -332,59 +330,5 @@ impl Drop for QueuePlace {
 impl fmt::Debug for QueuePlace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.cell.fmt(f)
-    }
-}
-
-/// What the host and the handle of one place share.
-#[derive(Debug)]
-pub(crate) struct PlaceCell {
-    pub(crate) id: u64,
-    phase: Mutex<PlacePhase>,
-    /// The handle has given it up: whatever the host says yet, it is held no more.
-    given_up: AtomicBool,
-    /// Notified when the phase changes.
-    pub(super) changed: Notify,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum PlacePhase {
-    Waiting(Option<usize>),
-    Held,
-    Lost,
-    Left,
-    Failed(OpError),
-}
-
-impl PlaceCell {
-    pub(crate) fn new(id: u64) -> Self {
-        let phase = Mutex::new(PlacePhase::Waiting(None));
-        Self { id, phase, given_up: AtomicBool::new(false), changed: Notify::default() }
-    }
-
-    pub(super) fn phase(&self) -> PlacePhase {
-        match self.given_up.load(Ordering::Acquire) {
-            true => PlacePhase::Left,
-            false => self.phase.lock().clone(),
-        }
-    }
-
-    fn give_up(&self) {
-        self.given_up.store(true, Ordering::Release);
-        self.changed.notify_all();
-    }
-
-    pub(crate) fn set(&self, phase: PlacePhase) {
-        *self.phase.lock() = phase;
-        self.changed.notify_all();
-    }
-}
-
-impl PlacePhase {
-    /// Why a wait has ended without success.
-    pub(crate) fn error(&self) -> Error {
-        match self {
-            Self::Failed(error) => Error::Request(RequestError::Op(error.clone())),
-            _ => Error::PlaceLost,
-        }
     }
 }

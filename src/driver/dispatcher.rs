@@ -16,10 +16,8 @@ use crate::{
         Answer, Changes, Client, Error, Lease, NodeGone, Session, SessionKey, Shared, Written,
         call::{Call, Timeout},
         completion::{Promise, wake},
-        gateway::GatewayAnswer,
         lease::LeaseCell,
-        recipe::PlaceCell,
-        session::SessionCell,
+        state::{gateway::GatewayAnswer, place::PlaceCell, session::SessionCell},
     },
     driver::{
         follows::Follows,

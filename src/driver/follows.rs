@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
 use crate::{
     client::{
         Error, Shared,
-        followed::{FollowedCell, Freshness},
+        state::followed::{FollowedCell, Freshness},
     },
     driver::routes::{Routes, Waiter, Watching},
     mutant::Mutant,

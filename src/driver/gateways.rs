@@ -13,7 +13,7 @@ use foldhash::fast::FixedState;
 use crate::{
     client::{
         Changes, Error, NodeGone,
-        gateway::{GatewayAnswer, GatewayCell, GatewayEvent, GatewayRequest},
+        state::gateway::{GatewayAnswer, GatewayCell, GatewayEvent, GatewayRequest},
     },
     driver::{
         ids::ClientId,

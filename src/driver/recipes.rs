@@ -18,7 +18,11 @@ use bytes::Bytes;
 pub(super) use self::contention::Grant;
 use self::{contention::Contention, queues::Queues, sweep::Sweep};
 use crate::{
-    client::{Error, NodeGone, Session, completion::Promise, recipe::PlaceCell, watcher::Stream},
+    client::{
+        Error, NodeGone, Session,
+        completion::Promise,
+        state::{place::PlaceCell, stream::Stream},
+    },
     driver::{
         ids::RecipeRequest,
         routes::{Routes, Waiter, Watching},

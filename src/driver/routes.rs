@@ -10,8 +10,7 @@ use crate::{
         answer::ReadPromise,
         call::Timeout,
         completion::{Adopt, Promise},
-        followed::FollowedCell,
-        watcher::Stream,
+        state::{followed::FollowedCell, stream::Stream},
     },
     driver::{
         ids::{ClientId, RecipeRequest, RemoteId},

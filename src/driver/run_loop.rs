@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 #[cfg(feature = "tcp")]
 pub(crate) use self::hosts::HostSequence;
 use crate::{
-    client::{mailbox::Mailbox, timers::HOST_SLEEP_MAX},
+    client::{mailbox::Mailbox, state::timers::HOST_SLEEP_MAX},
     driver::{BackgroundTask, BackgroundTaskDone, Host, SystemClock, disk::Queue},
     net::{EventLoop, LoopHandle},
     node::Ended,

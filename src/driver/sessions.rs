@@ -12,7 +12,7 @@ use std::{
 use foldhash::fast::FixedState;
 
 use crate::{
-    client::{Error, NodeGone, completion::Adopt, lease::LeaseCell, session::SessionCell},
+    client::{Error, NodeGone, completion::Adopt, lease::LeaseCell, state::session::SessionCell},
     driver::ids::{ClientId, RemoteId},
     id::{LeaseId, SessionId},
     mutant::Mutant,

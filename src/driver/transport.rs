@@ -9,7 +9,7 @@ use crate::{
     client::{
         call::Call,
         mailbox::{Arrivals, Mailbox},
-        remote_queue::{ConnectionEvent, RemoteQueue},
+        state::remote_queue::{ConnectionEvent, RemoteQueue},
     },
     id::{ClusterId, NodeId},
     net::LoopHandle,

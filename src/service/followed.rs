@@ -23,7 +23,7 @@ use crate::{
     client::{
         Client, Completion, Error,
         call::Call,
-        followed::{FollowedCell, Freshness, Scope},
+        state::followed::{FollowedCell, Freshness, Scope},
     },
     path::Path,
 };

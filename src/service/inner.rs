@@ -13,7 +13,7 @@ use crate::{
     client::{
         Client, Completion, Error, Session,
         notify::{Notify, unless},
-        shutdown::{Closing, JOB_GRACE, Shutdown},
+        state::services::{Closing, JOB_GRACE, Shutdown},
     },
     mutant::Mutant,
 };

@@ -43,7 +43,7 @@ use std::{fmt, future::Future, sync::Arc, time::Duration};
 use bytes::Bytes;
 
 use crate::{
-    client::{Client, Completion, Error, shutdown::Shutdown},
+    client::{Client, Completion, Error, state::services::Shutdown},
     path::Path,
     recipes::Layout,
     request::SubmitError,

@@ -22,7 +22,7 @@ use crate::{
     client::{
         Client, Completion, Error, LeaseState, States,
         notify::{Notify, Subscription, unless},
-        session::SessionCell,
+        state::session::SessionCell,
         states::Observable,
     },
     op::{CreateMode, Op, OpError},

@@ -18,7 +18,7 @@ use super::{
 use crate::{
     client::{
         Client, Completion, Error, LeaseState, States, Written, notify::Subscription,
-        ownership::Ownership, session::SessionCell, states::Observable,
+        ownership::Ownership, state::session::SessionCell, states::Observable,
     },
     id::Zxid,
     op::{Guard, OpError, Txn},

@@ -24,7 +24,7 @@ use super::*;
 use crate::{
     client::{
         Clock, LeaseState, LockGuard,
-        followed::{FollowedCell, Freshness, Scope},
+        state::followed::{FollowedCell, Freshness, Scope},
     },
     driver::tests::Trio,
     id::NodeId,

@@ -6,7 +6,7 @@ use crate::{
     client::{
         Client,
         call::Call,
-        remote_queue::{ConnectionEvent, RemoteQueue},
+        state::remote_queue::{ConnectionEvent, RemoteQueue},
     },
     config::Config,
     driver::{BackgroundTask, Host, HostError, Inbox, Log, Writer},

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use crate::{
     client::{
         Client, Clock,
-        remote_queue::{ConnectionEvent, RemoteQueue},
+        state::remote_queue::{ConnectionEvent, RemoteQueue},
     },
     driver::HostContext,
     id::NodeId,

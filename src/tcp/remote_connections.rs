@@ -22,7 +22,7 @@ use super::{
     network::LocalContext,
 };
 use crate::{
-    client::remote_queue::{ConnectionEvent, RemoteQueue},
+    client::state::remote_queue::{ConnectionEvent, RemoteQueue},
     net::{Registration, Stream},
     op::{DigestId, Identities, Identity},
     remote::{ClientMessage, ClientPayload, ServerMessage, ServerPayload},

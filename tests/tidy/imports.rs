@@ -34,6 +34,9 @@ const STRANGERS: [(&str, &[&str]); 6] = [
     ("service", &["tcp", "zookeeper"]),
 ];
 
+/// The parts of `client` that `client::state` may import.
+const BELOW_HANDLES: [&str; 6] = ["state", "completion", "notify", "Changes", "Clock", "Error"];
+
 /// The only import from a later row. It keeps the public path `quorate::tcp::Connect`.
 const REEXPORT: (&str, [&str; 2]) = ("src/tcp/mod.rs", ["remote_client", "Connect"]);
 
@@ -90,6 +93,10 @@ pub(super) fn rows(file: &Source, root: &Root) -> Vec<Finding> {
         };
         if file.path == REEXPORT.0 && path == REEXPORT.1 {
             continue;
+        }
+        let is_state = file.path.starts_with("src/client/state/") && module == own;
+        if is_state && path.get(1).is_some_and(|name| !BELOW_HANDLES.contains(&name.as_str())) {
+            finding(line, format!("shared state must not import `{}`", path.join("::")));
         }
         let is_link = file.path.starts_with("src/remote_client/link/");
         let is_sans_io = module == "remote" || Some(their_row) < row("remote");
@@ -353,6 +360,7 @@ mod tests {
             ("src/driver/mod.rs", "use crate::tcp::TcpTransport;"),
             ("src/tcp/mod.rs", "use crate::remote_client::Link;"),
             ("src/remote_client/link/mod.rs", "use crate::net::Stream;"),
+            ("src/client/state/session.rs", "use crate::client::Session;"),
             ("src/cellar/mod.rs", ""),
         ];
         for (path, text) in bad {

@@ -4,7 +4,11 @@ use std::sync::Arc;
 
 use super::Dispatcher;
 use crate::{
-    client::{Changes, Error, Watcher, completion::Promise, followed::Scope, watcher::Stream},
+    client::{
+        Changes, Error, Watcher,
+        completion::Promise,
+        state::{followed::Scope, stream::Stream},
+    },
     driver::routes::{Waiter, Watching},
     namespace::View,
     op::EventKind,

@@ -7,7 +7,8 @@ use crate::{
     client::{
         Error, LeaderGuard, LockGuard, Session,
         completion::Promise,
-        recipe::{Held, PlaceCell, PlacePhase, QueuePlace},
+        recipe::{Held, QueuePlace},
+        state::place::{PlaceCell, PlacePhase},
     },
     recipes::contender::{Contender, Phase},
 };

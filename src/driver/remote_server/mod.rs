@@ -16,7 +16,7 @@ use std::{
 use foldhash::fast::FixedState;
 
 use crate::{
-    client::remote_queue::{ConnectionEvent, RemoteQueue},
+    client::state::remote_queue::{ConnectionEvent, RemoteQueue},
     driver::{
         ids::RemoteId,
         routes::{Routes, Waiter, Watching},

@@ -9,7 +9,7 @@ use crate::{
     client::{
         Client, Clock, Error, LeaseState, LockGuard, Session, SessionKey,
         call::Call,
-        remote_queue::{ConnectionEvent, RemoteQueue},
+        state::remote_queue::{ConnectionEvent, RemoteQueue},
     },
     driver::{
         HostContext, Inbox,

@@ -15,8 +15,12 @@ use std::{
 use super::{Callback, Entry, Origin, write::Write};
 use crate::{
     client::{
-        Client, Completion, Error, LeaseState, Written, call::Timeout, completion::wake,
-        notify::Subscription, session::SessionCell, states::Observable, timers::Timer,
+        Client, Completion, Error, LeaseState, Written,
+        call::Timeout,
+        completion::wake,
+        notify::Subscription,
+        state::{session::SessionCell, timers::Timer},
+        states::Observable,
     },
     request::{RequestError, SubmitError},
     service::{RETRY_DELAY, inner::Inner},

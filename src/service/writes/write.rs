@@ -8,7 +8,7 @@ use crate::{
         Error, Written,
         completion::{Promise, wake},
         ownership::without_fence,
-        session::SessionCell,
+        state::session::SessionCell,
     },
     op::Txn,
     request::SubmitError,

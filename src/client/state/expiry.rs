@@ -11,11 +11,7 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::{
-    client::{
-        Client, Clock,
-        notify::{Notify, Subscription},
-        timers::Timer,
-    },
+    client::{Clock, notify::Notify, state::timers::Timer},
     time::as_micros,
 };
 
@@ -23,23 +19,23 @@ use crate::{
 pub(crate) struct Expiry {
     ttl: Duration,
     until_us: AtomicU64,
-    changed: Notify,
-    timer: Mutex<Option<Timer>>,
+    pub(in crate::client) changed: Notify,
+    pub(in crate::client) timer: Mutex<Option<Timer>>,
 }
 
 impl Expiry {
-    pub(super) fn new(ttl: Duration, until: Duration) -> Self {
+    pub(in crate::client) fn new(ttl: Duration, until: Duration) -> Self {
         let until_us = AtomicU64::new(as_micros(until));
         Self { ttl, until_us, changed: Notify::default(), timer: Mutex::default() }
     }
 
     /// Returns the time before which the lease cannot expire.
-    pub(super) fn until(&self, clock: &Clock) -> Duration {
+    pub(in crate::client) fn until(&self, clock: &Clock) -> Duration {
         clock.earliest_end(self.renewed_until(), self.ttl)
     }
 
     /// Returns the deadline of the last renewal, not corrected for pauses.
-    pub(super) fn renewed_until(&self) -> Duration {
+    pub(in crate::client) fn renewed_until(&self) -> Duration {
         Duration::from_micros(self.until_us.load(Ordering::Acquire))
     }
 
@@ -55,19 +51,8 @@ impl Expiry {
     }
 
     /// Wakes the observers.
-    pub(super) fn notify(&self) {
+    pub(in crate::client) fn notify(&self) {
         self.changed.notify_all();
-    }
-
-    /// Subscribes to the lease being suspended, resumed or ended.
-    pub(crate) fn subscribe(&self, client: &Client, subscription: &mut Subscription) {
-        subscription.add(&self.changed);
-        let mut timer = self.timer.lock();
-        if !timer.as_ref().is_some_and(Timer::is_pending) {
-            let until = self.until(&client.shared.clock);
-            let is_live = client.now() < until;
-            *timer = is_live.then(|| Timer::new(client, until, self.changed.waker()));
-        }
     }
 }
 

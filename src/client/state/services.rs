@@ -2,14 +2,13 @@
 
 use std::{
     collections::BTreeMap,
-    pin::pin,
     sync::{Arc, Weak},
     time::Duration,
 };
 
 use parking_lot::Mutex;
 
-use crate::client::{Client, Completion, Error};
+use crate::client::{Completion, Error};
 
 /// A service, as the layers below it see it.
 pub(crate) trait Shutdown: Send + Sync {
@@ -31,9 +30,9 @@ pub(crate) struct Closing {
 
 #[derive(Debug, Default)]
 pub(crate) struct Services {
-    open: Mutex<BTreeMap<u64, Weak<dyn Shutdown>>>,
+    pub(in crate::client) open: Mutex<BTreeMap<u64, Weak<dyn Shutdown>>>,
     /// Held while the services are closed, so that a concurrent stop waits for that.
-    closing: Mutex<()>,
+    pub(in crate::client) closing: Mutex<()>,
 }
 
 impl Services {
@@ -47,38 +46,6 @@ impl Services {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.open.lock().is_empty()
-    }
-}
-
-impl Client {
-    /// Closes every service of this host. Must not be called on the host's thread.
-    ///
-    /// Blocks for at most [`JOB_GRACE`], and then until the sessions are closed or no write has
-    /// completed for [`CLOSE_WAIT`].
-    pub(crate) fn close_services(&self) {
-        let _closing = self.shared.services.closing.lock();
-        let services = std::mem::take(&mut *self.shared.services.open.lock());
-        let services: Vec<_> = services.values().filter_map(Weak::upgrade).collect();
-        let shut_down = |service| Shutdown::shut_down(Arc::clone(service), Error::stopped(false));
-        let mut closing: Vec<_> = services.iter().map(shut_down).collect();
-        // The results do not matter: a session that could not be closed expires.
-        self.block_on(Some(JOB_GRACE), async {
-            for service in &mut closing {
-                let _ = (&mut service.jobs).await;
-            }
-        });
-        let mut closed = pin!(async {
-            for service in closing {
-                let _ = service.session.await;
-            }
-        });
-        let queued = || services.iter().map(|service| service.queued_writes()).sum::<usize>();
-        loop {
-            let before = queued();
-            if self.block_on(Some(CLOSE_WAIT), &mut closed).is_some() || queued() >= before {
-                return;
-            }
-        }
     }
 }
 

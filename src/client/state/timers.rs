@@ -4,20 +4,18 @@
 
 use std::{
     collections::BTreeMap,
-    fmt,
-    future::{Future, poll_fn},
-    mem,
+    fmt, mem,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, Ordering},
     },
-    task::{Poll, Waker},
+    task::Waker,
     time::Duration,
 };
 
 use parking_lot::Mutex;
 
-use crate::client::{Client, Clock, Shared, completion::wake, notify::Notify};
+use crate::client::{Clock, completion::wake, notify::Notify};
 
 #[derive(Debug, Default)]
 pub(crate) struct Timers {
@@ -25,7 +23,7 @@ pub(crate) struct Timers {
     /// Whether the host has stopped. No timer fires after that.
     stopped: AtomicBool,
     /// Notified when the host stops.
-    pub(super) on_stop: Notify,
+    pub(in crate::client) on_stop: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -78,6 +76,10 @@ impl Timers {
         self.on_stop.notify_all();
     }
 
+    pub(in crate::client) fn is_stopped(&self) -> bool {
+        self.stopped.load(Ordering::Acquire)
+    }
+
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         self.state.lock().pending.len()
@@ -97,22 +99,23 @@ impl State {
 
 /// A timer that wakes a task once. Dropping it cancels it.
 pub(crate) struct Timer {
-    shared: Weak<Shared>,
+    timers: Weak<Timers>,
     key: Key,
 }
 
 impl Timer {
-    /// Starts a timer. The caller must check [`Client::is_stopped`] afterwards.
-    pub(crate) fn new(client: &Client, deadline: Duration, waker: Waker) -> Self {
-        let key = Key { deadline, id: client.next_id() };
-        let mut state = client.shared.timers.state.lock();
+    /// Adds a timer. Also returns whether it is the earliest one.
+    pub(in crate::client) fn insert(
+        timers: &Arc<Timers>,
+        id: u64,
+        deadline: Duration,
+        waker: Waker,
+    ) -> (Self, bool) {
+        let key = Key { deadline, id };
+        let mut state = timers.state.lock();
         state.pending.insert(key, waker);
         let is_first = state.pending.keys().next() == Some(&key);
-        drop(state);
-        if is_first && deadline <= client.now().saturating_add(HOST_SLEEP_MAX) {
-            client.mailbox().request_turn();
-        }
-        Self { shared: Arc::downgrade(&client.shared), key }
+        (Self { timers: Arc::downgrade(timers), key }, is_first)
     }
 
     pub(crate) fn deadline(&self) -> Duration {
@@ -121,15 +124,15 @@ impl Timer {
 
     /// Returns whether the timer has yet to fire.
     pub(crate) fn is_pending(&self) -> bool {
-        let shared = self.shared.upgrade();
-        shared.is_some_and(|shared| shared.timers.state.lock().pending.contains_key(&self.key))
+        let timers = self.timers.upgrade();
+        timers.is_some_and(|timers| timers.state.lock().pending.contains_key(&self.key))
     }
 
     /// Moves the deadline. Returns `false` if the timer has already fired. Only the host may call
     /// this, because it is not woken.
-    pub(super) fn reschedule(&mut self, deadline: Duration) -> bool {
-        let Some(shared) = self.shared.upgrade() else { return false };
-        let mut state = shared.timers.state.lock();
+    pub(in crate::client) fn reschedule(&mut self, deadline: Duration) -> bool {
+        let Some(timers) = self.timers.upgrade() else { return false };
+        let mut state = timers.state.lock();
         let Some(waker) = state.pending.remove(&self.key) else { return false };
         self.key.deadline = deadline;
         state.pending.insert(self.key, waker);
@@ -139,8 +142,8 @@ impl Timer {
 
 impl Drop for Timer {
     fn drop(&mut self) {
-        if let Some(shared) = self.shared.upgrade() {
-            let waker = shared.timers.state.lock().pending.remove(&self.key);
+        if let Some(timers) = self.timers.upgrade() {
+            let waker = timers.state.lock().pending.remove(&self.key);
             // Outside the lock: the waker may own a task that has other timers.
             drop(waker);
         }
@@ -150,28 +153,6 @@ impl Drop for Timer {
 impl fmt::Debug for Timer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Timer({:?})", self.key.deadline)
-    }
-}
-
-impl Client {
-    /// Waits until `duration` has passed or the host has stopped.
-    pub(crate) fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send + use<> {
-        let client = self.clone();
-        let deadline = self.now().saturating_add(duration);
-        let mut timer = None;
-        poll_fn(move |cx| {
-            if client.now() >= deadline {
-                return Poll::Ready(());
-            }
-            // The old timer sorts first, so replacing it does not wake the host again.
-            timer.replace(Timer::new(&client, deadline, cx.waker().clone()));
-            if client.is_stopped() { Poll::Ready(()) } else { Poll::Pending }
-        })
-    }
-
-    /// Returns whether the host has stopped for good.
-    pub(crate) fn is_stopped(&self) -> bool {
-        self.shared.timers.stopped.load(Ordering::Acquire)
     }
 }
 

@@ -1,0 +1,117 @@
+//! The state that all handles of a node share with its host.
+
+use std::{
+    collections::BTreeMap,
+    mem,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+
+use crate::{
+    client::{
+        Clock, NodeGone,
+        mailbox::Mailbox,
+        state::{followed::FollowedCell, services::Services, tasks::Tasks, timers::Timers},
+    },
+    id::Zxid,
+    namespace::View,
+};
+
+/// What the handles of a node share with its host.
+pub(crate) struct Shared {
+    pub(crate) mailbox: Arc<Mailbox>,
+    pub(crate) clock: Clock,
+    pub(crate) published: Published,
+    pub(crate) timers: Arc<Timers>,
+    pub(crate) services: Services,
+    pub(crate) tasks: Tasks,
+    /// Followers that no node has adopted yet.
+    pub(crate) followed: Mutex<BTreeMap<u64, Arc<FollowedCell>>>,
+    /// The time after which a request fails. Set by the host.
+    pub(crate) request_timeout: Mutex<Duration>,
+    pub(super) next_id: AtomicU64,
+    /// Handles of a client outside the cluster; `None` if they are those of a member.
+    pub(super) handles: Option<AtomicUsize>,
+}
+
+impl Shared {
+    pub(crate) fn new(mailbox: Arc<Mailbox>, clock: Clock) -> Self {
+        Self {
+            mailbox,
+            clock,
+            published: Published::default(),
+            timers: Arc::default(),
+            services: Services::default(),
+            request_timeout: Mutex::new(Duration::from_secs(10)),
+            tasks: Tasks::default(),
+            followed: Mutex::default(),
+            next_id: AtomicU64::new(1),
+            handles: None,
+        }
+    }
+
+    /// Of a client outside the cluster: it ends when nobody has a handle.
+    #[cfg(any(feature = "sim", feature = "tcp"))]
+    pub(crate) fn remote(mailbox: Arc<Mailbox>, clock: Clock) -> Self {
+        Self { handles: Some(AtomicUsize::new(0)), ..Self::new(mailbox, clock) }
+    }
+
+    /// Returns whether the handles are those of a remote client.
+    pub(crate) fn is_remote(&self) -> bool {
+        self.handles.is_some()
+    }
+
+    /// Whether anybody has a handle.
+    #[cfg(any(feature = "sim", feature = "tcp"))]
+    pub(crate) fn has_handles(&self) -> bool {
+        self.handles.as_ref().is_none_or(|it| it.load(Ordering::Acquire) > 0)
+    }
+
+    /// The member has ended: nothing waits any more.
+    pub(crate) fn end(self: &Arc<Self>, why: &str) {
+        let gone = NodeGone::Closed(why.to_owned());
+        self.mailbox.detach_host(&gone);
+        let followed = mem::take(&mut *self.followed.lock());
+        followed.into_values().for_each(|it| it.end(gone.error(false)));
+        self.timers.stop();
+        // Lets the tasks that were just woken report the reason.
+        self.tasks.run();
+        self.tasks.stop();
+    }
+}
+
+/// The newest view, while somebody reads it: sharing the tree makes each write dearer.
+#[derive(Default)]
+pub(crate) struct Published {
+    view: Mutex<Option<View>>,
+    wanted: AtomicBool,
+}
+
+impl Published {
+    pub(super) fn view(&self) -> Option<View> {
+        if !self.wanted.load(Ordering::Relaxed) {
+            self.wanted.store(true, Ordering::Relaxed);
+        }
+        self.view.lock().clone()
+    }
+
+    /// Whether somebody has read since the last call.
+    pub(crate) fn take_wanted(&self) -> bool {
+        self.wanted.swap(false, Ordering::Relaxed)
+    }
+
+    /// Whether there is a view, and the tree has changed since.
+    pub(crate) fn is_older(&self, zxid: Zxid) -> bool {
+        self.view.lock().as_ref().is_some_and(|view| view.zxid() < zxid)
+    }
+
+    /// Replaces the view, and gives back the old one to be dropped outside the lock.
+    pub(crate) fn publish(&self, view: Option<View>) -> Option<View> {
+        std::mem::replace(&mut *self.view.lock(), view)
+    }
+}

@@ -1,0 +1,15 @@
+//! The state that handles share with the host, and the messages that pass through it.
+//!
+//! Nothing here imports a handle, a call or the mailbox. `tests/tidy` checks this.
+
+pub(super) mod expiry;
+pub(crate) mod followed;
+pub(crate) mod gateway;
+pub(crate) mod place;
+pub(crate) mod remote_queue;
+pub(crate) mod services;
+pub(crate) mod session;
+pub(crate) mod stream;
+pub(crate) mod tasks;
+pub(crate) mod timers;
+pub(super) mod written;

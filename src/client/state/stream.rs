@@ -1,0 +1,143 @@
+//! The buffer between the host and the reader of a watch or an observation.
+
+use std::{
+    collections::VecDeque,
+    fmt,
+    task::{Context, Poll, Waker},
+    time::Duration,
+};
+
+use parking_lot::{Condvar, Mutex};
+
+use crate::{
+    client::{
+        Error,
+        completion::{refuse_to_wait, wake},
+    },
+    id::Zxid,
+    op::Event,
+};
+
+/// The events of one transaction.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Changes {
+    /// The transaction; resume a later watch from here.
+    pub zxid: Zxid,
+    /// What it did, as far as the watch looks. None, if the watch only says that it has told of
+    /// everything up to this transaction ([`Watch::progress_ticks`](crate::node::Watch)).
+    pub events: Vec<Event>,
+}
+
+/// What lies between a host and the reader of a stream. Its bound is the producer's: a watch has
+/// credit, an observation keeps the latest only.
+pub(crate) struct Stream<T> {
+    state: Mutex<StreamState<T>>,
+    changed: Condvar,
+}
+
+struct StreamState<T> {
+    items: VecDeque<T>,
+    /// Why no more follow; `None` after it was told.
+    end: Option<Error>,
+    open: bool,
+    waker: Option<Waker>,
+}
+
+impl<T> Stream<T> {
+    pub(crate) fn new() -> Self {
+        Self {
+            state: Mutex::new(StreamState {
+                items: VecDeque::new(),
+                end: None,
+                open: true,
+                waker: None,
+            }),
+            changed: Condvar::new(),
+        }
+    }
+
+    pub(crate) fn push(&self, item: T) {
+        self.change(|state| state.items.push_back(item));
+    }
+
+    /// Replaces what was not taken yet.
+    pub(crate) fn replace(&self, item: T) {
+        self.change(|state| {
+            state.items.clear();
+            state.items.push_back(item);
+        });
+    }
+
+    pub(crate) fn end(&self, why: Error) {
+        self.change(|state| {
+            if state.open {
+                state.end = Some(why);
+            }
+            state.open = false;
+        });
+    }
+
+    /// Nothing more follows, and nothing is wrong.
+    pub(crate) fn finish(&self) {
+        self.change(|state| state.open = false);
+    }
+
+    fn change(&self, change: impl FnOnce(&mut StreamState<T>)) {
+        let mut state = self.state.lock();
+        change(&mut state);
+        let waker = state.waker.take();
+        drop(state);
+        self.changed.notify_all();
+        if let Some(waker) = waker {
+            wake(waker);
+        }
+    }
+
+    pub(in crate::client) fn take_within(
+        &self,
+        timeout: Option<Duration>,
+        is_simulated: bool,
+    ) -> Option<Result<T, Error>> {
+        let mut state = self.state.lock();
+        let waits = |state: &mut StreamState<T>| state.items.is_empty() && state.open;
+        if timeout != Some(Duration::ZERO) && waits(&mut state) {
+            refuse_to_wait(is_simulated);
+        }
+        match timeout {
+            None => self.changed.wait_while(&mut state, waits),
+            Some(timeout) => {
+                self.changed.wait_while_for(&mut state, waits, timeout);
+            }
+        }
+        state.take()
+    }
+
+    pub(in crate::client) fn poll_take(
+        &self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<T, Error>>> {
+        let mut state = self.state.lock();
+        if state.items.is_empty() && state.open {
+            state.waker = Some(cx.waker().clone());
+            return Poll::Pending;
+        }
+        Poll::Ready(state.take())
+    }
+}
+
+impl<T> StreamState<T> {
+    fn take(&mut self) -> Option<Result<T, Error>> {
+        match self.items.pop_front() {
+            Some(item) => Some(Ok(item)),
+            None => self.end.take().map(Err),
+        }
+    }
+}
+
+impl<T> fmt::Debug for Stream<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let state = self.state.lock();
+        write!(f, "Stream({} items, open {})", state.items.len(), state.open)
+    }
+}
