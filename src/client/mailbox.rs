@@ -93,7 +93,12 @@ impl Mailbox {
     /// What arrives from now on came at this moment, or later.
     pub(crate) fn begin_turn(&self, now: Duration) {
         if self.now_us.swap(as_micros(now), Ordering::Relaxed) == NO_TURN {
-            self.state.lock().arrivals.calls.iter_mut().for_each(|(asked, _)| *asked = now);
+            self.state
+                .lock()
+                .arrivals
+                .calls
+                .iter_mut()
+                .for_each(|(requested_at, _)| *requested_at = now);
         }
     }
 
@@ -315,14 +320,14 @@ impl Arrivals {
         if holes.is_empty() && !self.calls.iter().any(is_due) {
             return picked;
         }
-        for (asked, call) in mem::take(&mut self.calls) {
+        for (requested_at, call) in mem::take(&mut self.calls) {
             let session = call.session().map(|it| it.id);
             match call {
                 Call::Local(status @ LocalCall::Status(_)) => picked.status.push(status),
                 call if session.is_some_and(|it| holes.contains(&it)) => {
                     picked.late.push((call, Error::Withheld, None));
                 }
-                call if asked < late => {
+                call if requested_at < late => {
                     let GivenUp { stays, answered } = call.give_up();
                     picked.late.extend(answered.map(|call| {
                         if stays.is_some() {
@@ -332,9 +337,9 @@ impl Arrivals {
                         holes.extend(session);
                         (call, why.clone(), adopt)
                     }));
-                    self.calls.extend(stays.map(|call| (asked, call)));
+                    self.calls.extend(stays.map(|call| (requested_at, call)));
                 }
-                call => self.calls.push_back((asked, call)),
+                call => self.calls.push_back((requested_at, call)),
             }
         }
         picked

@@ -57,8 +57,8 @@ pub(crate) struct Dispatcher {
 pub(crate) struct Entropy(Box<dyn FnMut() -> Result<[u8; 16], String> + Send>);
 
 impl Entropy {
-    pub(crate) fn new(draw: impl FnMut() -> Result<[u8; 16], String> + Send + 'static) -> Self {
-        Self(Box::new(draw))
+    pub(crate) fn new(generate: impl FnMut() -> Result<[u8; 16], String> + Send + 'static) -> Self {
+        Self(Box::new(generate))
     }
 
     fn random_bytes(&mut self) -> Result<[u8; 16], Error> {
@@ -104,8 +104,8 @@ impl Dispatcher {
                 self.submit(request, promise, Waiter::Done, endpoint);
             }
             Call::Grant { session, generation, ttl, promise } => {
-                let (cell, asked) = (Arc::clone(session.cell()), self.now);
-                let waiter = |promise| Waiter::Granted(promise, session, asked);
+                let (cell, requested_at) = (Arc::clone(session.cell()), self.now);
+                let waiter = |promise| Waiter::Granted(promise, session, requested_at);
                 let txn = Txn::new(Op::Grant { ttl });
                 self.write(&cell, generation, txn, promise, waiter, endpoint);
             }
@@ -133,9 +133,9 @@ impl Dispatcher {
             }
             Call::Open { secret, ttl, identities, promise } => {
                 let is_own = secret.is_some();
-                let drawn =
+                let generator =
                     secret.map_or_else(|| self.entropy.random_bytes().map(Secret::from_bytes), Ok);
-                let secret = match drawn {
+                let secret = match generator {
                     Ok(secret) => secret,
                     Err(error) => return promise.fill(Err(error)),
                 };
@@ -163,11 +163,11 @@ impl Dispatcher {
                 }
             }
             Call::Lock { session, layout, path, data, cell, promise } => {
-                let prefix = |drawn| layout.lock_prefix(drawn);
+                let prefix = |generator| layout.lock_prefix(generator);
                 self.contend(path, prefix, data, session, cell, Grant::Lock(promise));
             }
             Call::Campaign { session, layout, path, proposal, cell, promise } => {
-                let prefix = |drawn| layout.election_prefix(drawn);
+                let prefix = |generator| layout.election_prefix(generator);
                 self.contend(path, prefix, proposal, session, cell, Grant::Leader(promise));
             }
             Call::Release { cell, promise } => self.recipes.release(cell.id, promise, self.now),
@@ -380,9 +380,9 @@ impl Dispatcher {
             Ok(_) if !self.routes.sessions.is_of_handle(session.cell()) => {
                 grant.refuse(over(session.cell()));
             }
-            Ok(drawn) => {
+            Ok(generator) => {
                 let contender = Contender::new(path);
-                self.recipes.contend(contender, prefix(drawn), data, session, cell, grant);
+                self.recipes.contend(contender, prefix(generator), data, session, cell, grant);
             }
         }
     }
@@ -434,10 +434,10 @@ impl Dispatcher {
                 Ok(_) => self.watch(*watch, promise, endpoint),
                 Err(error) => promise.fill(Err(error)),
             },
-            Waiter::Granted(promise, session, asked) => {
+            Waiter::Granted(promise, session, requested_at) => {
                 promise.fill(written(output).and_then(|written| match written.outcome {
                     Outcome::Granted { lease, ttl } => {
-                        let until = endpoint.earliest_end(asked, ttl);
+                        let until = endpoint.earliest_end(requested_at, ttl);
                         let cell = LeaseCell::new(lease, ttl, session, until);
                         Ok(self.keep(cell, self.now.saturating_add(ttl / 3)))
                     }

@@ -54,7 +54,7 @@ struct Client {
     /// Until the session is attached, maybe once more.
     attaching: Option<Attaching>,
     /// How many of its requests were taken, and answered.
-    asked: u64,
+    requested: u64,
     answered: u64,
     /// Refusals that wait for the answers to what was asked before, with their numbers.
     late: VecDeque<(u64, GatewayAnswer)>,
@@ -93,7 +93,7 @@ impl Gateways {
 
     /// Asks what has waited for room, each client in its turn. Returns whether there was any.
     pub(super) fn pump(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) -> bool {
-        let mut asked = false;
+        let mut submitted = false;
         while !self.queue.is_empty() && !endpoint.is_crowded() {
             let Some(id) = self.queue.pop_front() else {
                 break;
@@ -106,11 +106,11 @@ impl Gateways {
                 self.queue.push_back(id);
             }
             if let Some(request) = next {
-                asked = true;
+                submitted = true;
                 self.submit(id, request, endpoint, routes);
             }
         }
-        asked
+        submitted
     }
 
     /// Without a leader nobody waits for a session: another member may have one to give, and who is
@@ -333,15 +333,15 @@ impl Gateways {
         }
         match client.submit(request, endpoint, &mut routes.sessions).map_err(|answer| *answer) {
             Ok((ticket, write)) => {
-                client.asked += 1;
+                client.requested += 1;
                 routes.expect(ticket, write, Waiter::Gateway(id));
             }
             Err(over @ GatewayAnswer::Over(_)) => {
                 gateway.events.push(GatewayEvent::Guest(id.client, over));
             }
             Err(refusal) => {
-                client.asked += 1;
-                client.late.push_back((client.asked, refusal));
+                client.requested += 1;
+                client.late.push_back((client.requested, refusal));
                 client.deliver_late(id.client, &mut gateway.events);
             }
         }
@@ -452,7 +452,7 @@ impl Client {
 
     /// Tells the refusals whose turn has come.
     fn deliver_late(&mut self, number: u64, events: &mut Vec<GatewayEvent>) {
-        while self.late.front().is_some_and(|(asked, _)| *asked == self.answered + 1) {
+        while self.late.front().is_some_and(|(requested, _)| *asked == self.answered + 1) {
             self.answered += 1;
             let refusal = self.late.pop_front();
             events.extend(refusal.map(|(_, answer)| GatewayEvent::Guest(number, answer)));

@@ -246,9 +246,12 @@ impl Host {
 
     /// Replaces the source of session secrets and recipe ids.
     #[cfg(all(feature = "sim", feature = "tcp"))]
-    pub(crate) fn drawing(mut self, mut draw: impl FnMut() -> [u8; 16] + Send + 'static) -> Self {
+    pub(crate) fn drawing(
+        mut self,
+        mut generate: impl FnMut() -> [u8; 16] + Send + 'static,
+    ) -> Self {
         self.dispatcher =
-            Dispatcher::new(Arc::clone(&self.shared), Entropy::new(move || Ok(draw())));
+            Dispatcher::new(Arc::clone(&self.shared), Entropy::new(move || Ok(generate())));
         self
     }
 

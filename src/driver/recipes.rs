@@ -147,7 +147,7 @@ impl Recipes {
 
     /// Answers those who have given up a place before `late`; it is given back all the same.
     pub(super) fn give_up(&mut self, late: Duration) {
-        while self.releasing.front().is_some_and(|(asked, _)| *asked < late) {
+        while self.releasing.front().is_some_and(|(requested_at, _)| *requested_at < late) {
             let Some((_, id)) = self.releasing.pop_front() else {
                 return;
             };
@@ -246,7 +246,7 @@ impl Recipes {
 
     /// Does what the recipes ask for. Returns whether the endpoint is to answer something.
     pub(super) fn pump(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) -> bool {
-        let mut asked = false;
+        let mut requested_any = false;
         while let Some(id) = self.touched.pop_first() {
             while let Some(action) = self.running.get_mut(&id).and_then(|it| it.machine.action()) {
                 if self.query_shared_queue(id, &action) {
@@ -259,7 +259,7 @@ impl Recipes {
                     continue;
                 }
                 let refusal = recipe.perform(action, endpoint, routes);
-                asked |= has_answer && refusal.is_none();
+                requested_any |= has_answer && refusal.is_none();
                 self.deferred.extend(refusal.map(|input| (id, input)));
             }
             self.answer_from_queue(id);
@@ -283,7 +283,7 @@ impl Recipes {
                 RecipeStatus::Running => {}
             }
         }
-        self.send_backlog(endpoint, routes) || asked
+        self.send_backlog(endpoint, routes) || requested_any
     }
 
     /// Sends the requests of contenders, as far as there is room. Returns whether any was sent.

@@ -30,7 +30,7 @@ pub(super) struct Routes {
     /// When this turn began.
     pub(super) now: Duration,
     /// Whoever waits for an answer has asked for it then, or later.
-    asked_from: Duration,
+    oldest_request: Duration,
 }
 
 /// A request that is not answered.
@@ -38,7 +38,7 @@ struct Expected {
     waiter: Waiter,
     /// Its place in the session, if it is a write of one.
     write: Option<SessionWrite>,
-    asked: Duration,
+    requested_at: Duration,
 }
 
 /// Who waits for the answer to a request.
@@ -80,20 +80,20 @@ pub(super) enum Watching {
 impl Routes {
     /// Keeps whom the answer to a request is for.
     pub(super) fn expect(&mut self, ticket: Ticket, write: Option<SessionWrite>, waiter: Waiter) {
-        self.requests.insert(ticket, Expected { waiter, write, asked: self.now });
+        self.requests.insert(ticket, Expected { waiter, write, requested_at: self.now });
     }
 
     /// Answers those who have waited since before `late`: the requests take their course.
     pub(super) fn give_up(&mut self, late: Duration) {
-        if self.asked_from >= late {
+        if self.oldest_request >= late {
             return;
         }
-        self.asked_from = self.now;
+        self.oldest_request = self.now;
         let mut tickets = Vec::new();
         for (&ticket, expected) in &self.requests {
-            match expected.asked < late {
+            match expected.requested_at < late {
                 true => tickets.push(ticket),
-                false => self.asked_from = self.asked_from.min(expected.asked),
+                false => self.oldest_request = self.oldest_request.min(expected.requested_at),
             }
         }
         tickets.sort_unstable();

@@ -19,28 +19,27 @@ pub(crate) struct BlockingTask<T> {
 struct Shared<T> {
     result: Option<T>,
     /// The waker of the service that last polled the task.
-    service_waker: ServiceWaker,
+    waker: ServiceWaker,
 }
 
 impl<T: Send + 'static> BlockingTask<T> {
-    /// Runs `work` on a new thread, and wakes the service through `service_waker` when it finishes.
+    /// Runs `work` on a new thread, and wakes the service through `waker` when it finishes.
     ///
     /// # Errors
     ///
     /// Fails if the thread cannot be spawned.
     pub(crate) fn start(
-        service_waker: &ServiceWaker,
+        waker: &ServiceWaker,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<Self> {
-        let shared =
-            Arc::new(Mutex::new(Shared { result: None, service_waker: service_waker.clone() }));
+        let shared = Arc::new(Mutex::new(Shared { result: None, waker: waker.clone() }));
         let theirs = Arc::clone(&shared);
         let thread = Builder::new().name("quorate-errand".into()).stack_size(STACK_BYTES);
         let thread = thread.spawn(move || {
             let result = work();
             let mut shared = theirs.lock();
             shared.result = Some(result);
-            shared.service_waker.wake();
+            shared.waker.wake();
         })?;
         Ok(Self { shared, thread: Some(thread) })
     }
@@ -48,12 +47,12 @@ impl<T: Send + 'static> BlockingTask<T> {
     /// Takes the result. Returns `None` if the task is still running or the result was already
     /// taken.
     ///
-    /// As with a future, only the `service_waker` of the latest call is woken, so a service can move to
+    /// As with a future, only the `waker` of the latest call is woken, so a service can move to
     /// another event loop while the task runs.
-    pub(crate) fn poll(&mut self, service_waker: &ServiceWaker) -> Option<T> {
+    pub(crate) fn poll(&mut self, waker: &ServiceWaker) -> Option<T> {
         let found = {
             let mut shared = self.shared.lock();
-            shared.service_waker = service_waker.clone();
+            shared.waker = waker.clone();
             shared.result.take()?
         };
         if let Some(thread) = self.thread.take() {
@@ -93,7 +92,7 @@ mod tests {
         fn notice(&mut self, _: usize, _: &Event) {}
 
         fn turn(&mut self) -> NextTurn {
-            let result = self.blocking_task.poll(self.registration.service_waker());
+            let result = self.blocking_task.poll(self.registration.waker());
             self.results.send(result).unwrap();
             if result.is_some() { NextTurn::Over } else { NextTurn::Within(Duration::MAX) }
         }
@@ -106,9 +105,8 @@ mod tests {
         let (results, turns) = mpsc::channel();
         let mut started = None;
         let _ = first.handle().register(|registration| {
-            started = Some(BlockingTask::start(registration.service_waker(), move || {
-                finished.recv().unwrap()
-            })?);
+            started =
+                Some(BlockingTask::start(registration.waker(), move || finished.recv().unwrap())?);
             Err(io::ErrorKind::Other.into())
         });
         let blocking_task = started.unwrap();

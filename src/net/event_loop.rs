@@ -406,21 +406,21 @@ mod tests {
     #[test]
     fn no_wakeup_is_lost() {
         let mut own = EventLoop::new().expect("descriptors are left");
-        let (handle, news) = (own.handle(), Arc::new(AtomicUsize::new(0)));
-        let told = Arc::clone(&news);
+        let (handle, received) = (own.handle(), Arc::new(AtomicUsize::new(0)));
+        let sent = Arc::clone(&received);
         let producer = std::thread::spawn(move || {
             for n in 1..=20_000 {
-                while told.load(Ordering::SeqCst) != 0 {
+                while sent.load(Ordering::SeqCst) != 0 {
                     std::hint::spin_loop();
                 }
-                told.store(n, Ordering::SeqCst);
+                sent.store(n, Ordering::SeqCst);
                 handle.wake();
             }
         });
         let start = Instant::now();
         for n in 1..=20_000 {
-            own.serve_until(Duration::from_secs(60), || news.load(Ordering::SeqCst) == n);
-            assert_eq!(news.swap(0, Ordering::SeqCst), n);
+            own.serve_until(Duration::from_secs(60), || received.load(Ordering::SeqCst) == n);
+            assert_eq!(received.swap(0, Ordering::SeqCst), n);
         }
         producer.join().expect("it tells all");
         assert!(start.elapsed() < Duration::from_secs(50), "a wait ran to its end");

@@ -156,7 +156,7 @@ pub(super) fn refused_to_record(error: &SubmitError) -> FailureRecord {
 
 pub(super) fn refused_from_record(record: &FailureRecord) -> Option<SubmitError> {
     let &FailureRecord { code, a, b, c, .. } = record;
-    let said = || String::from_utf8_lossy(&record.text).into_owned();
+    let message = || String::from_utf8_lossy(&record.text).into_owned();
     Some(match code {
         refused::NOT_ATTACHED => SubmitError::NotAttached { session: SessionId::new(a)?, epoch: b },
         refused::NO_LEASE => {
@@ -186,9 +186,9 @@ pub(super) fn refused_from_record(record: &FailureRecord) -> Option<SubmitError>
             needed: Release::from_u32(u32::try_from(a).ok()?)?,
             held_back_by: nodes_from_bytes(&record.nodes)?,
         },
-        refused::ENDED => SubmitError::Ended(said()),
+        refused::ENDED => SubmitError::Ended(message()),
         // `refused::OTHER`, or a code that a later release has added.
-        _ => SubmitError::Refused { why: said() },
+        _ => SubmitError::Refused { why: message() },
     })
 }
 

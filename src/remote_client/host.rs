@@ -53,14 +53,14 @@ impl RemoteHost {
     pub(crate) fn new(
         options: LinkOptions,
         host_context: &HostContext,
-        draw: impl FnMut() -> Result<[u8; 16], String> + Clone + Send + 'static,
+        generate: impl FnMut() -> Result<[u8; 16], String> + Clone + Send + 'static,
     ) -> Self {
         let shared = Arc::clone(&host_context.shared);
         *shared.request_timeout.lock() = options.request_timeout;
-        let mut drawn = draw.clone();
+        let mut generator = generate.clone();
         Self {
-            link: Link::new(options, shared.clock.now(), move || drawn().ok()),
-            dispatcher: Dispatcher::new(Arc::clone(&shared), Entropy::new(draw)),
+            link: Link::new(options, shared.clock.now(), move || generator().ok()),
+            dispatcher: Dispatcher::new(Arc::clone(&shared), Entropy::new(generate)),
             shared,
             arrivals: Arrivals::default(),
             admin_requests: HashMap::default(),

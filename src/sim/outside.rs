@@ -134,7 +134,7 @@ impl Outside {
         // No other machine has a desk of this number.
         let remote_queue = Arc::new(RemoteQueue::new(world.own.as_u64() << 32 | self.lines, || {}));
         let number = self.lines;
-        let here = (world.now + self.delay() * 3, ConnectionEvent::Here(Identities::none()));
+        let here = (world.now + self.delay() * 3, ConnectionEvent::Connected(Identities::none()));
         let (asks, tells) = (VecDeque::from([here]), VecDeque::new());
         self.line = Some(Line { number, to, life, remote_queue, asks, tells });
         self.host.connected();
@@ -160,7 +160,8 @@ impl Outside {
                     // What was on its way arrives, or does not.
                     let arrives = self.rng.below(line.asks.len() as u64 + 1) as usize;
                     let asks: Vec<_> = line.asks.drain(..arrives).map(|it| it.1).collect();
-                    for connection_event in asks.into_iter().chain([ConnectionEvent::Gone]) {
+                    for connection_event in asks.into_iter().chain([ConnectionEvent::Disconnected])
+                    {
                         (world.connection_event)(&line, connection_event);
                     }
                 }
@@ -219,7 +220,7 @@ impl Outside {
             let Some(line) = &mut self.line else { continue };
             let at = line.asks.back().map_or(at, |last| at.max(last.0));
             let asks = ClientMessage::all(frame).flatten();
-            line.asks.extend(asks.map(|ask| (at, ConnectionEvent::ClientMessage(Box::new(ask)))));
+            line.asks.extend(asks.map(|ask| (at, ConnectionEvent::Message(Box::new(ask)))));
         }
     }
 

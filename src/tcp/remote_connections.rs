@@ -129,7 +129,7 @@ impl RemoteConnections {
         };
         connection.touch(number, &mut self.touched);
         self.connections.insert(number, connection);
-        self.connection_events.push((number as u64, ConnectionEvent::Here(all(who, local))));
+        self.connection_events.push((number as u64, ConnectionEvent::Connected(all(who, local))));
     }
 
     /// Reads, asks and answers, a bounded part of what there is. Returns whether there is more, and
@@ -220,7 +220,7 @@ impl RemoteConnections {
     fn close(&mut self, number: usize, why: &str, local: &LocalContext) {
         let Some(mut connection) = self.connections.remove(&number) else { return };
         connection.stream.deregister(&local.registration);
-        self.connection_events.push((number as u64, ConnectionEvent::Gone));
+        self.connection_events.push((number as u64, ConnectionEvent::Disconnected));
         debug!(local.options.logger, "the connection of a client has ended";
             "address" => %connection.address, "why" => why);
     }
@@ -291,13 +291,12 @@ impl RemoteConnection {
                     self.who.truncate(Identities::MAX - 1);
                     connection_events.push((
                         number as u64,
-                        ConnectionEvent::Known(all(self.who.clone(), local)),
+                        ConnectionEvent::Authenticated(all(self.who.clone(), local)),
                     ));
                     continue;
                 }
                 self.in_flight += usize::from(is_answered(&ask.what));
-                connection_events
-                    .push((number as u64, ConnectionEvent::ClientMessage(Box::new(ask))));
+                connection_events.push((number as u64, ConnectionEvent::Message(Box::new(ask))));
             }
         }
         if self.rest.is_empty() {

@@ -183,8 +183,8 @@ impl Connection {
     }
 
     /// Takes an event of a watch that this connection had.
-    pub fn event(&mut self, gateway_events: (EventType, &Path), event: &Event) {
-        let (kind, path) = gateway_events;
+    pub fn event(&mut self, notification: (EventType, &Path), event: &Event) {
+        let (kind, path) = notification;
         let shown = match kind {
             EventType::NodeChildrenChanged => event.shows_above_to(&self.identities),
             _ => event.shows_to(&self.identities),

@@ -357,9 +357,9 @@ impl Server {
         }
         let Self { client_sockets, watches, touched, system_znodes, .. } = self;
         let mut gone = false;
-        while let Some(gateway_events) = self.gateway_events.pop_front() {
-            let looks = looks(&gateway_events);
-            match gateway_events {
+        while let Some(event) = self.gateway_events.pop_front() {
+            let reads_view = reads_view(&event);
+            match event {
                 GatewayEvent::Guest(id, answer) => {
                     if let Some(client_socket) = client_sockets.get_mut(&id) {
                         client_socket.connection.answer(answer, watches, now);
@@ -379,7 +379,7 @@ impl Server {
                 }
                 GatewayEvent::Gone(_) => gone = true,
             }
-            if looks && self.client.now().saturating_sub(now) > VIEW_READS_MAX {
+            if reads_view && self.client.now().saturating_sub(now) > VIEW_READS_MAX {
                 break;
             }
         }
@@ -484,8 +484,8 @@ impl Service for Server {
 }
 
 /// Whether it is a whole tree to look at, which may take long.
-fn looks(gateway_events: &GatewayEvent) -> bool {
-    let GatewayEvent::Guest(_, GatewayAnswer::Read { result, .. }) = gateway_events else {
+fn reads_view(event: &GatewayEvent) -> bool {
+    let GatewayEvent::Guest(_, GatewayAnswer::Read { result, .. }) = event else {
         return false;
     };
     matches!(result, Ok(ReadOutcome::View(_)))

@@ -32,10 +32,10 @@ pub(super) fn environment(version: &str) -> String {
 pub(super) fn descriptors() -> (Option<u64>, Option<u64>) {
     let max = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
     // Linux says so since 6.2; before it is 0, and they are counted.
-    let gateway_events = std::fs::metadata("/proc/self/fd").map_or(0, |it| it.len());
-    let open = match gateway_events {
+    let reported = std::fs::metadata("/proc/self/fd").map_or(0, |it| it.len());
+    let open = match reported {
         0 => std::fs::read_dir("/proc/self/fd").ok().map(|it| it.count() as u64),
-        gateway_events => Some(gateway_events),
+        reported => Some(reported),
     };
     (open, max)
 }

@@ -359,10 +359,10 @@ impl Change {
             let (data, stat) = read.await.map_err(refusal)?;
             let Status { mut members, zxid, .. } = self.client.status().await.map_err(refusal)?;
             members.retain(|id, _| Some(*id) != leaves);
-            let mut gateway_events = servers::addresses(&String::from_utf8_lossy(&data));
-            gateway_events.extend(addresses.iter().map(|(id, address)| (*id, address.clone())));
+            let mut advertised = servers::addresses(&String::from_utf8_lossy(&data));
+            advertised.extend(addresses.iter().map(|(id, address)| (*id, address.clone())));
             let text =
-                Bytes::from(servers::text(&members, |id| gateway_events.get(&id).cloned(), zxid));
+                Bytes::from(servers::text(&members, |id| advertised.get(&id).cloned(), zxid));
             let set = self.client.set(&self.config, text.clone(), Some(stat.version));
             match set.await.map(|written| written.outcome) {
                 Ok(Outcome::Set { stat }) => return Ok((text, stat)),

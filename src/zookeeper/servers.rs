@@ -159,9 +159,9 @@ mod tests {
         assert_eq!(rewrite(&first, 1, &[(1, "a:1"), (2, "elsewhere:2")]), None, "2 knows itself");
         let moved = rewrite(&first, 2, &[(2, "c:9")]).expect("it has moved");
         assert_eq!(moved, first.replace("b:2", "c:9"));
-        let gateway_events =
+        let advertised =
             "server.3=[::1]:5:6:participant;0.0.0.0:2181\nserver.9=x:1:1:observer\nrubbish\n";
-        let kept = rewrite(gateway_events, 7, &[]).expect("who is no member is left out");
+        let kept = rewrite(advertised, 7, &[]).expect("who is no member is left out");
         assert_eq!(kept, "server.3=[::1]:5:6:observer;0.0.0.0:2181\nversion=1f");
         assert_eq!(rewrite("", 1, &[]), None, "nobody is known, as in a server alone");
         let elects = first.replace("a:1:0", "a:1:7");

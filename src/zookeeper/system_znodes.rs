@@ -24,7 +24,7 @@ pub(super) struct SystemZnodes {
     left: Vec<Op>,
     step: Step,
     /// The members of whom the node is known to tell.
-    gateway_events: Option<BTreeMap<NodeId, MemberEntry>>,
+    published: Option<BTreeMap<NodeId, MemberEntry>>,
     /// What the node said when it was read last, and where the members are by it.
     config: String,
     found: Arc<Mutex<BTreeMap<NodeId, ServerAddress>>>,
@@ -56,7 +56,7 @@ impl SystemZnodes {
             servers: servers.clone(),
             left: nodes(),
             step: Step::Nothing,
-            gateway_events: None,
+            published: None,
             config: String::new(),
             found: Arc::default(),
             unread: true,
@@ -80,7 +80,7 @@ impl SystemZnodes {
     /// A node has changed.
     pub(super) fn notice(&mut self, path: &Path) {
         if path.as_str() == CONFIG {
-            (self.gateway_events, self.unread) = (None, true);
+            (self.published, self.unread) = (None, true);
         }
     }
 
@@ -167,7 +167,7 @@ impl SystemZnodes {
     }
 
     fn has_changed_since(&self, status: &Status) -> bool {
-        serves(status) && self.gateway_events.as_ref() != Some(&status.members)
+        serves(status) && self.published.as_ref() != Some(&status.members)
     }
 
     /// Writes what the node must say, unless it does: only over what was read.
@@ -179,7 +179,7 @@ impl SystemZnodes {
                 Step::Writes(self.client.set(&path, text, Some(stat.version)))
             }
             _ => {
-                self.gateway_events = Some(status.members);
+                self.published = Some(status.members);
                 Step::Nothing
             }
         }

@@ -97,7 +97,7 @@ impl Watches {
 
     /// A change fires watches: says whom to tell what, in ZooKeeper's order. Each is to be handed
     /// to [`Connection::event`](super::Connection::event).
-    pub fn fire(&mut self, event: &Event, mut tell: impl FnMut(u64, EventType, &Path)) {
+    pub fn fire(&mut self, event: &Event, mut notify: impl FnMut(u64, EventType, &Path)) {
         if self.is_empty() {
             return;
         }
@@ -108,24 +108,24 @@ impl Watches {
             EventKind::Deleted => EventType::NodeDeleted,
             EventKind::AclChanged => return,
         };
-        let mut gateway_events = self.take(Kind::Data, path);
-        gateway_events.extend(self.persistent.get(path).into_iter().flatten());
+        let mut recipients = self.take(Kind::Data, path);
+        recipients.extend(self.persistent.get(path).into_iter().flatten());
         if !self.recursive.is_empty() {
-            gateway_events.extend(path.upward().filter_map(|at| self.recursive.get(at)).flatten());
+            recipients.extend(path.upward().filter_map(|at| self.recursive.get(at)).flatten());
         }
         if kind == EventKind::Deleted {
-            gateway_events.extend(self.take(Kind::Children, path));
+            recipients.extend(self.take(Kind::Children, path));
         }
-        gateway_events.iter().for_each(|&connection| tell(connection, own, path));
+        recipients.iter().for_each(|&connection| notify(connection, own, path));
         if kind == EventKind::DataChanged {
             return;
         }
         let listed = !(self.children.is_empty() && self.persistent.is_empty());
         if let Some(parent) = listed.then(|| path.parent()).flatten() {
-            let mut gateway_events = self.take(Kind::Children, &parent);
-            gateway_events.extend(self.persistent.get(&parent).into_iter().flatten());
+            let mut recipients = self.take(Kind::Children, &parent);
+            recipients.extend(self.persistent.get(&parent).into_iter().flatten());
             let changed = EventType::NodeChildrenChanged;
-            gateway_events.iter().for_each(|&connection| tell(connection, changed, &parent));
+            recipients.iter().for_each(|&connection| notify(connection, changed, &parent));
         }
     }
 

@@ -35,7 +35,8 @@ const STRANGERS: [(&str, &[&str]); 6] = [
 ];
 
 /// The parts of `client` that `client::state` may import.
-const BELOW_HANDLES: [&str; 6] = ["state", "completion", "notify", "Changes", "Clock", "Error"];
+const BELOW_HANDLES: [&str; 7] =
+    ["state", "completion", "Completion", "notify", "Changes", "Clock", "Error"];
 
 /// The only import from a later row. It keeps the public path `quorate::tcp::Connect`.
 const REEXPORT: (&str, [&str; 2]) = ("src/tcp/mod.rs", ["remote_client", "Connect"]);

@@ -20,11 +20,11 @@ use crate::{
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum ConnectionEvent {
     /// It is new, and this is who speaks there.
-    Here(Identities),
+    Connected(Identities),
     /// It has proven more of who speaks there.
-    Known(Identities),
-    ClientMessage(Box<ClientMessage>),
-    Gone,
+    Authenticated(Identities),
+    Message(Box<ClientMessage>),
+    Disconnected,
 }
 
 /// What the sockets and the host share.

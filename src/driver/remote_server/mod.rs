@@ -92,22 +92,22 @@ impl RemoteServer {
         for (connection, connection_event) in connection_events {
             let id = RemoteId { remote_queue: remote_queue.id, connection };
             match connection_event {
-                ConnectionEvent::Here(who) => {
+                ConnectionEvent::Connected(who) => {
                     let (sessions, watches, contents, chunks) = Default::default();
                     let client = RemoteClient { who, sessions, watches, contents, chunks };
                     self.clients.insert(id, client);
                     self.send(id, 0, state(endpoint));
                 }
-                ConnectionEvent::Known(who) => {
+                ConnectionEvent::Authenticated(who) => {
                     if let Some(client) = self.clients.get_mut(&id) {
                         client.who = who;
                     }
                 }
-                ConnectionEvent::ClientMessage(ask) => {
-                    let ClientMessage { number, what } = *ask;
+                ConnectionEvent::Message(message) => {
+                    let ClientMessage { number, what } = *message;
                     self.handle_request(id, number, what, endpoint, routes);
                 }
-                ConnectionEvent::Gone => self.gone(id, endpoint, routes),
+                ConnectionEvent::Disconnected => self.gone(id, endpoint, routes),
             }
         }
     }

@@ -104,7 +104,7 @@ impl Outside {
     /// The connection breaks.
     pub(super) fn hang_up(&mut self) {
         if let Some(line) = self.line.take() {
-            self.connection_events(&line, vec![ConnectionEvent::Gone]);
+            self.connection_events(&line, vec![ConnectionEvent::Disconnected]);
             self.host.disconnected(None);
         }
     }
@@ -117,7 +117,7 @@ impl Outside {
         self.lines += 1;
         let remote_queue = Arc::new(RemoteQueue::new(self.lines, || {}));
         let line = Line { member, number: self.lines, remote_queue };
-        self.connection_events(&line, vec![ConnectionEvent::Here(self.who.clone())]);
+        self.connection_events(&line, vec![ConnectionEvent::Connected(self.who.clone())]);
         self.host.connected();
         self.line = Some(line);
     }
@@ -151,7 +151,7 @@ impl Outside {
         while self.host.turn(now).more {}
         while let Some(frame) = self.host.send(1 << 20) {
             let asks = ClientMessage::all(frame).map(|it| {
-                ConnectionEvent::ClientMessage(Box::new(it.expect("it was written by a link")))
+                ConnectionEvent::Message(Box::new(it.expect("it was written by a link")))
             });
             let asks: Vec<ConnectionEvent> = asks.collect();
             if let Some(line) = self.line.as_ref().filter(|_| !self.swallows) {
@@ -535,7 +535,7 @@ fn whatever_a_client_sends_its_member_goes_on() {
     out.wait(client.create(&path("/a"), "1", CreateMode::Persistent)).expect("a leader");
     let line =
         Line { member: 1, number: 1, remote_queue: Arc::new(RemoteQueue::new(1 << 40, || {})) };
-    out.connection_events(&line, vec![ConnectionEvent::Here(Identities::none())]);
+    out.connection_events(&line, vec![ConnectionEvent::Connected(Identities::none())]);
     let mut draw = 0x9e37_79b9_7f4a_7c15_u64;
     let mut below = |n: usize| {
         draw ^= draw << 13;
@@ -554,7 +554,7 @@ fn whatever_a_client_sends_its_member_goes_on() {
         }
         let read = ClientMessage::all(frame.freeze()).flatten();
         let connection_events: Vec<_> =
-            read.map(|ask| ConnectionEvent::ClientMessage(Box::new(ask))).collect();
+            read.map(|ask| ConnectionEvent::Message(Box::new(ask))).collect();
         taken += connection_events.len();
         out.connection_events(&line, connection_events);
         if below(20) == 0 {
@@ -563,6 +563,6 @@ fn whatever_a_client_sends_its_member_goes_on() {
         }
     }
     assert!(taken > 5_000 && told.len() > 1_000, "{taken} were read, {} answered", told.len());
-    out.connection_events(&line, vec![ConnectionEvent::Gone]);
+    out.connection_events(&line, vec![ConnectionEvent::Disconnected]);
     out.wait(client.set(&path("/a"), "2", None)).expect("it goes on");
 }

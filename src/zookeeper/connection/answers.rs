@@ -267,13 +267,13 @@ impl Connection {
         let watcher = self.watcher();
         let mut watch = |kind, path| watches.add(watcher, kind, path);
         if let Some(all) = view::all_watches(&request) {
-            let mut gateway_events = Vec::new();
-            let tell = |kind, path: &Path| gateway_events.push((kind, path.clone()));
-            if view::set_watches(&all, tree, watch, tell).is_err() {
+            let mut fired = Vec::new();
+            let notify = |kind, path: &Path| fired.push((kind, path.clone()));
+            if view::set_watches(&all, tree, watch, notify).is_err() {
                 // Clients do not look at a refusal: they would wait for events that never come.
                 return self.abort();
             }
-            for (kind, path) in gateway_events {
+            for (kind, path) in fired {
                 self.send_event(None, kind, &path);
             }
             return self.outbox.reply(at, ErrorCode::Ok, |_| {});
