@@ -16,40 +16,32 @@ pub(crate) mod call;
 mod calls;
 mod clock;
 pub(crate) mod completion;
-pub(crate) mod desk;
 mod error;
 #[cfg(feature = "tcp")]
 pub(crate) mod exit;
-mod expiry;
-pub(crate) mod followed;
-pub(crate) mod gateway;
+mod gateway;
 pub(crate) mod lease;
 pub(crate) mod local;
 pub(crate) mod mailbox;
 pub(crate) mod notify;
-mod parked;
+pub(crate) mod ownership;
+mod parker;
 pub(crate) mod recipe;
-pub(crate) mod session;
-pub(crate) mod shutdown;
+mod runtime;
+mod session;
+mod shared;
+pub(crate) mod state;
 pub(crate) mod states;
 pub(crate) mod streams;
-pub(crate) mod tasks;
-pub(crate) mod tenure;
-pub(crate) mod timers;
-pub(crate) mod watcher;
+mod watcher;
 
 use std::{
-    collections::BTreeMap,
-    fmt, mem,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
-    },
+    fmt,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 
 use crate::{
     Limits,
@@ -58,21 +50,14 @@ use crate::{
         call::Call,
         calls::{WATCH_BUFFER, calls},
         completion::Promise,
-        followed::FollowedCell,
         local::LocalCall,
         mailbox::Mailbox,
-        shutdown::Services,
-        tasks::Tasks,
-        timers::Timers,
-        watcher::Stream,
+        state::stream::Stream,
     },
     id::{LeaseId, NodeId, Secret, Zxid},
     namespace::{Past, View},
     node::{Image, Status},
-    op::{
-        Acl, CreateMode, Filter, Identities, List, Op, Outcome, Owned, Page, Quota, Stat, Txn,
-        Usage,
-    },
+    op::{Acl, CreateMode, Filter, Identities, List, Op, Owned, Page, Quota, Stat, Txn, Usage},
     path::{Path, PathPrefix},
     request::{Caller, Consistency, Read, ReadOp, Request, Watch},
 };
@@ -83,21 +68,28 @@ pub(crate) use clock::Pauses;
 pub use completion::Completion;
 pub use error::Error;
 pub(crate) use error::NodeGone;
-#[deprecated(since = "0.2.0", note = "renamed to `GatewayAnswer`")]
-#[doc(hidden)]
-pub use gateway::GatewayAnswer as GuestAnswer;
-#[deprecated(since = "0.2.0", note = "renamed to `GatewayEvent`")]
-#[doc(hidden)]
-pub use gateway::GatewayEvent as Told;
-#[deprecated(since = "0.2.0", note = "renamed to `GatewayRequest`")]
-#[doc(hidden)]
-pub use gateway::GatewayRequest as Ask;
-pub use gateway::{Gateway, GatewayAnswer, GatewayEvent, GatewayRequest};
+pub use gateway::Gateway;
 pub use lease::{Lease, LeaseState};
 pub use recipe::{Acquire, LeaderGuard, LockGuard};
-pub use session::{Session, SessionKey};
+pub use session::Session;
+pub(crate) use shared::Shared;
+#[deprecated(since = "0.2.0", note = "renamed to `GatewayAnswer`")]
+#[doc(hidden)]
+pub use state::gateway::GatewayAnswer as GuestAnswer;
+#[deprecated(since = "0.2.0", note = "renamed to `GatewayEvent`")]
+#[doc(hidden)]
+pub use state::gateway::GatewayEvent as Told;
+#[deprecated(since = "0.2.0", note = "renamed to `GatewayRequest`")]
+#[doc(hidden)]
+pub use state::gateway::GatewayRequest as Ask;
+pub use state::{
+    gateway::{GatewayAnswer, GatewayEvent, GatewayRequest},
+    session::SessionKey,
+    stream::Changes,
+    written::Written,
+};
 pub use states::States;
-pub use watcher::{Changes, Observation, Watcher};
+pub use watcher::{Observation, Watcher};
 
 /// A handle of one node; see the [module](self).
 ///
@@ -117,30 +109,13 @@ pub struct Client {
     shared: Arc<Shared>,
     who: Identities,
     /// Of a client outside the cluster, which ends when nobody has a handle.
-    _hold: Option<Hold>,
-}
-
-/// What the handles of a node share with its host.
-pub(crate) struct Shared {
-    pub(crate) mailbox: Arc<Mailbox>,
-    pub(crate) clock: Clock,
-    pub(crate) published: Published,
-    pub(crate) timers: Timers,
-    pub(crate) services: Services,
-    pub(crate) tasks: Tasks,
-    /// Followers that no node has adopted yet.
-    pub(crate) followed: Mutex<BTreeMap<u64, Arc<FollowedCell>>>,
-    /// The time after which a request fails. Set by the host.
-    pub(crate) request_timeout: Mutex<Duration>,
-    next_id: AtomicU64,
-    /// Handles of a client outside the cluster; `None` if they are those of a member.
-    handles: Option<AtomicUsize>,
+    _count: Option<HandleCount>,
 }
 
 /// Counts as a handle as long as it lives.
-struct Hold(Arc<Shared>);
+struct HandleCount(Arc<Shared>);
 
-impl Hold {
+impl HandleCount {
     fn new(shared: &Arc<Shared>) -> Self {
         if let Some(handles) = &shared.handles {
             handles.fetch_add(1, Ordering::AcqRel);
@@ -149,56 +124,26 @@ impl Hold {
     }
 }
 
-impl Clone for Hold {
+impl Clone for HandleCount {
     fn clone(&self) -> Self {
         Self::new(&self.0)
     }
 }
 
-impl Drop for Hold {
+impl Drop for HandleCount {
     fn drop(&mut self) {
         #[cfg(feature = "tcp")]
         exit::install();
         if self.0.handles.as_ref().is_some_and(|it| it.fetch_sub(1, Ordering::AcqRel) == 1) {
-            self.0.mailbox.nudge();
-        }
-    }
-}
-
-/// What a write did.
-#[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub struct Written {
-    /// The cluster's zxid after it; a read elsewhere with [`Consistency::AtLeast`] sees it.
-    pub zxid: Zxid,
-    /// What it did.
-    pub outcome: Outcome,
-}
-
-impl Written {
-    /// The path of the node that was made.
-    pub fn path(&self) -> Option<&Path> {
-        match &self.outcome {
-            Outcome::Created { path, .. } => Some(path),
-            _ => None,
-        }
-    }
-
-    /// The stat of the node that was made or set, or whose list was.
-    pub fn stat(&self) -> Option<&Stat> {
-        match &self.outcome {
-            Outcome::Created { stat, .. } | Outcome::Set { stat } | Outcome::AclSet { stat } => {
-                Some(stat)
-            }
-            _ => None,
+            self.0.mailbox.request_turn();
         }
     }
 }
 
 impl Client {
     pub(crate) fn new(shared: Arc<Shared>, who: Identities) -> Self {
-        let _hold = shared.handles.is_some().then(|| Hold::new(&shared));
-        Self { shared, who, _hold }
+        let _count = shared.handles.is_some().then(|| HandleCount::new(&shared));
+        Self { shared, who, _count }
     }
 
     /// The same node, for somebody with these identities; they replace those of this handle.
@@ -231,7 +176,7 @@ impl Client {
     /// Submits a transaction outside any session; an ephemeral node needs a [`Session`].
     pub fn txn(&self, txn: Txn) -> Completion<Written> {
         let identities = self.who.clone();
-        self.ask(|promise| Call::Txn { identities, txn, promise })
+        self.request(|promise| Call::Txn { identities, txn, promise })
     }
 
     calls!();
@@ -249,7 +194,7 @@ impl Client {
     /// moved to that bound: [`Session::ttl`] tells.
     pub fn open_session(&self, ttl: Duration) -> Completion<Session> {
         let identities = self.who.clone();
-        self.ask(|promise| Call::Open { secret: None, ttl, identities, promise })
+        self.request(|promise| Call::Open { secret: None, ttl, identities, promise })
     }
 
     /// Opens a session with a secret of one's own, which nobody else may guess: 16 random bytes.
@@ -261,7 +206,7 @@ impl Client {
     /// [`attach`](Self::attach) it.
     pub fn open_session_with(&self, secret: Secret, ttl: Duration) -> Completion<Session> {
         let identities = self.who.clone();
-        self.ask(|promise| Call::Open { secret: Some(secret), ttl, identities, promise })
+        self.request(|promise| Call::Open { secret: Some(secret), ttl, identities, promise })
     }
 
     /// Attaches a session that was left by [`Session::leave`], or that another process opened. The
@@ -280,7 +225,7 @@ impl Client {
     /// ```
     pub fn attach(&self, key: SessionKey) -> Completion<Session> {
         let identities = self.who.clone();
-        self.ask(|promise| Call::Attach { key, identities, promise })
+        self.request(|promise| Call::Attach { key, identities, promise })
     }
 
     /// The node's tree, frozen, at most one turn old, as these identities may see it. It has all
@@ -292,18 +237,18 @@ impl Client {
             return Completion::ready(Ok(view.seen_by(self.who.clone())));
         }
         let caller = self.caller();
-        self.ask(|promise| Call::Local(LocalCall::View(caller, promise)))
+        self.request(|promise| Call::Local(LocalCall::View(caller, promise)))
     }
 
     /// The whole state as the node has applied it, frozen, to be compared with other members' or
     /// kept as a backup. Outside the cluster only a superuser may ask for it.
     pub fn image(&self) -> Completion<Image> {
-        self.ask(|promise| Call::Local(LocalCall::Image(promise)))
+        self.request(|promise| Call::Local(LocalCall::Image(promise)))
     }
 
     /// What the node knows of itself and its cluster; outside it, the member that is asked.
     pub fn status(&self) -> Completion<Status> {
-        self.ask(|promise| Call::Local(LocalCall::Status(promise)))
+        self.request(|promise| Call::Local(LocalCall::Status(promise)))
     }
 
     /// Adds a learner, with an id that was never used.
@@ -365,19 +310,19 @@ impl Client {
     /// Starts to hand the leadership to another voter; whether it comes there, the
     /// [status](Self::status) tells.
     pub fn transfer_leader(&self, to: NodeId) -> Completion<()> {
-        self.ask(|promise| Call::Local(LocalCall::TransferLeader(to, promise)))
+        self.request(|promise| Call::Local(LocalCall::TransferLeader(to, promise)))
     }
 
     /// Ends this member: another cluster has taken the place of its own.
     #[cfg(feature = "tcp")]
     pub(crate) fn succeed(&self, id: NodeId) -> Completion<()> {
-        self.ask(|promise| Call::Local(LocalCall::Succeed(id, promise)))
+        self.request(|promise| Call::Local(LocalCall::Succeed(id, promise)))
     }
 
     /// Returns the longest TTL of any session or lease in this member's state and log.
     #[cfg(feature = "tcp")]
     pub(crate) fn longest_ttl(&self) -> Completion<Duration> {
-        self.ask(|promise| Call::Local(LocalCall::LongestTtl(promise)))
+        self.request(|promise| Call::Local(LocalCall::LongestTtl(promise)))
     }
 
     /// Sets or clears a conflict with a peer. While one is set and the node is the only voter, it
@@ -401,7 +346,7 @@ impl Client {
     }
 
     /// Makes a call that is answered.
-    pub(crate) fn ask<T>(&self, call: impl FnOnce(Promise<T>) -> Call) -> Completion<T> {
+    pub(crate) fn request<T>(&self, call: impl FnOnce(Promise<T>) -> Call) -> Completion<T> {
         let (completion, promise) = self.promise();
         self.call(call(promise));
         completion
@@ -430,7 +375,7 @@ impl Client {
 
     /// Whether it is a client outside the cluster.
     #[cfg(feature = "sim")]
-    pub(crate) fn is_outside(&self) -> bool {
+    pub(crate) fn is_remote(&self) -> bool {
         self.shared.is_remote()
     }
 
@@ -447,89 +392,12 @@ impl Client {
     }
 
     fn change(&self, request: Request) -> Completion<()> {
-        self.ask(|promise| Call::Change { request, promise })
+        self.request(|promise| Call::Change { request, promise })
     }
 }
 
 impl fmt::Debug for Client {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Client").finish_non_exhaustive()
-    }
-}
-
-impl Shared {
-    pub(crate) fn new(mailbox: Arc<Mailbox>, clock: Clock) -> Self {
-        Self {
-            mailbox,
-            clock,
-            published: Published::default(),
-            timers: Timers::default(),
-            services: Services::default(),
-            request_timeout: Mutex::new(Duration::from_secs(10)),
-            tasks: Tasks::default(),
-            followed: Mutex::default(),
-            next_id: AtomicU64::new(1),
-            handles: None,
-        }
-    }
-
-    /// Of a client outside the cluster: it ends when nobody has a handle.
-    #[cfg(any(feature = "sim", feature = "tcp"))]
-    pub(crate) fn outside(mailbox: Arc<Mailbox>, clock: Clock) -> Self {
-        Self { handles: Some(AtomicUsize::new(0)), ..Self::new(mailbox, clock) }
-    }
-
-    /// Returns whether the handles are those of a remote client.
-    pub(crate) fn is_remote(&self) -> bool {
-        self.handles.is_some()
-    }
-
-    /// Whether anybody has a handle.
-    #[cfg(any(feature = "sim", feature = "tcp"))]
-    pub(crate) fn has_handles(&self) -> bool {
-        self.handles.as_ref().is_none_or(|it| it.load(Ordering::Acquire) > 0)
-    }
-
-    /// The member has ended: nothing waits any more.
-    pub(crate) fn end(self: &Arc<Self>, why: &str) {
-        let gone = NodeGone::Closed(why.to_owned());
-        self.mailbox.vacate(&gone);
-        let followed = mem::take(&mut *self.followed.lock());
-        followed.into_values().for_each(|it| it.end(gone.error(false)));
-        self.timers.stop();
-        // Lets the tasks that were just woken report the reason.
-        self.tasks.run();
-        self.tasks.stop();
-    }
-}
-
-/// The newest view, while somebody reads it: sharing the tree makes each write dearer.
-#[derive(Default)]
-pub(crate) struct Published {
-    view: Mutex<Option<View>>,
-    wanted: AtomicBool,
-}
-
-impl Published {
-    fn view(&self) -> Option<View> {
-        if !self.wanted.load(Ordering::Relaxed) {
-            self.wanted.store(true, Ordering::Relaxed);
-        }
-        self.view.lock().clone()
-    }
-
-    /// Whether somebody has read since the last call.
-    pub(crate) fn take_wanted(&self) -> bool {
-        self.wanted.swap(false, Ordering::Relaxed)
-    }
-
-    /// Whether there is a view, and the tree has changed since.
-    pub(crate) fn is_older(&self, zxid: Zxid) -> bool {
-        self.view.lock().as_ref().is_some_and(|view| view.zxid() < zxid)
-    }
-
-    /// Replaces the view, and gives back the old one to be dropped outside the lock.
-    pub(crate) fn publish(&self, view: Option<View>) -> Option<View> {
-        std::mem::replace(&mut *self.view.lock(), view)
     }
 }

@@ -4,27 +4,25 @@ use std::{
     fmt,
     future::Future,
     pin::Pin,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 
 use crate::{
     client::{
-        Completion, Error, Session, States, Written, call::Call, completion::Promise,
-        notify::Notify, tenure::Tenure,
+        Completion, Error, Session, States, Written,
+        call::Call,
+        completion::Promise,
+        ownership::Ownership,
+        state::place::{PlaceCell, PlacePhase},
     },
     id::Zxid,
-    op::{Guard, Op, OpError, Txn},
+    op::{Guard, Op, Txn},
     path::Path,
     recipes::State,
-    request::RequestError,
 };
 
 /// A wait for a lock or for the leadership. Dropping it gives up the place in the queue.
@@ -183,27 +181,27 @@ impl LockGuard {
     ///
     /// [`Client::now`]: crate::client::Client::now
     pub fn state(&self) -> State {
-        self.held.tenure.state()
+        self.held.ownership.state()
     }
 
     /// The fencing token: grows with each holder. Hand it to whatever the lock protects.
     pub fn token(&self) -> Zxid {
-        self.held.tenure.token()
+        self.held.ownership.token()
     }
 
     /// A guard for transactions: it holds as long as the lock is this holder's.
     pub fn fence(&self) -> Guard {
-        self.held.tenure.fence()
+        self.held.ownership.fence()
     }
 
     /// Submits a transaction that changes nothing once the lock is another's.
     pub fn txn(&self, txn: Txn) -> Completion<Written> {
-        self.held.tenure.txn(txn)
+        self.held.ownership.txn(txn)
     }
 
     /// How the lock stands, each time that this changes.
     pub fn states(&self) -> States {
-        self.held.tenure.states()
+        self.held.ownership.states()
     }
 
     pub(crate) fn into_held(self) -> Held {
@@ -231,27 +229,27 @@ impl LeaderGuard {
     ///
     /// [`Client::now`]: crate::client::Client::now
     pub fn state(&self) -> State {
-        self.held.tenure.state()
+        self.held.ownership.state()
     }
 
     /// The fencing token: grows with each leader.
     pub fn token(&self) -> Zxid {
-        self.held.tenure.token()
+        self.held.ownership.token()
     }
 
     /// A guard for transactions: it holds as long as this is the leader.
     pub fn fence(&self) -> Guard {
-        self.held.tenure.fence()
+        self.held.ownership.fence()
     }
 
     /// Submits a transaction that changes nothing once another leads.
     pub fn txn(&self, txn: Txn) -> Completion<Written> {
-        self.held.tenure.txn(txn)
+        self.held.ownership.txn(txn)
     }
 
     /// How the leadership stands, each time that this changes.
     pub fn states(&self) -> States {
-        self.held.tenure.states()
+        self.held.ownership.states()
     }
 
     pub(crate) fn into_held(self) -> Held {
@@ -260,8 +258,8 @@ impl LeaderGuard {
 
     /// Replaces the proposal that observers see; changes nothing once another leads.
     pub fn proclaim(&self, proposal: impl Into<Bytes>) -> Completion<Written> {
-        self.held.tenure.txn(Txn::new(Op::Set {
-            path: self.held.tenure.path().clone(),
+        self.held.ownership.txn(Txn::new(Op::Set {
+            path: self.held.ownership.path().clone(),
             data: proposal.into(),
             version: None,
         }))
@@ -277,17 +275,17 @@ impl LeaderGuard {
 #[derive(Debug)]
 pub(crate) struct Held {
     place: QueuePlace,
-    tenure: Tenure,
+    ownership: Ownership,
 }
 
 impl Held {
     pub(crate) fn new(place: QueuePlace, path: Path, token: Zxid) -> Self {
-        let tenure = Tenure::new(Arc::clone(&place.cell), &place.session, path, token);
-        Self { place, tenure }
+        let ownership = Ownership::new(Arc::clone(&place.cell), &place.session, path, token);
+        Self { place, ownership }
     }
 
-    pub(crate) fn tenure(&self) -> &Tenure {
-        &self.tenure
+    pub(crate) fn ownership(&self) -> &Ownership {
+        &self.ownership
     }
 
     fn give_up(self) -> Completion<()> {
@@ -332,59 +330,5 @@ impl Drop for QueuePlace {
 impl fmt::Debug for QueuePlace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.cell.fmt(f)
-    }
-}
-
-/// What the host and the handle of one place share.
-#[derive(Debug)]
-pub(crate) struct PlaceCell {
-    pub(crate) id: u64,
-    phase: Mutex<PlacePhase>,
-    /// The handle has given it up: whatever the host says yet, it is held no more.
-    given_up: AtomicBool,
-    /// Notified when the phase changes.
-    pub(super) changed: Notify,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum PlacePhase {
-    Waiting(Option<usize>),
-    Held,
-    Lost,
-    Left,
-    Failed(OpError),
-}
-
-impl PlaceCell {
-    pub(crate) fn new(id: u64) -> Self {
-        let phase = Mutex::new(PlacePhase::Waiting(None));
-        Self { id, phase, given_up: AtomicBool::new(false), changed: Notify::default() }
-    }
-
-    pub(super) fn phase(&self) -> PlacePhase {
-        match self.given_up.load(Ordering::Acquire) {
-            true => PlacePhase::Left,
-            false => self.phase.lock().clone(),
-        }
-    }
-
-    fn give_up(&self) {
-        self.given_up.store(true, Ordering::Release);
-        self.changed.notify_all();
-    }
-
-    pub(crate) fn set(&self, phase: PlacePhase) {
-        *self.phase.lock() = phase;
-        self.changed.notify_all();
-    }
-}
-
-impl PlacePhase {
-    /// Why a wait has ended without success.
-    pub(crate) fn error(&self) -> Error {
-        match self {
-            Self::Failed(error) => Error::Request(RequestError::Op(error.clone())),
-            _ => Error::PlaceLost,
-        }
     }
 }

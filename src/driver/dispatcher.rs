@@ -4,6 +4,7 @@
 //! Whoever waits for an answer is woken when all are filled that came together, or each would be
 //! awake before the next one is: two switches of threads for every answer.
 
+mod deferred;
 mod watches;
 
 use std::{sync::Arc, task::Waker, time::Duration};
@@ -15,16 +16,15 @@ use crate::{
         Answer, Changes, Client, Error, Lease, NodeGone, Session, SessionKey, Shared, Written,
         call::{Call, Timeout},
         completion::{Promise, wake},
-        gateway::GatewayAnswer,
         lease::LeaseCell,
-        recipe::PlaceCell,
-        session::SessionCell,
+        state::{gateway::GatewayAnswer, place::PlaceCell, session::SessionCell},
     },
     driver::{
         follows::Follows,
-        gateways::{ClientId, Gateways},
+        gateways::Gateways,
+        ids::{ClientId, RemoteId},
         recipes::{Grant, Recipes},
-        remotes::{RemoteId, Remotes},
+        remote_server::RemoteServer,
         routes::{Routes, Waiter, Watching},
         sessions::{Owner, over},
     },
@@ -32,20 +32,20 @@ use crate::{
     op::{Identities, Op, Outcome, Txn},
     path::Path,
     recipes::{Observer, contender::Contender},
-    remote::Telling,
+    remote::ServerPayload,
     request::{
         Attachment, Caller, Consistency, Detach, Endpoint, Output, Read, ReadOp, ReadOutcome,
         Request, Ticket,
     },
 };
 
-pub(super) struct Dispatcher {
+pub(crate) struct Dispatcher {
     pub(super) shared: Arc<Shared>,
     entropy: Entropy,
     pub(super) routes: Routes,
     pub(super) recipes: Recipes,
     gateways: Gateways,
-    remotes: Remotes,
+    remote_server: RemoteServer,
     pub(super) follows: Follows,
     /// Those whose answers are there.
     wakers: Vec<Waker>,
@@ -54,20 +54,20 @@ pub(super) struct Dispatcher {
 }
 
 /// Gives random bytes, or says why there are none.
-pub(super) struct Entropy(Box<dyn FnMut() -> Result<[u8; 16], String> + Send>);
+pub(crate) struct Entropy(Box<dyn FnMut() -> Result<[u8; 16], String> + Send>);
 
 impl Entropy {
-    pub(super) fn new(draw: impl FnMut() -> Result<[u8; 16], String> + Send + 'static) -> Self {
-        Self(Box::new(draw))
+    pub(crate) fn new(generate: impl FnMut() -> Result<[u8; 16], String> + Send + 'static) -> Self {
+        Self(Box::new(generate))
     }
 
-    fn draw(&mut self) -> Result<[u8; 16], Error> {
+    fn random_bytes(&mut self) -> Result<[u8; 16], Error> {
         (self.0)().map_err(|why| Error::NoRandomness { why })
     }
 }
 
 impl Dispatcher {
-    pub(super) fn new(shared: Arc<Shared>, entropy: Entropy) -> Self {
+    pub(crate) fn new(shared: Arc<Shared>, entropy: Entropy) -> Self {
         Self {
             follows: Follows::new(Arc::clone(&shared)),
             shared,
@@ -75,14 +75,14 @@ impl Dispatcher {
             routes: Routes::default(),
             recipes: Recipes::default(),
             gateways: Gateways::default(),
-            remotes: Remotes::default(),
+            remote_server: RemoteServer::default(),
             wakers: Vec::new(),
             now: Duration::ZERO,
         }
     }
 
     /// Takes a call of a handle.
-    pub(super) fn call(&mut self, call: Call, endpoint: &mut dyn Endpoint) {
+    pub(crate) fn call(&mut self, call: Call, endpoint: &mut dyn Endpoint) {
         match call {
             Call::Txn { identities, txn, promise } => {
                 let request = Request::Txn { identities, txn };
@@ -104,8 +104,8 @@ impl Dispatcher {
                 self.submit(request, promise, Waiter::Done, endpoint);
             }
             Call::Grant { session, generation, ttl, promise } => {
-                let (cell, asked) = (Arc::clone(session.cell()), self.now);
-                let waiter = |promise| Waiter::Granted(promise, session, asked);
+                let (cell, requested_at) = (Arc::clone(session.cell()), self.now);
+                let waiter = |promise| Waiter::Granted(promise, session, requested_at);
                 let txn = Txn::new(Op::Grant { ttl });
                 self.write(&cell, generation, txn, promise, waiter, endpoint);
             }
@@ -123,13 +123,19 @@ impl Dispatcher {
             Call::GatewayGone(gateway) => {
                 self.gateways.remove(gateway, endpoint, &mut self.routes);
             }
-            Call::Remote { desk, knocks } => {
-                self.remotes.knock(&desk, knocks, endpoint, &mut self.routes);
+            Call::Remote { remote_queue, connection_events } => {
+                self.remote_server.connection_events(
+                    &remote_queue,
+                    connection_events,
+                    endpoint,
+                    &mut self.routes,
+                );
             }
             Call::Open { secret, ttl, identities, promise } => {
                 let is_own = secret.is_some();
-                let drawn = secret.map_or_else(|| self.entropy.draw().map(Secret::from_bytes), Ok);
-                let secret = match drawn {
+                let generator =
+                    secret.map_or_else(|| self.entropy.random_bytes().map(Secret::from_bytes), Ok);
+                let secret = match generator {
                     Ok(secret) => secret,
                     Err(error) => return promise.fill(Err(error)),
                 };
@@ -157,11 +163,11 @@ impl Dispatcher {
                 }
             }
             Call::Lock { session, layout, path, data, cell, promise } => {
-                let prefix = |drawn| layout.lock_prefix(drawn);
+                let prefix = |generator| layout.lock_prefix(generator);
                 self.contend(path, prefix, data, session, cell, Grant::Lock(promise));
             }
             Call::Campaign { session, layout, path, proposal, cell, promise } => {
-                let prefix = |drawn| layout.election_prefix(drawn);
+                let prefix = |generator| layout.election_prefix(generator);
                 self.contend(path, prefix, proposal, session, cell, Grant::Leader(promise));
             }
             Call::Release { cell, promise } => self.recipes.release(cell.id, promise, self.now),
@@ -174,7 +180,7 @@ impl Dispatcher {
     }
 
     /// Hands an output to whom it belongs.
-    pub(super) fn deliver(&mut self, output: Output, endpoint: &mut dyn Endpoint, now: Duration) {
+    pub(crate) fn deliver(&mut self, output: Output, endpoint: &mut dyn Endpoint, now: Duration) {
         match output {
             Output::Reply { ticket, .. }
             | Output::Read { ticket, .. }
@@ -185,10 +191,10 @@ impl Dispatcher {
                         handle.cell.expiry.renew(until, &self.shared.clock)
                     }
                     Some(&Owner::Gateway(client)) => {
-                        self.gateways.tell(client, GatewayAnswer::Renewed(until));
+                        self.gateways.deliver(client, GatewayAnswer::Renewed(until));
                     }
                     Some(&Owner::Remote(client)) => {
-                        self.remotes.renewed(client, session, None, until);
+                        self.remote_server.renewed(client, session, None, until);
                     }
                     None => {}
                 }
@@ -197,7 +203,7 @@ impl Dispatcher {
                 let sessions = &self.routes.sessions;
                 let owner = sessions.owner(session, epoch);
                 if let Some(client) = owner.and_then(Owner::remote) {
-                    self.remotes.renewed(client, session, Some(lease), until);
+                    self.remote_server.renewed(client, session, Some(lease), until);
                 } else if let Some(cell) = owner.and(sessions.lease(session, lease)) {
                     cell.expiry.renew(until, &self.shared.clock);
                 }
@@ -205,7 +211,11 @@ impl Dispatcher {
             Output::LeaseEnded { session, epoch, lease } => {
                 let owner = self.routes.sessions.owner(session, epoch);
                 if let Some(client) = owner.and_then(Owner::remote) {
-                    self.remotes.tell(client, 0, Telling::LeaseEnded { session, lease });
+                    self.remote_server.send(
+                        client,
+                        0,
+                        ServerPayload::LeaseEnded { session, lease },
+                    );
                 }
                 self.routes.sessions.lease_ended(session, epoch, lease);
             }
@@ -222,7 +232,7 @@ impl Dispatcher {
                 }
                 Some(Watching::Follower(cell)) => cell.set_loaded(Ok(())),
                 Some(&Watching::Remote(client, number)) => {
-                    self.remotes.tell(client, number, Telling::Progress(zxid));
+                    self.remote_server.send(client, number, ServerPayload::Progress(zxid));
                 }
                 _ => {}
             },
@@ -231,28 +241,28 @@ impl Dispatcher {
     }
 
     /// Wakes those whose answers were delivered.
-    pub(super) fn wake(&mut self, endpoint: &mut dyn Endpoint) {
+    pub(crate) fn wake(&mut self, endpoint: &mut dyn Endpoint) {
         self.gateways.hand_over(endpoint, &mut self.routes);
-        self.remotes.hand_over();
+        self.remote_server.hand_over();
         self.wakers.drain(..).for_each(wake);
     }
 
     /// What is asked for from now on is asked for at this moment.
-    pub(super) fn begin_turn(&mut self, now: Duration) {
+    pub(crate) fn begin_turn(&mut self, now: Duration) {
         (self.now, self.routes.now) = (now, now);
     }
 
     /// Feeds the recipes and the sessions with time.
-    pub(super) fn tick(&mut self, endpoint: &mut dyn Endpoint) {
+    pub(crate) fn tick(&mut self, endpoint: &mut dyn Endpoint) {
         self.recipes.tick(endpoint, &mut self.routes);
         self.gateways.tick(endpoint);
-        self.remotes.tick(endpoint, self.now);
+        self.remote_server.tick(endpoint, self.now);
         self.follows.tick(endpoint, &mut self.routes);
         self.routes.sessions.tick(endpoint, self.now);
     }
 
     /// Whether something is put off until the next tick.
-    pub(super) fn waits_for_a_tick(&self) -> bool {
+    pub(crate) fn waits_for_a_tick(&self) -> bool {
         self.recipes.waits_for_a_tick() || self.follows.waits_for_a_tick()
     }
 
@@ -263,7 +273,7 @@ impl Dispatcher {
 
     /// Does what the recipes ask for, and what clients of gateways have waited for. Returns whether
     /// the endpoint has something to do because of it.
-    pub(super) fn pump(&mut self, endpoint: &mut dyn Endpoint) -> bool {
+    pub(crate) fn pump(&mut self, endpoint: &mut dyn Endpoint) -> bool {
         let recipes = self.recipes.pump(endpoint, &mut self.routes);
         let follows = self.follows.adopt(endpoint, &mut self.routes);
         self.gateways.pump(endpoint, &mut self.routes) || recipes || follows
@@ -271,7 +281,7 @@ impl Dispatcher {
 
     /// Answers those who have waited since before `late`. The endpoint does so itself while its own
     /// time goes on.
-    pub(super) fn give_up(&mut self, late: Duration) {
+    pub(crate) fn give_up(&mut self, late: Duration) {
         self.routes.give_up(late);
         self.recipes.give_up(late);
     }
@@ -282,11 +292,11 @@ impl Dispatcher {
     }
 
     /// Answers everything that waits: the endpoint is gone.
-    pub(super) fn end(&mut self, gone: &NodeGone) {
+    pub(crate) fn end(&mut self, gone: &NodeGone) {
         self.routes.end(gone);
         self.recipes.end(gone);
         self.gateways.end(gone);
-        self.remotes.end();
+        self.remote_server.end();
         self.follows.end();
     }
 
@@ -365,14 +375,14 @@ impl Dispatcher {
         cell: Arc<PlaceCell>,
         grant: Grant,
     ) {
-        match self.entropy.draw() {
+        match self.entropy.random_bytes() {
             Err(error) => grant.refuse(error),
             Ok(_) if !self.routes.sessions.is_of_handle(session.cell()) => {
                 grant.refuse(over(session.cell()));
             }
-            Ok(drawn) => {
+            Ok(generator) => {
                 let contender = Contender::new(path);
-                self.recipes.contend(contender, prefix(drawn), data, session, cell, grant);
+                self.recipes.contend(contender, prefix(generator), data, session, cell, grant);
             }
         }
     }
@@ -401,7 +411,7 @@ impl Dispatcher {
             }
             Waiter::Written(promise, _) => promise.fill_quietly(written(output), wakers),
             Waiter::Answer(promise) => promise.fill_quietly(found(output), wakers),
-            Waiter::Recipe(id, question) => self.recipes.answer(id, question, output),
+            Waiter::Recipe(id, recipe_request) => self.recipes.answer(id, recipe_request, output),
             Waiter::Gateway(client) => self.answer_gateway(client, output, endpoint),
             Waiter::Remote(client, number) => {
                 self.answer_remote(client, number, output, endpoint);
@@ -424,10 +434,10 @@ impl Dispatcher {
                 Ok(_) => self.watch(*watch, promise, endpoint),
                 Err(error) => promise.fill(Err(error)),
             },
-            Waiter::Granted(promise, session, asked) => {
+            Waiter::Granted(promise, session, requested_at) => {
                 promise.fill(written(output).and_then(|written| match written.outcome {
                     Outcome::Granted { lease, ttl } => {
-                        let until = endpoint.earliest_end(asked, ttl);
+                        let until = endpoint.earliest_end(requested_at, ttl);
                         let cell = LeaseCell::new(lease, ttl, session, until);
                         Ok(self.keep(cell, self.now.saturating_add(ttl / 3)))
                     }
@@ -467,15 +477,15 @@ impl Dispatcher {
         endpoint: &mut dyn Endpoint,
     ) {
         if let Output::Session { result: Ok(attachment), .. } = &output {
-            if self.remotes.has(client) {
+            if self.remote_server.has(client) {
                 let before = self.routes.sessions.attach(attachment, Owner::Remote(client));
                 // Who attaches once more has ended the attachment itself.
                 let before = before.filter(|it| it.remote() != Some(client));
                 self.detached(attachment.session, before, Detach::Moved, endpoint);
-                self.remotes.attached(client, attachment);
+                self.remote_server.attached(client, attachment);
             }
         }
-        self.remotes.answer(client, number, output);
+        self.remote_server.answer(client, number, output);
     }
 
     /// A session was attached by a handle.
@@ -509,7 +519,7 @@ impl Dispatcher {
                 self.recipes.session_over(session, endpoint, &mut self.routes);
             }
             Some(Owner::Gateway(client)) => self.gateways.detached(client, cause),
-            Some(Owner::Remote(client)) => self.remotes.detached(client, session, cause),
+            Some(Owner::Remote(client)) => self.remote_server.detached(client, session, cause),
             None => {}
         }
     }

@@ -13,9 +13,10 @@ use foldhash::fast::FixedState;
 use crate::{
     client::{
         Changes, Error, NodeGone,
-        gateway::{GatewayAnswer, GatewayCell, GatewayEvent, GatewayRequest},
+        state::gateway::{GatewayAnswer, GatewayCell, GatewayEvent, GatewayRequest},
     },
     driver::{
+        ids::ClientId,
         routes::{Routes, Waiter, Watching},
         sessions::{SessionWrite, Sessions},
     },
@@ -33,14 +34,6 @@ pub(super) struct Gateways {
     open: BTreeMap<u64, OpenGateway>,
     /// Clients whose requests wait for room, in the order of their turns.
     queue: VecDeque<ClientId>,
-}
-
-/// A client of a gateway.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct ClientId {
-    gateway: u64,
-    /// As the adapter has numbered it.
-    client: u64,
 }
 
 #[derive(Debug)]
@@ -61,7 +54,7 @@ struct Client {
     /// Until the session is attached, maybe once more.
     attaching: Option<Attaching>,
     /// How many of its requests were taken, and answered.
-    asked: u64,
+    requested: u64,
     answered: u64,
     /// Refusals that wait for the answers to what was asked before, with their numbers.
     late: VecDeque<(u64, GatewayAnswer)>,
@@ -100,7 +93,7 @@ impl Gateways {
 
     /// Asks what has waited for room, each client in its turn. Returns whether there was any.
     pub(super) fn pump(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) -> bool {
-        let mut asked = false;
+        let mut submitted = false;
         while !self.queue.is_empty() && !endpoint.is_crowded() {
             let Some(id) = self.queue.pop_front() else {
                 break;
@@ -113,11 +106,11 @@ impl Gateways {
                 self.queue.push_back(id);
             }
             if let Some(request) = next {
-                asked = true;
+                submitted = true;
                 self.submit(id, request, endpoint, routes);
             }
         }
-        asked
+        submitted
     }
 
     /// Without a leader nobody waits for a session: another member may have one to give, and who is
@@ -175,12 +168,12 @@ impl Gateways {
         if let Some(client) = gateway.clients.get_mut(&id.client) {
             gateway.events.push(GatewayEvent::Guest(id.client, answer));
             client.answered += 1;
-            client.tell_late(id.client, &mut gateway.events);
+            client.deliver_late(id.client, &mut gateway.events);
         }
     }
 
     /// Tells a client something that it has not asked for.
-    pub(super) fn tell(&mut self, id: ClientId, answer: GatewayAnswer) {
+    pub(super) fn deliver(&mut self, id: ClientId, answer: GatewayAnswer) {
         if let Some(gateway) = self.open.get_mut(&id.gateway) {
             gateway.events.push(GatewayEvent::Guest(id.client, answer));
         }
@@ -194,7 +187,7 @@ impl Gateways {
         client.session = None;
         // One that attaches once more has ended the attachment itself.
         if client.attaching.is_none() || cause != Detach::Moved {
-            self.tell(id, GatewayAnswer::Over(cause));
+            self.deliver(id, GatewayAnswer::Over(cause));
         }
     }
 
@@ -207,7 +200,7 @@ impl Gateways {
 
     /// Hands over what there is to tell.
     pub(super) fn hand_over(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
-        let is_late = |gateway: &mut OpenGateway| !gateway.cell.tell(&mut gateway.events);
+        let is_late = |gateway: &mut OpenGateway| !gateway.cell.deliver(&mut gateway.events);
         let late = self.open.iter_mut().filter_map(|(&id, gateway)| is_late(gateway).then_some(id));
         for id in late.collect::<Vec<_>>() {
             self.end_one(id, Error::Full { max: 0 }, endpoint, routes);
@@ -340,16 +333,16 @@ impl Gateways {
         }
         match client.submit(request, endpoint, &mut routes.sessions).map_err(|answer| *answer) {
             Ok((ticket, write)) => {
-                client.asked += 1;
+                client.requested += 1;
                 routes.expect(ticket, write, Waiter::Gateway(id));
             }
             Err(over @ GatewayAnswer::Over(_)) => {
                 gateway.events.push(GatewayEvent::Guest(id.client, over));
             }
             Err(refusal) => {
-                client.asked += 1;
-                client.late.push_back((client.asked, refusal));
-                client.tell_late(id.client, &mut gateway.events);
+                client.requested += 1;
+                client.late.push_back((client.requested, refusal));
+                client.deliver_late(id.client, &mut gateway.events);
             }
         }
     }
@@ -376,7 +369,7 @@ impl Gateways {
 
 impl OpenGateway {
     fn end(&mut self, why: Error) {
-        self.cell.tell(&mut self.events);
+        self.cell.deliver(&mut self.events);
         self.cell.end(why);
     }
 }
@@ -458,8 +451,8 @@ impl Client {
     }
 
     /// Tells the refusals whose turn has come.
-    fn tell_late(&mut self, number: u64, events: &mut Vec<GatewayEvent>) {
-        while self.late.front().is_some_and(|(asked, _)| *asked == self.answered + 1) {
+    fn deliver_late(&mut self, number: u64, events: &mut Vec<GatewayEvent>) {
+        while self.late.front().is_some_and(|(requested, _)| *asked == self.answered + 1) {
             self.answered += 1;
             let refusal = self.late.pop_front();
             events.extend(refusal.map(|(_, answer)| GatewayEvent::Guest(number, answer)));

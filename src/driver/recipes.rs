@@ -18,8 +18,13 @@ use bytes::Bytes;
 pub(super) use self::contention::Grant;
 use self::{contention::Contention, queues::Queues, sweep::Sweep};
 use crate::{
-    client::{Error, NodeGone, Session, completion::Promise, recipe::PlaceCell, watcher::Stream},
+    client::{
+        Error, NodeGone, Session,
+        completion::Promise,
+        state::{place::PlaceCell, stream::Stream},
+    },
     driver::{
+        ids::RecipeRequest,
         routes::{Routes, Waiter, Watching},
         sessions::over,
     },
@@ -55,16 +60,6 @@ pub(super) struct Recipes {
     releasing: VecDeque<(Duration, u64)>,
 }
 
-/// What kind of answer a recipe waits for.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Question {
-    Submit,
-    List,
-    Get,
-    /// Whether the znode of this watch still exists.
-    Exists(WatchId),
-}
-
 #[derive(Debug)]
 struct Recipe {
     id: u64,
@@ -85,7 +80,7 @@ enum Machine {
 }
 
 /// How a recipe stands after it was told everything.
-enum Standing {
+enum RecipeStatus {
     Running,
     /// Its turn has come, and its session waits for a renewal.
     Suspended,
@@ -152,7 +147,7 @@ impl Recipes {
 
     /// Answers those who have given up a place before `late`; it is given back all the same.
     pub(super) fn give_up(&mut self, late: Duration) {
-        while self.releasing.front().is_some_and(|(asked, _)| *asked < late) {
+        while self.releasing.front().is_some_and(|(requested_at, _)| *requested_at < late) {
             let Some((_, id)) = self.releasing.pop_front() else {
                 return;
             };
@@ -175,27 +170,27 @@ impl Recipes {
     }
 
     /// Feeds the answer to a question.
-    pub(super) fn answer(&mut self, id: u64, question: Question, output: Output) {
-        if let Question::Exists(watch) = question {
+    pub(super) fn answer(&mut self, id: u64, recipe_request: RecipeRequest, output: Output) {
+        if let RecipeRequest::Exists(watch) = recipe_request {
             self.predecessor_checked(id, watch, &output);
             return;
         }
         self.in_flight.remove(&id);
-        if let Some(input) = input(question, output) {
+        if let Some(input) = input(recipe_request, output) {
             self.feed(id, input);
         }
     }
 
     /// A question was refused after it was taken: the recipe hears of it with the next tick.
-    pub(super) fn refused(&mut self, id: u64, question: Question, error: SubmitError) {
+    pub(super) fn refused(&mut self, id: u64, recipe_request: RecipeRequest, error: SubmitError) {
         let (zxid, why) = (Zxid::ZERO, Failure::from(error));
         self.deferred.push((
             id,
-            match question {
-                Question::Submit => Input::Replied { zxid, result: Err(why) },
-                Question::List => Input::Listed { zxid, result: Err(why) },
-                Question::Get => Input::Read { zxid, result: Err(why) },
-                Question::Exists(_) => return,
+            match recipe_request {
+                RecipeRequest::Submit => Input::Replied { zxid, result: Err(why) },
+                RecipeRequest::List => Input::Listed { zxid, result: Err(why) },
+                RecipeRequest::Get => Input::Read { zxid, result: Err(why) },
+                RecipeRequest::Exists(_) => return,
             },
         ));
         self.in_flight.remove(&id);
@@ -251,10 +246,10 @@ impl Recipes {
 
     /// Does what the recipes ask for. Returns whether the endpoint is to answer something.
     pub(super) fn pump(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) -> bool {
-        let mut asked = false;
+        let mut requested_any = false;
         while let Some(id) = self.touched.pop_first() {
             while let Some(action) = self.running.get_mut(&id).and_then(|it| it.machine.action()) {
-                if self.ask_shared_queue(id, &action) {
+                if self.query_shared_queue(id, &action) {
                     continue;
                 }
                 let Some(recipe) = self.running.get_mut(&id) else { break };
@@ -264,7 +259,7 @@ impl Recipes {
                     continue;
                 }
                 let refusal = recipe.perform(action, endpoint, routes);
-                asked |= has_answer && refusal.is_none();
+                requested_any |= has_answer && refusal.is_none();
                 self.deferred.extend(refusal.map(|input| (id, input)));
             }
             self.answer_from_queue(id);
@@ -277,18 +272,18 @@ impl Recipes {
                 self.suspended.insert(id);
             }
             match recipe.settle() {
-                Standing::Over => self.remove(id, endpoint, routes),
-                Standing::Orphaned => {
+                RecipeStatus::Over => self.remove(id, endpoint, routes),
+                RecipeStatus::Orphaned => {
                     if let Some(Machine::Contender(contention)) = self.take(id, endpoint, routes) {
                         let Contention { contender, session, .. } = *contention;
                         self.run(id, Machine::Orphan(Box::new(contender), session.id()));
                     }
                 }
-                Standing::Suspended => drop(self.suspended.insert(id)),
-                Standing::Running => {}
+                RecipeStatus::Suspended => drop(self.suspended.insert(id)),
+                RecipeStatus::Running => {}
             }
         }
-        self.send_backlog(endpoint, routes) || asked
+        self.send_backlog(endpoint, routes) || requested_any
     }
 
     /// Sends the requests of contenders, as far as there is room. Returns whether any was sent.
@@ -419,7 +414,7 @@ impl Recipe {
                         routes.expect(
                             ticket,
                             Some(write),
-                            Waiter::Recipe(self.id, Question::Submit),
+                            Waiter::Recipe(self.id, RecipeRequest::Submit),
                         );
                         None
                     }
@@ -428,12 +423,14 @@ impl Recipe {
             }
             Action::List { path, after, at_least } => {
                 let op = ReadOp::List(List { after, ..List::of(path) });
-                let refused = self.read(op, at_least, Question::List, endpoint, routes).err()?;
+                let refused =
+                    self.read(op, at_least, RecipeRequest::List, endpoint, routes).err()?;
                 Some(Input::Listed { zxid, result: Err(refused.into()) })
             }
             Action::Get { path, at_least } => {
                 let op = ReadOp::Get(path);
-                let refused = self.read(op, at_least, Question::Get, endpoint, routes).err()?;
+                let refused =
+                    self.read(op, at_least, RecipeRequest::Get, endpoint, routes).err()?;
                 Some(Input::Read { zxid, result: Err(refused.into()) })
             }
             Action::Watch { filter, from } => {
@@ -466,13 +463,13 @@ impl Recipe {
         &self,
         op: ReadOp,
         at_least: Zxid,
-        question: Question,
+        recipe_request: RecipeRequest,
         endpoint: &mut dyn Endpoint,
         routes: &mut Routes,
     ) -> Result<(), SubmitError> {
         let (caller, consistency) = (self.machine.caller(), Consistency::AtLeast(at_least));
         let ticket = endpoint.read(Read { caller, op, consistency })?;
-        routes.expect(ticket, None, Waiter::Recipe(self.id, question));
+        routes.expect(ticket, None, Waiter::Recipe(self.id, recipe_request));
         Ok(())
     }
 
@@ -483,17 +480,17 @@ impl Recipe {
     }
 
     /// Tells the handle where it stands.
-    fn settle(&mut self) -> Standing {
+    fn settle(&mut self) -> RecipeStatus {
         match &mut self.machine {
             Machine::Contender(contention) => contention.settle(),
-            Machine::Queue(queue, _) if queue.has_failed() => Standing::Over,
-            Machine::Orphan(contender, _) if !contender.has_znode() => Standing::Over,
-            Machine::Queue(..) | Machine::Orphan(..) => Standing::Running,
+            Machine::Queue(queue, _) if queue.has_failed() => RecipeStatus::Over,
+            Machine::Orphan(contender, _) if !contender.has_znode() => RecipeStatus::Over,
+            Machine::Queue(..) | Machine::Orphan(..) => RecipeStatus::Running,
             Machine::Observer(observer, _, stream) => match observer.failure() {
-                None => Standing::Running,
+                None => RecipeStatus::Running,
                 Some(error) => {
                     stream.end(RequestError::Op(error.clone()).into());
-                    Standing::Over
+                    RecipeStatus::Over
                 }
             },
         }
@@ -501,8 +498,8 @@ impl Recipe {
 }
 
 /// What an answer is to the recipe that has asked.
-fn input(question: Question, output: Output) -> Option<Input> {
-    Some(match (question, output) {
+fn input(recipe_request: RecipeRequest, output: Output) -> Option<Input> {
+    Some(match (recipe_request, output) {
         (_, Output::Reply { zxid, result, .. }) => Input::Replied {
             zxid,
             result: match result {
@@ -510,7 +507,7 @@ fn input(question: Question, output: Output) -> Option<Input> {
                 Err(error) => Err(error.into()),
             },
         },
-        (Question::List, Output::Read { zxid, result, .. }) => Input::Listed {
+        (RecipeRequest::List, Output::Read { zxid, result, .. }) => Input::Listed {
             zxid,
             result: match result {
                 Ok(ReadOutcome::Listed(page)) => {

@@ -12,8 +12,8 @@ use std::{
 use foldhash::fast::FixedState;
 
 use crate::{
-    client::{Error, NodeGone, completion::Adopt, lease::LeaseCell, session::SessionCell},
-    driver::{gateways::ClientId, remotes::RemoteId},
+    client::{Error, NodeGone, completion::Adopt, lease::LeaseCell, state::session::SessionCell},
+    driver::ids::{ClientId, RemoteId},
     id::{LeaseId, SessionId},
     mutant::Mutant,
     request::{Attachment, Detach, Endpoint, Request, Seq, SubmitError, Ticket},

@@ -1,13 +1,12 @@
-//! Clients outside the cluster: what they and members say to each other, and a client's side of it.
+//! The protocol between remote clients and members: its messages and their encoding.
 //!
-//! Both speak in the words of [`request`](crate::request), so handles do not know whether a member
-//! of their own process answers or one elsewhere. Nothing here stands on a node, on consensus or on
-//! a log, and nothing does IO. docs/design/remote.md has the rules that are named by number.
+//! The messages carry the types of [`request`](crate::request), so a handle works the same with a
+//! local or a remote member. The client side is in `remote_client`, and the member side in
+//! `driver::remote_server`. docs/design/remote.md has the rules that comments refer to by number.
 
-mod ask;
+mod client_message;
 mod failure;
-mod link;
-mod tell;
+mod server_message;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -15,24 +14,23 @@ use bytes::Bytes;
 use thiserror::Error;
 
 pub(crate) use self::{
-    ask::{Ask, Asked},
-    link::{Link, LinkOptions, NO_VIEW, Told},
-    tell::{MemberState, Placed, Tell, Telling},
+    client_message::{ClientMessage, ClientPayload},
+    server_message::{MemberState, ServerMessage, ServerPayload, ZnodeEntry},
 };
 
 /// Why bytes are none of the protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[error("the other side sends no valid {0}")]
-pub(crate) struct TalkFault(&'static str);
+pub(crate) struct ProtocolError(&'static str);
 
 /// Records that came together, one after the other.
 pub(crate) struct Records<T> {
     rest: Bytes,
-    read: fn(&mut Bytes) -> Result<T, TalkFault>,
+    read: fn(&mut Bytes) -> Result<T, ProtocolError>,
 }
 
 impl<T> Iterator for Records<T> {
-    type Item = Result<T, TalkFault>;
+    type Item = Result<T, ProtocolError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.rest.is_empty() {
@@ -48,4 +46,4 @@ impl<T> Iterator for Records<T> {
 
 /// The protocol version. A member serves clients of all versions, and a client sends only requests
 /// that its member can decode. Version 2 adds the operations of release 0.3.
-pub(crate) const TALK_VERSION: u32 = 2;
+pub(crate) const PROTOCOL_VERSION: u32 = 2;

@@ -24,8 +24,7 @@ use crate::{
     client::{
         Client, Completion, Error,
         call::Call,
-        followed::{FollowedCell, Freshness, Scope},
-        notify::Subscription,
+        state::{followed::{FollowedCell, Freshness, Scope}, notify::Subscription},
         streams::impl_stream,
     },
     path::Path,
@@ -175,7 +174,7 @@ impl<T> Followed<T> {
         let who = client.identities().clone();
         let cell = Arc::new(FollowedCell::new(client.next_id(), path, scope, freshness, who));
         client.shared().followed.lock().insert(cell.id, Arc::clone(&cell));
-        client.mailbox().nudge();
+        client.mailbox().request_turn();
         let source = Source { cell, client: client.clone(), znodes: Mutex::default() };
         let subscription = Subscription::default();
         Self {

@@ -5,9 +5,12 @@
 
 use std::time::Duration;
 
-use super::{Machine, Question, Recipes};
+use super::{Machine, Recipes};
 use crate::{
-    driver::routes::{Routes, Waiter},
+    driver::{
+        ids::RecipeRequest,
+        routes::{Routes, Waiter},
+    },
     recipes::Input,
     request::{Caller, Consistency, Endpoint, Output, Read, ReadOp, ReadOutcome, WatchId},
 };
@@ -44,7 +47,11 @@ impl Recipes {
                     };
                     // If this is refused, the next sweep asks again.
                     if let Ok(ticket) = endpoint.read(read) {
-                        routes.expect(ticket, None, Waiter::Recipe(id, Question::Exists(watch)));
+                        routes.expect(
+                            ticket,
+                            None,
+                            Waiter::Recipe(id, RecipeRequest::Exists(watch)),
+                        );
                     }
                 }
                 Machine::Orphan(contender, _) => {

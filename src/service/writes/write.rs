@@ -7,8 +7,8 @@ use crate::{
     client::{
         Error, Written,
         completion::{Promise, wake},
-        session::SessionCell,
-        tenure::without_fence,
+        ownership::without_fence,
+        state::session::SessionCell,
     },
     op::Txn,
     request::SubmitError,

@@ -1,0 +1,55 @@
+//! The services of a host, which are closed before it stops.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+
+use crate::client::{Completion, Error};
+
+/// A service, as the layers below it see it.
+pub(crate) trait Shutdown: Send + Sync {
+    /// Starts to close the service. Later calls to it fail with `reason`.
+    fn shut_down(self: Arc<Self>, reason: Error) -> Closing;
+
+    /// Returns the number of writes that have no result yet.
+    fn queued_writes(&self) -> usize;
+}
+
+/// The two stages of closing a service.
+#[derive(Debug)]
+pub(crate) struct Closing {
+    /// Completes when all jobs have ended, or after [`JOB_GRACE`].
+    pub(crate) jobs: Completion<()>,
+    /// Completes when the session has been closed, or left to expire.
+    pub(crate) session: Completion<()>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Services {
+    pub(in crate::client) open: Mutex<BTreeMap<u64, Weak<dyn Shutdown>>>,
+    /// Held while the services are closed, so that a concurrent stop waits for that.
+    pub(in crate::client) closing: Mutex<()>,
+}
+
+impl Services {
+    pub(crate) fn insert(&self, id: u64, service: Weak<dyn Shutdown>) {
+        self.open.lock().insert(id, service);
+    }
+
+    pub(crate) fn remove(&self, id: u64) {
+        self.open.lock().remove(&id);
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.open.lock().is_empty()
+    }
+}
+
+/// The time that a closing service waits for its jobs to end.
+pub(crate) const JOB_GRACE: Duration = Duration::from_secs(5);
+/// The time that a stopping host waits for a write or the closing of a session to commit.
+pub(crate) const CLOSE_WAIT: Duration = Duration::from_secs(1);

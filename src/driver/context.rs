@@ -1,0 +1,65 @@
+//! Where the hosts of one member follow each other.
+
+use std::{fmt, sync::Arc};
+
+#[cfg(feature = "sim")]
+use crate::client::Clock;
+#[cfg(any(feature = "sim", feature = "tcp"))]
+use crate::{client::Client, op::Identities};
+use crate::{
+    client::Shared,
+    driver::{Inbox, SystemClock},
+};
+
+/// What the hosts of one member have in common: whoever has a handle of one has it of the next.
+#[derive(Clone)]
+pub(crate) struct HostContext {
+    pub(crate) inbox: Inbox,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) clock: SystemClock,
+}
+
+impl HostContext {
+    #[cfg(feature = "tcp")]
+    pub(crate) fn new(inbox: Inbox) -> Self {
+        let clock = SystemClock::start();
+        let shared = Arc::new(Shared::new(Arc::clone(&inbox.mailbox), clock.handle()));
+        Self { inbox, shared, clock }
+    }
+
+    /// Of a client outside the cluster.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn remote() -> Self {
+        let (inbox, clock) = (Inbox::new(), SystemClock::start());
+        let shared = Arc::new(Shared::remote(Arc::clone(&inbox.mailbox), clock.handle()));
+        Self { inbox, shared, clock }
+    }
+
+    /// Of a world in which everything happens in one thread, with this clock.
+    #[cfg(feature = "sim")]
+    pub(crate) fn simulated(inbox: Inbox, clock: Clock) -> Self {
+        inbox.mailbox.simulate();
+        let shared = Arc::new(Shared::new(Arc::clone(&inbox.mailbox), clock));
+        Self { inbox, shared, clock: SystemClock::start() }
+    }
+
+    /// Of a client outside the cluster in such a world.
+    #[cfg(feature = "sim")]
+    pub(crate) fn simulated_remote(clock: Clock) -> Self {
+        let inbox = Inbox::new();
+        inbox.mailbox.simulate();
+        let shared = Arc::new(Shared::remote(Arc::clone(&inbox.mailbox), clock));
+        Self { inbox, shared, clock: SystemClock::start() }
+    }
+
+    #[cfg(any(feature = "sim", feature = "tcp"))]
+    pub(crate) fn client(&self) -> Client {
+        Client::new(Arc::clone(&self.shared), Identities::none())
+    }
+}
+
+impl fmt::Debug for HostContext {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HostContext").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,43 @@
+//! What clients outside the cluster learn of the member itself, in pieces that they ask for.
+
+use super::RemoteServer;
+use crate::{
+    driver::ids::RemoteId,
+    op::{OpError, Rights},
+    path::Path,
+    remote::ServerPayload,
+    request::{AdminRequest, Endpoint},
+};
+
+impl RemoteServer {
+    /// All data is in an image, whoever may read it: it is for who may do everything.
+    pub(super) fn admin_request(
+        &mut self,
+        id: RemoteId,
+        number: u64,
+        what: AdminRequest,
+        endpoint: &mut dyn Endpoint,
+    ) {
+        let Some(client) = self.client(id) else { return };
+        if what == AdminRequest::Image && !client.who.is_super() {
+            let error = OpError::NoAuth { path: Path::root(), right: Rights::ADMIN };
+            return self.fail(id, number, error, endpoint);
+        }
+        if let Some(chunks) = endpoint.admin_request(what) {
+            client.chunks.insert(number, chunks);
+            self.send_chunk(id, number);
+        }
+    }
+
+    /// Tells the next piece; returns whether there was something to tell from.
+    pub(super) fn send_chunk(&mut self, id: RemoteId, number: u64) -> bool {
+        let Some(client) = self.client(id) else { return false };
+        let Some(chunks) = client.chunks.get_mut(&number) else { return false };
+        let (data, last) = chunks.take();
+        if last {
+            client.chunks.remove(&number);
+        }
+        self.send(id, number, ServerPayload::Chunk { data, last });
+        true
+    }
+}

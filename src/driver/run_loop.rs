@@ -1,0 +1,283 @@
+//! A member's loop, and the threads that run it and work for it.
+//!
+//! The loop is a value, so that the disk's thread can go on with it while its own thread is stuck
+//! in a write (docs/design/run-loop.md, "Lone writes").
+
+#[cfg(feature = "tcp")]
+mod hosts;
+
+use std::{
+    fmt, io,
+    sync::Arc,
+    thread::{self, Builder, ThreadId},
+    time::Duration,
+};
+
+use crossbeam_channel::{Receiver, Sender, TryRecvError};
+use parking_lot::Mutex;
+
+#[cfg(feature = "tcp")]
+pub(crate) use self::hosts::HostSequence;
+use crate::{
+    client::{mailbox::Mailbox, state::timers::HOST_SLEEP_MAX},
+    driver::{BackgroundTask, BackgroundTaskDone, Host, SystemClock, disk::Queue},
+    net::{EventLoop, LoopHandle},
+    node::Ended,
+};
+
+/// A member's loop: it turns a host, and serves sockets between the turns.
+pub(super) struct RunLoop {
+    running_host: Option<RunningHost>,
+    /// If hosts follow each other.
+    #[cfg(feature = "tcp")]
+    sequence: Option<hosts::SequenceState>,
+    clock: SystemClock,
+    sockets: EventLoop,
+    spawner: Spawner,
+    work: Sender<BackgroundTask>,
+    done: Arc<Mutex<Vec<BackgroundTaskDone>>>,
+    loop_status: Arc<Mutex<LoopStatus>>,
+    /// The last field: it goes when the sockets are closed.
+    _runs: Sender<()>,
+}
+
+/// A host whose threads run.
+#[derive(Debug)]
+struct RunningHost {
+    host: Host,
+    /// Unless it has no disk.
+    queue: Option<Arc<Queue>>,
+    /// Ends when its log is closed.
+    #[cfg_attr(not(feature = "tcp"), expect(dead_code, reason = "no other host follows"))]
+    log_closed: Option<Receiver<()>>,
+    /// The thread that was started for its disk.
+    writer: Option<ThreadId>,
+    stopped_at: Option<Duration>,
+}
+
+/// What it takes to start a thread that works for a member.
+#[derive(Clone, Debug)]
+struct Spawner {
+    name: String,
+    mailbox: Arc<Mailbox>,
+    sockets: LoopHandle,
+    /// Held by each of them as long as it runs.
+    running: Sender<()>,
+}
+
+/// What it takes to wait for the end of a member's threads.
+#[derive(Debug)]
+pub(super) struct Threads {
+    loop_status: Arc<Mutex<LoopStatus>>,
+    loop_runs: Receiver<()>,
+    any_runs: Receiver<()>,
+}
+
+#[derive(Debug, Default)]
+struct LoopStatus {
+    /// The one that runs the loop.
+    thread: Option<ThreadId>,
+    /// Why the last host has ended.
+    ended: Option<Ended>,
+}
+
+/// What a thread does.
+enum ThreadRole {
+    Loop(Box<RunLoop>),
+    Disk(Arc<Queue>),
+}
+
+impl RunLoop {
+    pub(super) fn new(
+        name: &str,
+        mailbox: &Arc<Mailbox>,
+        clock: SystemClock,
+    ) -> io::Result<(Self, Threads)> {
+        let sockets = EventLoop::new()?;
+        mailbox.set_event_loop(sockets.handle());
+        let (running, any_runs) = crossbeam_channel::bounded(0);
+        let (runs, loop_runs) = crossbeam_channel::bounded(0);
+        let (name, mailbox) = (name.to_owned(), Arc::clone(mailbox));
+        let spawner = Spawner { name, mailbox, sockets: sockets.handle(), running };
+        let (work, tasks) = crossbeam_channel::bounded(TASKS_MAX);
+        let done = Arc::new(Mutex::new(Vec::new()));
+        let results = Arc::clone(&done);
+        spawner.spawn("-tasks", move |mailbox| {
+            for finished in tasks.into_iter().filter_map(BackgroundTask::run) {
+                results.lock().push(finished);
+                mailbox.request_turn();
+            }
+        })?;
+        let threads = Threads { loop_status: Arc::default(), loop_runs, any_runs };
+        let run_loop = Self {
+            running_host: None,
+            #[cfg(feature = "tcp")]
+            sequence: None,
+            clock,
+            sockets,
+            spawner,
+            work,
+            done,
+            loop_status: Arc::clone(&threads.loop_status),
+            _runs: runs,
+        };
+        Ok((run_loop, threads))
+    }
+
+    /// It runs this host, and no other one.
+    pub(super) fn attach_host(&mut self, host: Host) -> io::Result<()> {
+        self.running_host = Some(self.spawner.attach_host(host)?);
+        Ok(())
+    }
+
+    /// Starts the loop.
+    pub(super) fn spawn(self) -> io::Result<()> {
+        let (spawner, role) = (self.spawner.clone(), ThreadRole::Loop(Box::new(self)));
+        spawner.spawn("", |mailbox| role.run(mailbox)).map(drop)
+    }
+
+    /// Runs to the end, or until the other thread has the loop: then this one has the queue.
+    fn run(mut self: Box<Self>) -> Option<Arc<Queue>> {
+        let thread = Some(thread::current().id());
+        self.loop_status.lock().thread = thread;
+        loop {
+            let Some(pause) = self.turn() else {
+                #[cfg(feature = "tcp")]
+                if self.await_host() {
+                    continue;
+                }
+                self.drop_host();
+                return None;
+            };
+            #[cfg(feature = "tcp")]
+            self.notify_observer();
+            let running_host = self.running_host.as_ref()?;
+            let (queue, is_writer) = (running_host.queue.clone(), running_host.writer == thread);
+            let has_write = queue.as_ref().is_some_and(|it| it.has_lone_write());
+            let (mailbox, takes_nothing) =
+                (&self.spawner.mailbox, running_host.host.node().is_blocked());
+            let pause = if has_write { Duration::ZERO } else { pause.min(HOST_SLEEP_MAX) };
+            self.sockets.serve_until(pause, || mailbox.has_work(takes_nothing));
+            let kept = match &queue {
+                // Allocators keep memory by thread, so the tree is best changed by one.
+                Some(queue) if is_writer => queue.hand_back(self),
+                Some(queue) if has_write => queue.write_lone(self),
+                _ => Some(self),
+            };
+            let Some(kept) = kept else { return queue };
+            self = kept;
+        }
+    }
+
+    /// One turn of the host. Returns how long it is until the next one, unless the host is over.
+    fn turn(&mut self) -> Option<Duration> {
+        let RunningHost { host, stopped_at, .. } = self.running_host.as_mut()?;
+        if self.spawner.mailbox.poll_stopped() {
+            let now = self.clock.now().mono;
+            let waited = now.saturating_sub(*stopped_at.get_or_insert(now));
+            if waited >= SHUTDOWN_TIMEOUT || !host.is_leaving() {
+                self.loop_status.lock().ended = None;
+                return None;
+            }
+        }
+        for finished in self.done.lock().drain(..) {
+            host.background_task_done(finished);
+        }
+        let turn = host.turn(self.clock.now());
+        for task in turn.housework {
+            if let Err(refused) = self.work.try_send(task) {
+                // Better late than on top of a pile.
+                if let Some(finished) = refused.into_inner().run() {
+                    host.background_task_done(finished);
+                }
+            }
+        }
+        if turn.ended.is_some() {
+            self.loop_status.lock().ended = turn.ended;
+            return None;
+        }
+        Some(match turn.more {
+            true => Duration::ZERO,
+            false => host.sleep_until(turn.next_tick).saturating_sub(self.clock.now().mono),
+        })
+    }
+
+    fn drop_host(&mut self) {
+        if self.running_host.take().is_some() {
+            // Protocols tell their clients what the host has said last.
+            self.sockets.serve_until(Duration::ZERO, || true);
+        }
+    }
+}
+
+impl Spawner {
+    /// Serves the sockets of a host with its node, and starts a thread for its disk.
+    fn attach_host(&self, mut host: Host) -> io::Result<RunningHost> {
+        host.move_sockets(&self.sockets)?;
+        let queue = host.offload_disk();
+        let log_closed = queue.as_ref().map(|queue| queue.log_closed());
+        let spawn = |queue| self.spawn("-disk", |mailbox| ThreadRole::Disk(queue).run(mailbox));
+        let writer = queue.clone().map(spawn).transpose()?;
+        Ok(RunningHost { host, queue, log_closed, writer, stopped_at: None })
+    }
+
+    fn spawn(
+        &self,
+        suffix: &str,
+        body: impl FnOnce(&Mailbox) + Send + 'static,
+    ) -> io::Result<ThreadId> {
+        let (mailbox, running) = (Arc::clone(&self.mailbox), self.running.clone());
+        let thread = Builder::new().name(format!("quorate-{}{suffix}", self.name));
+        let spawned = thread.spawn(move || {
+            let _running = running;
+            body(&mailbox);
+        });
+        Ok(spawned?.thread().id())
+    }
+}
+
+impl ThreadRole {
+    fn run(self, mailbox: &Mailbox) {
+        let mut next = Some(self);
+        while let Some(role) = next {
+            next = match role {
+                Self::Loop(run_loop) => run_loop.run().map(Self::Disk),
+                Self::Disk(queue) => queue.work(mailbox).map(Self::Loop),
+            };
+        }
+    }
+}
+
+impl Threads {
+    pub(super) fn loop_runs(&self) -> bool {
+        self.loop_runs.try_recv() == Err(TryRecvError::Empty)
+    }
+
+    /// Returns `false` on the loop's own thread, where a waker may drop the last handle.
+    pub(super) fn may_wait(&self) -> bool {
+        self.loop_status.lock().thread != Some(thread::current().id())
+    }
+
+    /// Waits for the end of a member that was stopped. Returns why its node had ended, if it had.
+    pub(super) fn join(self) -> Option<Ended> {
+        if self.may_wait() {
+            let _ = self.loop_runs.recv();
+            // What they were given last may be half of a file: let them finish.
+            let _ = self.any_runs.recv_timeout(DISK_TIMEOUT);
+        }
+        self.loop_status.lock().ended.take()
+    }
+}
+
+impl fmt::Debug for RunLoop {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RunLoop").field("name", &self.spawner.name).finish_non_exhaustive()
+    }
+}
+
+/// How long a node that is stopped goes on for what others wait for.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long to wait for threads that a disk may keep.
+const DISK_TIMEOUT: Duration = Duration::from_secs(5);
+/// Tasks that wait for the thread for background tasks.
+const TASKS_MAX: usize = 64;

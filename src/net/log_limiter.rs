@@ -1,0 +1,45 @@
+//! Rate limiting for connection warnings, so that remote hosts cannot flood the log.
+
+use std::{collections::BTreeMap, net::IpAddr, time::Duration};
+
+/// The warnings logged in the last minute, by address and message.
+#[derive(Debug, Default)]
+pub(crate) struct LogRateLimiter {
+    logged: BTreeMap<(IpAddr, String), Duration>,
+}
+
+impl LogRateLimiter {
+    /// Returns `true`, and records the warning, if it should be logged: it was not logged for this
+    /// address in the last minute, and the overall limit has not been reached.
+    pub(crate) fn is_due(&mut self, of: IpAddr, what: String, now: Duration) -> bool {
+        self.logged.retain(|_, said_at| now.saturating_sub(*said_at) < MINUTE);
+        let is_due =
+            self.logged.len() < WARNINGS_MAX && !self.logged.contains_key(&(of, what.clone()));
+        if is_due {
+            self.logged.insert((of, what), now);
+        }
+        is_due
+    }
+}
+
+const MINUTE: Duration = Duration::from_secs(60);
+/// The maximum number of warnings per minute, across all addresses.
+const WARNINGS_MAX: usize = 256;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warnings_are_limited_per_message_and_in_total() {
+        let (mut log_limiter, second) = (LogRateLimiter::default(), Duration::from_secs(1));
+        let mut says = |of: u16, what: &str, at: u32| {
+            let of = IpAddr::from([127, 0, (of >> 8) as u8, of as u8]);
+            log_limiter.is_due(of, what.to_owned(), second * at)
+        };
+        assert!(says(1, "late", 0) && !says(1, "late", 59) && says(1, "full", 59));
+        assert!(says(2, "late", 59) && says(1, "late", 60));
+        assert_eq!((0..1_000).filter(|it| says(*it, "many", 61)).count(), WARNINGS_MAX - 3);
+        assert!(says(7, "late", 200));
+    }
+}

@@ -1,0 +1,258 @@
+//! The run loop of a client outside the cluster: a link in the place of a node.
+//!
+//! It owns no socket: whoever has the connection to a member hands over what comes, and sends what
+//! is to leave.
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use foldhash::fast::FixedState;
+
+use crate::{
+    client::{
+        Error, NodeGone, Shared, call::Call, completion::Promise, local::LocalCall,
+        mailbox::Arrivals,
+    },
+    driver::{
+        HostContext,
+        dispatcher::{Dispatcher, Entropy},
+    },
+    id::ClusterId,
+    node::{Image, Status},
+    remote::ProtocolError,
+    remote_client::{Link, LinkEvent, LinkOptions, NO_VIEW},
+    request::{AdminRequest, SubmitError, Ticket},
+};
+
+/// A client's handles, and the link that serves them.
+pub(crate) struct RemoteHost {
+    link: Link,
+    shared: Arc<Shared>,
+    dispatcher: Dispatcher,
+    arrivals: Arrivals,
+    /// What was asked of the member itself, by the link's numbers.
+    admin_requests: HashMap<Ticket, LocalCall, FixedState>,
+    /// Filled when the sessions have no request in flight.
+    flushes: Vec<Promise<()>>,
+    request_timeout: Duration,
+    next_tick: Duration,
+    ticked: Duration,
+}
+
+/// What a turn has led to.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RemoteTurn {
+    /// There is more to do than one turn takes.
+    pub(crate) more: bool,
+    /// When the next turn is due, though nothing has happened.
+    pub(crate) next: Duration,
+}
+
+impl RemoteHost {
+    /// For the handles of this seat.
+    pub(crate) fn new(
+        options: LinkOptions,
+        host_context: &HostContext,
+        generate: impl FnMut() -> Result<[u8; 16], String> + Clone + Send + 'static,
+    ) -> Self {
+        let shared = Arc::clone(&host_context.shared);
+        *shared.request_timeout.lock() = options.request_timeout;
+        let mut generator = generate.clone();
+        Self {
+            link: Link::new(options, shared.clock.now(), move || generator().ok()),
+            dispatcher: Dispatcher::new(Arc::clone(&shared), Entropy::new(generate)),
+            shared,
+            arrivals: Arrivals::default(),
+            admin_requests: HashMap::default(),
+            flushes: Vec::new(),
+            request_timeout: options.request_timeout,
+            next_tick: Duration::ZERO,
+            ticked: Duration::ZERO,
+        }
+    }
+
+    /// Each member is told this user and password first.
+    pub(crate) fn log_in(&mut self, user: String, password: String) {
+        self.link.log_in(user, password);
+    }
+
+    /// Accepts only a member of this cluster at first contact.
+    pub(crate) fn expect_cluster(&mut self, cluster: ClusterId) {
+        self.link.expect_cluster(cluster);
+    }
+
+    /// A connection to a member stands.
+    pub(crate) fn connected(&mut self) {
+        self.link.connected();
+    }
+
+    /// There is none. If no member could be asked, `why` says whom was tried, and what each said.
+    pub(crate) fn disconnected(&mut self, why: Option<String>) {
+        self.link.disconnected();
+        self.link.tried(why);
+    }
+
+    /// Takes what the member has sent.
+    pub(crate) fn receive(&mut self, frame: Bytes) -> Result<(), ProtocolError> {
+        self.link.receive(frame)
+    }
+
+    /// What is to be sent next, about so many bytes of it.
+    pub(crate) fn send(&mut self, bytes_max: usize) -> Option<Bytes> {
+        self.link.send(bytes_max)
+    }
+
+    /// Why another member is to be asked, if one is.
+    pub(crate) fn leaves(&self) -> Option<&str> {
+        self.link.leaves()
+    }
+
+    /// Where members are, as far as one has said.
+    pub(crate) fn addresses(&self) -> &[String] {
+        self.link.addresses()
+    }
+
+    /// What comes from now on comes at this moment.
+    pub(crate) fn begin_turn(&mut self, now: Duration) {
+        self.shared.mailbox.begin_turn(now);
+        self.dispatcher.begin_turn(now);
+        self.link.begin_turn(now);
+    }
+
+    /// Takes what handles ask, and answers them.
+    pub(crate) fn turn(&mut self, now: Duration) -> RemoteTurn {
+        self.begin_turn(now);
+        if now >= self.next_tick {
+            self.link.tick();
+            self.dispatcher.tick(&mut self.link);
+            self.dispatcher
+                .give_up(now.saturating_sub(self.request_timeout + self.request_timeout / 20));
+            self.ticked = now;
+        }
+        // A number that a refusal has freed must be known as free before the next write gets one.
+        let more = self.answer(now);
+        self.shared.mailbox.take(&mut self.arrivals);
+        for (_, call) in self.arrivals.calls.drain(..) {
+            match call {
+                Call::Local(call) => match call.admin() {
+                    Some(what) => {
+                        drop(self.admin_requests.insert(self.link.admin_request(what), call))
+                    }
+                    None => call.refuse_elsewhere(),
+                },
+                #[cfg(feature = "tcp")]
+                Call::Flush(promise) => self.flushes.push(promise),
+                Call::Gateway { gateway, .. } => gateway.end(Error::Submit(NO_VIEW)),
+                call => self.dispatcher.call(call, &mut self.link),
+            }
+        }
+        let more = self.answer(now) || more;
+        // Thousands of quiet clients may share a machine.
+        let rest = if self.dispatcher.waits_for_a_tick() { TICK } else { self.link.rest() };
+        self.next_tick = self.ticked.saturating_add(rest);
+        self.dispatcher.wake(&mut self.link);
+        self.shared.timers.fire(&self.shared.clock);
+        let more = self.shared.tasks.run() || more;
+        let is_flushed = || !more && !self.shared.mailbox.has_work(false) && self.link.is_flushed();
+        if !self.flushes.is_empty() && is_flushed() {
+            self.flushes.drain(..).for_each(|promise| promise.fill(Ok(())));
+        }
+        RemoteTurn { more, next: self.shared.timers.next_deadline(self.next_tick).max(now) }
+    }
+
+    /// Whether anybody has a handle, or waits for something.
+    pub(crate) fn is_wanted(&self) -> bool {
+        let mailbox = &self.shared.mailbox;
+        self.shared.has_handles() || mailbox.has_work(false) || self.link.is_waited_for()
+    }
+
+    /// Answers everything, and takes nothing more.
+    pub(crate) fn end(&mut self, why: &str) {
+        let gone = NodeGone::Closed(why.to_owned());
+        self.admin_requests.drain().for_each(|(_, call)| call.refuse(gone.error(true)));
+        self.dispatcher.end(&gone);
+        self.shared.end(why);
+    }
+
+    /// Returns whether there is more than one turn takes.
+    fn answer(&mut self, now: Duration) -> bool {
+        for _ in 0..ROUNDS_PER_TURN {
+            while let Some(link_event) = self.link.next_event() {
+                match link_event {
+                    LinkEvent::Learned(ticket, learned) => {
+                        if let Some(call) = self.admin_requests.remove(&ticket) {
+                            call.learn(learned.map_err(Error::from));
+                        }
+                    }
+                    LinkEvent::Refused(ticket, error)
+                        if self.admin_requests.contains_key(&ticket) =>
+                    {
+                        let call = self.admin_requests.remove(&ticket);
+                        call.into_iter().for_each(|call| call.refuse(error.clone().into()));
+                    }
+                    LinkEvent::Refused(ticket, error) => {
+                        self.dispatcher.refused(ticket, error, &mut self.link)
+                    }
+                    LinkEvent::Output(output) => {
+                        self.dispatcher.deliver(output, &mut self.link, now)
+                    }
+                    LinkEvent::Withheld(ticket) => self.dispatcher.withheld(ticket),
+                    LinkEvent::Armed { watch, zxid, lineage } => {
+                        self.dispatcher.armed(watch, zxid, lineage)
+                    }
+                    LinkEvent::Content { watch, zxid, nodes } => {
+                        self.dispatcher.content(watch, zxid, nodes)
+                    }
+                    LinkEvent::Unarmed(watch, error) => self.dispatcher.unarmed(watch, error),
+                }
+            }
+            if !self.dispatcher.pump(&mut self.link) {
+                return false;
+            }
+        }
+        true
+    }
+}
+
+impl LocalCall {
+    /// What another member can be asked in its place.
+    fn admin(&self) -> Option<AdminRequest> {
+        match self {
+            Self::Status(_) => Some(AdminRequest::Status),
+            Self::Image(_) => Some(AdminRequest::Image),
+            _ => None,
+        }
+    }
+
+    /// Another member has answered.
+    fn learn(self, learned: Result<Vec<Bytes>, Error>) {
+        let odd =
+            || Error::Closed { why: "a member answers something else".into(), submitted: false };
+        match (self, learned) {
+            (Self::Status(promise), Ok(chunks)) => {
+                promise.fill(Status::from_pieces(chunks).ok_or_else(odd));
+            }
+            (Self::Image(promise), Ok(chunks)) => {
+                promise.fill(Image::from_pieces(chunks).ok_or_else(odd));
+            }
+            (call, Ok(_)) => call.refuse(odd()),
+            (call, Err(error)) => call.refuse(error),
+        }
+    }
+
+    /// Says what a client outside the cluster has instead.
+    fn refuse_elsewhere(self) {
+        let not_here = |what, instead| SubmitError::NotHere { what, instead };
+        let error = match &self {
+            Self::View(..) => NO_VIEW,
+            Self::Past(..) => not_here("past", "ask a member"),
+            _ => not_here("member of its own", "ask a member"),
+        };
+        self.refuse(Error::Submit(error));
+    }
+}
+
+/// How often recipes are told that time passes.
+const TICK: Duration = Duration::from_millis(100);
+/// Times that recipes are answered in one turn.
+const ROUNDS_PER_TURN: usize = 64;

@@ -1,0 +1,606 @@
+//! A client's side of its connections to members: an endpoint that asks one of them, and the next
+//! one when that is gone.
+//!
+//! It owns no socket, no clock and no randomness. Whoever has the sockets says when a connection
+//! stands and when it has ended, hands over what a member tells, and sends what is to be asked.
+//!
+//! Invariant: what was submitted is answered once. A session's writes keep their numbers over all
+//! connections until they are answered; what outside a session may have left once does not leave
+//! again.
+
+mod admin;
+mod affinity;
+mod requests;
+mod sessions;
+#[cfg(test)]
+mod tests;
+mod watches;
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    fmt,
+    time::Duration,
+};
+
+use bytes::{Bytes, BytesMut};
+
+use self::{
+    admin::PendingAdminRequest,
+    affinity::Affinity,
+    requests::Pending,
+    sessions::{Attempt, LinkSession, Renewal},
+    watches::LinkWatch,
+};
+use crate::{
+    id::{ClusterId, LeaseId, Lineage, Secret, SessionId, Zxid},
+    mutant::Mutant,
+    namespace::View,
+    op::Identities,
+    remote::{
+        ClientMessage, ClientPayload, MemberState, PROTOCOL_VERSION, ProtocolError, ServerMessage,
+        ServerPayload, ZnodeEntry,
+    },
+    request::{
+        AdminRequest, Caller, Chunks, Consistency, Endpoint, Output, Read, ReadOp, Request,
+        RequestError, SubmitError, Ticket, Watch, WatchId,
+    },
+    time::as_micros,
+};
+
+/// How a link behaves.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LinkOptions {
+    /// By how much the clocks of the client and of the members may drift apart.
+    pub(crate) max_drift_ppm: u32,
+    /// How long a request waits for its answer.
+    pub(crate) request_timeout: Duration,
+}
+
+/// A client's requests, sessions and watches, whichever member serves them at present.
+pub(crate) struct Link {
+    options: LinkOptions,
+    draw: Box<dyn FnMut() -> Option<[u8; 16]> + Send>,
+    /// A user, and the password.
+    login: Option<(String, String)>,
+    now: Duration,
+    /// The last number that was given to a request, a watch or a keep-alive.
+    last: u64,
+    connection: ConnectionState,
+    pending: BTreeMap<u64, Pending>,
+    pending_bytes: usize,
+    sessions: BTreeMap<SessionId, LinkSession>,
+    /// Openings and attachments under way, by number.
+    attempts: BTreeMap<u64, Attempt>,
+    /// The newest epoch under which each session was to be attached.
+    tried: BTreeMap<SessionId, u64>,
+    /// Keep-alives under way, by number.
+    renewals: BTreeMap<u64, Renewal>,
+    watches: BTreeMap<u64, LinkWatch>,
+    /// The watches of each session.
+    session_watches: BTreeSet<(SessionId, u64)>,
+    /// Watches that must deliver their missed events before any request is sent.
+    lagging: BTreeSet<u64>,
+    /// New watches that are not established yet, each with the time of its last progress.
+    arming: BTreeMap<u64, Duration>,
+    /// Watches whose content is requested again as soon as no request is in flight.
+    reloads: Vec<u64>,
+    /// The protocol version of the connected member.
+    member_version: u32,
+    /// The shortest TTL of any session, updated at each tick.
+    ttl_min: Duration,
+    /// What a member is asked about itself.
+    admin_requests: BTreeMap<u64, PendingAdminRequest>,
+    /// Watches that the member refused for now, and that are retried at the next tick.
+    early: Vec<u64>,
+    /// The newest state that was shown: nothing older is shown after it.
+    seen: Zxid,
+    affinity: Affinity,
+    /// The reason why the connected member is unusable, if that is not just the lack of a leader.
+    rejection: Option<String>,
+    /// What goes to the member next.
+    out: VecDeque<ClientMessage>,
+    link_events: VecDeque<LinkEvent>,
+    /// Where members are, as the last one has said.
+    addresses: Vec<String>,
+    /// Whom was tried in vain, and what each said.
+    tried_members: Option<String>,
+}
+
+/// How the connection stands.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum ConnectionState {
+    /// There is none.
+    Down,
+    /// The member has not said how it stands.
+    New { since: Duration },
+    /// The member hears no leader: it is only asked how it is.
+    Leaderless { since: Duration },
+    /// Requests leave.
+    Up {
+        /// When the member was last known to hear a majority.
+        led: Duration,
+        /// What it was asked to see whether it does, and when, if that is not answered.
+        probe: Option<(u64, Duration)>,
+    },
+    /// This member is of no use any more.
+    Left(&'static str),
+}
+
+/// What a link tells whoever asked.
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) enum LinkEvent {
+    /// As a member in the same process tells it.
+    Output(Output),
+    /// Not taken: nothing happened, and nothing will. Of a session's write, its number is free.
+    Refused(Ticket, SubmitError),
+    /// Nor was this, which the session had submitted behind one that was refused.
+    Withheld(Ticket),
+    /// A watch stands: it tells of all after this.
+    Armed { watch: WatchId, zxid: Zxid, lineage: Lineage },
+    /// All that was there then, before the first event of a watch.
+    Content { watch: WatchId, zxid: Zxid, nodes: Vec<ZnodeEntry> },
+    /// A watch cannot be armed.
+    Unarmed(WatchId, SubmitError),
+    /// The answer to an inquiry.
+    Learned(Ticket, Result<Vec<Bytes>, RequestError>),
+}
+
+impl Link {
+    /// A link that begins at this moment, without a connection. `draw` gives random bytes.
+    pub(crate) fn new(
+        options: LinkOptions,
+        now: Duration,
+        draw: impl FnMut() -> Option<[u8; 16]> + Send + 'static,
+    ) -> Self {
+        Self {
+            options,
+            draw: Box::new(draw),
+            login: None,
+            now,
+            last: 0,
+            connection: ConnectionState::Down,
+            pending: BTreeMap::new(),
+            pending_bytes: 0,
+            sessions: BTreeMap::new(),
+            attempts: BTreeMap::new(),
+            tried: BTreeMap::new(),
+            renewals: BTreeMap::new(),
+            watches: BTreeMap::new(),
+            session_watches: BTreeSet::new(),
+            lagging: BTreeSet::new(),
+            arming: BTreeMap::new(),
+            reloads: Vec::new(),
+            member_version: PROTOCOL_VERSION,
+            ttl_min: Duration::MAX,
+            admin_requests: BTreeMap::new(),
+            early: Vec::new(),
+            seen: Zxid::ZERO,
+            affinity: Affinity::Any,
+            rejection: None,
+            out: VecDeque::new(),
+            link_events: VecDeque::new(),
+            addresses: Vec::new(),
+            tried_members: None,
+        }
+    }
+
+    /// Each member is told this user and password first.
+    pub(crate) fn log_in(&mut self, user: String, password: String) {
+        self.login = Some((user, password));
+    }
+
+    /// Accepts only a member of this cluster at first contact.
+    pub(crate) fn expect_cluster(&mut self, cluster: ClusterId) {
+        self.affinity = Affinity::Named(cluster);
+    }
+
+    /// What comes from now on comes at this moment.
+    pub(crate) fn begin_turn(&mut self, now: Duration) {
+        self.now = self.now.max(now);
+    }
+
+    /// A connection to a member stands. Nothing leaves before that says how it is.
+    pub(crate) fn connected(&mut self) {
+        self.disconnected();
+        self.connection = ConnectionState::New { since: self.now };
+    }
+
+    /// The connection has ended, or is no longer wanted.
+    pub(crate) fn disconnected(&mut self) {
+        if self.connection == ConnectionState::Down {
+            return;
+        }
+        self.connection = ConnectionState::Down;
+        self.rejection = None;
+        self.out.clear();
+        self.attempts.clear();
+        self.renewals.clear();
+        self.early.clear();
+        self.lagging.clear();
+        self.reloads.clear();
+        self.member_version = PROTOCOL_VERSION;
+        self.sessions.values_mut().for_each(LinkSession::disconnected);
+        self.watches.values_mut().for_each(LinkWatch::disconnected);
+        self.mark_in_doubt();
+    }
+
+    /// Whom was tried in vain since the last connection, and what each said.
+    pub(crate) fn tried(&mut self, members: Option<String>) {
+        self.tried_members = members.or(self.tried_members.take());
+    }
+
+    /// Why the connection is to be closed, and another member to be asked, if it is.
+    pub(crate) fn leaves(&self) -> Option<&str> {
+        match self.connection {
+            ConnectionState::Left(why) if !Mutant::NeverLeaves.active() => {
+                Some(self.rejection.as_deref().unwrap_or(why))
+            }
+            _ => None,
+        }
+    }
+
+    /// Where members are, as far as one has said.
+    pub(crate) fn addresses(&self) -> &[String] {
+        &self.addresses
+    }
+
+    /// Takes what the member has sent.
+    pub(crate) fn receive(&mut self, frame: Bytes) -> Result<(), ProtocolError> {
+        for tell in ServerMessage::all(frame) {
+            self.handle_message(tell?);
+        }
+        Ok(())
+    }
+
+    /// What is to be sent next, about so many bytes of it. From here on it may reach the member.
+    pub(crate) fn send(&mut self, bytes_max: usize) -> Option<Bytes> {
+        let mut frame = BytesMut::new();
+        while frame.len() < bytes_max {
+            let Some(ask) = self.out.pop_front() else {
+                break;
+            };
+            // The request may have been accepted before the member's version was known.
+            if let ClientPayload::Request(request) = &ask.what {
+                if let Err(error) = self.check_version(request) {
+                    self.refused(ask.number, error);
+                    continue;
+                }
+            }
+            ask.put(&mut frame);
+            if let Some(pending) = self.pending.get_mut(&ask.number) {
+                pending.sent = true;
+            }
+        }
+        (!frame.is_empty()).then(|| frame.freeze())
+    }
+
+    /// What there is to tell, in order.
+    pub(crate) fn next_event(&mut self) -> Option<LinkEvent> {
+        self.link_events.pop_front()
+    }
+
+    /// Gives up what has waited for too long, and a member that says nothing.
+    pub(crate) fn tick(&mut self) {
+        self.give_up();
+        self.time_out_admin_requests();
+        self.time_out_watches();
+        self.start_reloads();
+        let now = self.now;
+        // Who waits for nothing only shows that it lives.
+        let is_used =
+            !(self.watches.is_empty() && self.sessions.is_empty() && self.pending.is_empty());
+        let quiet_max = if is_used { QUIET_MAX } else { UNUSED_QUIET_MAX };
+        let awaits_status = self.awaits_status();
+        match &mut self.connection {
+            ConnectionState::Leaderless { since }
+                if !awaits_status || now.saturating_sub(*since) >= SILENCE_MAX =>
+            {
+                self.connection = ConnectionState::Left(LEADERLESS);
+            }
+            ConnectionState::New { since } if now.saturating_sub(*since) >= SILENCE_MAX => {
+                self.connection = ConnectionState::Left("it does not say how it stands");
+            }
+            ConnectionState::Up { probe: Some((_, requested_at)), .. }
+                if now.saturating_sub(*requested_at) >= SILENCE_MAX =>
+            {
+                self.connection = ConnectionState::Left("it hears no majority");
+            }
+            ConnectionState::Up { led, probe: None } if now.saturating_sub(*led) >= quiet_max => {
+                self.probe()
+            }
+            _ => {}
+        }
+        self.arm_early();
+        self.maintain_sessions();
+    }
+
+    /// How long it can do without a tick.
+    pub(crate) fn rest(&self) -> Duration {
+        let is_idle = self.is_up()
+            && self.pending.is_empty()
+            && self.early.is_empty()
+            && self.arming.is_empty();
+        if is_idle { (self.ttl_min / 16).min(REST_MAX) } else { REST_MIN }
+    }
+
+    fn handle_message(&mut self, ServerMessage { number, what }: ServerMessage) {
+        // What a session has asked for behind something that this member has refused is asked
+        // again, in order, at the next one.
+        // Events still come before the answers that show them.
+        let is_event = matches!(what, ServerPayload::Events { .. } | ServerPayload::Progress(_));
+        if matches!(self.connection, ConnectionState::Left(_))
+            && !is_event
+            && !self.is_plain(number)
+        {
+            return;
+        }
+        if self.admin_requests.contains_key(&number) {
+            return match what {
+                ServerPayload::Chunk { data, last } => self.receive_chunk(number, data, last),
+                ServerPayload::Reply { result: Err(error), .. } => {
+                    self.admin_requests.remove(&number);
+                    self.link_events.push_back(LinkEvent::Learned(Ticket(number), Err(error)));
+                }
+                _ => self.leave("it answers something else"),
+            };
+        }
+        match what {
+            ServerPayload::Chunk { .. } => {}
+            ServerPayload::State(state) => self.handle_state(state),
+            ServerPayload::Reply { zxid, result } => self.replied(number, zxid, result),
+            ServerPayload::Found { zxid, outcome } => self.found(number, zxid, outcome),
+            ServerPayload::Attached(attachment) => self.attached(number, attachment),
+            ServerPayload::Refused(error) => self.refused(number, error),
+            ServerPayload::Renewed => self.renewed(number),
+            ServerPayload::LeaseEnded { session, lease } => self.lease_ended(session, lease),
+            ServerPayload::Detached { session, epoch, cause } => {
+                self.detached(session, epoch, cause)
+            }
+            ServerPayload::Events { zxid, events } => self.events(number, zxid, events),
+            ServerPayload::Progress(zxid) => self.progressed(number, zxid),
+            ServerPayload::WatchEnded(cause) => self.watch_ended(number, cause),
+            ServerPayload::Armed { zxid, lineage } => self.armed(number, zxid, lineage),
+            ServerPayload::Content { zxid, nodes, last } => self.content(number, zxid, nodes, last),
+        }
+    }
+
+    fn handle_state(&mut self, state: MemberState) {
+        if let Err(foreign) = self.affinity.check(&state) {
+            self.rejection = Some(foreign.to_string());
+            self.connection = ConnectionState::Left(LEADERLESS);
+            return;
+        }
+        // A member that refuses clients may be a restored copy of a cluster that is still running.
+        self.rejection = state.refusal;
+        let has_history = state.lineage != Lineage::NONE;
+        if self.rejection.is_none() {
+            if has_history && state.lineage != self.affinity.lineage() {
+                // Zxids of different lineages are not comparable.
+                (self.affinity, self.seen) = (Affinity::Pinned(state.lineage), Zxid::ZERO);
+            }
+            // A member without a history may be about to join any cluster.
+            let is_own = state.lineage == self.affinity.lineage();
+            if is_own && !state.addresses.is_empty() {
+                self.addresses = state.addresses;
+            }
+        }
+        self.member_version = state.version;
+        let serves = state.led && has_history && self.rejection.is_none();
+        if !serves && matches!(self.connection, ConnectionState::New { .. }) && self.awaits_status()
+        {
+            self.connection = ConnectionState::Leaderless { since: self.now };
+            self.resend_admin_requests();
+        } else if !serves {
+            self.connection = ConnectionState::Left(LEADERLESS);
+        } else if matches!(
+            self.connection,
+            ConnectionState::New { .. } | ConnectionState::Leaderless { .. }
+        ) {
+            self.connection = ConnectionState::Up { led: self.now, probe: None };
+            self.tried_members = None;
+            self.resume();
+        }
+    }
+
+    /// A member answers again: it is asked for all that is not answered.
+    fn resume(&mut self) {
+        if let Some((user, password)) = self.login.clone() {
+            self.out.push_back(ClientMessage {
+                number: 0,
+                what: ClientPayload::Login { user, password },
+            });
+        }
+        for session in self.sessions.keys().copied().collect::<Vec<_>>() {
+            self.attach_again(session);
+        }
+        for watch in self.watches.keys().copied().collect::<Vec<_>>() {
+            self.arm(watch);
+        }
+        self.resend_admin_requests();
+        self.send_all();
+    }
+
+    /// Asks what only a member can answer that hears a majority: another one may have been told
+    /// everything for long, and know nothing new.
+    fn probe(&mut self) {
+        let number = self.next_number();
+        if let ConnectionState::Up { probe, .. } = &mut self.connection {
+            *probe = Some((number, self.now));
+        }
+        let (caller, op, consistency) =
+            (Caller::world(), ReadOp::Barrier, Consistency::Linearizable);
+        let what = ClientPayload::Read(Read { caller, op, consistency });
+        self.out.push_back(ClientMessage { number, what });
+    }
+
+    /// Whether this answers the last probe.
+    fn is_probed(&mut self, number: u64) -> bool {
+        let ConnectionState::Up { led, probe } = &mut self.connection else { return false };
+        let requested_at = probe.take_if(|(probe, _)| *probe == number);
+        requested_at.map(|(_, requested_at)| *led = requested_at).is_some()
+    }
+
+    fn leave(&mut self, why: &'static str) {
+        if matches!(self.connection, ConnectionState::Up { .. }) {
+            self.connection = ConnectionState::Left(why);
+        }
+    }
+
+    fn is_up(&self) -> bool {
+        matches!(self.connection, ConnectionState::Up { .. })
+    }
+
+    fn next_number(&mut self) -> u64 {
+        self.last += 1;
+        self.last
+    }
+
+    fn saw(&mut self, zxid: Zxid) {
+        self.seen = self.seen.max(zxid);
+    }
+
+    fn emit(&mut self, output: Output) {
+        self.link_events.push_back(LinkEvent::Output(output));
+    }
+}
+
+impl Endpoint for Link {
+    fn submit(&mut self, request: Request) -> Result<Ticket, SubmitError> {
+        self.take_request(request)
+    }
+
+    fn disable_timeout(&mut self, _: SessionId, ticket: Ticket) {
+        if let Some(pending) = self.pending.get_mut(&ticket.0) {
+            pending.times_out = false;
+        }
+    }
+
+    fn read(&mut self, read: Read) -> Result<Ticket, SubmitError> {
+        if read.op == ReadOp::View {
+            return Err(NO_VIEW);
+        }
+        check_caller(&read.caller)?;
+        self.take(requests::Operation::Read(read), 0)
+    }
+
+    fn watch(&mut self, watch: Watch) -> Result<WatchId, SubmitError> {
+        self.begin_watch(watch, false)
+    }
+
+    fn arm(&mut self, watch: Watch, content: bool) -> Result<(WatchId, Option<View>), SubmitError> {
+        Ok((self.begin_watch(watch, content)?, None))
+    }
+
+    fn admin_request(&self, _: AdminRequest) -> Option<Chunks> {
+        None
+    }
+
+    fn reload(&mut self, watch: WatchId) -> bool {
+        self.reload_watch(watch.0);
+        true
+    }
+
+    fn credit(&mut self, watch: WatchId, events: u32) {
+        self.give_credit(watch, events);
+    }
+
+    fn progress(&mut self, watch: WatchId) {
+        self.request_progress(watch);
+    }
+
+    fn unwatch(&mut self, watch: WatchId) {
+        self.end_watch(watch);
+    }
+
+    fn leave_session(&mut self, session: SessionId) {
+        self.forget_session(session);
+    }
+
+    fn may_draw_again(&mut self, ticket: Ticket) {
+        if let Some(pending) = self.pending.get_mut(&ticket.0) {
+            pending.draws_again = true;
+        }
+    }
+
+    fn session_secret(&self, session: SessionId) -> Option<Secret> {
+        self.sessions.get(&session).map(|it| it.secret)
+    }
+
+    fn zxid(&self) -> Zxid {
+        self.seen
+    }
+
+    fn lineage(&self) -> Lineage {
+        self.affinity.lineage()
+    }
+
+    fn session_epoch(&self, _: SessionId) -> Option<u64> {
+        None
+    }
+
+    fn has_leader(&self) -> bool {
+        true
+    }
+
+    fn others_have_room(&self) -> bool {
+        false
+    }
+
+    fn is_crowded(&self) -> bool {
+        self.pending.len() > PENDING_MAX / 2
+    }
+
+    fn lease_ttl(&self, _: LeaseId) -> Option<Duration> {
+        None
+    }
+
+    fn now(&self) -> Duration {
+        self.now
+    }
+
+    fn earliest_end(&self, requested_at: Duration, ttl: Duration) -> Duration {
+        let drift = u128::from(self.options.max_drift_ppm.min(1_000_000));
+        let safe_us = u128::from(as_micros(ttl)) * (1_000_000 - drift) / 1_000_000;
+        requested_at.saturating_add(Duration::from_micros(u64::try_from(safe_us).unwrap_or(0)))
+    }
+}
+
+impl fmt::Debug for Link {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Link")
+            .field("line", &self.connection)
+            .field("pending", &self.pending.len())
+            .field("sessions", &self.sessions.len())
+            .field("watches", &self.watches.len())
+            .finish_non_exhaustive()
+    }
+}
+
+/// A member decides who a client is, by its connection.
+fn check_caller(caller: &Caller) -> Result<(), SubmitError> {
+    match caller {
+        Caller::Plain(who) => check_identities(who),
+        Caller::Session(_) => Ok(()),
+    }
+}
+
+fn check_identities(who: &Identities) -> Result<(), SubmitError> {
+    let (what, instead) = ("identities of its own", "its connection says who it is");
+    if who.as_slice().is_empty() { Ok(()) } else { Err(SubmitError::NotHere { what, instead }) }
+}
+
+const REST_MIN: Duration = Duration::from_millis(100);
+const REST_MAX: Duration = Duration::from_secs(1);
+/// Requests that may wait for their answers, and their bytes.
+const PENDING_MAX: usize = 8_192;
+const PENDING_BYTES_MAX: usize = 64 << 20;
+/// How often a member is asked whether it hears a majority, and how long it may take for that.
+const QUIET_MAX: Duration = Duration::from_secs(3);
+const UNUSED_QUIET_MAX: Duration = Duration::from_secs(10);
+const SILENCE_MAX: Duration = Duration::from_secs(3);
+const LEADERLESS: &str = "it hears no leader";
+/// What a client has instead of the tree itself.
+pub(crate) const NO_VIEW: SubmitError = SubmitError::NotHere {
+    what: "view of the tree",
+    instead: "read znodes, list their children, or follow them",
+};

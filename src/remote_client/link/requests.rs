@@ -1,0 +1,545 @@
+//! What was asked for, until it is answered.
+
+use std::time::Duration;
+
+use super::{
+    Link, LinkEvent, PENDING_BYTES_MAX, PENDING_MAX, check_identities, sessions::LinkSession,
+};
+use crate::{
+    config::TXN_OPS_MAX,
+    id::{SessionId, Zxid},
+    mutant::Mutant,
+    op::{LimitName, OpError, Outcome},
+    path::Path,
+    release::Release,
+    remote::{ClientMessage, ClientPayload},
+    request::{
+        Caller, Consistency, Detach, Output, Read, ReadOutcome, Request, RequestError, SubmitError,
+        Ticket, Unknown,
+    },
+};
+
+/// A request that is not answered.
+#[derive(Debug)]
+pub(super) struct Pending {
+    pub(super) what: Operation,
+    requested_at: Duration,
+    bytes: usize,
+    /// It may have reached a member.
+    pub(super) sent: bool,
+    /// The member that is asked at present has it, or is about to.
+    pub(super) in_flight: bool,
+    /// Whoever asked was told that the outcome is unknown. It keeps its place in its session.
+    given_up: bool,
+    /// Whether the request timeout applies.
+    pub(super) times_out: bool,
+    /// It opens a session, under any secret.
+    pub(super) draws_again: bool,
+    /// Members that had no room for it.
+    refusals: u32,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Operation {
+    Request(Request),
+    Read(Read),
+}
+
+impl Operation {
+    /// The session and the number of a write of one.
+    fn place(&self) -> Option<(SessionId, u64)> {
+        match self {
+            Self::Request(Request::SessionTxn { seq, .. } | Request::CloseSession { seq }) => {
+                Some((seq.session, seq.seq))
+            }
+            _ => None,
+        }
+    }
+
+    fn session(&self) -> Option<SessionId> {
+        match self {
+            Self::Read(read) => read.caller.session(),
+            Self::Request(_) => self.place().map(|(session, _)| session),
+        }
+    }
+}
+
+impl Link {
+    pub(super) fn take_request(&mut self, request: Request) -> Result<Ticket, SubmitError> {
+        self.check_version(&request)?;
+        let mut bytes = 0;
+        match &request {
+            Request::KeepAlive { session, epoch, acked } => {
+                return self.keep_alive(*session, *epoch, *acked);
+            }
+            Request::KeepLeaseAlive { session, epoch, lease } => {
+                return self.keep_lease_alive(*session, *epoch, *lease);
+            }
+            Request::SetLimits(_) => {
+                let (what, instead) = ("way to change the limits", "change them at a member");
+                return Err(SubmitError::NotHere { what, instead });
+            }
+            Request::Demote(_) => {
+                let (what, instead) = ("way to demote a voter", "demote it through a member");
+                return Err(SubmitError::NotHere { what, instead });
+            }
+            Request::OpenSession { identities, .. } | Request::Attach { identities, .. } => {
+                check_identities(identities)?;
+            }
+            Request::Txn { identities, txn } => {
+                check_identities(identities)?;
+                bytes = check_txn(txn)?;
+            }
+            Request::SessionTxn { seq, txn } => {
+                self.check_attached(seq.session, seq.epoch)?;
+                bytes = check_txn(txn)?;
+            }
+            Request::CloseSession { seq } => self.check_attached(seq.session, seq.epoch)?,
+            _ => {}
+        }
+        self.take(Operation::Request(request), bytes)
+    }
+
+    /// Refuses operations that the connected member cannot decode: it would close the connection.
+    pub(super) fn check_version(&self, request: &Request) -> Result<(), SubmitError> {
+        match request {
+            Request::Txn { txn, .. } | Request::SessionTxn { txn, .. }
+                if self.member_version < 2 && txn.min_release() > Release::V0_2 =>
+            {
+                Err(SubmitError::NeedsRelease {
+                    needed: txn.min_release(),
+                    held_back_by: [].into(),
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn take(&mut self, what: Operation, bytes: usize) -> Result<Ticket, SubmitError> {
+        let overloaded = |what, max| SubmitError::Overloaded { what, max: max as u64 };
+        if self.pending.len() >= PENDING_MAX {
+            return Err(overloaded("requests under way", PENDING_MAX));
+        }
+        if self.pending_bytes > 0 && self.pending_bytes + bytes > PENDING_BYTES_MAX {
+            return Err(overloaded("bytes under way", PENDING_BYTES_MAX));
+        }
+        let number = self.next_number();
+        self.pending_bytes += bytes;
+        if let Operation::Request(Request::CloseSession { seq }) = &what {
+            self.closes(seq.session, number);
+        }
+        let pending = Pending {
+            what,
+            requested_at: self.now,
+            bytes,
+            sent: false,
+            in_flight: false,
+            given_up: false,
+            times_out: true,
+            draws_again: false,
+            refusals: 0,
+        };
+        self.pending.insert(number, pending);
+        self.send_request(number);
+        Ok(Ticket(number))
+    }
+
+    /// Sends a request, unless it has to wait: for a connection, or for its session.
+    pub(super) fn send_request(&mut self, number: u64) {
+        let may_ask = self.is_up() && !self.catches_up();
+        let Some(pending) = self.pending.get(&number).filter(|it| may_ask && !it.in_flight) else {
+            return;
+        };
+        if let Some(session) = pending.what.session() {
+            // Rule 7: nothing overtakes a close that waits.
+            let may_ask = |it: &LinkSession| {
+                it.is_attached() && it.closed_by.is_none_or(|close| number <= close)
+            };
+            if !self.sessions.get(&session).is_some_and(may_ask) {
+                return;
+            }
+        }
+        let what = match pending.what.clone() {
+            Operation::Read(read) => ClientPayload::Read(self.fresh(read)),
+            Operation::Request(Request::OpenSession { secret, ttl, identities }) => {
+                // Rule 1: a late copy of the last attempt must not be taken for this one.
+                let again = pending.sent && !Mutant::SecretKept.active();
+                let drawn = if again { self.generate_secret() } else { Some(secret) };
+                let Some(secret) = drawn else { return };
+                self.begin_opening(number, secret);
+                ClientPayload::Request(Request::OpenSession { secret, ttl, identities })
+            }
+            Operation::Request(Request::Attach { session, secret, epoch, .. }) => {
+                return self.take_up(number, session, secret, epoch);
+            }
+            // Rule 7: the replies that are kept go with the session.
+            Operation::Request(Request::CloseSession { seq })
+                if self.first_of(seq.session) != Some(number) && !Mutant::ClosesFirst.active() =>
+            {
+                return;
+            }
+            Operation::Request(mut request) => {
+                if let Request::SessionTxn { seq, .. } | Request::CloseSession { seq } =
+                    &mut request
+                {
+                    seq.epoch = self.sessions.get(&seq.session).map_or(seq.epoch, |it| it.epoch);
+                }
+                ClientPayload::Request(request)
+            }
+        };
+        self.mark_in_flight(number);
+        self.out.push_back(ClientMessage { number, what });
+    }
+
+    pub(super) fn mark_in_flight(&mut self, number: u64) {
+        if let Some(pending) = self.pending.get_mut(&number) {
+            pending.in_flight = true;
+        }
+    }
+
+    /// It is to be asked for once more, when its session is attached again.
+    pub(super) fn put_back(&mut self, number: u64) {
+        if let Some(pending) = self.pending.get_mut(&number) {
+            pending.in_flight = false;
+        }
+    }
+
+    /// Sends all that waited for something, in order.
+    pub(super) fn send_all(&mut self) {
+        self.pending
+            .keys()
+            .copied()
+            .collect::<Vec<_>>()
+            .into_iter()
+            .for_each(|it| self.send_request(it));
+    }
+
+    /// Sends what a session has asked for and is not answered, in order.
+    pub(super) fn send_all_of(&mut self, session: SessionId) {
+        let its = self.pending.iter().filter(|(_, it)| it.what.session() == Some(session));
+        let its: Vec<u64> = its.map(|(&number, _)| number).collect();
+        its.into_iter().for_each(|number| self.send_request(number));
+    }
+
+    /// The connection has ended: what must not be done twice is not asked for again.
+    pub(super) fn mark_in_doubt(&mut self) {
+        self.pending.values_mut().for_each(|it| it.in_flight = false);
+        let plain = |it: &Pending| match &it.what {
+            // With the same secret it could move the session away that it has opened.
+            Operation::Request(Request::OpenSession { .. }) => !it.draws_again,
+            Operation::Request(Request::Attach { .. }) => false,
+            Operation::Request(_) => it.what.place().is_none(),
+            Operation::Read(_) => false,
+        };
+        let lost = self.pending.iter().filter(|(_, it)| it.sent && plain(it));
+        for number in lost.map(|(&number, _)| number).collect::<Vec<_>>() {
+            self.fail(number, RequestError::Unknown(Unknown::ConnectionLost));
+        }
+    }
+
+    /// Answers who has waited for too long.
+    pub(super) fn give_up(&mut self) {
+        let (now, request_timeout) = (self.now, self.options.request_timeout);
+        let late = self.pending.iter();
+        let late =
+            late.take_while(|(_, it)| now.saturating_sub(it.requested_at) >= request_timeout);
+        let late = late.filter(|(_, it)| it.times_out && !it.given_up).map(|(&number, _)| number);
+        for number in late.collect::<Vec<_>>() {
+            let Some(pending) = self.pending.get_mut(&number) else { continue };
+            let error = match (&pending.what, pending.sent) {
+                (Operation::Read(_), _) => RequestError::TimedOut,
+                (_, true) => RequestError::Unknown(Unknown::TimedOut),
+                (it, false) if it.place().is_some() => RequestError::Unknown(Unknown::TimedOut),
+                (_, false) => RequestError::NoLeader,
+            };
+            if pending.what.place().is_some() {
+                pending.given_up = true;
+                let (ticket, zxid) = (Ticket(number), self.seen);
+                self.emit(Output::Reply { ticket, zxid, result: Err(error) });
+            } else if let Some(tried) = self.tried_members.clone().filter(|_| !pending.sent) {
+                self.remove(number);
+                let error = SubmitError::Unreachable { tried };
+                self.link_events.push_back(LinkEvent::Refused(Ticket(number), error));
+            } else {
+                self.fail(number, error);
+            }
+        }
+    }
+
+    /// Answers a request, and forgets it.
+    fn fail(&mut self, number: u64, error: RequestError) {
+        let Some(pending) = self.remove(number) else { return };
+        let (ticket, zxid) = (Ticket(number), self.seen);
+        self.emit(match pending.what {
+            Operation::Read(_) => Output::Read { ticket, zxid, result: Err(error) },
+            Operation::Request(Request::OpenSession { .. } | Request::Attach { .. }) => {
+                Output::Session { ticket, result: Err(error) }
+            }
+            Operation::Request(_) => Output::Reply { ticket, zxid, result: Err(error) },
+        });
+    }
+
+    pub(super) fn remove(&mut self, number: u64) -> Option<Pending> {
+        let pending = self.pending.remove(&number)?;
+        self.pending_bytes -= pending.bytes;
+        Some(pending)
+    }
+
+    pub(super) fn replied(
+        &mut self,
+        number: u64,
+        zxid: Zxid,
+        result: Result<Option<Outcome>, RequestError>,
+    ) {
+        let Some(pending) = self.pending.get(&number) else {
+            return self.attach_failed(number, result.err());
+        };
+        let ticket = Ticket(number);
+        match (&pending.what, result) {
+            (Operation::Read(_), Ok(Some(outcome))) => {
+                let Some(outcome) = read_outcome(outcome) else {
+                    return self.leave("it answers something else");
+                };
+                self.saw(zxid);
+                self.remove(number);
+                self.emit(Output::Read { ticket, zxid, result: Ok(outcome) });
+            }
+            (Operation::Read(_), Err(RequestError::Op(OpError::SessionEnded { .. }))) => {
+                // What becomes of the session is told next, or with the next connection.
+                self.put_back(number);
+            }
+            (Operation::Request(Request::OpenSession { .. }), Err(error)) => {
+                self.fail(number, error);
+            }
+            (Operation::Request(Request::Attach { .. }), result) => {
+                self.attach_failed(number, result.err());
+            }
+            (Operation::Request(_), result) if pending.what.place().is_some() => {
+                self.write_answered(number, zxid, result);
+            }
+            (_, Err(error)) => self.fail(number, error),
+            (Operation::Request(_), Ok(outcome)) => {
+                self.saw(zxid);
+                self.remove(number);
+                self.emit(Output::Reply { ticket, zxid, result: Ok(outcome) });
+            }
+            (Operation::Read(_), Ok(None)) => self.leave("it answers something else"),
+        }
+    }
+
+    /// A member has answered a session's write.
+    fn write_answered(
+        &mut self,
+        number: u64,
+        zxid: Zxid,
+        result: Result<Option<Outcome>, RequestError>,
+    ) {
+        match &result {
+            // This member sends no further response. The next connection repeats the write under
+            // the same sequence number, and so learns its result.
+            Err(RequestError::Unknown(Unknown::TimedOut)) => {
+                return self.leave("a write timed out");
+            }
+            // It has let go of the session, which may go on.
+            Err(
+                RequestError::Unknown(Unknown::SessionEnded | Unknown::NodeEnded)
+                | RequestError::Op(OpError::Moved { .. } | OpError::SessionEnded { .. }),
+            ) => return self.put_back(number),
+            _ => {}
+        }
+        self.saw(zxid);
+        let Some(pending) = self.remove(number) else { return };
+        let Some((session, _)) = pending.what.place() else { return };
+        if let Ok(Some(Outcome::Granted { lease, ttl })) = &result {
+            self.learn_lease(session, *lease, *ttl);
+        }
+        if !pending.given_up {
+            self.emit(Output::Reply { ticket: Ticket(number), zxid, result });
+        }
+        if matches!(pending.what, Operation::Request(Request::CloseSession { .. })) {
+            return self.session_over(session, Detach::Closed);
+        }
+        // A close may have waited for this.
+        if let Some(close) = self.sessions.get(&session).and_then(|session| session.closed_by) {
+            self.send_request(close);
+        }
+    }
+
+    pub(super) fn found(&mut self, number: u64, zxid: Zxid, outcome: ReadOutcome) {
+        if self.is_probed(number) {
+            return;
+        }
+        let Some(Pending { what: Operation::Read(read), .. }) = self.pending.get(&number) else {
+            return;
+        };
+        if let (Some(session), ReadOutcome::Lease(stat)) = (read.caller.session(), &outcome) {
+            self.learn_lease(session, stat.lease, stat.ttl);
+        }
+        self.saw(zxid);
+        self.remove(number);
+        self.emit(Output::Read { ticket: Ticket(number), zxid, result: Ok(outcome) });
+    }
+
+    pub(super) fn refused(&mut self, number: u64, error: SubmitError) {
+        if self.watches.contains_key(&number) {
+            return self.watch_refused(number, error);
+        }
+        let Some(pending) = self.pending.get_mut(&number) else {
+            return self.attach_refused(number, &error);
+        };
+        match error {
+            // It knows better than this side, which learns it from the next one.
+            SubmitError::NotAttached { .. } | SubmitError::OutOfSequence { .. } => {
+                return self.leave("it has another view of the session");
+            }
+            SubmitError::Misuse(_) | SubmitError::Ended(_) => {
+                return self.leave("its node has ended");
+            }
+            SubmitError::DiskFull | SubmitError::DiskHangs { .. } | SubmitError::Quarantined
+                if pending.refusals < REFUSALS_MAX =>
+            {
+                pending.refusals += 1;
+                return self.leave("it takes nothing now");
+            }
+            _ => {}
+        }
+        let Some((session, seq)) = pending.what.place() else {
+            self.remove(number);
+            return self.link_events.push_back(LinkEvent::Refused(Ticket(number), error));
+        };
+        if pending.given_up {
+            // It was said to take effect unless the session ends, and later ones behind it.
+            return self.session_over(session, Detach::Moved);
+        }
+        let closes = matches!(pending.what, Operation::Request(Request::CloseSession { .. }));
+        self.remove(number);
+        self.link_events.push_back(LinkEvent::Refused(Ticket(number), error));
+        if closes {
+            // Nobody keeps it alive any more.
+            return self.session_over(session, Detach::Moved);
+        }
+        self.withhold(session, seq);
+    }
+
+    /// Takes back what a session has submitted behind a refused write. Only its close remains, and
+    /// takes the number that is free.
+    fn withhold(&mut self, session: SessionId, free: u64) {
+        let its = self.pending.iter_mut().filter(|(_, it)| it.what.session() == Some(session));
+        let (mut behind, mut close) = (Vec::new(), None);
+        for (&number, pending) in its {
+            match &mut pending.what {
+                Operation::Request(Request::CloseSession { seq }) if close.is_none() => {
+                    seq.seq = free;
+                    close = Some(number);
+                }
+                it if it.place().is_some_and(|(_, seq)| seq > free) => behind.push(number),
+                _ => {}
+            }
+        }
+        for number in behind {
+            self.remove(number);
+            self.link_events.push_back(LinkEvent::Withheld(Ticket(number)));
+        }
+        close.into_iter().for_each(|close| self.send_request(close));
+    }
+
+    /// A session is over: nobody knows what becomes of its writes.
+    pub(super) fn end_requests_of(&mut self, session: SessionId, cause: Detach) {
+        let its = self.pending.iter().filter(|(_, it)| it.what.session() == Some(session));
+        for number in its.map(|(&number, _)| number).collect::<Vec<_>>() {
+            let Some(pending) = self.remove(number).filter(|it| !it.given_up) else { continue };
+            let (ticket, zxid) = (Ticket(number), self.seen);
+            let ended = OpError::SessionEnded { session };
+            let is_closed = cause != Detach::Moved;
+            self.emit(match pending.what {
+                Operation::Read(_) => Output::Read { ticket, zxid, result: Err(ended.into()) },
+                // That is what it was to bring about.
+                Operation::Request(Request::CloseSession { .. }) if is_closed => {
+                    Output::Reply { ticket, zxid, result: Ok(Some(Outcome::Closed)) }
+                }
+                Operation::Request(_) if is_closed && !pending.sent => {
+                    Output::Reply { ticket, zxid, result: Err(ended.into()) }
+                }
+                Operation::Request(_) => {
+                    let result = Err(RequestError::Unknown(Unknown::SessionEnded));
+                    Output::Reply { ticket, zxid, result }
+                }
+            });
+        }
+    }
+
+    /// Whether it is a request outside any session.
+    pub(super) fn is_plain(&self, number: u64) -> bool {
+        self.pending.get(&number).is_some_and(|it| it.what.session().is_none())
+    }
+
+    /// Whether something is to be answered yet.
+    pub(crate) fn is_waited_for(&self) -> bool {
+        // The caller of a request without a timeout keeps a handle for as long as it waits.
+        !self.admin_requests.is_empty()
+            || !self.arming.is_empty()
+            || self.pending.values().any(|it| it.times_out && !it.given_up)
+    }
+
+    /// Returns whether no session has a request in flight, or no member is connected.
+    pub(crate) fn is_flushed(&self) -> bool {
+        !self.is_up() || self.pending.values().all(|it| it.given_up || it.what.session().is_none())
+    }
+
+    /// The first write of a session that is not answered.
+    fn first_of(&self, session: SessionId) -> Option<u64> {
+        let mut its = self.pending.iter();
+        its.find(|(_, it)| it.what.place().is_some_and(|it| it.0 == session)).map(|(&it, _)| it)
+    }
+
+    /// No member shows an older state than the last one.
+    fn fresh(&self, read: Read) -> Read {
+        let seen = self.seen;
+        let consistency = match read.consistency {
+            Consistency::Local if seen > Zxid::ZERO => Consistency::AtLeast(seen),
+            Consistency::AtLeast(zxid) => Consistency::AtLeast(zxid.max(seen)),
+            other => other,
+        };
+        let caller = match read.caller {
+            Caller::Plain(_) => Caller::world(),
+            session => session,
+        };
+        Read { caller, consistency, ..read }
+    }
+}
+
+/// What a read found that was answered as an operation of a transaction is.
+fn read_outcome(outcome: Outcome) -> Option<ReadOutcome> {
+    Some(match outcome {
+        Outcome::Node { data, stat } => ReadOutcome::Node { data, stat },
+        Outcome::Exists(stat) => ReadOutcome::Exists(stat),
+        Outcome::Listed(page) => ReadOutcome::Listed(page),
+        Outcome::Acl { acl, stat } => ReadOutcome::Acl { acl, stat },
+        _ => return None,
+    })
+}
+
+/// What every member refuses is refused here. Gives the bytes that it brings along.
+fn check_txn(txn: &crate::op::Txn) -> Result<usize, SubmitError> {
+    use crate::op::Op;
+    for op in txn.ops() {
+        if let Op::Create { path, mode, .. } = op {
+            match mode.is_sequential() {
+                true => drop(Path::sequential_prefix(path.as_str())?),
+                false => drop(Path::new(path.as_str())?),
+            }
+        }
+    }
+    // A member cannot decode such a transaction, and would close the connection.
+    if let Some((limit, value, max)) = txn.excess_over(u64::MAX, TXN_OPS_MAX) {
+        return Err(SubmitError::Limit { limit, value, max });
+    }
+    let (value, max) = (txn.bytes() as u64, PENDING_BYTES_MAX as u64);
+    match value > max {
+        true => Err(SubmitError::Limit { limit: LimitName::TxnBytes, value, max }),
+        false => Ok(txn.bytes()),
+    }
+}
+
+/// Members that may refuse a request for want of room before whoever asked hears of it.
+const REFUSALS_MAX: u32 = 2;

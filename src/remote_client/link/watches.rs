@@ -1,0 +1,379 @@
+//! Watches over several connections: each resumes where it stood (rule 5).
+
+use std::num::NonZeroU32;
+
+use super::{Link, LinkEvent, check_caller};
+use crate::{
+    id::{Lineage, SessionId, Zxid},
+    mutant::Mutant,
+    op::Event,
+    remote::{ClientMessage, ClientPayload, ZnodeEntry},
+    request::{Caller, Output, SubmitError, Watch, WatchEnd, WatchId},
+};
+
+/// A watch of this client.
+#[derive(Debug)]
+pub(super) struct LinkWatch {
+    /// As it was asked for, but for its credit, which is what is left.
+    watch: Watch,
+    /// What the member may tell of that before it is given more.
+    granted: u32,
+    /// The state of the content, if the watch belongs to a follower.
+    content: Option<Load>,
+    /// The newest zxid that the client had seen when it requested the content.
+    content_floor: Zxid,
+    /// What has come of it so far.
+    nodes: Vec<ZnodeEntry>,
+    /// The member that is asked at present was asked for it.
+    requested_at: bool,
+    /// Whoever watches knows that it stands.
+    known: bool,
+    /// All up to here was told, of this history.
+    cursor: Option<(Zxid, Lineage)>,
+    /// Whoever watches wants to know how far it has come.
+    wants_progress: bool,
+}
+
+/// The progress of loading a follower's znodes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Load {
+    /// The znodes have not all arrived.
+    Pending,
+    /// The events from the time of the transfer have not all arrived.
+    CatchingUp,
+    Done,
+}
+
+impl LinkWatch {
+    fn needs_content(&self) -> bool {
+        self.content == Some(Load::Pending)
+    }
+
+    /// Returns the credit that the member should have. A follower consumes its events at once, and
+    /// responses would overtake them if its credit ran out.
+    fn window(&self) -> u32 {
+        if self.content.is_some() { u32::MAX } else { self.watch.credit.min(GRANT) }
+    }
+
+    pub(super) fn disconnected(&mut self) {
+        self.requested_at = false;
+        self.nodes.clear();
+    }
+}
+
+impl Link {
+    pub(super) fn begin_watch(
+        &mut self,
+        watch: Watch,
+        content: bool,
+    ) -> Result<WatchId, SubmitError> {
+        check_caller(&watch.caller)?;
+        if self.watches.len() >= WATCHES_MAX {
+            return Err(SubmitError::Overloaded { what: "watches", max: WATCHES_MAX as u64 });
+        }
+        if let Some(session) = watch.caller.session() {
+            self.check_attached(session, 0)?;
+        }
+        let number = self.next_number();
+        self.session_watches.extend(watch.caller.session().map(|session| (session, number)));
+        self.arming.insert(number, self.now);
+        let watch = LinkWatch {
+            watch,
+            granted: 0,
+            content: content.then_some(Load::Pending),
+            content_floor: Zxid::ZERO,
+            nodes: Vec::new(),
+            requested_at: false,
+            known: false,
+            cursor: None,
+            wants_progress: content,
+        };
+        self.watches.insert(number, watch);
+        self.arm(number);
+        Ok(WatchId(number))
+    }
+
+    /// Asks the member for a watch, from where it stood.
+    pub(super) fn arm(&mut self, number: u64) {
+        let is_up = self.is_up();
+        let Some(its) = self.watches.get_mut(&number).filter(|it| is_up && !it.requested_at) else {
+            return;
+        };
+        if let Some(session) = its.watch.caller.session() {
+            if !self.sessions.get(&session).is_some_and(|it| it.is_attached()) {
+                return;
+            }
+        }
+        its.requested_at = true;
+        its.granted = its.window();
+        its.content_floor = self.seen;
+        let mut watch = Watch { credit: its.granted, ..its.watch.clone() };
+        // A quiet one would not be found in the history any more after a long time.
+        watch.progress_ticks = watch.progress_ticks.or(PROGRESS_TICKS);
+        if let Some((zxid, lineage)) =
+            its.cursor.filter(|_| !its.needs_content() && !Mutant::WatchedFromNow.active())
+        {
+            (watch.from, watch.lineage) = (Some(zxid), Some(lineage));
+        }
+        if matches!(watch.caller, Caller::Plain(_)) {
+            watch.caller = Caller::world();
+        }
+        let lags = its.known && its.granted > 0;
+        let what = ClientPayload::Watch { watch, content: its.needs_content() };
+        self.out.push_back(ClientMessage { number, what });
+        if lags {
+            self.lagging.insert(number);
+        }
+        if lags || its.wants_progress {
+            self.out.push_back(ClientMessage { number, what: ClientPayload::Progress });
+        }
+    }
+
+    /// Loads a follower's znodes again. New requests wait until that is done.
+    pub(super) fn reload_watch(&mut self, number: u64) {
+        let Some(watch) = self.watches.get_mut(&number) else { return };
+        if watch.content.replace(Load::Pending) != Some(Load::Pending) && watch.requested_at {
+            self.lagging.insert(number);
+            self.reloads.push(number);
+            self.start_reloads();
+        }
+    }
+
+    /// Until all responses have arrived, the old watches must deliver the events that precede them.
+    pub(super) fn start_reloads(&mut self) {
+        if self.reloads.is_empty() || self.pending.values().any(|request| request.in_flight) {
+            return;
+        }
+        for number in std::mem::take(&mut self.reloads) {
+            self.watches.get_mut(&number).into_iter().for_each(LinkWatch::disconnected);
+            self.arm(number);
+        }
+    }
+
+    /// Fails the new watches that have made no progress within the request timeout.
+    pub(super) fn time_out_watches(&mut self) {
+        let Some(cutoff) = self.now.checked_sub(self.options.request_timeout) else { return };
+        let late = self.arming.iter().filter(|(_, since)| **since <= cutoff);
+        for watch in late.map(|(&number, _)| WatchId(number)).collect::<Vec<_>>() {
+            self.end_watch(watch);
+            let tried = self.tried_members.clone();
+            let tried = tried.unwrap_or_else(|| "the watch request timed out".to_owned());
+            self.link_events
+                .push_back(LinkEvent::Unarmed(watch, SubmitError::Unreachable { tried }));
+        }
+    }
+
+    /// Whether a watch has to tell something before anything else is asked.
+    pub(super) fn catches_up(&self) -> bool {
+        !self.lagging.is_empty() && !Mutant::AnsweredBeforeWatch.active()
+    }
+
+    /// A watch has told what it had to, or can tell no more now.
+    fn caught_up(&mut self, number: u64) {
+        if self.lagging.remove(&number) && !self.catches_up() {
+            self.send_all();
+        }
+    }
+
+    pub(super) fn arm_all_of(&mut self, session: SessionId) {
+        self.watches_of(session).into_iter().for_each(|number| self.arm(number));
+    }
+
+    /// Retries the watches that were ahead of the member, or over the rate limit.
+    pub(super) fn arm_early(&mut self) {
+        for number in std::mem::take(&mut self.early) {
+            self.arm(number);
+        }
+    }
+
+    pub(super) fn armed(&mut self, number: u64, zxid: Zxid, lineage: Lineage) {
+        let Some(its) = self.watches.get_mut(&number) else { return };
+        if its.needs_content() && zxid < its.content_floor {
+            return self.leave("its tree is older than one that this client has seen");
+        }
+        if its.content.is_none() {
+            self.arming.remove(&number);
+        }
+        its.cursor.get_or_insert((its.watch.from.unwrap_or(zxid), lineage));
+        if !its.known {
+            its.known = true;
+            self.link_events.push_back(LinkEvent::Armed { watch: WatchId(number), zxid, lineage });
+        }
+    }
+
+    pub(super) fn content(&mut self, number: u64, zxid: Zxid, nodes: Vec<ZnodeEntry>, last: bool) {
+        let lineage = self.affinity.lineage();
+        let Some(its) = self.watches.get_mut(&number) else { return };
+        its.nodes.extend(nodes);
+        self.arming.entry(number).and_modify(|since| *since = self.now);
+        if !last {
+            return self.out.push_back(ClientMessage { number, what: ClientPayload::More });
+        }
+        its.content = Some(Load::CatchingUp);
+        its.cursor = Some((zxid, lineage));
+        let nodes = std::mem::take(&mut its.nodes);
+        self.saw(zxid);
+        self.link_events.push_back(LinkEvent::Content { watch: WatchId(number), zxid, nodes });
+    }
+
+    pub(super) fn events(&mut self, number: u64, zxid: Zxid, events: Vec<Event>) {
+        let lineage = self.affinity.lineage();
+        let Some(its) = self.watches.get_mut(&number) else { return };
+        let count = u32::try_from(events.len()).unwrap_or(u32::MAX);
+        its.watch.credit = its.watch.credit.saturating_sub(count);
+        its.granted = its.granted.saturating_sub(count);
+        its.cursor = Some((zxid, its.cursor.map_or(lineage, |it| it.1)));
+        let is_full = its.watch.credit == 0;
+        self.saw(zxid);
+        self.grant(number);
+        self.emit(Output::Events { watch: WatchId(number), zxid, events });
+        if is_full {
+            self.caught_up(number);
+        }
+    }
+
+    pub(super) fn progressed(&mut self, number: u64, zxid: Zxid) {
+        let lineage = self.affinity.lineage();
+        let Some(its) = self.watches.get_mut(&number) else { return };
+        its.cursor = Some((zxid, its.cursor.map_or(lineage, |it| it.1)));
+        match its.content {
+            // This is from the watch that a reload replaces.
+            Some(Load::Pending) => return,
+            Some(_) => its.content = Some(Load::Done),
+            None => {}
+        }
+        self.arming.remove(&number);
+        let is_wanted = its.wants_progress || its.watch.progress_ticks.is_some();
+        its.wants_progress = false;
+        self.saw(zxid);
+        if is_wanted {
+            if let Some(its) = self.watches.get_mut(&number) {
+                its.watch.credit = its.watch.credit.saturating_sub(1);
+                its.granted = its.granted.saturating_sub(1);
+            }
+            self.emit(Output::Progress { watch: WatchId(number), zxid });
+        } else {
+            self.out.push_back(ClientMessage { number, what: ClientPayload::Credit(1) });
+        }
+        self.caught_up(number);
+    }
+
+    pub(super) fn watch_ended(&mut self, number: u64, cause: WatchEnd) {
+        let Some(watch) = self.watches.get_mut(&number) else { return };
+        match cause {
+            // A follower that has missed events is reloaded before any further response. If the
+            // history runs out again during that reload, the watch ends, so that requests do not
+            // wait forever.
+            WatchEnd::Compacted { .. } if watch.content == Some(Load::Done) => {
+                watch.content = Some(Load::Pending);
+                watch.disconnected();
+                if self.lagging.contains(&number) {
+                    self.arm(number);
+                } else {
+                    self.leave("it has skipped events of a followed path");
+                }
+            }
+            // Its session goes on, here or elsewhere, or its end is told by itself.
+            WatchEnd::Detached => {
+                self.caught_up(number);
+                self.watches.get_mut(&number).into_iter().for_each(LinkWatch::disconnected);
+            }
+            WatchEnd::NodeEnded => self.leave("its node has ended"),
+            cause => {
+                self.remove_watch(number);
+                self.emit(Output::WatchEnded { watch: WatchId(number), cause });
+            }
+        }
+    }
+
+    pub(super) fn watch_refused(&mut self, number: u64, error: SubmitError) {
+        let Some(its) = self.watches.get_mut(&number) else { return };
+        its.requested_at = false;
+        match error {
+            SubmitError::Behind { .. } => self.early.push(number),
+            // Another member would limit the rate just as this one does.
+            SubmitError::RateLimited { .. } if its.known => self.early.push(number),
+            SubmitError::NotAttached { .. } => self.leave("it has another view of the session"),
+            SubmitError::Compacted { resume_at, .. } if its.known => {
+                self.watch_ended(number, WatchEnd::Compacted { resume_at });
+            }
+            SubmitError::Quarantined | SubmitError::Misuse(_) | SubmitError::Ended(_) => {
+                self.leave("it takes no watch now");
+            }
+            // This member has no room for it, and another one may have.
+            _ if its.known => {
+                self.leave("it takes no watch now");
+            }
+            error => {
+                self.remove_watch(number);
+                self.link_events.push_back(LinkEvent::Unarmed(WatchId(number), error));
+            }
+        }
+    }
+
+    pub(super) fn give_credit(&mut self, watch: WatchId, events: u32) {
+        if let Some(its) = self.watches.get_mut(&watch.0) {
+            its.watch.credit = its.watch.credit.saturating_add(events);
+            self.grant(watch.0);
+        }
+    }
+
+    /// Lets the member tell more, a bounded part of what whoever watches would take.
+    fn grant(&mut self, number: u64) {
+        let Some(its) = self.watches.get_mut(&number).filter(|it| it.requested_at) else { return };
+        let wanted = its.window();
+        if its.granted <= wanted / 2 {
+            let more = wanted - its.granted;
+            its.granted = wanted;
+            if more > 0 {
+                self.out.push_back(ClientMessage { number, what: ClientPayload::Credit(more) });
+            }
+        }
+    }
+
+    pub(super) fn request_progress(&mut self, watch: WatchId) {
+        if let Some(its) = self.watches.get_mut(&watch.0) {
+            its.wants_progress = true;
+            if its.requested_at {
+                self.out
+                    .push_back(ClientMessage { number: watch.0, what: ClientPayload::Progress });
+            }
+        }
+    }
+
+    pub(super) fn end_watch(&mut self, watch: WatchId) {
+        if self.remove_watch(watch.0).is_some_and(|it| it.requested_at) {
+            self.out.push_back(ClientMessage { number: watch.0, what: ClientPayload::Unwatch });
+        }
+    }
+
+    /// Gives those that there were.
+    pub(super) fn forget_watches_of(&mut self, session: SessionId) -> Vec<u64> {
+        let numbers = self.watches_of(session);
+        for &number in &numbers {
+            self.remove_watch(number);
+        }
+        numbers
+    }
+
+    fn watches_of(&self, session: SessionId) -> Vec<u64> {
+        let keys = self.session_watches.range((session, 0)..=(session, u64::MAX));
+        keys.map(|&(_, number)| number).collect()
+    }
+
+    fn remove_watch(&mut self, number: u64) -> Option<LinkWatch> {
+        let removed = self.watches.remove(&number)?;
+        if let Some(session) = removed.watch.caller.session() {
+            self.session_watches.remove(&(session, number));
+        }
+        self.arming.remove(&number);
+        self.caught_up(number);
+        Some(removed)
+    }
+}
+
+/// Events that may be on their way for one watch.
+const GRANT: u32 = 1_024;
+const WATCHES_MAX: usize = 65_536;
+/// Ticks after which a quiet watch says how far it has come.
+const PROGRESS_TICKS: Option<NonZeroU32> = NonZeroU32::new(100);

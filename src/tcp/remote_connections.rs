@@ -1,0 +1,407 @@
+//! The connections of clients outside the cluster, between this member's sockets and its node.
+//!
+//! Invariants: who takes no answers is asked for no more requests; a quiet connection costs no
+//! buffer; one that says nothing for long is closed.
+
+use std::{
+    collections::{HashMap, VecDeque},
+    io::{self, Read as _, Write as _},
+    mem,
+    net::SocketAddr,
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::{Bytes, BytesMut};
+use foldhash::fast::FixedState;
+use mio::event::Event;
+use slog::{debug, warn};
+
+use super::{
+    frames::{PREFIX_BYTES, length_of, prefix_of},
+    network::LocalContext,
+};
+use crate::{
+    client::state::remote_queue::{ConnectionEvent, RemoteQueue},
+    net::{Registration, Stream},
+    op::{DigestId, Identities, Identity},
+    remote::{ClientMessage, ClientPayload, ServerMessage, ServerPayload},
+    request::Request,
+};
+
+#[derive(Debug, Default)]
+pub(super) struct RemoteConnections {
+    /// By the number of the socket.
+    connections: HashMap<usize, RemoteConnection, FixedState>,
+    /// Those that may have something to do.
+    touched: Vec<usize>,
+    /// Where the node that answers at present is met.
+    remote_queue: Option<Arc<RemoteQueue>>,
+    remote_queues: u64,
+    responses: Vec<(u64, ServerMessage)>,
+    connection_events: Vec<(u64, ConnectionEvent)>,
+    /// For whatever comes, from whom ever.
+    buffer: Vec<u8>,
+    next_check: Duration,
+}
+
+#[derive(Debug)]
+struct RemoteConnection {
+    stream: Stream,
+    address: SocketAddr,
+    who: Vec<Identity>,
+    /// What has come of a frame that is not whole.
+    rest: BytesMut,
+    outgoing: VecDeque<ServerMessage>,
+    /// Of the events among them.
+    event_bytes: usize,
+    /// What is being written, and how much of it has left.
+    out: Vec<u8>,
+    written: usize,
+    in_flight: usize,
+    last_received: Duration,
+    touched: bool,
+}
+
+/// A connection that has said a right hello.
+#[derive(Debug)]
+pub(super) struct AcceptedClient {
+    pub(super) number: usize,
+    pub(super) stream: Stream,
+    pub(super) address: SocketAddr,
+    /// What it is told first.
+    pub(super) welcome: Vec<u8>,
+}
+
+impl RemoteConnections {
+    pub(super) fn len(&self) -> usize {
+        self.connections.len()
+    }
+
+    /// Takes what the loop says of a socket, if it is one of these.
+    pub(super) fn notice(&mut self, number: usize, event: &Event) -> bool {
+        let Some(connection) = self.connections.get_mut(&number) else { return false };
+        connection.stream.notice(event);
+        connection.touch(number, &mut self.touched);
+        true
+    }
+
+    /// Another loop tells of their sockets from now on.
+    pub(super) fn move_to(
+        &mut self,
+        local: &LocalContext,
+        registration: &Registration,
+    ) -> io::Result<()> {
+        for (&number, connection) in &mut self.connections {
+            connection.stream.deregister(&local.registration);
+            connection.stream.register(registration, number)?;
+            connection.touch(number, &mut self.touched);
+        }
+        if let Some(remote_queue) = &self.remote_queue {
+            let service_waker = registration.service_waker().clone();
+            remote_queue.set_waker(move || service_waker.wake());
+        }
+        Ok(())
+    }
+
+    pub(super) fn admit(
+        &mut self,
+        accepted_client: AcceptedClient,
+        local: &LocalContext,
+        now: Duration,
+    ) {
+        let AcceptedClient { number, stream, address, welcome } = accepted_client;
+        let who = identities(&stream, address);
+        debug!(local.options.logger, "a client has connected"; "address" => %address,
+            "identities" => ?who);
+        let mut connection = RemoteConnection {
+            stream,
+            address,
+            who: who.clone(),
+            rest: BytesMut::new(),
+            outgoing: VecDeque::new(),
+            event_bytes: 0,
+            out: welcome,
+            written: 0,
+            in_flight: 0,
+            last_received: now,
+            touched: false,
+        };
+        connection.touch(number, &mut self.touched);
+        self.connections.insert(number, connection);
+        self.connection_events.push((number as u64, ConnectionEvent::Connected(all(who, local))));
+    }
+
+    /// Reads, asks and answers, a bounded part of what there is. Returns whether there is more, and
+    /// when something is due though there is no news.
+    pub(super) fn turn(
+        &mut self,
+        local: &LocalContext,
+        addresses: impl Fn() -> Vec<String>,
+        now: Duration,
+    ) -> (bool, Duration) {
+        self.take_responses(local, addresses);
+        if self.buffer.is_empty() && !self.connections.is_empty() {
+            self.buffer = vec![0; READ_BYTES];
+        }
+        for number in mem::take(&mut self.touched) {
+            let Some(connection) = self.connections.get_mut(&number) else { continue };
+            connection.touched = false;
+            let (buffer, connection_events) = (&mut self.buffer, &mut self.connection_events);
+            let served = connection
+                .write()
+                .and_then(|()| connection.read(number, buffer, connection_events, local, now));
+            let served = served.and_then(|()| connection.check_events());
+            match served {
+                Ok(()) if connection.stream.is_readable() && connection.takes_more() => {
+                    connection.touch(number, &mut self.touched);
+                }
+                Ok(()) => {}
+                Err(error) => self.close(number, &error.to_string(), local),
+            }
+        }
+        if now >= self.next_check {
+            self.next_check = now.saturating_add(CHECK_INTERVAL);
+            self.check_timeouts(local, now);
+        }
+        self.hand_over(local);
+        let next = if self.connections.is_empty() { Duration::MAX } else { self.next_check };
+        (!self.touched.is_empty(), next)
+    }
+
+    fn take_responses(&mut self, local: &LocalContext, addresses: impl Fn() -> Vec<String>) {
+        let Some(remote_queue) = self.remote_queue.clone() else { return };
+        remote_queue.take(&mut self.responses);
+        for (number, mut tell) in self.responses.drain(..) {
+            let Some(number) = usize::try_from(number).ok() else { continue };
+            let Some(connection) = self.connections.get_mut(&number) else { continue };
+            match &mut tell.what {
+                ServerPayload::State(state) => state.addresses = addresses(),
+                ServerPayload::Reply { .. }
+                | ServerPayload::Found { .. }
+                | ServerPayload::Attached(_)
+                | ServerPayload::Refused(_)
+                | ServerPayload::Chunk { last: true, .. }
+                | ServerPayload::Armed { .. } => {
+                    connection.in_flight = connection.in_flight.saturating_sub(1)
+                }
+                _ => {}
+            }
+            connection.event_bytes += tell.event_bytes();
+            connection.outgoing.push_back(tell);
+            connection.touch(number, &mut self.touched);
+        }
+        if remote_queue.is_over() {
+            // Another member answers, or the next node of this one.
+            self.remote_queue = None;
+            self.connection_events.clear();
+            for number in self.connections.keys().copied().collect::<Vec<_>>() {
+                if let Some(connection) = self.connections.get_mut(&number) {
+                    // What is told last still leaves, if there is room for it.
+                    let _ = connection.write();
+                }
+                self.close(number, "the node has ended", local);
+            }
+        }
+    }
+
+    /// Closes those that say nothing, or take nothing.
+    fn check_timeouts(&mut self, local: &LocalContext, now: Duration) {
+        let idle = |it: &RemoteConnection| {
+            let is_silent = now.saturating_sub(it.last_received) >= SILENCE_MAX;
+            let why = if is_silent { "it says nothing" } else { "it takes no answers" };
+            (is_silent || it.outgoing.len() > OUTGOING_MAX).then_some(why)
+        };
+        let idle: Vec<_> =
+            self.connections.iter().filter_map(|(&number, it)| Some((number, idle(it)?))).collect();
+        idle.into_iter().for_each(|(number, why)| self.close(number, why, local));
+    }
+
+    fn close(&mut self, number: usize, why: &str, local: &LocalContext) {
+        let Some(mut connection) = self.connections.remove(&number) else { return };
+        connection.stream.deregister(&local.registration);
+        self.connection_events.push((number as u64, ConnectionEvent::Disconnected));
+        debug!(local.options.logger, "the connection of a client has ended";
+            "address" => %connection.address, "why" => why);
+    }
+
+    /// Hands over what was asked.
+    fn hand_over(&mut self, local: &LocalContext) {
+        if self.connection_events.is_empty() {
+            return;
+        }
+        let remote_queues = &mut self.remote_queues;
+        let remote_queue = self.remote_queue.get_or_insert_with(|| {
+            *remote_queues += 1;
+            let service_waker = local.registration.service_waker().clone();
+            Arc::new(RemoteQueue::new(*remote_queues, move || service_waker.wake()))
+        });
+        local.inbox.connection_events(remote_queue, mem::take(&mut self.connection_events));
+    }
+}
+
+impl RemoteConnection {
+    fn touch(&mut self, number: usize, touched: &mut Vec<usize>) {
+        if !mem::replace(&mut self.touched, true) {
+            touched.push(number);
+        }
+    }
+
+    /// Whether it may ask for more: not while much waits to be answered, or to be sent.
+    fn takes_more(&self) -> bool {
+        self.in_flight < IN_FLIGHT_MAX && self.outgoing.len() < IN_FLIGHT_MAX
+    }
+
+    /// A watch goes on elsewhere, or here on the next connection, from what has arrived.
+    fn check_events(&self) -> io::Result<()> {
+        let fits = self.event_bytes <= EVENT_BYTES_MAX;
+        fits.then_some(()).ok_or_else(|| io::Error::other("it takes no events"))
+    }
+
+    /// Reads one block, and takes what is whole.
+    fn read(
+        &mut self,
+        number: usize,
+        buffer: &mut [u8],
+        connection_events: &mut Vec<(u64, ConnectionEvent)>,
+        local: &LocalContext,
+        now: Duration,
+    ) -> io::Result<()> {
+        if !self.stream.is_readable() || !self.takes_more() {
+            return Ok(());
+        }
+        match self.stream.read(buffer) {
+            Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+            Ok(count) => self.rest.extend_from_slice(&buffer[..count]),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
+            Err(error) => return Err(error),
+        }
+        self.last_received = now;
+        while let Some(frame) = self.next_frame(local.options.frame_bytes_max)? {
+            for ask in ClientMessage::all(frame) {
+                let ask = ask.map_err(|it| {
+                    warn!(local.options.logger, "a client sends what no client of this release or \
+                        an earlier one does: its connection is closed";
+                        "address" => %self.address, "why" => %it);
+                    io::Error::new(io::ErrorKind::InvalidData, it)
+                })?;
+                if let ClientPayload::Login { user, password } = &ask.what {
+                    self.who
+                        .extend(DigestId::of_password(user, password).ok().map(Identity::Digest));
+                    self.who.truncate(Identities::MAX - 1);
+                    connection_events.push((
+                        number as u64,
+                        ConnectionEvent::Authenticated(all(self.who.clone(), local)),
+                    ));
+                    continue;
+                }
+                self.in_flight += usize::from(is_answered(&ask.what));
+                connection_events.push((number as u64, ConnectionEvent::Message(Box::new(ask))));
+            }
+        }
+        if self.rest.is_empty() {
+            // Of ten thousand, most say nothing for a while.
+            self.rest = BytesMut::new();
+        }
+        Ok(())
+    }
+
+    fn next_frame(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
+        let Some(prefix) = self.rest.first_chunk() else { return Ok(None) };
+        let length = length_of(*prefix, bytes_max)
+            .map_err(|it| io::Error::new(io::ErrorKind::InvalidData, it))?;
+        if self.rest.len() < PREFIX_BYTES + length {
+            return Ok(None);
+        }
+        let frame = self.rest.split_to(PREFIX_BYTES + length).freeze();
+        Ok(Some(frame.slice(PREFIX_BYTES..)))
+    }
+
+    /// Writes what waits, as far as the socket takes it.
+    fn write(&mut self) -> io::Result<()> {
+        loop {
+            if self.written == self.out.len() {
+                self.fill();
+            }
+            if self.out.is_empty() {
+                return Ok(());
+            }
+            match self.stream.write(&self.out[self.written..]) {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(count) => self.written += count,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Puts the next words into one frame.
+    fn fill(&mut self) {
+        self.written = 0;
+        if self.out.capacity() > OUT_BYTES_KEPT {
+            self.out = Vec::new();
+        }
+        self.out.clear();
+        if self.outgoing.is_empty() {
+            return;
+        }
+        self.out.extend_from_slice(&[0; PREFIX_BYTES]);
+        while self.out.len() < OUT_BYTES {
+            let Some(tell) = self.outgoing.pop_front() else { break };
+            self.event_bytes -= tell.event_bytes();
+            tell.put(&mut self.out);
+        }
+        let prefix = prefix_of(self.out.len() - PREFIX_BYTES);
+        self.out[..PREFIX_BYTES].copy_from_slice(&prefix);
+    }
+}
+
+/// Who speaks on a connection, as far as that is proven.
+fn identities(stream: &Stream, address: SocketAddr) -> Vec<Identity> {
+    #[cfg_attr(
+        not(feature = "tls-no-provider"),
+        expect(unused_mut, reason = "there are no certificates")
+    )]
+    let mut all = vec![Identity::Ip(address.ip().to_canonical())];
+    #[cfg(feature = "tls-no-provider")]
+    if let Some(subject) = stream.certificate().and_then(crate::tls::subject) {
+        all.extend(crate::op::Subject::new(&subject).ok().map(Identity::X509));
+    }
+    #[cfg(not(feature = "tls-no-provider"))]
+    let _ = stream;
+    all
+}
+
+/// With the right to do everything, if one of them has it.
+fn all(mut who: Vec<Identity>, local: &LocalContext) -> Identities {
+    if who.iter().any(|it| local.options.superusers.contains(it)) {
+        who.push(Identity::Super);
+    }
+    Identities::new(who).unwrap_or_default()
+}
+
+fn is_answered(what: &ClientPayload) -> bool {
+    match what {
+        ClientPayload::Request(Request::KeepAlive { .. } | Request::KeepLeaseAlive { .. }) => false,
+        ClientPayload::Request(_)
+        | ClientPayload::Read(_)
+        | ClientPayload::Watch { .. }
+        | ClientPayload::Admin(_) => true,
+        _ => false,
+    }
+}
+
+/// What is read at once.
+const READ_BYTES: usize = 64 << 10;
+/// What is written at once, and what of its room is kept for a quiet connection.
+const OUT_BYTES: usize = 64 << 10;
+const OUT_BYTES_KEPT: usize = 1 << 10;
+/// Requests of one client that are not answered, before no more are read.
+const IN_FLIGHT_MAX: usize = 1_024;
+/// Answers and events that wait for one client, before it is given up.
+const OUTGOING_MAX: usize = 65_536;
+/// Data in events that wait for one client: they keep old values in memory.
+const EVENT_BYTES_MAX: usize = 32 << 20;
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A client that lives says so every few seconds.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
