@@ -13,7 +13,7 @@ cd "$(dirname "$0")/.."
 workspace=$target/release-$release/workspace
 rm -rf "$workspace"
 mkdir -p "$workspace/.cargo"
-ln -s "$tree"/{README.md,benches,docs,examples,src,tests} "$workspace"
+ln -s "$tree"/{README.md,benches,docs,examples,src,testkit,tests} "$workspace"
 cp Cargo.lock "$workspace"
 cp .ci/optimized.toml "$workspace/.cargo/config.toml"
 members=$(toml_list programs "${packages[@]/#/programs/}")
@@ -35,8 +35,8 @@ done
 # It checks the style of that release's own files.
 rm -r tests/tidy
 # The helper that builds examples for the tests must select the same packages as this script.
-sed 's/"--workspace", "--example"/"--workspace", "--exclude", "quorate", "--example"/' \
-    "$tree/tests/processes/example.rs" >tests/processes/example.rs
+sed -e 's/"--workspace",/& "--exclude", "quorate", "--exclude", "testkit",/' \
+    -e 's/^pub fn/pub(crate) fn/' "$tree/testkit/src/example.rs" >tests/processes/example.rs
 
 skipped=()
 if [ "$release" = 0.1 ]; then
@@ -54,7 +54,7 @@ if [ "$release" = 0.1 ]; then
     skipped=(--skip the_index_names_tests_that_exist --skip kills::)
 fi
 
-build=(--workspace --exclude quorate --all-features)
+build=(--workspace --exclude quorate --exclude testkit --all-features)
 cargo build "${build[@]}" --all-targets
 cargo test "${build[@]}" -- "${skipped[@]}"
 for example in quickstart embed config_watch simulated_app "swarm --seeds 50" \

@@ -11,15 +11,6 @@
 //! Options: `--every-point` for all of it, else `--stride N` (20) for every N-th; `--threads N`
 //! (2); `--only alone`, `follower` or `damage`. It panics where something is lost or wrong.
 
-#[path = "../tests/storage/damage.rs"]
-mod damage;
-#[path = "../tests/storage/model.rs"]
-mod model;
-#[path = "../tests/storage/points.rs"]
-mod points;
-#[path = "../tests/storage/script.rs"]
-mod script;
-
 use std::{
     env,
     io::{self, IsTerminal as _, Write as _},
@@ -32,9 +23,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use damage::Store;
-use points::Stride;
-use script::Plan;
+use testkit::storage::damage::Store;
+use testkit::storage::points::Stride;
+use testkit::storage::script::Plan;
+use testkit::storage::{damage, points, script};
 
 const ALONE: Plan =
     Plan { members: 1, operations: 2_000, payload_bytes_max: 60, snapshot_log_bytes: 6 << 10 };

@@ -9,6 +9,7 @@
 
 use peak_alloc::PeakAlloc;
 use quorate::fuzz::{READERS, Reader, Reading};
+use testkit::random::XorShift;
 
 #[global_allocator]
 static ALLOCATED: PeakAlloc = PeakAlloc;
@@ -17,13 +18,8 @@ static ALLOCATED: PeakAlloc = PeakAlloc;
 fn decoders_allocate_a_few_times_their_input_and_a_mebibyte() {
     for reader in READERS {
         let seeds = (reader.seeds)();
-        let mut draw = 0x9e37_79b9_7f4a_7c15_u64 ^ reader.name.len() as u64;
-        let mut below = |n: usize| {
-            draw ^= draw << 13;
-            draw ^= draw >> 7;
-            draw ^= draw << 17;
-            (draw % n as u64) as usize
-        };
+        let mut draw = XorShift(0x9e37_79b9_7f4a_7c15_u64 ^ reader.name.len() as u64);
+        let mut below = |n: usize| draw.index(n);
         for _ in 0..INPUTS {
             let mut input = seeds[below(seeds.len())].clone();
             for _ in 0..=below(4) {

@@ -10,22 +10,16 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Display,
     ops::RangeInclusive,
-    path::Path,
     sync::{Arc, Mutex, OnceLock},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use metrics::{
     Counter, CounterFn, Gauge, GaugeFn, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder,
     SharedString, Unit,
 };
-use quorate::{
-    ClusterId, Config, ConfigBuilder, CreateMode, Member, NodeId,
-    client::Error,
-    driver::{Driver, Host, Inbox},
-    node::SubmitError,
-    tcp::TcpTransport,
-};
+use quorate::{CreateMode, Member, client::Error, node::SubmitError};
+use testkit::{cluster::drivers, ports, wait};
 
 /// Keeps the last value of each series, and how many a histogram has had.
 #[derive(Clone, Default)]
@@ -67,11 +61,7 @@ impl Exporter {
     }
 
     fn until(&self, what: &str, mut holds: impl FnMut(&Self) -> bool) {
-        let began = Instant::now();
-        while !holds(self) {
-            assert!(began.elapsed() < Duration::from_secs(20), "never: {what}");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        wait::until(what, || holds(self));
     }
 
     /// Which of these members says that it leads.
@@ -156,36 +146,10 @@ impl HistogramFn for Series {
     }
 }
 
-/// Members of one cluster in this process.
-fn start(
-    data: &Path,
-    ids: impl IntoIterator<Item = u64>,
-    set: fn(ConfigBuilder) -> ConfigBuilder,
-) -> Vec<Driver> {
-    let cluster = ClusterId::named("metrics");
-    let ids: Vec<NodeId> = ids.into_iter().map(|id| NodeId::new(id).unwrap()).collect();
-    let bind = |&id: &NodeId| {
-        let inbox = Inbox::new();
-        (id, TcpTransport::bind(id, cluster, "127.0.0.1:0", inbox.clone()).unwrap(), inbox)
-    };
-    let bound: Vec<_> = ids.iter().map(bind).collect();
-    let at: Vec<_> = bound.iter().map(|it| (it.0, it.1.local_addr())).collect();
-    let open = |(id, transport, inbox): (NodeId, TcpTransport, Inbox)| {
-        for (peer, address) in at.iter().filter(|it| it.0 != id) {
-            transport.connect(*peer, address).unwrap();
-        }
-        let config = Config::founding(cluster, id, ids.iter().copied()).found_at_once(true);
-        let config = set(config).build().unwrap();
-        let host = Host::open(config, &data.join(id.to_string()), transport, inbox).unwrap();
-        Driver::spawn(host).unwrap()
-    };
-    bound.into_iter().map(open).collect()
-}
-
 #[test]
 fn writes_and_elections_move_the_numbers_of_their_members() {
     let (exporter, data) = (Exporter::installed(), tempfile::tempdir().unwrap());
-    let mut members = start(data.path(), 1..=3, |it| it);
+    let mut members = drivers(data.path(), 1..=3, |it| it);
     let client = members[0].client().clone();
     for n in 0..20 {
         let path = format!("/n{n}").parse().unwrap();
@@ -224,7 +188,7 @@ fn writes_and_elections_move_the_numbers_of_their_members() {
 #[test]
 fn a_refusal_is_counted_under_its_reason() {
     let (exporter, data) = (Exporter::installed(), tempfile::tempdir().unwrap());
-    let members = start(data.path(), [11], |it| it.session_rate(1, 1));
+    let members = drivers(data.path(), [11], |it| it.session_rate(1, 1));
     let session = members[0].client().open_session(Duration::from_secs(10)).wait().unwrap();
     let create = |path: &str| session.create(&path.parse().unwrap(), "", CreateMode::Persistent);
     create("/a").wait().unwrap();
@@ -238,10 +202,7 @@ fn a_refusal_is_counted_under_its_reason() {
 #[test]
 fn an_instance_publishes_while_it_waits_and_retires_the_series_of_an_old_id() {
     let (exporter, data) = (Exporter::installed(), tempfile::tempdir().unwrap());
-    let (one, cluster) = (NodeId::new(1).unwrap(), ClusterId::named("instances"));
-    let probe = TcpTransport::bind(one, cluster, "127.0.0.1:0", Inbox::new()).unwrap();
-    let address = probe.local_addr();
-    drop(probe);
+    let address = ports::socket_address();
     let builder =
         |dir| Member::builder("instances").data(data.path().join(dir)).founders([address]);
     let learner = builder("learner").listen("127.0.0.1:0").start().unwrap();
@@ -280,7 +241,7 @@ fn an_instance_publishes_while_it_waits_and_retires_the_series_of_an_old_id() {
 #[test]
 fn the_manual_lists_what_is_published() {
     let (exporter, data) = (Exporter::installed(), tempfile::tempdir().unwrap());
-    let members = start(data.path(), 21..=22, |it| it);
+    let members = drivers(data.path(), 21..=22, |it| it);
     members[0].client().open_session(Duration::from_secs(10)).wait().unwrap();
     let published = || {
         let seen = exporter.0.lock().unwrap();

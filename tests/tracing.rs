@@ -9,7 +9,7 @@
 use std::{
     fmt,
     sync::{Arc, Mutex},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use quorate::{
@@ -19,6 +19,7 @@ use quorate::{
     node::Restored,
     tcp::TcpTransport,
 };
+use testkit::wait;
 use tracing::{
     Event, Level, Metadata, Subscriber,
     field::{Field, Visit},
@@ -151,12 +152,12 @@ fn connections_are_told_of_with_member_peer_and_cause() {
     };
     let mut seen = Vec::new();
     let mut until = |parts: &[&str]| {
-        let began = Instant::now();
-        while !seen.iter().any(|line: &String| parts.iter().all(|part| line.contains(part))) {
-            assert!(began.elapsed() < Duration::from_secs(20), "never {parts:?}: {seen:#?}");
-            std::thread::sleep(Duration::from_millis(20));
+        wait::until_ok("a log record", || {
             seen.extend(lines.take(Level::INFO));
-        }
+            let found =
+                seen.iter().any(|line: &String| parts.iter().all(|part| line.contains(part)));
+            found.then_some(()).ok_or_else(|| format!("no {parts:?} in {seen:#?}"))
+        });
     };
     let (own, peer, stranger) = (bind(1, "ours"), bind(2, "ours"), bind(3, "another"));
     peer.connect(NodeId::new(1).unwrap(), own.local_addr()).unwrap();

@@ -15,6 +15,7 @@ use quorate::{
     client::{Client, Completion, Error},
     node::Consistency,
 };
+use testkit::random::XorShift;
 
 use crate::{Cluster, KEYS, VALUE_BYTES, machine, measure, table::Row};
 
@@ -33,17 +34,6 @@ struct Shared {
     done: AtomicU64,
 }
 
-struct Draw(u64);
-
-impl Draw {
-    fn key(&mut self) -> usize {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        (self.0 % KEYS as u64) as usize
-    }
-}
-
 /// One thread's callers, each with so many requests under way.
 struct Window<T, F> {
     callers: Vec<Caller<T, F>>,
@@ -57,13 +47,13 @@ struct Caller<T, F> {
 }
 
 impl<T, F: FnMut(usize) -> Completion<T>> Caller<T, F> {
-    fn submit(&mut self, draw: &mut Draw) {
+    fn submit(&mut self, draw: &mut XorShift) {
         let start = Instant::now();
-        self.under_way.push_back(((self.submit)(draw.key()), start));
+        self.under_way.push_back(((self.submit)(draw.index(KEYS)), start));
     }
 
     /// Waits for the oldest answer, and asks again.
-    fn turn(&mut self, draw: &mut Draw, samples: &mut Vec<u64>) -> Result<(), Error> {
+    fn turn(&mut self, draw: &mut XorShift, samples: &mut Vec<u64>) -> Result<(), Error> {
         if let Some((completion, start)) = self.under_way.pop_front() {
             completion.wait()?;
             samples.push(u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX));
@@ -83,7 +73,7 @@ impl<T, F: FnMut(usize) -> Completion<T>> Window<T, F> {
     }
 
     /// Takes the answers that are there, and asks again for each; waits for one if there is none.
-    fn turn(&mut self, draw: &mut Draw, samples: &mut Vec<u64>) -> Result<u64, Error> {
+    fn turn(&mut self, draw: &mut XorShift, samples: &mut Vec<u64>) -> Result<u64, Error> {
         let mut taken = 0;
         for caller in &mut self.callers {
             while caller.under_way.len() < self.each {
@@ -154,11 +144,11 @@ pub(crate) fn local_reads(
     let client = cluster.client(cluster.leader);
     let (paths, state) = (paths(), shared.clone());
     let body = move || -> Result<(), Error> {
-        let mut draw = Draw(77);
+        let mut draw = XorShift(77);
         while !state.stop.load(Ordering::Relaxed) {
             for _ in 0..64 {
                 let view = client.view().wait()?;
-                let (data, _) = view.read(&paths[draw.key()]).expect("every key was written");
+                let (data, _) = view.read(&paths[draw.index(KEYS)]).expect("every key was written");
                 assert_eq!(data.len(), VALUE_BYTES);
             }
             state.done.fetch_add(64, Ordering::Relaxed);
@@ -179,12 +169,12 @@ fn spawn_paced_writer(
     shared: Arc<Shared>,
 ) -> std::io::Result<thread::JoinHandle<Result<(), Error>>> {
     let body = move || {
-        let (paths, mut draw) = (paths(), Draw(5));
+        let (paths, mut draw) = (paths(), XorShift(5));
         let mut due = Instant::now();
         let mut window: VecDeque<Completion<_>> = VecDeque::new();
         while !shared.stop.load(Ordering::Relaxed) {
             for _ in 0..50 {
-                window.push_back(client.set(&paths[draw.key()], vec![1; VALUE_BYTES], None));
+                window.push_back(client.set(&paths[draw.index(KEYS)], vec![1; VALUE_BYTES], None));
             }
             while window.len() > 500 {
                 window.pop_front().map_or(Ok(()), |it| it.wait().map(drop))?;
@@ -260,7 +250,7 @@ where
     for (n, mut window) in windows.into_iter().enumerate() {
         let shared = shared.clone();
         let body = move || -> Result<Vec<u64>, Error> {
-            let (mut draw, mut samples) = (Draw(n as u64 + 1), Vec::new());
+            let (mut draw, mut samples) = (XorShift(n as u64 + 1), Vec::new());
             while !shared.stop.load(Ordering::Relaxed) {
                 let taken = window.turn(&mut draw, &mut samples)?;
                 shared.done.fetch_add(taken, Ordering::Relaxed);

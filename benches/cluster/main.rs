@@ -10,15 +10,7 @@
 )]
 
 mod bare;
-#[path = "../measure/beside.rs"]
-mod beside;
-#[path = "../measure/disk.rs"]
-mod disk;
 mod load;
-mod machine;
-#[path = "../measure/numbers.rs"]
-mod measure;
-mod table;
 
 use std::{
     error::Error,
@@ -34,10 +26,12 @@ use quorate::{
     node::{Restored, Role},
     wal::OsFs,
 };
+use testkit::bench::{
+    beside, disk, machine, measure,
+    table::{self, Row},
+};
 
-use crate::table::Row;
-
-pub(crate) const BENCH: &str = "cluster";
+const BENCH: &str = "cluster";
 pub(crate) const VALUE_BYTES: usize = 256;
 pub(crate) const KEYS: usize = 10_000;
 
@@ -130,7 +124,7 @@ fn benchmark() -> Result<(), Box<dyn Error>> {
     std::fs::remove_dir_all(&dir)?;
     let rows = rows?;
     if let Some(path) = &arguments.json {
-        table::write_json(path, &rows)?;
+        table::write_json(path, BENCH, &rows)?;
     }
     Ok(())
 }

@@ -2,18 +2,8 @@
 //!
 //! `cargo bench --bench growth -- [--quick] [--only SCENARIO,..] [--minutes N] [--dir DIR]`
 
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "a benchmark measures time and memory, and finds ports"
-)]
+#![expect(clippy::disallowed_methods, reason = "a benchmark measures time and memory")]
 
-#[path = "../cluster/machine.rs"]
-mod machine;
-#[path = "../measure/members.rs"]
-mod members;
-#[path = "../measure/resident.rs"]
-mod resident;
 mod size;
 mod time;
 
@@ -29,6 +19,7 @@ use quorate::{
     CreateMode, Path,
     client::{Client, Completion},
 };
+use testkit::bench::{machine, members, resident};
 
 type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 

@@ -6,16 +6,6 @@
 
 #![expect(clippy::disallowed_methods, reason = "a benchmark measures time and memory")]
 
-#[path = "../measure/beside.rs"]
-mod beside;
-#[path = "../cluster/machine.rs"]
-mod machine;
-#[path = "../measure/numbers.rs"]
-mod measure;
-#[path = "../measure/resident.rs"]
-mod resident;
-#[path = "../cluster/table.rs"]
-mod table;
 mod watches;
 
 use std::{
@@ -31,10 +21,14 @@ use std::{
 use quorate::{
     Acl, CreateMode, Grant, List, Op, Path, Principal, Replica, Rights, SessionId, Subject, Txn,
 };
+use testkit::bench::{
+    beside, machine, measure,
+    resident::resident_bytes,
+    table::{self, Row},
+};
+use testkit::random::SplitMix;
 
-use crate::{resident::resident_bytes, table::Row};
-
-pub(crate) const BENCH: &str = "namespace";
+const BENCH: &str = "namespace";
 static VALUE: OnceLock<Vec<u8>> = OnceLock::new();
 const DIRECTORY: usize = 1_000;
 /// Operations that are timed together.
@@ -67,7 +61,7 @@ struct Bench<'a> {
     seq: u64,
     paths: Vec<Path>,
     rows: Vec<Row>,
-    draw: u64,
+    draw: SplitMix,
 }
 
 impl<'a> Bench<'a> {
@@ -75,7 +69,7 @@ impl<'a> Bench<'a> {
         let mut replica = Replica::new()?;
         let session = replica.open_session(1).ok_or("a session opens")?;
         let (paths, rows) = (Vec::new(), Vec::new());
-        let mut this = Self { arguments, replica, session, seq: 0, paths, rows, draw: 1 };
+        let mut this = Self { arguments, replica, session, seq: 0, paths, rows, draw: SplitMix(1) };
         for directory in 0..nodes.div_ceil(DIRECTORY) {
             let top: Path = format!("/d{directory:05}").parse()?;
             this.apply(create(&top).into());
@@ -93,13 +87,9 @@ impl<'a> Bench<'a> {
         assert!(self.replica.apply(self.session, self.seq, txn), "what is asked for is possible");
     }
 
-    /// Any of the paths: SplitMix64.
+    /// Returns a random path.
     fn any(&mut self) -> Path {
-        self.draw = self.draw.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.draw;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        self.paths[((z ^ (z >> 31)) % self.paths.len() as u64) as usize].clone()
+        self.paths[self.draw.below(self.paths.len() as u64) as usize].clone()
     }
 
     /// Runs `op` for a while and adds its row, compared with the row `ratio_to`, if there is one;
@@ -171,7 +161,7 @@ fn benchmark() -> Result<(), Box<dyn Error>> {
         rows.push(fan_out);
     }
     if let Some(path) = &arguments.json {
-        table::write_json(path, &rows)?;
+        table::write_json(path, BENCH, &rows)?;
     }
     Ok(())
 }

@@ -4,7 +4,6 @@
 use std::{
     error::Error,
     io::stdin,
-    net::TcpListener,
     path::Path,
     thread::sleep,
     time::{Duration, Instant},
@@ -83,9 +82,7 @@ struct Report {
 }
 
 fn start_members(dir: &Path) -> Outcome<(Vec<Role>, Vec<String>)> {
-    let held = (0..3).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<Vec<_>, _>>()?;
-    let addresses = held.into_iter().map(|it| Ok(it.local_addr()?.to_string()));
-    let addresses = addresses.collect::<Outcome<Vec<_>>>()?;
+    let addresses = testkit::ports::addresses::<3>().to_vec();
     let start = |(at, address): (usize, &String)| {
         let data = dir.join(format!("failover-{at}")).display().to_string();
         Ok(Role::start(MEMBER, &[&data, address, &addresses.join(",")])?.0)

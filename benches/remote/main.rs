@@ -6,18 +6,11 @@
 
 #![expect(
     clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "a benchmark measures time and disks, runs processes, and finds ports for them"
+    reason = "a benchmark measures time and disks, runs processes"
 )]
 
 mod crowd;
-#[path = "../measure/disk.rs"]
-mod disk;
 mod failover;
-#[path = "../measure/numbers.rs"]
-mod measure;
-#[path = "../measure/members.rs"]
-mod members;
 mod role;
 
 use std::{
@@ -33,8 +26,10 @@ use quorate::{
     client::{Client, Session},
     node::Consistency,
 };
-
-use crate::members::{leader, members};
+use testkit::bench::{
+    disk, measure,
+    members::{leader, members},
+};
 
 const VALUE_BYTES: usize = 256;
 const KEYS: usize = 1_000;

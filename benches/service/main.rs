@@ -6,23 +6,16 @@
 //! through a remote client of that follower. All figures are CPU time of the whole process, which
 //! includes the three members. The exit code is 1 if a target is missed.
 
-#![expect(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "a benchmark measures time and disks, and finds free ports"
-)]
+#![expect(clippy::disallowed_methods, reason = "a benchmark measures time and disks")]
 
-#[path = "../measure/disk.rs"]
-mod disk;
 mod load;
-#[path = "../measure/members.rs"]
-mod members;
 mod scenarios;
 mod table;
 
 use std::{error::Error, path::PathBuf, process::ExitCode, time::Duration};
 
 use quorate::client::Client;
+use testkit::bench::{disk, members};
 use tokio::{runtime, task::LocalSet};
 
 use crate::{

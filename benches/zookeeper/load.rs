@@ -8,6 +8,7 @@ use std::{
 use quorate::zookeeper::{
     AclEntry, CreateRequest, Id, OpCode, PathRecord, Request, SetDataRequest, WatchedRequest,
 };
+use testkit::random::XorShift;
 
 use crate::{
     CONNECTIONS, IN_FLIGHT, KEYS, Size, VALUE_BYTES,
@@ -55,13 +56,13 @@ impl Load {
         }
     }
 
-    fn ask(self, line: &mut Line, client: usize, draw: &mut Draw) {
+    fn ask(self, line: &mut Line, client: usize, draw: &mut XorShift) {
         let now = Instant::now();
         let data = Some(&[9; VALUE_BYTES][..]);
-        let key = key(draw.next() % KEYS as u64);
+        let key = key(draw.next_u64() % KEYS as u64);
         match self {
             Self::Create => {
-                let path = format!("/load-{client}/{:016x}", draw.next());
+                let path = format!("/load-{client}/{:016x}", draw.next_u64());
                 line.ask(&create(&path), now);
             }
             Self::Set | Self::Set1 | Self::Set64 => {
@@ -133,7 +134,7 @@ pub(crate) fn run(servers: &Servers, load: Load, size: Size) -> Result<Row, Box<
         let parents: Vec<String> = (0..CONNECTIONS).map(|it| format!("/load-{it}")).collect();
         create_all(&mut crowd, &parents)?;
     }
-    let mut draw = Draw(0x9e37_79b9_7f4a_7c15);
+    let mut draw = XorShift(0x9e37_79b9_7f4a_7c15);
     let mut counted = Counted::new(size);
     for client in (0..crowd.len()).cycle().take(load.in_flight()) {
         crowd.with(client, |line| load.ask(line, client, &mut draw));
@@ -213,17 +214,6 @@ pub(crate) fn get(path: &str, watch: bool) -> Request<'_> {
 
 fn key(number: u64) -> String {
     format!("/key-{number:05}")
-}
-
-struct Draw(u64);
-
-impl Draw {
-    fn next(&mut self) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0
-    }
 }
 
 const SESSIONS_AT_ONCE: usize = 64;

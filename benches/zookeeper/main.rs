@@ -13,25 +13,17 @@
     reason = "a benchmark measures time and disks, runs processes, and finds ports for them"
 )]
 
-#[path = "../measure/beside.rs"]
-mod beside;
 mod crowd;
-#[path = "../measure/disk.rs"]
-mod disk;
-#[path = "../../tests/processes/example.rs"]
-mod example;
 mod fan_out;
 mod load;
-#[path = "../measure/numbers.rs"]
-mod measure;
 mod memory;
-#[path = "../../src/tls/samples.rs"]
-mod samples;
 mod servers;
 mod table;
 mod wire;
 
 use std::{error::Error, fs, path::Path, path::PathBuf, process::ExitCode, time::Duration};
+
+use testkit::bench::{beside, disk, measure};
 
 use crate::{
     load::Load,

@@ -4,13 +4,15 @@ use std::{
     error::Error,
     fs::{self, File},
     io,
-    net::{SocketAddr, TcpListener},
+    net::SocketAddr,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     time::{Duration, Instant},
 };
 
-use crate::{crowd::Crowd, example::executable, wire};
+use testkit::{example::executable, ports};
+
+use crate::{crowd::Crowd, wire};
 
 /// What serves.
 pub(crate) enum Software {
@@ -83,7 +85,7 @@ impl Cpu {
 impl Servers {
     /// Starts them on free ports, and waits until each serves.
     pub(crate) fn start(software: &Software, dir: &Path) -> Result<Self, Box<dyn Error>> {
-        let ports = free_ports()?;
+        let ports = [(); SERVERS].map(|()| [(); 3].map(|()| ports::port()));
         // The third port of ours is that for clients with TLS.
         let port = if wire::files().is_some() { 2 } else { 0 };
         let address = |it: &[u16; 3]| SocketAddr::from(([127, 0, 0, 1], it[port]));
@@ -200,15 +202,6 @@ fn apache_command(jars: &str, dir: &Path, id: usize, ports: &[[u16; 3]]) -> io::
         .arg("org.apache.zookeeper.server.quorum.QuorumPeerMain")
         .arg(path);
     Ok(command)
-}
-
-/// Three ports a server that nobody has now.
-fn free_ports() -> io::Result<Vec<[u16; 3]>> {
-    let bind = |_| TcpListener::bind(("127.0.0.1", 0));
-    let held: Vec<TcpListener> = (0..SERVERS * 3).map(bind).collect::<io::Result<_>>()?;
-    let ports = held.iter().map(|it| Ok(it.local_addr()?.port()));
-    let ports: Vec<u16> = ports.collect::<io::Result<_>>()?;
-    Ok(ports.chunks_exact(3).map(|it| [it[0], it[1], it[2]]).collect())
 }
 
 /// User and system time of a process, as Linux counts it: in hundredths of a second.

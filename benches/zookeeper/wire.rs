@@ -13,8 +13,7 @@ use rustls::{
     crypto::ring,
     pki_types::{CertificateDer, ServerName, pem::PemObject},
 };
-
-use crate::samples::Authority;
+use testkit::certificates::Authority;
 
 /// What all connections and servers use from its making on.
 static TRUST: OnceLock<Trust> = OnceLock::new();

@@ -3,7 +3,6 @@
 
 use std::{
     fs,
-    net::TcpListener,
     path::Path,
     process::{Child, Command, Output, Stdio},
     thread,
@@ -11,6 +10,7 @@ use std::{
 };
 
 use tempfile::TempDir;
+use testkit::{cluster::Founders, ports, wait};
 
 /// A server of its own for each test, on the loopback.
 struct Server {
@@ -22,7 +22,7 @@ struct Server {
 impl Server {
     fn start() -> Self {
         let folder = tempfile::tempdir().expect("a folder");
-        let (client, peer) = (free_port(), free_port());
+        let (client, peer) = (ports::port(), ports::port());
         let data = folder.path().display();
         let zoo_cfg = format!(
             "tickTime=2000\r\ninitLimit=10\r\ndataDir={data}\r\nclientPort={client}\r\n\
@@ -79,20 +79,18 @@ fn quorate() -> Command {
     command
 }
 
-fn free_port() -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    listener.local_addr().expect("it is bound").port()
+fn wait_for(file: &Path) -> String {
+    let written = || fs::read_to_string(file).ok().filter(|text| text.ends_with('\n'));
+    wait::until_some(&format!("a line in {}", file.display()), written)
 }
 
-fn wait_for(file: &Path) -> String {
-    let until = Instant::now() + Duration::from_secs(20);
-    loop {
-        match fs::read_to_string(file) {
-            Ok(text) if text.ends_with('\n') => return text,
-            _ => assert!(Instant::now() < until, "{} is not written", file.display()),
-        }
-        thread::sleep(Duration::from_millis(20));
-    }
+/// Repeats a command until its success and its standard output satisfy `is_expected`.
+fn wait_for_output(arguments: &[&str], is_expected: impl Fn(bool, &str) -> bool) {
+    wait::until_ok(&format!("{arguments:?}"), || {
+        let output = quorate().args(arguments).output().expect("it runs");
+        let found = is_expected(output.status.success(), &String::from_utf8_lossy(&output.stdout));
+        found.then_some(()).ok_or_else(|| format!("{output:?}"))
+    });
 }
 
 #[test]
@@ -217,7 +215,12 @@ fn one_machine_leads_and_the_next_one_takes_over() {
     let mut first = lead("first");
     wait_for(Path::new(&server.path("first")));
     let mut second = lead("second");
-    thread::sleep(Duration::from_millis(500));
+    wait::until_ok("two candidates", || {
+        let candidates = server.say(&["ls", "/job"]);
+        (candidates.lines().count() == 2).then_some(()).ok_or(candidates)
+    });
+    // A candidate that wrongly leads needs some time to start its command.
+    thread::sleep(Duration::from_millis(200));
     assert!(!Path::new(&server.path("second")).exists(), "one leads already");
     first.kill().expect("it runs");
     first.wait().expect("it has ended");
@@ -302,7 +305,7 @@ impl Ensemble {
             let data = folder.path().join(id).display().to_string();
             old.say(&["restore", &backup, "--id", id, "--data", &data]);
         }
-        let peers = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
+        let peers = ports::addresses();
         Self { folder, peers, processes: Vec::new() }
     }
 
@@ -328,18 +331,8 @@ impl Ensemble {
 
     /// Repeats a command at one server until its output contains `expected`.
     fn wait_for(&self, id: usize, arguments: &[&str], expected: &str) {
-        let until = Instant::now() + Duration::from_secs(60);
-        loop {
-            let output =
-                quorate().args(["--connect", &self.peers[id - 1]]).args(arguments).output();
-            let output = output.expect("it runs");
-            if output.status.success() && String::from_utf8_lossy(&output.stdout).contains(expected)
-            {
-                return;
-            }
-            assert!(Instant::now() < until, "{arguments:?} at {id}: {output:?}");
-            thread::sleep(Duration::from_millis(100));
-        }
+        let arguments = [&["--connect", &self.peers[id - 1]], arguments].concat();
+        wait_for_output(&arguments, |success, output| success && output.contains(expected));
     }
 }
 
@@ -413,32 +406,21 @@ fn inspect_reads_only_the_store_and_needs_no_write_access() {
 #[test]
 fn the_last_instance_of_three_goes_on_after_a_rescue() {
     let folder = tempfile::tempdir().expect("a folder");
-    let places = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
-    let data = |n: usize| folder.path().join(n.to_string());
-    let start = |n: usize| {
-        let builder = quorate::Member::builder("rescue").data(data(n));
-        builder.listen(&places[n]).founders(&places).start().expect("the options are right")
-    };
-    let [left, lost @ ..] = [0, 1, 2].map(start);
+    let founders = Founders::new("rescue", 3, folder.path());
+    let places = founders.addresses();
+    let [left, lost @ ..] =
+        [0, 1, 2].map(|index| founders.founder(index).start().expect("it starts"));
     left.put("/kept", "1").wait().expect("all is well");
-    while left.get("/kept").wait().expect("all is well").is_none() {
-        thread::sleep(Duration::from_millis(20));
-    }
+    wait::until("the write", || left.get("/kept").wait().expect("all is well").is_some());
     let [first, second] = lost;
     first.stop().expect("it runs");
     let silent = format!("does not answer at {}", places[1]);
-    let until = Instant::now() + Duration::from_secs(40);
     let status = ["--connect", &places[0], "status"];
-    while !String::from_utf8_lossy(&quorate().args(status).output().expect("it runs").stdout)
-        .contains(&silent)
-    {
-        assert!(Instant::now() < until, "a member that is gone is named");
-        thread::sleep(Duration::from_millis(100));
-    }
+    wait_for_output(&status, |_, output| output.contains(&silent));
     second.stop().expect("it runs");
-    while left.client().status().wait().expect("it runs").leader.is_some() {
-        thread::sleep(Duration::from_millis(20));
-    }
+    wait::until("the loss of the leader", || {
+        left.client().status().wait().expect("it runs").leader.is_none()
+    });
     let alone = quorate().args(status).output().expect("it runs").stdout;
     let alone = String::from_utf8_lossy(&alone).into_owned();
     assert!(alone.contains("no leader: nothing can be written"), "{alone}");
@@ -447,11 +429,7 @@ fn the_last_instance_of_three_goes_on_after_a_rescue() {
         output.expect("it runs").status.code()
     };
     assert_eq!(rescue(&folder.path().join("none"), &places[1..]), Some(1));
-    assert_eq!(rescue(&data(0), &places[1..]), Some(0));
+    assert_eq!(rescue(&founders.directory(0), &places[1..]), Some(0));
     let get = ["--connect", &places[0], "get", "/kept"];
-    let until = Instant::now() + Duration::from_secs(40);
-    while quorate().args(get).output().expect("it runs").stdout != b"1" {
-        assert!(Instant::now() < until, "it goes on alone");
-        thread::sleep(Duration::from_millis(100));
-    }
+    wait_for_output(&get, |_, output| output == "1");
 }

@@ -5,8 +5,9 @@ mod model;
 use std::time::Duration;
 
 use bytes::Bytes;
+use testkit::random::XorShift;
 
-use self::model::{Client, Model, Rng};
+use self::model::{Client, Model, random_id};
 use super::{Action, Election, Input, Layout, Leadership, Lock, Observer, State};
 use crate::{
     id::Zxid,
@@ -61,7 +62,7 @@ fn check_holders(
 }
 
 fn run_locks(seed: u64, faults: bool) -> usize {
-    let mut rng = Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
+    let mut rng = XorShift(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
     let mut model = Model::new();
     let path: Path = "/a/locks/x".parse().expect("valid");
     let mut clients: Vec<(Client, Lock)> = (1..=5)
@@ -82,7 +83,7 @@ fn run_locks(seed: u64, faults: bool) -> usize {
             0 | 10 | 11 => client.answer(&mut model, &mut rng, faults),
             1 | 12 => client.watch(&model, &mut rng, faults),
             3 => lock.release(),
-            4 => lock.acquire(rng.id(), "me".into()),
+            4 => lock.acquire(random_id(&mut rng), "me".into()),
             6 if faults && client.over.is_none() && rng.below(10) == 0 => {
                 // The session ends: its nodes go first, the client learns of it later.
                 model.expire(client.session);
@@ -130,7 +131,7 @@ fn run_locks(seed: u64, faults: bool) -> usize {
 }
 
 /// Without faults everything that waits ends: the queue drains one by one, nobody is left behind.
-fn settle(model: &mut Model, clients: &mut [(Client, Lock)], rng: &mut Rng, seed: u64) {
+fn settle(model: &mut Model, clients: &mut [(Client, Lock)], rng: &mut XorShift, seed: u64) {
     for _ in 0..2 * clients.len() + 1 {
         for _ in 0..200 {
             for (client, lock) in clients.iter_mut() {
@@ -185,7 +186,7 @@ fn one_holder_per_token_tokens_grow_and_nobody_is_left_behind() {
 
 /// Drives one lock until it has nothing more to do.
 fn quiesce(model: &mut Model, client: &mut Client, lock: &mut Lock) -> usize {
-    let mut rng = Rng(7);
+    let mut rng = XorShift(7);
     let mut events = 0;
     for _ in 0..50 {
         client.events_seen = model.events.len();
@@ -206,13 +207,13 @@ fn quiesce(model: &mut Model, client: &mut Client, lock: &mut Lock) -> usize {
 fn a_release_wakes_one_waiter_only() {
     let mut model = Model::new();
     let path: Path = "/locks".parse().expect("valid");
-    let mut rng = Rng(1);
+    let mut rng = XorShift(1);
     let mut clients: Vec<(Client, Lock)> = Vec::new();
     for session in 1..=20 {
         let mut client = Client::new(session);
         let mut lock = Lock::new(Layout::Curator, path.clone());
         lock.handle(Input::Renewed(FOREVER));
-        lock.acquire(rng.id(), Bytes::new());
+        lock.acquire(random_id(&mut rng), Bytes::new());
         quiesce(&mut model, &mut client, &mut lock);
         clients.push((client, lock));
     }
@@ -282,7 +283,7 @@ fn after_a_loss_the_own_node_goes_before_it_contends_again() {
 fn observers_see_each_leader_in_order_and_never_an_older_proposal() {
     let seeds = if cfg!(debug_assertions) { 30 } else { 200 };
     for seed in 1..=seeds {
-        let mut rng = Rng(seed * 77 + 1);
+        let mut rng = XorShift(seed * 77 + 1);
         let mut model = Model::new();
         let path: Path = "/app/leader".parse().expect("valid");
         let mut candidates: Vec<(Client, Election)> = (1..=3)
@@ -298,7 +299,7 @@ fn observers_see_each_leader_in_order_and_never_an_older_proposal() {
             let (client, election) = &mut candidates[rng.below(3) as usize];
             match rng.below(if step > 2_000 { 1 } else { 12 }) {
                 1 => election.resign(),
-                2 | 3 => election.campaign(rng.id(), "first".into()),
+                2 | 3 => election.campaign(random_id(&mut rng), "first".into()),
                 4 => {
                     if let Some(txn) = election.proclaim(format!("{step}").into()) {
                         let set = model.apply(client.session, &txn);

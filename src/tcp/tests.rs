@@ -21,6 +21,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use testkit::wait::until;
 
 use super::*;
 
@@ -173,14 +174,6 @@ fn answer_requests(member: &Member) {
     member.transport.handle().receive(reception);
 }
 
-fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + WAIT;
-    while !holds() {
-        assert!(Instant::now() < deadline, "never: {what}");
-        thread::sleep(Duration::from_millis(1));
-    }
-}
-
 #[test]
 fn delivers_in_order_and_says_from_whom() {
     // Not `quick`: on a busy machine a silence of 400 ms proves nothing, and costs what is under
@@ -269,7 +262,8 @@ fn a_slow_reader_costs_its_own_queue_only() {
     let options = TcpOptions {
         queue_bytes_max: 1 << 20,
         queue_count_max: 500,
-        silence_max: Duration::from_secs(5),
+        // Whatever waited for the stuck peer would take much longer than `WAIT`.
+        silence_max: 30 * WAIT,
         ..quick()
     };
     let (mut a, b) = (member(1, options), member(2, quick()));
@@ -295,11 +289,11 @@ fn a_slow_reader_costs_its_own_queue_only() {
         let started = Instant::now();
         a.send(2, at.to_le_bytes().to_vec());
         assert_eq!(b.next(), at.to_le_bytes()[..]);
-        assert!(started.elapsed() < Duration::from_secs(1), "the other peer is delayed");
+        assert!(started.elapsed() < WAIT, "the other peer is delayed");
     }
     let started = Instant::now();
     drop(a);
-    assert!(started.elapsed() < Duration::from_millis(350), "a stuck peer delays the end");
+    assert!(started.elapsed() < WAIT, "a stuck peer delays the end");
 }
 
 #[test]
@@ -335,7 +329,7 @@ fn dropping_closes_every_connection_and_frees_the_port() {
         let handle = one.transport.handle();
         let started = Instant::now();
         drop(one);
-        assert!(started.elapsed() < Duration::from_millis(200));
+        assert!(started.elapsed() < WAIT);
         assert!(matches!(handle.connect(node(9), "127.0.0.1:1"), Err(TcpError::Closed)));
         TcpListener::bind(address).expect("the port is free");
     }

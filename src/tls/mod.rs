@@ -18,8 +18,6 @@
 
 mod files;
 mod renewal;
-#[cfg(all(test, feature = "tls"))]
-pub(crate) mod samples;
 mod subject;
 #[cfg(all(test, feature = "tls"))]
 mod tests;

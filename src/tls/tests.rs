@@ -4,8 +4,9 @@
 use std::time::{Duration, SystemTime};
 
 use rustls::pki_types::pem::PemObject as _;
+use testkit::certificates::Authority;
 
-use super::{samples::Authority, *};
+use super::*;
 
 impl Certificates {
     /// A certificate for these names, of a subject with this common name.

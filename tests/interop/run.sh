@@ -63,7 +63,7 @@ mixed() {
     local client said
     export QUORATE_KAZOO=$INTEROP_PYTHON QUORATE_CURATOR=$classes
     for client in kazoo Curator; do
-        said=$(cargo test --workspace --all-features --test zookeeper "${client,,}" 2>&1) ||
+        said=$(cargo test --workspace --all-features --test interop "${client,,}" 2>&1) ||
             { echo "$said" >&2 && return 1; }
         echo "ok $client contends with handles of this crate"
     done

@@ -16,10 +16,10 @@ use quorate::{
     sim::check::{Linear, Locks, Operation, Seen},
 };
 use rustix::process::{Pid, Signal, kill_process};
+use testkit::{example::executable, ports, random::XorShift};
 
 use crate::{
-    example::executable,
-    member::{PATIENCE, Process, Said, Start, addresses, answer, draw, seed},
+    member::{PATIENCE, Process, Requests, Said, Start, answer, seed},
     proxy::{Link, Wire},
 };
 
@@ -31,7 +31,7 @@ fn histories_are_right_while_processes_are_stopped_killed_and_cut_off() {
 #[cfg(feature = "tls")]
 #[test]
 fn histories_are_right_while_members_with_certificates_are_stopped_killed_and_cut_off() {
-    let authority = crate::samples::Authority::new();
+    let authority = testkit::certificates::Authority::new();
     let files = authority.write(&["member.member"], "member", 2040);
     let mut trust = Vec::new();
     // What the members share is a secret as good as any.
@@ -108,7 +108,7 @@ const FAULTS: [Fault; 7] = [
 ];
 
 struct World {
-    seed: u64,
+    random: XorShift,
     /// Before their data: whoever loses it says so.
     seats: Vec<Seat>,
     executable: PathBuf,
@@ -165,14 +165,14 @@ enum Ask {
 
 impl World {
     fn start(seed: u64, trust: Vec<String>) -> Self {
-        let addresses = addresses();
+        let addresses = ports::addresses::<3>().to_vec();
         let link = |from, to: usize| (from != to).then(|| Link::to(&addresses[to]));
         let links = (0..3).map(|from| (0..3).map(|to| link(from, to)).collect()).collect();
         let (sender, lines) = channel();
         let seat =
             |_| Seat { process: None, stopped: false, rests: Instant::now(), lock: Lock::Idle };
         let mut world = Self {
-            seed,
+            random: XorShift(seed),
             executable: executable("member"),
             data: tempfile::tempdir().expect("a directory"),
             trust,
@@ -423,15 +423,6 @@ impl World {
         self.ask(member, &what, Ask::Register(entry, register, operation));
     }
 
-    fn listen(&mut self) {
-        if let Ok(said) = self.lines.recv_timeout(Duration::from_millis(5)) {
-            self.hear(&said);
-            while let Ok(said) = self.lines.try_recv() {
-                self.hear(&said);
-            }
-        }
-    }
-
     /// Until so much more was done.
     fn progress(&mut self, answers: usize) {
         let (target, since) = (self.answered + answers, Instant::now());
@@ -481,29 +472,6 @@ impl World {
         }
     }
 
-    fn wait_for(&mut self, id: u64) -> Result<String, String> {
-        let since = Instant::now();
-        while !self.answers.contains_key(&id) {
-            self.listen();
-            assert!(since.elapsed() < PATIENCE, "request {id} is not answered");
-        }
-        self.answers.remove(&id).expect("just seen")
-    }
-
-    /// Asks until it is answered; for what may be done again.
-    fn insist(&mut self, member: usize, what: &str) -> String {
-        let since = Instant::now();
-        loop {
-            let id = self.ask(member, what, Ask::Other);
-            match self.wait_for(id) {
-                Ok(text) => return text,
-                Err(why) if why.contains("exists") => return why,
-                Err(why) => assert!(since.elapsed() < PATIENCE, "{what}: {why}"),
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        }
-    }
-
     /// Until everything that was asked is answered.
     fn finish(&mut self) {
         let since = Instant::now();
@@ -521,28 +489,27 @@ impl World {
         self.answers.clear();
     }
 
-    /// All have the same state once they have applied the same entry.
-    fn compare_states(&mut self) {
-        let since = Instant::now();
-        let mut told: BTreeMap<String, [Option<String>; 3]> = BTreeMap::new();
-        loop {
-            for member in 0..3 {
-                let state = self.insist(member, "checksum");
-                let (index, checksum) = state.split_once(' ').expect("an index and a checksum");
-                let all = told.entry(index.to_owned()).or_default();
-                all[member] = Some(checksum.to_owned());
-                let mut known = all.iter().flatten();
-                assert!(known.all(|it| it == checksum), "states differ at {index}: {all:?}");
-                if all.iter().all(Option::is_some) {
-                    return;
-                }
+    fn draw(&mut self, n: usize) -> usize {
+        self.random.index(n)
+    }
+}
+
+impl Requests for World {
+    fn request(&mut self, member: usize, what: &str) -> u64 {
+        self.ask(member, what, Ask::Other)
+    }
+
+    fn listen(&mut self) {
+        if let Ok(said) = self.lines.recv_timeout(Duration::from_millis(5)) {
+            self.hear(&said);
+            while let Ok(said) = self.lines.try_recv() {
+                self.hear(&said);
             }
-            assert!(since.elapsed() < PATIENCE, "never at the same index: {told:?}");
         }
     }
 
-    fn draw(&mut self, n: usize) -> usize {
-        draw(&mut self.seed, n)
+    fn take_response(&mut self, id: u64) -> Option<Result<String, String>> {
+        self.answers.remove(&id)
     }
 }
 

@@ -5,14 +5,12 @@ use std::{
     collections::BTreeMap,
     path::PathBuf,
     sync::mpsc::{Receiver, Sender, channel},
-    thread,
     time::{Duration, Instant},
 };
 
-use crate::{
-    example::executable,
-    member::{PATIENCE, Process, Said, Start, addresses, answer, draw, seed},
-};
+use testkit::{example::executable, ports, random::XorShift};
+
+use crate::member::{PATIENCE, Process, Requests, Said, Start, answer, seed};
 
 #[test]
 fn nothing_acknowledged_is_lost_or_doubled_while_processes_are_killed() {
@@ -50,7 +48,7 @@ fn nothing_acknowledged_is_lost_or_doubled_while_processes_are_killed() {
 }
 
 struct World {
-    seed: u64,
+    random: XorShift,
     executable: PathBuf,
     data: tempfile::TempDir,
     peers: String,
@@ -93,11 +91,11 @@ struct Member {
 
 impl World {
     fn start(seed: u64) -> Self {
-        let addresses = addresses();
+        let addresses = ports::addresses::<3>().to_vec();
         let peers: Vec<_> = (1..).zip(&addresses).map(|(id, at)| format!("{id}={at}")).collect();
         let (sender, lines) = channel();
         let mut world = Self {
-            seed,
+            random: XorShift(seed),
             executable: executable("member"),
             data: tempfile::tempdir().expect("a directory"),
             peers: peers.join(","),
@@ -231,15 +229,6 @@ impl World {
         self.listen();
     }
 
-    fn listen(&mut self) {
-        if let Ok(Said { member, line, .. }) = self.lines.recv_timeout(Duration::from_millis(10)) {
-            self.hear(member, &line);
-            while let Ok(Said { member, line, .. }) = self.lines.try_recv() {
-                self.hear(member, &line);
-            }
-        }
-    }
-
     /// Until so many more writes are acknowledged.
     fn load(&mut self, writes: usize) {
         let (target, since) = (self.acked + writes, Instant::now());
@@ -261,28 +250,6 @@ impl World {
         let since = Instant::now();
         while since.elapsed() < time {
             self.step();
-        }
-    }
-
-    fn wait_for(&mut self, id: u64) -> Result<String, String> {
-        let since = Instant::now();
-        while !self.answers.contains_key(&id) {
-            self.listen();
-            assert!(since.elapsed() < PATIENCE, "request {id} is not answered");
-        }
-        self.answers.remove(&id).expect("just seen")
-    }
-
-    /// Asks until it is answered; for what may be done again.
-    fn insist(&mut self, member: usize, what: &str) -> String {
-        let since = Instant::now();
-        loop {
-            let id = self.ask(member, what, Ask::Other);
-            match self.wait_for(id) {
-                Ok(text) => return text,
-                Err(why) => assert!(since.elapsed() < PATIENCE, "{what}: {why}"),
-            }
-            thread::sleep(Duration::from_millis(20));
         }
     }
 
@@ -315,28 +282,6 @@ impl World {
             assert!(since.elapsed() < PATIENCE, "not answered: {:?}", self.asked);
         }
         self.answers.clear();
-    }
-
-    /// The whole states are identical, sessions, replies, clock and history among them: once all
-    /// three have told of the same index.
-    fn compare_states(&mut self) {
-        let since = Instant::now();
-        let mut told: BTreeMap<String, [Option<String>; 3]> = BTreeMap::new();
-        loop {
-            let asked: Vec<_> = (0..3).map(|it| self.ask(it, "checksum", Ask::Other)).collect();
-            for (member, id) in asked.into_iter().enumerate() {
-                let state = self.wait_for(id).expect("it runs");
-                let (index, checksum) = state.split_once(' ').expect("an index and a checksum");
-                let all = told.entry(index.to_owned()).or_default();
-                all[member] = Some(checksum.to_owned());
-                let mut known = all.iter().flatten();
-                assert!(known.all(|it| it == checksum), "states differ at {index}: {all:?}");
-                if all.iter().all(Option::is_some) {
-                    return;
-                }
-            }
-            assert!(since.elapsed() < PATIENCE, "never at the same index: {told:?}");
-        }
     }
 
     fn check(&mut self) -> (usize, usize) {
@@ -381,7 +326,26 @@ impl World {
     }
 
     fn draw(&mut self, n: usize) -> usize {
-        draw(&mut self.seed, n)
+        self.random.index(n)
+    }
+}
+
+impl Requests for World {
+    fn request(&mut self, member: usize, what: &str) -> u64 {
+        self.ask(member, what, Ask::Other)
+    }
+
+    fn listen(&mut self) {
+        if let Ok(Said { member, line, .. }) = self.lines.recv_timeout(Duration::from_millis(10)) {
+            self.hear(member, &line);
+            while let Ok(Said { member, line, .. }) = self.lines.try_recv() {
+                self.hear(member, &line);
+            }
+        }
+    }
+
+    fn take_response(&mut self, id: u64) -> Option<Result<String, String>> {
+        self.answers.remove(&id)
     }
 }
 

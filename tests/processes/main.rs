@@ -5,7 +5,6 @@
 //! Processes are stopped and killed by their ids; everything stays on the loopback.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // real processes
 
-mod example;
 #[cfg(all(unix, feature = "sim"))]
 mod faults;
 mod kills;
@@ -14,8 +13,5 @@ mod member;
 mod outside;
 #[cfg(all(unix, feature = "sim"))]
 mod proxy;
-#[cfg(feature = "tls")]
-#[path = "../../src/tls/samples.rs"]
-mod samples;
 #[cfg(feature = "tls")]
 mod trust;

@@ -1,13 +1,13 @@
 //! One member in a process of its own.
 
 use std::{
+    collections::BTreeMap,
     io::{self, BufRead, BufReader, Write},
-    net::TcpListener,
     path::Path,
     process::{Child, ChildStdin, Command, Stdio},
     sync::mpsc::Sender,
     thread,
-    time::{Duration, SystemTime},
+    time::{Duration, Instant, SystemTime},
 };
 
 /// What a member said: which one, in which life, and the line; an empty one when its pipe closes.
@@ -87,11 +87,61 @@ pub(crate) fn answer(line: &str) -> (u64, Result<String, String>) {
     }
 }
 
-/// Free addresses on the loopback.
-pub(crate) fn addresses() -> Vec<String> {
-    let held = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").expect("a free port"));
-    let address = |it: &TcpListener| it.local_addr().expect("bound").to_string();
-    held.iter().map(address).collect()
+/// Blocking requests to three members. Responses to other requests are handled in the meantime.
+pub(crate) trait Requests {
+    /// Sends a request, and returns its id.
+    fn request(&mut self, member: usize, what: &str) -> u64;
+
+    /// Waits briefly for responses, and handles them.
+    fn listen(&mut self);
+
+    /// Returns the response to a request, if it has arrived.
+    fn take_response(&mut self, id: u64) -> Option<Result<String, String>>;
+
+    fn wait_for(&mut self, id: u64) -> Result<String, String> {
+        let since = Instant::now();
+        loop {
+            if let Some(response) = self.take_response(id) {
+                return response;
+            }
+            assert!(since.elapsed() < PATIENCE, "request {id} is not answered");
+            self.listen();
+        }
+    }
+
+    /// Repeats an idempotent request until it succeeds.
+    fn insist(&mut self, member: usize, what: &str) -> String {
+        testkit::wait::until_ok(what, || {
+            let id = self.request(member, what);
+            match self.wait_for(id) {
+                // An earlier attempt to create the znode was applied.
+                Err(why) if why.contains("exists") => Ok(why),
+                response => response,
+            }
+        })
+    }
+
+    /// Checks that members at the same index have the same checksum of their whole state, until all
+    /// three have reported the same index.
+    fn compare_states(&mut self) {
+        let since = Instant::now();
+        let mut reported: BTreeMap<String, [Option<String>; 3]> = BTreeMap::new();
+        loop {
+            let ids = [0, 1, 2].map(|member| self.request(member, "checksum"));
+            for (member, id) in ids.into_iter().enumerate() {
+                let state = self.wait_for(id).expect("a running member has a checksum");
+                let (index, checksum) = state.split_once(' ').expect("an index and a checksum");
+                let all = reported.entry(index.to_owned()).or_default();
+                all[member] = Some(checksum.to_owned());
+                let mut known = all.iter().flatten();
+                assert!(known.all(|it| it == checksum), "states differ at {index}: {all:?}");
+                if all.iter().all(Option::is_some) {
+                    return;
+                }
+            }
+            assert!(since.elapsed() < PATIENCE, "never at the same index: {reported:?}");
+        }
+    }
 }
 
 /// Of this run: given, or drawn from the time.
@@ -101,13 +151,6 @@ pub(crate) fn seed() -> u64 {
     let seed = seed.unwrap_or_else(|| now.expect("after 1970").as_nanos() as u64);
     println!("seed {seed}");
     seed | 1
-}
-
-pub(crate) fn draw(seed: &mut u64, n: usize) -> usize {
-    *seed ^= *seed << 13;
-    *seed ^= *seed >> 7;
-    *seed ^= *seed << 17;
-    (*seed % n as u64) as usize
 }
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);

@@ -19,10 +19,10 @@ use quorate::{
 };
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
+use testkit::{example::executable, ports, random::XorShift};
 
 use crate::{
-    example::executable,
-    member::{Process, Said, Start, addresses, draw, seed},
+    member::{Process, Said, Start, seed},
     proxy::{Link, Wire},
 };
 
@@ -72,7 +72,8 @@ impl Cluster {
 
 #[test]
 fn a_client_outside_loses_nothing_while_members_are_killed_stopped_and_cut_off() {
-    let (mut seed, listen) = (seed(), addresses());
+    let mut random = XorShift(seed());
+    let listen = ports::addresses::<3>().to_vec();
     let wires: Vec<Link> = listen.iter().map(|it| Link::to(it)).collect();
     let mut cluster = Cluster::start(listen, &wires);
 
@@ -87,8 +88,8 @@ fn a_client_outside_loses_nothing_while_members_are_killed_stopped_and_cut_off()
         thread::spawn(move || write(&session, &over))
     };
     for round in 0..ROUNDS {
-        let victim = draw(&mut seed, 3);
-        let away = Duration::from_millis(500 + draw(&mut seed, 2_500) as u64);
+        let victim = random.index(3);
+        let away = Duration::from_millis(500 + random.index(2_500) as u64);
         match round % 3 {
             0 => {
                 drop(cluster.members[victim].take());
@@ -123,7 +124,7 @@ fn a_client_outside_loses_nothing_while_members_are_killed_stopped_and_cut_off()
 #[test]
 #[cfg(target_os = "linux")]
 fn a_client_that_never_reads_costs_its_member_little_and_others_nothing() {
-    let listen = addresses();
+    let listen = ports::addresses::<3>().to_vec();
     let wires: Vec<Link> = listen.iter().map(|it| Link::to(it)).collect();
     let stalled = Link::to(&listen[0]);
     let cluster = Cluster::start(listen, &wires);

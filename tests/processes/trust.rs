@@ -11,11 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{
-    example::executable,
-    member::{PATIENCE, addresses},
-    samples::Authority,
-};
+use testkit::{certificates::Authority, example::executable, ports, wait};
 
 /// Three servers; dropping it kills them.
 struct Servers {
@@ -31,8 +27,8 @@ impl Servers {
         Self {
             program: executable("zookeeper_server"),
             data: tempfile::tempdir().expect("a directory"),
-            clients: addresses(),
-            members: addresses(),
+            clients: ports::addresses::<3>().to_vec(),
+            members: ports::addresses::<3>().to_vec(),
             running: vec![None, None, None],
         }
     }
@@ -64,11 +60,10 @@ impl Servers {
     }
 
     fn wait_for_log(&self, member: usize, text: &str) {
-        let (since, log) = (Instant::now(), || fs::read_to_string(self.log(member)).expect("text"));
-        while !log().contains(text) {
-            assert!(since.elapsed() < PATIENCE, "never: {text}, in {}", log());
-            thread::sleep(Duration::from_millis(50));
-        }
+        wait::until_ok(text, || {
+            let log = fs::read_to_string(self.log(member)).expect("text");
+            log.contains(text).then_some(()).ok_or(log)
+        });
     }
 
     fn kill(&mut self, member: usize) {
@@ -87,11 +82,12 @@ impl Servers {
     }
 
     fn wait_for(&self, members: &[usize], what: &str) {
-        let since = Instant::now();
-        while !members.iter().all(|it| self.mode(*it).is_some()) {
-            assert!(since.elapsed() < PATIENCE, "never: {what}");
-            thread::sleep(Duration::from_millis(50));
-        }
+        wait::until_ok(what, || {
+            match members.iter().find(|member| self.mode(**member).is_none()) {
+                Some(member) => Err(format!("server {member} does not serve")),
+                None => Ok(()),
+            }
+        });
     }
 }
 

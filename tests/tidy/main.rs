@@ -66,7 +66,7 @@ fn core() -> &'static [Source] {
 /// Returns all Rust sources, those of the library first. They are parsed once for all tests.
 fn all_code() -> &'static [Source] {
     static CODE: LazyLock<Vec<Source>> = LazyLock::new(|| {
-        let folders = ["src", "cli", "tests", "examples", "benches", "tools", "fuzz"];
+        let folders = ["src", "cli", "testkit", "tests", "examples", "benches", "tools", "fuzz"];
         let all = folders.iter().flat_map(|folder| files(folder, &[".rs"]));
         all.filter(|file| file.path != "src/proto.rs").collect()
     });

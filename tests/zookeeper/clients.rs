@@ -6,9 +6,8 @@
 #![allow(clippy::disallowed_methods)] // real clocks
 
 mod cluster;
+mod contenders;
 mod contention;
-#[path = "../processes/example.rs"]
-mod example;
 #[cfg(unix)]
 mod import;
 #[cfg(unix)]

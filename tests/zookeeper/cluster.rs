@@ -24,18 +24,17 @@ pub(crate) struct Cluster {
 
 struct Member {
     driver: Driver,
-    listener: Listener,
+    _listener: Listener,
 }
 
 impl Cluster {
     pub(crate) fn start() -> Self {
         let data = TempDir::new().expect("a folder");
         let board = MemoryNetwork::new();
-        let any = SocketAddr::from(([127, 0, 0, 1], 0));
-        let mut cluster = Self { board, data, members: Vec::new(), addresses: vec![any; MEMBERS] };
+        let addresses = (0..MEMBERS).map(|_| testkit::ports::socket_address()).collect();
+        let mut cluster = Self { board, data, members: Vec::new(), addresses };
         for at in 0..MEMBERS {
             let member = cluster.open(at);
-            cluster.addresses[at] = member.listener.local_addr();
             cluster.members.push(Some(member));
         }
         // There is a leader from here on.
@@ -52,13 +51,13 @@ impl Cluster {
         let inbox = Inbox::new();
         let line = self.board.connect(id, inbox.clone());
         let folder: &Directory = self.data.path();
-        let config = config.build().expect("a sound set-up");
+        let config = config.found_at_once(true).build().expect("a sound set-up");
         let host = Host::open(config, &folder.join(at.to_string()), line, inbox);
         let driver = Driver::spawn(host.expect("it opens")).expect("there are threads");
         let mut options = ListenerOptions::default();
         options.connection.timeout_min = TIMEOUT_MIN;
         let listener = Listener::spawn(driver.client(), self.addresses[at], options);
-        Member { listener: listener.expect("its port"), driver }
+        Member { _listener: listener.expect("its port"), driver }
     }
 
     /// The member is gone without a word to anybody; its files stay.

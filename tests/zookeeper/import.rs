@@ -8,11 +8,9 @@ use std::{
 
 use quorate::{Acl, Lifetime, Stat, client::Client, node::Consistency};
 use tempfile::TempDir;
+use testkit::example;
 
-use crate::{
-    cluster::{Cluster, path},
-    example,
-};
+use crate::cluster::{Cluster, path};
 
 /// Each snapshot with the log after it gives the same tree: the first has next to nothing in it,
 /// and the others are compressed.

@@ -10,10 +10,9 @@ use std::{
 
 use quorate::zookeeper::{ConnectRequest, ConnectResponse};
 use tempfile::TempDir;
+use testkit::{example, ports};
 use tokio::time::{sleep, timeout};
 use zookeeper_client::{Acls, Client, CreateMode, CreateOptions, EnsembleUpdate};
-
-use crate::example;
 
 /// ZooKeeper has no bound for it.
 #[test]
@@ -87,7 +86,7 @@ fn short_ticks_make_short_sessions() {
 
 #[test]
 fn a_server_alone_that_says_where_it_is_gets_others() {
-    let [first, second, unused] = free_addresses();
+    let [first, second, unused] = ports::addresses();
     let digest = "super:D/InIHSb7yEEbrWz8b9l71RjZJU=";
     let at_once = ["--found-at-once", "yes"];
     let alone = ["--id", "1", "--peer", &first, "--super-digest", digest];
@@ -132,7 +131,7 @@ fn a_server_serves_on_all_addresses_of_its_name() {
 /// Told to the cluster by `reconfig`, it is dialed where it is now.
 #[test]
 fn a_founder_that_has_moved_takes_part_again() {
-    let [first, second, third] = free_addresses();
+    let [first, second, third] = ports::addresses();
     let peers = format!("1={first},2={second},3={third}");
     let start = |(id, peer): (usize, &String)| {
         Server::founder(id, peer, &peers, tempfile::tempdir().expect("a folder"))
@@ -142,7 +141,7 @@ fn a_founder_that_has_moved_takes_part_again() {
         let client = servers[0].connect().await;
         client.auth("digest", b"super:test").await.expect("super");
         client.create("/before", b"", &OPEN).await.expect("made");
-        let [moved, ..] = free_addresses();
+        let [moved] = ports::addresses();
         let data = servers.remove(2).stop();
         let peers = peers.replace(&third, &moved);
         servers.push(Server::founder(3, &moved, &peers, data));
@@ -163,7 +162,7 @@ fn a_founder_that_has_moved_takes_part_again() {
 #[test]
 fn founders_that_have_all_moved_find_each_other() {
     let start = |data: [TempDir; 3]| {
-        let places = free_addresses();
+        let places = ports::addresses::<3>();
         let peers = format!("1={},2={},3={}", places[0], places[1], places[2]);
         let places = places.iter().zip(1..).zip(data);
         let start =
@@ -259,11 +258,6 @@ fn granted(address: &str, timeout: i32) -> i32 {
     let mut answer = [0; 4 + 36];
     socket.read_exact(&mut answer).expect("it is answered");
     ConnectResponse::decode(&answer[4..]).expect("valid").timeout
-}
-
-fn free_addresses() -> [String; 3] {
-    let held = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").expect("a free port"));
-    held.map(|it| it.local_addr().expect("bound").to_string())
 }
 
 fn run(test: impl Future<Output = ()>) {

@@ -4,7 +4,6 @@
 use std::{
     collections::BTreeMap,
     io::{BufRead as _, BufReader},
-    net::TcpListener,
     path::PathBuf,
     process::{Child, Command, Stdio},
     sync::mpsc::{Receiver, Sender, channel},
@@ -106,8 +105,7 @@ impl Drop for World {
 
 #[test]
 fn one_instance_works_at_a_time_whatever_befalls_them() {
-    let held = [(); 6].map(|()| TcpListener::bind("127.0.0.1:0").expect("a free port"));
-    let at = held.map(|it| it.local_addr().expect("bound").to_string());
+    let at = testkit::ports::addresses::<6>();
     let mut world = World::new(&at[..3]);
     (0..3).for_each(|it| world.start(it, &it.to_string(), &at[it], false));
     let leader = world.until("3 instances live", 5);
@@ -146,8 +144,7 @@ fn one_instance_works_at_a_time_whatever_befalls_them() {
 
 #[test]
 fn the_superuser_takes_a_backup_with_the_client_secret() {
-    let held = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    let at = held.map(|it| it.local_addr().unwrap().to_string());
+    let at = testkit::ports::addresses::<3>();
     let mut world = World::new(&at);
     for name in ["SECRET_FILE", "CLIENT_SECRET_FILE", "ADMIN_PASSWORD_FILE"] {
         std::fs::write(world.dir(name), format!("contents of {name}\n")).unwrap();

@@ -85,7 +85,7 @@ fn f2_messages_without_the_tail_never_panic() {
 /// Steps messages until so many came while the node was in its role.
 fn hammer(seed: u64, make: fn() -> Consensus, in_role: fn(&Consensus) -> bool) {
     count_panics();
-    let mut draw = Draw(0x9e37_79b9 + seed);
+    let mut draw = Draw(XorShift(0x9e37_79b9 + seed));
     let real = real_messages();
     let mut node = make();
     let (mut stepped, mut accepted) = (0, 0u64);
@@ -257,7 +257,7 @@ pub(super) fn lossy_run(seed: u64) -> Vec<Bytes> {
 /// Three voters for some ticks, over a network that loses a tenth and delays the rest, cuts one
 /// off now and then, and moves the leadership; all must agree in the end.
 fn run(seed: u64, ticks: u64, mut saw: impl FnMut(u64, u64, &RaftMessage)) {
-    let mut draw = Draw(seed.wrapping_mul(0x1234_5678_9abc_def1) | 1);
+    let mut draw = Draw(XorShift(seed.wrapping_mul(0x1234_5678_9abc_def1) | 1));
     let mut cluster = Cluster::new(&[1, 2, 3], &[]);
     let mut late: BTreeMap<(u64, u64), (u64, u64, RaftMessage)> = BTreeMap::new();
     let mut number = 0;

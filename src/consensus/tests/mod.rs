@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use slog::Logger;
+use testkit::random::XorShift;
 
 use super::{
     command::{ApplyError, CampaignError, ProposeError, ReadError, TransferError},
@@ -382,14 +383,11 @@ impl Member {
 }
 
 /// A small generator, so that runs repeat.
-pub(super) struct Draw(pub(super) u64);
+pub(super) struct Draw(pub(super) XorShift);
 
 impl Draw {
     pub(super) fn next(&mut self) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0.wrapping_mul(0x2545_f491_4f6c_dd1d)
+        self.0.next_u64().wrapping_mul(0x2545_f491_4f6c_dd1d)
     }
 
     pub(super) fn below(&mut self, end: u64) -> u64 {

@@ -10,6 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex as Gate};
+use testkit::wait::until_some as until;
 
 use super::*;
 use crate::{
@@ -142,18 +143,6 @@ fn on_odd_disks() -> (Vec<Driver>, [OddFs; 3]) {
         Driver::spawn(host).expect("threads")
     });
     (drivers.into(), disks)
-}
-
-#[expect(clippy::disallowed_methods, reason = "these drivers run in real time")]
-fn until<T>(what: &str, mut done: impl FnMut() -> Option<T>) -> T {
-    let start = Instant::now();
-    while start.elapsed() < Duration::from_secs(60) {
-        if let Some(result) = done() {
-            return result;
-        }
-        thread::sleep(Duration::from_millis(2));
-    }
-    panic!("never: {what}");
 }
 
 fn leader(drivers: &[Driver], not: Option<usize>) -> usize {

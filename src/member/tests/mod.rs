@@ -8,13 +8,13 @@
 mod recovery;
 
 use std::{
-    net::TcpListener,
     sync::atomic::{AtomicU64, Ordering},
     thread,
     time::{Duration, Instant},
 };
 
 use tempfile::TempDir;
+use testkit::{ports::addresses, wait::until_some as until};
 
 use super::*;
 use crate::{
@@ -22,12 +22,6 @@ use crate::{
     driver::{Host, Inbox},
     node::Consistency,
 };
-
-/// Free addresses on loopback.
-fn addresses<const N: usize>() -> [String; N] {
-    let held = [(); N].map(|()| TcpListener::bind("127.0.0.1:0").expect("a free port"));
-    held.map(|it| it.local_addr().expect("bound").to_string())
-}
 
 struct World {
     data: TempDir,
@@ -52,17 +46,6 @@ impl World {
 
     fn start(&self, dir: &str, listen: &str) -> Member {
         self.builder(dir, listen).start().expect("the options are right")
-    }
-}
-
-fn until<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
-    let since = Instant::now();
-    loop {
-        if let Some(found) = found() {
-            return found;
-        }
-        assert!(since.elapsed() < Duration::from_secs(60), "never: {what}");
-        thread::sleep(Duration::from_millis(20));
     }
 }
 

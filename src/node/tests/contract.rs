@@ -3,6 +3,8 @@
 
 use std::{cell::Cell, num::NonZeroU32};
 
+use testkit::random::SplitMix;
+
 use super::*;
 use crate::{
     id::Zxid,
@@ -89,7 +91,7 @@ struct Storm {
 impl Storm {
     fn new(seed: u64) -> Self {
         let mut cluster = super::snapshots::cluster();
-        let mut random = Random(seed);
+        let mut random = SplitMix(seed);
         let filters = || {
             let path = |text: &str| text.parse().expect("valid");
             [Filter::Subtree(path("/")), Filter::Subtree(path("/a")), Filter::Children(path("/a"))]
@@ -150,11 +152,11 @@ impl Storm {
         self.truth.iter().map(matching).filter(|it| !it.1.is_empty()).collect()
     }
 
-    fn lose_some(cluster: &mut Cluster, random: &mut Random, readers: &mut [Reader]) {
-        let draws = Cell::new(random.next());
+    fn lose_some(cluster: &mut Cluster, random: &mut SplitMix, readers: &mut [Reader]) {
+        let draws = Cell::new(random.next_u64());
         cluster.lose = Box::new(move |_| {
-            let mut random = Random(draws.get());
-            draws.set(random.next());
+            let mut random = SplitMix(draws.get());
+            draws.set(random.next_u64());
             random.below(4) == 0
         });
         for _ in 0..20 {
@@ -165,7 +167,7 @@ impl Storm {
     }
 
     /// The leader goes, and those who read there go elsewhere before it is back.
-    fn kill(cluster: &mut Cluster, at: NodeId, random: &mut Random, readers: &mut [Reader]) {
+    fn kill(cluster: &mut Cluster, at: NodeId, random: &mut SplitMix, readers: &mut [Reader]) {
         for _ in 0..5 {
             Self::write(cluster, random, None);
         }
@@ -185,7 +187,7 @@ impl Storm {
     }
 
     /// A member hears nothing for longer than the log reaches back; its watches live on.
-    fn cut_off(cluster: &mut Cluster, random: &mut Random, readers: &mut [Reader]) -> usize {
+    fn cut_off(cluster: &mut Cluster, random: &mut SplitMix, readers: &mut [Reader]) -> usize {
         let leader = cluster.elect();
         let cut = readers.iter().map(|reader| reader.at).find(|at| *at != leader);
         let Some(cut) = cut else {
@@ -211,7 +213,7 @@ impl Storm {
     }
 
     /// Asks some member for some transaction, and waits for nothing.
-    fn write(cluster: &mut Cluster, random: &mut Random, but: Option<NodeId>) {
+    fn write(cluster: &mut Cluster, random: &mut SplitMix, but: Option<NodeId>) {
         let at = loop {
             let at = id(random.below(3) + 1);
             if Some(at) != but && cluster.nodes.contains_key(&at) {
@@ -237,26 +239,9 @@ impl Storm {
             1 => made("/other-"),
             2 => Txn::all([set("/a"), make(format!("/a/n{n}")), set("/")]),
             3 => Txn::all([set("/a"), Op::DeleteTree { path: path(format!("/a/n{n}")) }]),
-            _ => make(format!("/a/n{n}/x{}", random.next())).into(),
+            _ => make(format!("/a/n{n}/x{}", random.next_u64())).into(),
         };
         let _ = cluster.node(at).submit(plain(txn));
-    }
-}
-
-/// SplitMix64.
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    fn below(&mut self, end: u64) -> u64 {
-        self.next() % end
     }
 }
 

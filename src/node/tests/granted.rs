@@ -1,6 +1,8 @@
 //! Leases beside a session's own (docs/design/sessions.md, "Leases"), and how many entries it
 //! takes to keep many alive, and to end them.
 
+use testkit::random::XorShift;
+
 use super::*;
 use crate::{
     LeaseId, LeaseStat,
@@ -96,13 +98,8 @@ fn rule_3_a_leases_until_counts_from_the_keep_alive_that_was_committed() {
 fn rules_3_4_10_no_granted_lease_ends_early_and_each_ends() {
     let seeds: u64 = if cfg!(debug_assertions) { 6 } else { 24 };
     for seed in 1..=seeds {
-        let mut state = seed;
-        let mut draw = move |n: u64| {
-            state ^= state << 13;
-            state ^= state >> 7;
-            state ^= state << 17;
-            state % n
-        };
+        let mut random = XorShift(seed);
+        let mut draw = move |n: u64| random.below(n);
         let mut cluster = Cluster::elected(3);
         let at = follower(&cluster);
         let session = cluster.open_session(at, 1, LONG).session;

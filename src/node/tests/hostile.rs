@@ -6,19 +6,18 @@ use std::{
     sync::atomic::{AtomicUsize, Ordering},
 };
 
+use testkit::random::XorShift;
+
 use super::*;
 use crate::wire::{
     Body, Chunk, FRAME_BYTES_MAX, Forward, Hello, Pin, RaftMessage, Refusal, SnapshotMeta,
 };
 
-struct Draw(u64);
+struct Draw(XorShift);
 
 impl Draw {
     fn next(&mut self, n: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0 % n
+        self.0.below(n)
     }
 
     /// Numbers at the edges, near what is real, or anywhere.
@@ -29,7 +28,7 @@ impl Draw {
             2 => (1 << 62) - 2 + self.next(4),
             3 | 4 => near.saturating_add(self.next(5)).saturating_sub(2),
             5 => self.next(20),
-            _ => self.0.rotate_left(17),
+            _ => self.0.0.rotate_left(17),
         }
     }
 
@@ -235,7 +234,7 @@ fn hundred_thousand_mutated_frames_in_every_role_and_no_panic() {
         hook(info);
     }));
     let frames = real_frames();
-    let mut draw = Draw(0x1234_5678_9abc_def1);
+    let mut draw = Draw(XorShift(0x1234_5678_9abc_def1));
     let (mut fed, mut taken, mut renewed) = (0, 0, 0);
     let mut roles = std::collections::BTreeMap::new();
     let mut cluster = subjects();

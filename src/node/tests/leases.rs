@@ -1,5 +1,7 @@
 //! Which keep-alive was acknowledged, and replicated time (docs/design/sessions.md, "Keep-alives").
 
+use testkit::random::XorShift;
+
 use super::*;
 use crate::{LeaseId, wire::Body};
 
@@ -52,13 +54,8 @@ fn rule_3_until_counts_from_the_keep_alive_that_was_committed() {
 fn rules_3_4_10_no_lease_ends_early_and_each_ends() {
     let seeds: u64 = if cfg!(debug_assertions) { 6 } else { 39 };
     for seed in 1..=seeds {
-        let mut state = seed;
-        let mut draw = move |n: u64| {
-            state ^= state << 13;
-            state ^= state >> 7;
-            state ^= state << 17;
-            state % n
-        };
+        let mut random = XorShift(seed);
+        let mut draw = move |n: u64| random.below(n);
         let mut cluster = Cluster::elected(3);
         let at = follower(&cluster);
         let opened = cluster.open_session(at, 1, TTL);

@@ -2,6 +2,8 @@
 
 use std::{cell::Cell, rc::Rc};
 
+use testkit::random::XorShift;
+
 use super::*;
 use crate::{op::OpError, wire::Body};
 
@@ -53,11 +55,9 @@ fn rule_7_exactly_once_in_order_whatever_is_lost_or_killed() {
         let mut cluster = Cluster::elected(3);
         let at = follower(&cluster);
         let session = cluster.open_session(at, 1, Duration::from_secs(60)).session;
-        let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+        let mut random = XorShift(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
         cluster.lose = Box::new(move |frame| {
-            state ^= state << 13;
-            state ^= state >> 7;
-            state ^= state << 17;
+            let state = random.next_u64();
             matches!(frame.body, Body::Forward(_)) && (state >> 32) % 3 == 0
         });
         let mut tickets = Vec::new();

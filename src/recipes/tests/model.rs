@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use testkit::random::XorShift;
 
 use crate::{
     id::{SessionId, Zxid},
@@ -11,27 +12,12 @@ use crate::{
     recipes::{Action, Failure, Input},
 };
 
-/// A small generator: xorshift, seeded.
-pub(super) struct Rng(pub(super) u64);
-
-impl Rng {
-    fn next(&mut self) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0
-    }
-
-    pub(super) fn below(&mut self, limit: u64) -> u64 {
-        self.next() % limit
-    }
-
-    pub(super) fn id(&mut self) -> [u8; 16] {
-        let mut id = [0; 16];
-        id[..8].copy_from_slice(&self.next().to_le_bytes());
-        id[8..].copy_from_slice(&self.next().to_le_bytes());
-        id
-    }
+/// Returns a random id for a request.
+pub(super) fn random_id(rng: &mut XorShift) -> [u8; 16] {
+    let mut id = [0; 16];
+    id[..8].copy_from_slice(&rng.next_u64().to_le_bytes());
+    id[8..].copy_from_slice(&rng.next_u64().to_le_bytes());
+    id
 }
 
 #[derive(Clone)]
@@ -197,7 +183,7 @@ impl Client {
     }
 
     /// Answers what is out, by chance with a failure, a stale tree or small pages.
-    pub(super) fn answer(&mut self, model: &mut Model, rng: &mut Rng, faults: bool) {
+    pub(super) fn answer(&mut self, model: &mut Model, rng: &mut XorShift, faults: bool) {
         let Some(action) = self.out.take() else {
             return;
         };
@@ -249,13 +235,13 @@ impl Client {
     }
 
     /// Any tree that is fresh enough and not older than what this replica has told.
-    fn stale(&self, model: &Model, rng: &mut Rng, at_least: Zxid) -> u64 {
+    fn stale(&self, model: &Model, rng: &mut XorShift, at_least: Zxid) -> u64 {
         let from = at_least.as_u64().max(self.events_seen as u64);
         from + rng.below(model.zxid - from + 1)
     }
 
     /// Delivers events up to a point of the history that moves on by chance.
-    pub(super) fn watch(&mut self, model: &Model, rng: &mut Rng, faults: bool) {
+    pub(super) fn watch(&mut self, model: &Model, rng: &mut XorShift, faults: bool) {
         let upto = self.events_seen + rng.below(3) as usize;
         self.events_seen = upto.min(model.events.len()).max(self.events_seen);
         if faults && !self.watches.is_empty() && rng.below(20) == 0 {

@@ -528,13 +528,8 @@ fn whatever_a_client_sends_its_member_goes_on() {
     out.wait(client.create(&path("/a"), "1", CreateMode::Persistent)).expect("a leader");
     let line = Line { member: 1, number: 1, desk: Arc::new(Desk::new(1 << 40, || {})) };
     out.knock(&line, vec![Knock::Here(Identities::none())]);
-    let mut draw = 0x9e37_79b9_7f4a_7c15_u64;
-    let mut below = |n: usize| {
-        draw ^= draw << 13;
-        draw ^= draw >> 7;
-        draw ^= draw << 17;
-        (draw % n as u64) as usize
-    };
+    let mut draw = testkit::random::XorShift(0x9e37_79b9_7f4a_7c15);
+    let mut below = |n: usize| draw.index(n);
     let (asks, mut told, mut taken) = (crate::remote::tests::asks(), Vec::new(), 0);
     for _ in 0..20_000 {
         let mut frame = BytesMut::new();

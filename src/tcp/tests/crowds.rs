@@ -45,7 +45,9 @@ fn the_client_limit_holds_within_a_burst_and_does_not_apply_to_members() {
 #[cfg(feature = "tls")]
 #[test]
 fn tls_handshakes_beyond_the_limit_wait_and_evict_none() {
-    use crate::tls::{Certificates, MemberCertificates, samples::Authority};
+    use testkit::certificates::Authority;
+
+    use crate::tls::{Certificates, MemberCertificates};
 
     let own = Certificates::sample(&Authority::new(), &["member.tests"], "one", 2040);
     let certificates = Some(MemberCertificates::new(own.clone(), "tests").unwrap());

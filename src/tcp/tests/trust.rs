@@ -150,7 +150,9 @@ fn a_port_that_strangers_reach_is_told_of_and_so_is_who_is_refused() {
 #[cfg(feature = "tls")]
 mod certificates {
     use super::*;
-    use crate::tls::{Certificates, MemberCertificates, samples::Authority};
+    use testkit::certificates::Authority;
+
+    use crate::tls::{Certificates, MemberCertificates};
 
     fn with(certificates: Certificates) -> TcpOptions {
         let certificates = MemberCertificates::new(certificates, "tests").expect("a plain name");

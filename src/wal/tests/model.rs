@@ -172,8 +172,8 @@ fn with_install(random: &mut u64, index: u64, term: u64, reset_log: bool) -> Vec
 
 /// A number below `below` (SplitMix64).
 pub(super) fn draw(state: &mut u64, below: u64) -> u64 {
-    *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let mixed = (*state ^ (*state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    (mixed ^ (mixed >> 31)) % below.max(1)
+    let mut random = testkit::random::SplitMix(*state);
+    let number = random.below(below);
+    *state = random.0;
+    number
 }

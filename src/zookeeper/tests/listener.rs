@@ -43,11 +43,9 @@ pub(super) fn listener(driver: &Driver, options: ListenerOptions) -> Listener {
 /// Waits until there are a leader, and the nodes that are always there.
 pub(super) fn settle(driver: &Driver) {
     let path = "/zookeeper/config".parse().expect("valid");
-    let since = Instant::now();
-    while !matches!(driver.client().exists(&path, Consistency::Local).wait(), Ok(Some(_))) {
-        assert!(since.elapsed() < Duration::from_secs(20));
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    testkit::wait::until("the system znodes", || {
+        matches!(driver.client().exists(&path, Consistency::Local).wait(), Ok(Some(_)))
+    });
 }
 
 pub(super) fn dial(address: SocketAddr) -> TcpStream {
@@ -429,7 +427,8 @@ fn a_drain_answers_what_was_taken_and_breaks_nothing_off() {
             })
         })
         .collect();
-    std::thread::sleep(Duration::from_millis(300));
+    let znodes = || driver.client().status().wait().expect("it runs").znodes;
+    testkit::wait::until("some writes", || znodes() > 4 + 10 * clients);
     let begun = Instant::now();
     listener.stop();
     assert!(begun.elapsed() < Duration::from_secs(9), "it does not wait for its deadline");

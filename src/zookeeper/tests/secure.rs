@@ -7,12 +7,10 @@ use std::{
 };
 
 use rustls::{ClientConnection, StreamOwned};
+use testkit::certificates::Authority;
 
 use super::listener::{ask, connect, dial, driver, is_closed, listener, receive, send, settle};
-use crate::{
-    tls::{Certificates, samples::Authority},
-    zookeeper::*,
-};
+use crate::{tls::Certificates, zookeeper::*};
 
 fn dial_secure(
     address: SocketAddr,

@@ -1,0 +1,114 @@
+//! Another build of the same benchmark, run in turn with this one. The two runs of a round follow
+//! each other, so whatever else the machine does meets both; only they are compared.
+
+use std::{
+    error::Error,
+    fs,
+    io::Write,
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    time::Instant,
+};
+
+use super::comparison::{self, Pair, Run};
+
+/// Two programs, and how they are run.
+#[derive(Debug)]
+pub struct Beside {
+    /// The build to compare with.
+    pub other: PathBuf,
+    /// The running build.
+    pub this: PathBuf,
+    /// How often each program runs.
+    pub rounds: usize,
+    /// Of both programs.
+    pub arguments: Vec<String>,
+}
+
+/// Compares if the command line asks for that, and says whether it did. `common` are arguments for
+/// both programs; those of the command line come later, and win.
+pub fn compare(common: &[&str]) -> Result<bool, Box<dyn Error>> {
+    let this = std::env::current_exe()?;
+    match Beside::from_words(this, common, std::env::args().skip(1))? {
+        Some(beside) => beside.run(&mut std::io::stdout()).map(|()| true),
+        None => Ok(false),
+    }
+}
+
+impl Beside {
+    /// What the words of a command line ask for: nothing, without `--beside`.
+    pub fn from_words(
+        this: PathBuf,
+        common: &[&str],
+        words: impl IntoIterator<Item = String>,
+    ) -> Result<Option<Self>, Box<dyn Error>> {
+        let (mut other, mut rounds, mut json) = (None, ROUNDS, false);
+        let mut arguments: Vec<String> = common.iter().map(|&it| it.to_owned()).collect();
+        let mut words = words.into_iter();
+        while let Some(word) = words.next() {
+            match word.as_str() {
+                "--beside" => other = Some(words.next().ok_or("--beside needs a program")?),
+                "--rounds" => {
+                    let count = words.next().and_then(|it| it.parse().ok());
+                    rounds = count.filter(|it| *it > 0).ok_or("--rounds needs a number above 0")?;
+                }
+                _ => {
+                    json |= word == "--json";
+                    arguments.push(word);
+                }
+            }
+        }
+        match other {
+            Some(_) if json => Err("--json and --beside exclude each other".into()),
+            Some(other) => Ok(Some(Self { other: other.into(), this, rounds, arguments })),
+            None => Ok(None),
+        }
+    }
+
+    /// Runs both programs once a round, and prints how their figures compare.
+    pub fn run(&self, out: &mut dyn Write) -> Result<(), Box<dyn Error>> {
+        let mut pairs = Vec::new();
+        for round in 0..self.rounds {
+            let start = Instant::now();
+            // Neither is always the one that finds the machine warm.
+            let (other, this) = if round % 2 == 0 {
+                let other = self.measure(&self.other)?;
+                (other, self.measure(&self.this)?)
+            } else {
+                let this = self.measure(&self.this)?;
+                (self.measure(&self.other)?, this)
+            };
+            pairs.push(Pair { other, this });
+            let seconds = start.elapsed().as_secs_f64();
+            writeln!(out, "round {} of {}: {seconds:.0} s", round + 1, self.rounds)?;
+        }
+        comparison::print(&pairs, out)
+    }
+
+    fn measure(&self, program: &Path) -> Result<Run, Box<dyn Error>> {
+        let name = program.display();
+        let folder = tempfile::tempdir()?;
+        let rows = folder.path().join("rows.json");
+        let status = Command::new(program)
+            .args(&self.arguments)
+            .arg("--json")
+            .arg(&rows)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .status()
+            .map_err(|error| format!("{name} does not start: {error}"))?;
+        if !status.success() {
+            return Err(format!("{name} failed: {status}").into());
+        }
+        let text = fs::read_to_string(&rows).map_err(|_| format!("{name} wrote no rows"))?;
+        let run =
+            Run::parse(&text).ok_or_else(|| format!("{name} wrote no rows of a benchmark"))?;
+        match run.is_empty() {
+            true => Err(format!("{name} measured nothing with {:?}", self.arguments).into()),
+            false => Ok(run),
+        }
+    }
+}
+
+/// Even, so that each program is the first one equally often.
+const ROUNDS: usize = 6;

@@ -1,0 +1,48 @@
+//! Generation of CA and certificate files for tests.
+
+use std::{fs, path::PathBuf};
+
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair,
+    date_time_ymd,
+};
+use tempfile::TempDir;
+
+/// A certificate authority for tests.
+#[derive(Debug)]
+pub struct Authority {
+    dir: TempDir,
+    issuer: Issuer<'static, KeyPair>,
+}
+
+impl Authority {
+    /// Generates a CA in a temporary directory.
+    #[expect(clippy::new_without_default, reason = "it writes files")]
+    pub fn new() -> Self {
+        let key = KeyPair::generate().expect("random numbers");
+        let mut params = CertificateParams::new([]).expect("no names");
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let dir = TempDir::new().expect("a directory");
+        let own = params.self_signed(&key).expect("signed").pem();
+        fs::write(dir.path().join("authority"), own).expect("written");
+        Self { dir, issuer: Issuer::new(params, key) }
+    }
+
+    /// Issues a certificate for `names` and writes it to the files of `subject`. Returns the paths
+    /// of the certificate, its key and the CA certificate.
+    pub fn write(&self, names: &[&str], subject: &str, last_year: i32) -> [PathBuf; 3] {
+        let names: Vec<String> = names.iter().map(|it| (*it).to_owned()).collect();
+        let mut params = CertificateParams::new(names).expect("sound names");
+        params.distinguished_name = DistinguishedName::new();
+        params.distinguished_name.push(DnType::CommonName, subject);
+        params.not_before = date_time_ymd(2020, 1, 1);
+        params.not_after = date_time_ymd(last_year, 1, 1);
+        let key = KeyPair::generate().expect("random numbers");
+        let certificate = params.signed_by(&key, &self.issuer).expect("signed");
+        let files = [format!("{subject}.pem"), format!("{subject}.key"), "authority".to_owned()];
+        let files = files.map(|name| self.dir.path().join(name));
+        fs::write(&files[0], certificate.pem()).expect("written");
+        fs::write(&files[1], key.serialize_pem()).expect("written");
+        files
+    }
+}

@@ -1,0 +1,57 @@
+//! Builds examples for tests that run them as processes.
+//!
+//! `.ci/programs.sh` copies this file into earlier releases, so it must use only `std`.
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    sync::{Mutex, PoisonError},
+};
+
+/// Builds an example once per process, and returns the path of its executable.
+///
+/// Cargo builds no examples when a single test is selected, so an existing file may be stale.
+pub fn executable(example: &str) -> PathBuf {
+    static BUILT: Mutex<BTreeMap<String, PathBuf>> = Mutex::new(BTreeMap::new());
+    let mut built = BUILT.lock().unwrap_or_else(PoisonError::into_inner);
+    built.entry(example.to_owned()).or_insert_with(|| build(example)).clone()
+}
+
+fn build(example: &str) -> PathBuf {
+    let own = std::env::current_exe().expect("a running test has a path");
+    let folder = own.parent().and_then(Path::parent).and_then(Path::file_name);
+    // What `cargo test` builds it with, so that nothing is built twice.
+    let profile = match folder.and_then(|it| it.to_str()).expect("target/debug/deps/test") {
+        "debug" => "test",
+        other => other,
+    };
+    let target = own.ancestors().nth(3).expect("target/debug/deps/test");
+    let mut build = Command::new(env!("CARGO"));
+    // What cargo has told this test of its package is no news to a build: `ring` would be built
+    // anew each time, and all that stands on it.
+    let kinds = ["CARGO_PKG_", "CARGO_MANIFEST_"];
+    let of_package = |name: &str| kinds.iter().any(|it| name.starts_with(it));
+    for name in std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
+        if of_package(&name) {
+            build.env_remove(name);
+        }
+    }
+    // The packages and features of `cargo test --workspace --all-features`. Any other selection
+    // gives the dependencies other features, and compiles them and the library again.
+    let built = build
+        .args(["build", "--workspace", "--example", example])
+        .args(["--all-features", "--profile", profile])
+        .args(["--message-format", "json-render-diagnostics", "--target-dir"])
+        .arg(target)
+        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        .stdin(Stdio::null())
+        .stderr(Stdio::inherit())
+        .output()
+        .expect("cargo runs");
+    assert!(built.status.success(), "the example is not built: {}", built.status);
+    let messages = String::from_utf8(built.stdout).expect("cargo speaks UTF-8");
+    let path = messages.split("\"executable\":\"").nth(1).and_then(|it| it.split('"').next());
+    // The text is JSON: a separator of Windows stands there twice.
+    PathBuf::from(path.expect("an example is executable").replace("\\\\", "\\"))
+}

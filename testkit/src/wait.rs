@@ -1,0 +1,41 @@
+//! Polling for a condition. Every function panics if the condition does not hold by [`DEADLINE`].
+
+use std::{
+    fmt::Display,
+    thread,
+    time::{Duration, Instant},
+};
+
+/// How long a test waits for a condition. It only ends a failed test, so it is generous.
+pub const DEADLINE: Duration = Duration::from_secs(60);
+
+/// Waits until `condition` holds. `what` describes it in the panic message.
+#[track_caller]
+pub fn until(what: &str, mut condition: impl FnMut() -> bool) {
+    until_some(what, || condition().then_some(()));
+}
+
+/// Waits until `find` returns a value, and returns it.
+#[track_caller]
+pub fn until_some<T>(what: &str, mut find: impl FnMut() -> Option<T>) -> T {
+    poll(Duration::from_millis(5), || find().ok_or(what))
+}
+
+/// Repeats an expensive `attempt`, such as running a program, until it succeeds. The panic message
+/// includes the last error.
+#[track_caller]
+pub fn until_ok<T, E: Display>(what: &str, mut attempt: impl FnMut() -> Result<T, E>) -> T {
+    poll(Duration::from_millis(50), || attempt().map_err(|error| format!("{what}: {error}")))
+}
+
+#[track_caller]
+fn poll<T, E: Display>(interval: Duration, mut attempt: impl FnMut() -> Result<T, E>) -> T {
+    let start = Instant::now();
+    loop {
+        match attempt() {
+            Ok(value) => return value,
+            Err(what) => assert!(start.elapsed() < DEADLINE, "timed out waiting for: {what}"),
+        }
+        thread::sleep(interval);
+    }
+}

@@ -1,0 +1,18 @@
+//! Tests of the public API and of the examples.
+//!
+//! They share one binary, so that they are linked once and wait for their timeouts in parallel. A
+//! test that changes process-wide state needs a binary of its own.
+
+#[cfg(unix)]
+mod benchmarks;
+mod known_bugs;
+#[cfg(all(unix, feature = "zookeeper"))]
+mod options;
+mod ports;
+mod power_cut;
+mod remote;
+#[cfg(feature = "sim")]
+mod service;
+mod storage;
+#[cfg(all(unix, feature = "zookeeper"))]
+mod zookeeper_server;

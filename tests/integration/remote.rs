@@ -1,0 +1,272 @@
+//! Clients outside the cluster, over real sockets: what they do while members come and go.
+
+#![expect(
+    clippy::disallowed_methods,
+    clippy::unwrap_used,
+    reason = "these members run in real time"
+)]
+
+use std::{
+    thread,
+    time::{Duration, Instant},
+};
+
+use quorate::{
+    Acl, CreateMode, DigestId, Identity, List, Member, OpError,
+    client::{Client, Error, LeaseState},
+    node::{Consistency, RequestError},
+    service::Service,
+    tcp::{ClusterSecret, TcpOptions},
+};
+use testkit::{cluster::Founders, ports, wait};
+
+/// Three instances on ports of their own.
+struct Cluster {
+    founders: Founders,
+    members: Vec<Option<Member>>,
+    options: TcpOptions,
+    _data: tempfile::TempDir,
+}
+
+impl Cluster {
+    fn start(options: TcpOptions) -> Self {
+        let data = tempfile::tempdir().unwrap();
+        let founders = Founders::new("remote", 3, data.path());
+        let mut cluster = Self { founders, members: vec![], options, _data: data };
+        cluster.members = (0..3).map(|at| Some(cluster.member(at))).collect();
+        cluster
+    }
+
+    fn member(&self, at: usize) -> Member {
+        self.founders.founder(at).transport(self.options.clone()).start().unwrap()
+    }
+
+    /// Where a client is connected, by the members' own word.
+    fn serving(&self) -> Option<usize> {
+        let serves = |it: &Member| it.transport().status().inbound.clients > 0;
+        self.members.iter().position(|it| it.as_ref().is_some_and(serves))
+    }
+}
+
+fn path(text: &str) -> quorate::Path {
+    text.parse().unwrap()
+}
+
+/// One address is enough to begin with, and each member is stopped once, the serving one first.
+#[test]
+fn writes_go_on_exactly_once_and_in_order_while_each_member_is_restarted() {
+    let mut cluster = Cluster::start(TcpOptions::default());
+    let client = Client::connect([&cluster.founders.addresses()[0]]).start().unwrap();
+    let session = client.open_session(Duration::from_secs(10)).wait().unwrap();
+    session.create(&path("/q"), "", CreateMode::Persistent).wait().unwrap();
+    let lock = session.lock(&path("/lock")).wait().unwrap();
+    let service = Service::new(client.clone());
+    let last = service.follow("/last").wait().unwrap();
+    let prefix = quorate::Path::sequential_prefix("/q/n-").unwrap();
+    let mut count = 0;
+    let mut write = |for_ms: u64| {
+        let (begun, mut slowest) = (Instant::now(), Duration::ZERO);
+        while begun.elapsed() < Duration::from_millis(for_ms) {
+            let asked = Instant::now();
+            let made = session
+                .create_sequential(prefix.clone(), count.to_string(), CreateMode::Persistent)
+                .wait()
+                .unwrap();
+            assert_eq!(made.path().unwrap().as_str(), format!("/q/n-{count:010}"));
+            count += 1;
+            slowest = slowest.max(asked.elapsed());
+            assert!(matches!(session.state(), LeaseState::Held { .. }));
+        }
+        slowest
+    };
+    write(500);
+    for _ in 0..3 {
+        let at = cluster.serving().unwrap();
+        let stopped = cluster.members[at].take();
+        stopped.unwrap().stop().unwrap();
+        let slowest = write(2_000);
+        assert!(slowest < Duration::from_secs(5), "{slowest:?}");
+        cluster.members[at] = Some(cluster.member(at));
+        write(1_000);
+    }
+    let list = List::of(path("/q")).limit(1_024);
+    let listed = client.list(list, Consistency::Linearizable).wait().unwrap();
+    assert_eq!(listed.stat.children, count);
+    session.create(&path("/last"), "done", CreateMode::Persistent).wait().unwrap();
+    wait::until("the last write", || last.get() == Some("done".into()));
+    assert!(matches!(lock.state(), quorate::recipes::State::Held { .. }));
+}
+
+#[test]
+fn the_clients_of_a_member_that_stops_keep_their_sessions_and_spread_over_the_others() {
+    let mut cluster = Cluster::start(TcpOptions::default());
+    let clients: Vec<Client> = (0..CLIENTS)
+        .map(|_| Client::connect([&cluster.founders.addresses()[0]]).start().unwrap())
+        .collect();
+    let ttl = Duration::from_secs(15);
+    let opened: Vec<_> = clients.iter().map(|it| it.open_session(ttl)).collect();
+    let sessions: Vec<_> = opened.into_iter().map(|it| it.wait().unwrap()).collect();
+    let count =
+        |it: &Option<Member>| it.as_ref().map_or(0, |it| it.transport().status().inbound.clients);
+    // Some went on when there was no leader yet.
+    let most = (0..3).max_by_key(|at| count(&cluster.members[*at])).unwrap();
+    assert!(count(&cluster.members[most]) > CLIENTS / 3);
+    cluster.members[most].take().unwrap().stop().unwrap();
+    let asked = Instant::now();
+    let reads = sessions.iter().map(|it| it.exists(&path("/"), Consistency::Linearizable));
+    for read in reads.collect::<Vec<_>>() {
+        read.wait().unwrap();
+    }
+    println!("all were served again after {:.1?}", asked.elapsed());
+    thread::sleep(ttl);
+    assert!(sessions.iter().all(|it| matches!(it.state(), LeaseState::Held { .. })));
+    let counts: Vec<_> = cluster.members.iter().filter(|it| it.is_some()).map(count).collect();
+    assert!(counts.iter().all(|it| *it > CLIENTS / 4), "{counts:?}");
+}
+
+const CLIENTS: usize = 400;
+
+#[test]
+fn the_connection_ends_with_the_last_handle() {
+    let cluster = Cluster::start(TcpOptions::default());
+    let client = Client::connect(cluster.founders.addresses()).start().unwrap();
+    // The session cannot expire while the test waits.
+    let session = client.open_session(2 * wait::DEADLINE).wait().unwrap();
+    session.create(&path("/here"), "", CreateMode::Ephemeral).wait().unwrap();
+    assert!(cluster.serving().is_some());
+    drop(client);
+    session.exists(&path("/here"), Consistency::Local).wait().unwrap().unwrap();
+    drop(session);
+    wait::until("the connection to end", || cluster.serving().is_none());
+    let inside = cluster.members[0].as_ref().unwrap().client();
+    let left = inside.exists(&path("/here"), Consistency::Linearizable).wait();
+    assert_eq!(left.unwrap(), None, "its session was closed");
+}
+
+#[test]
+fn only_who_knows_the_secret_is_served_and_others_are_told_why() {
+    let secret = |text: &str| ClusterSecret::new(text).unwrap();
+    let mut options = TcpOptions::default();
+    options.secret = Some(secret("0123456789abcdef"));
+    let cluster = Cluster::start(options);
+    let good = Client::connect(cluster.founders.addresses())
+        .secret(secret("0123456789abcdef"))
+        .start()
+        .unwrap();
+    good.create(&path("/a"), "", CreateMode::Persistent).wait().unwrap();
+    for client in [
+        Client::connect(cluster.founders.addresses()),
+        Client::connect(cluster.founders.addresses()).secret(secret("another secret..")),
+    ] {
+        let refused = client.start().unwrap().exists(&path("/a"), Consistency::Local).wait();
+        let Err(error) = refused else { panic!("{refused:?}") };
+        assert!(error.to_string().contains("secret"), "{error}");
+    }
+}
+
+#[test]
+fn a_wrong_address_is_refused_and_a_silent_one_named() {
+    for wrong in ["", "10.0.0.1", "a b:1"] {
+        assert!(Client::connect([wrong]).start().is_err(), "{wrong}");
+    }
+    let none: [&str; 0] = [];
+    assert!(Client::connect(none).start().is_err());
+    let free = ports::socket_address();
+    let client = Client::connect([free]).start().unwrap();
+    let read = client.exists(&path("/a"), Consistency::Local).wait();
+    let Err(error) = read else { panic!("{read:?}") };
+    assert!(error.to_string().contains(&free.to_string()), "{error}");
+    assert!(!matches!(error, Error::Request(RequestError::NoLeader)) && error.is_retryable());
+}
+
+#[test]
+fn credentials_on_the_builder_survive_transport_options() {
+    let [own, accepted, of_clients] = [1, 2, 3].map(|it| ClusterSecret::new([it; 16]).unwrap());
+    let data = tempfile::tempdir().unwrap();
+    let address = ports::socket_address();
+    let _member = Member::builder("remote")
+        .data(data.path())
+        .listen(address)
+        .founders([address])
+        .found_at_once(true)
+        .secret(own)
+        .accept_secret(accepted.clone())
+        .client_secret(of_clients.clone())
+        .superuser(Identity::Digest(DigestId::of_password("admin", "pw").unwrap()))
+        .transport(TcpOptions::default())
+        .start()
+        .unwrap();
+    let connect = |secret| Client::connect([address]).secret(secret);
+    let admin = connect(of_clients).user("admin", "pw").start().unwrap();
+    admin.create(&path("/a"), "", CreateMode::Persistent).wait().unwrap();
+    admin.image().wait().unwrap();
+    let refused = connect(accepted).start().unwrap().image().wait().unwrap_err();
+    assert!(matches!(refused.op(), Some(OpError::NoAuth { .. })), "{refused:?}");
+}
+
+/// Who has no right is refused; who has proven that he is a superuser changes the members.
+#[test]
+fn lists_of_rights_hold_for_users() {
+    let (ann, chief) = (("ann", "pw"), ("chief", "secret"));
+    let mut options = TcpOptions::default();
+    options.superusers = vec![Identity::Digest(DigestId::of_password(chief.0, chief.1).unwrap())];
+    let cluster = Cluster::start(options);
+    let connect = |(user, password): (&str, &str)| {
+        Client::connect(cluster.founders.addresses()).user(user, password).start().unwrap()
+    };
+    let (ann, other, chief) = (connect(ann), connect(("ann", "guessed")), connect(chief));
+    let node = path("/ann");
+    ann.create(&node, "hers", CreateMode::Persistent).wait().unwrap();
+    ann.set_acl(&node, Acl::creator(), None).wait().unwrap();
+    assert_eq!(ann.get(&node, Consistency::Linearizable).wait().unwrap().0, "hers");
+    let refused = other.get(&node, Consistency::Linearizable).wait().unwrap_err();
+    assert!(matches!(refused.op(), Some(OpError::NoAuth { .. })), "{refused:?}");
+    assert_eq!(chief.get(&node, Consistency::Linearizable).wait().unwrap().0, "hers");
+    let learner = quorate::NodeId::new(99).unwrap();
+    let refused = ann.add_learner(learner).wait().unwrap_err();
+    assert!(matches!(refused.op(), Some(OpError::NoAuth { .. })), "{refused:?}");
+    chief.add_learner(learner).wait().unwrap();
+    chief.remove(learner).wait().unwrap();
+}
+
+#[cfg(feature = "tls")]
+#[test]
+fn a_certificate_is_who_a_client_is_and_none_is_no_way_in() {
+    use quorate::tls::{Certificates, MemberCertificates};
+    use testkit::certificates::Authority;
+
+    let authority = Authority::new();
+    let certificates = |names: &[&str], subject: &str| {
+        let [certificate, key, authorities] = authority.write(names, subject, 2100);
+        let files = Certificates::from_files(certificate, key, authorities).unwrap();
+        MemberCertificates::new(files, "remote").unwrap()
+    };
+    let mut options = TcpOptions::default();
+    options.certificates = Some(certificates(&["member.remote", "localhost"], "member"));
+    let cluster = Cluster::start(options);
+    let ann = Client::connect(cluster.founders.addresses())
+        .tls(certificates(&["ann"], "ann"))
+        .start()
+        .unwrap();
+    let bob = Client::connect(cluster.founders.addresses())
+        .tls(certificates(&["bob"], "bob"))
+        .start()
+        .unwrap();
+    let node = path("/ann");
+    ann.create(&node, "hers", CreateMode::Persistent).wait().unwrap();
+    ann.set_acl(&node, Acl::creator(), None).wait().unwrap();
+    let (acl, _) = ann.get_acl(&node, Consistency::Linearizable).wait().unwrap();
+    assert!(format!("{acl:?}").contains("CN=ann"), "{acl:?}");
+    let refused = bob.get(&node, Consistency::Linearizable).wait().unwrap_err();
+    assert!(matches!(refused.op(), Some(OpError::NoAuth { .. })), "{refused:?}");
+    let clear = Client::connect(cluster.founders.addresses()).start().unwrap();
+    let refused = clear.exists(&node, Consistency::Local).wait().unwrap_err().to_string();
+    assert!(refused.contains("only TLS is taken"), "{refused}");
+    let foreign = Authority::new();
+    let [certificate, key, _] = foreign.write(&["ann"], "ann", 2100);
+    let [_, _, authorities] = authority.write(&["x"], "x", 2100);
+    let files = Certificates::from_files(certificate, key, authorities).unwrap();
+    let stranger = MemberCertificates::new(files, "remote").unwrap();
+    let stranger = Client::connect(cluster.founders.addresses()).tls(stranger).start().unwrap();
+    stranger.exists(&node, Consistency::Local).wait().unwrap_err();
+}

@@ -1,0 +1,287 @@
+//! Hosts and recipes that the application drives never report two holders.
+
+use std::{
+    future::poll_fn,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    task::Poll,
+    thread,
+    time::{Duration, Instant},
+};
+
+use quorate::{
+    ClusterId, Config, List, NodeId, Now, Zxid,
+    client::{Client, LeaseState, Session},
+    driver::{Host, Inbox, MemoryNetwork, SystemClock},
+    node::Consistency,
+    recipes::{Action, Election, Failure, Input, Layout, Lock, State},
+    service::{Service, Term},
+};
+use tempfile::TempDir;
+
+use super::fixture::{Access, SECOND, Sim, concurrently, hosts, path, wait_until};
+
+/// Three hosts that are turned with a clock that is `offset` ahead of their own.
+struct TurnedHosts {
+    hosts: Vec<Host>,
+    network: MemoryNetwork,
+    clock: SystemClock,
+    offset: Duration,
+    _data: TempDir,
+}
+
+impl TurnedHosts {
+    fn new(offset: Duration) -> Self {
+        let data = tempfile::tempdir().unwrap();
+        let network = MemoryNetwork::new();
+        let ids = [1, 2, 3].map(|id| NodeId::new(id).unwrap());
+        let open = |id: NodeId| {
+            let config = Config::founding(ClusterId::named("turned"), id, ids).build().unwrap();
+            let inbox = Inbox::new();
+            let transport = network.connect(id, inbox.clone());
+            Host::open(config, &data.path().join(id.to_string()), transport, inbox).unwrap()
+        };
+        let hosts = ids.map(open).into();
+        Self { hosts, network, clock: SystemClock::start(), offset, _data: data }
+    }
+
+    /// Turns all hosts from index `first` on, until `done` returns a value.
+    #[track_caller]
+    fn turn_until<T>(&mut self, first: usize, mut done: impl FnMut() -> Option<T>) -> T {
+        let mut output = None;
+        wait_until(|| {
+            for host in &mut self.hosts[first..] {
+                let now = self.clock.now();
+                for task in host.turn(Now { mono: now.mono + self.offset, ..now }).housework {
+                    task.run().into_iter().for_each(|done| host.background_task_done(done));
+                }
+            }
+            output = done();
+            output.is_some()
+        });
+        output.unwrap()
+    }
+
+    fn open_session(&mut self, host: usize, ttl: Duration) -> Session {
+        let mut opening = self.hosts[host].client().open_session(ttl);
+        let session = self.turn_until(0, || opening.try_take()).unwrap();
+        assert!(matches!(session.state(), LeaseState::Held { .. }), "{:?}", session.until());
+        session
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Outage {
+    Partition,
+    NoTurns,
+}
+
+#[test]
+fn a_lease_runs_out_whatever_the_origin_of_the_callers_clock() {
+    let offsets = [20 * SECOND, 30 * 86_400 * SECOND];
+    let cases = offsets.map(|offset| [(offset, Outage::Partition), (offset, Outage::NoTurns)]);
+    concurrently(cases.concat(), |(offset, outage)| {
+        let mut cluster = TurnedHosts::new(offset);
+        let next_session = cluster.open_session(1, 60 * SECOND);
+        let session = cluster.open_session(0, 3 * SECOND);
+        let mut acquiring = session.lock(&path("/lock"));
+        let guard = cluster.turn_until(0, || acquiring.try_take()).unwrap();
+        let first_deadline = session.until();
+        cluster.turn_until(0, || {
+            let is_held = matches!(guard.state(), State::Held { .. });
+            (is_held && session.until() != first_deadline).then_some(())
+        });
+        let first = match outage {
+            Outage::Partition => {
+                cluster.network.isolate(cluster.hosts[0].id());
+                0
+            }
+            Outage::NoTurns => 1,
+        };
+        let mut acquiring = next_session.lock(&path("/lock"));
+        let next = cluster.turn_until(first, || acquiring.try_take()).unwrap();
+        assert!(matches!(next.state(), State::Held { .. }));
+        assert!(!matches!(guard.state(), State::Held { .. }), "two holders");
+        assert!(!matches!(session.state(), LeaseState::Held { .. }));
+    });
+}
+
+/// The two sans-IO recipes, behind one interface.
+#[derive(Debug)]
+enum Recipe {
+    Lock(Lock),
+    Election(Election),
+}
+
+impl Recipe {
+    fn contend(&mut self, id: [u8; 16]) {
+        match self {
+            Self::Lock(lock) => lock.acquire(id, "".into()),
+            Self::Election(election) => election.campaign(id, "".into()),
+        }
+    }
+
+    fn handle(&mut self, input: Input) {
+        match self {
+            Self::Lock(lock) => lock.handle(input),
+            Self::Election(election) => election.handle(input),
+        }
+    }
+
+    fn action(&mut self) -> Option<Action> {
+        match self {
+            Self::Lock(lock) => lock.action(),
+            Self::Election(election) => election.action(),
+        }
+    }
+
+    fn is_held(&self, now: Duration) -> bool {
+        let state = match self {
+            Self::Lock(lock) => lock.state(now),
+            Self::Election(election) => election.state(now),
+        };
+        matches!(state, State::Held { .. })
+    }
+
+    /// Carries out all pending actions in `session`. An uncontended recipe needs no watches.
+    fn drain(&mut self, sim: &mut Sim, session: &Session) {
+        let mut zxid = Zxid::ZERO;
+        while let Some(action) = self.action() {
+            match action {
+                Action::Submit(txn) => {
+                    let result = sim.wait(session.txn(txn));
+                    zxid = sim.cluster.view(sim.local).unwrap().zxid();
+                    let result = result
+                        .map(|written| written.outcome)
+                        .map_err(|error| Failure::Op(error.op().unwrap().clone()));
+                    self.handle(Input::Replied { zxid, result });
+                }
+                Action::List { path, .. } => {
+                    let page = sim.wait(session.list(List::of(path), Consistency::Linearizable));
+                    let names = page.unwrap().children.into_iter().map(|child| child.name);
+                    self.handle(Input::Listed { zxid, result: Ok((names.collect(), false)) });
+                }
+                _ => assert!(!action.has_answer(), "{action:?}"),
+            }
+        }
+    }
+}
+
+#[test]
+fn a_reused_recipe_forgets_the_deadline_of_its_previous_session() {
+    let mut sim = Sim::new(Access::Member);
+    let client = sim.cluster.client(sim.local).unwrap();
+    let recipes = [
+        Recipe::Lock(Lock::new(Layout::Kazoo, path("/lock"))),
+        Recipe::Election(Election::new(Layout::Curator, path("/leader"))),
+    ];
+    for mut recipe in recipes {
+        let long = sim.wait(client.open_session(600 * SECOND)).unwrap();
+        recipe.handle(Input::Renewed(long.until()));
+        recipe.contend([1; 16]);
+        recipe.drain(&mut sim, &long);
+        assert!(recipe.is_held(client.now()));
+        sim.wait(long.close()).unwrap();
+        recipe.handle(Input::SessionOver { moved: false });
+
+        let short = sim.wait(client.open_session(3 * SECOND)).unwrap();
+        recipe.contend([2; 16]);
+        recipe.drain(&mut sim, &short);
+        assert!(!recipe.is_held(client.now()), "held without a renewal: {recipe:?}");
+        recipe.handle(Input::Renewed(short.until()));
+        assert!(recipe.is_held(client.now()));
+        assert!(!recipe.is_held(short.until() + SECOND), "held after the lease: {recipe:?}");
+    }
+}
+
+/// A process that can be stopped, as by `SIGSTOP`: its member is not turned then, and its job
+/// stands still in the middle of a step.
+#[derive(Clone, Default)]
+struct Process {
+    stopped: Arc<AtomicBool>,
+    ends: Arc<AtomicBool>,
+    polls: Arc<AtomicU64>,
+    /// The token of its newest term.
+    token: Arc<AtomicU64>,
+}
+
+impl Process {
+    fn stand_still(&self) {
+        while self.stopped.load(Ordering::SeqCst) && !self.ends.load(Ordering::SeqCst) {
+            thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    fn turn(&self, mut host: Host) {
+        let clock = host.client();
+        while !self.ends.load(Ordering::SeqCst) {
+            self.stand_still();
+            let turn = host.turn(Now { mono: clock.now(), wall_ms: 1_700_000_000_000 });
+            for task in turn.housework {
+                task.run().into_iter().for_each(|done| host.background_task_done(done));
+            }
+            if !turn.more {
+                thread::sleep(Duration::from_millis(1));
+            }
+        }
+    }
+
+    /// Leads until the member ends.
+    fn lead(&self, client: Client) {
+        let service = Service::with_ttl(client, Duration::from_secs(2));
+        let _ = service.lead("/leader", |term| self.work(term)).wait();
+    }
+
+    async fn work(&self, term: Term) {
+        self.token.store(term.token().as_u64(), Ordering::SeqCst);
+        poll_fn(|cx| {
+            self.polls.fetch_add(1, Ordering::SeqCst);
+            thread::sleep(Duration::from_millis(1));
+            self.stand_still();
+            cx.waker().wake_by_ref();
+            Poll::<()>::Pending
+        })
+        .await;
+    }
+
+    fn token(&self) -> u64 {
+        self.token.load(Ordering::SeqCst)
+    }
+}
+
+#[test]
+fn a_process_that_was_stopped_does_not_go_on_with_the_job_of_another() {
+    let data = tempfile::tempdir().unwrap();
+    let processes: [Process; 3] = Default::default();
+    thread::scope(|scope| {
+        for (process, host) in processes.iter().zip(hosts(data.path(), 3)) {
+            let client = host.client();
+            scope.spawn(|| process.turn(host));
+            scope.spawn(|| process.lead(client));
+        }
+        let until = |what: &str, done: &dyn Fn() -> bool| {
+            let began = Instant::now();
+            while !done() {
+                if began.elapsed() > Duration::from_secs(60) {
+                    processes.iter().for_each(|it| it.ends.store(true, Ordering::SeqCst));
+                    panic!("never: {what}");
+                }
+                thread::sleep(Duration::from_millis(1));
+            }
+        };
+        let leads = |it: &&Process| it.polls.load(Ordering::SeqCst) > 10;
+        until("one leads", &|| processes.iter().any(|it| leads(&it)));
+        let old = processes.iter().find(leads).unwrap();
+        old.stopped.store(true, Ordering::SeqCst);
+        thread::sleep(Duration::from_millis(20));
+        let (polls, token) = (old.polls.load(Ordering::SeqCst), old.token());
+        until("another one leads", &|| processes.iter().any(|it| it.token() > token));
+        old.stopped.store(false, Ordering::SeqCst);
+        thread::sleep(Duration::from_secs(1));
+        let went_on = old.polls.load(Ordering::SeqCst) - polls;
+        processes.iter().for_each(|it| it.ends.store(true, Ordering::SeqCst));
+        assert_eq!((went_on, old.token()), (0, token), "the other one leads");
+    });
+}

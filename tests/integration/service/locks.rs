@@ -1,0 +1,176 @@
+//! A lock call reports a missing permission or an expired lease, and never a false success.
+
+use std::{
+    cell::{Cell, RefCell},
+    future::ready,
+    pin::pin,
+    task::{Context, Poll, Waker},
+    thread,
+    time::{Duration, Instant},
+};
+
+use quorate::{
+    CreateMode, Identities, List, OpError, Rights,
+    client::{Completion, Error},
+    node::Consistency,
+    service::{Service, Term},
+};
+
+use super::fixture::{
+    Access, JobKind, Members, SECOND, Sim, acl_without, concurrently, connect, drivers,
+    on_member_and_remote, path, wait_until,
+};
+
+/// What became of a job whose lock path lacks a permission.
+struct Denied {
+    error: Error,
+    has_run: bool,
+    service: Service,
+}
+
+/// Runs each kind of job on a member and on a remote client, without the permission `right`.
+fn run_without(right: Rights, check: impl Fn(Denied, &dyn Fn() -> usize) + Sync) {
+    let (_cluster, member) = Members::single();
+    let cases =
+        [Access::Member, Access::Remote].map(|access| JobKind::ALL.map(|job| (access, job)));
+    concurrently(cases.concat(), |(access, job)| {
+        let service = match access {
+            Access::Member => Service::new(member.client().clone()),
+            Access::Remote => connect(&member),
+        };
+        let lock = path(&format!("/{access:?}-{job:?}"));
+        member.put(&lock, "").wait().unwrap();
+        member.client().set_acl(&lock, acl_without(right), None).wait().unwrap();
+        let has_run = Cell::new(false);
+        let error = job.run(&service, lock.as_str(), |_| has_run.set(true)).unwrap_err();
+        assert_eq!(denied_right(&error), Some(right), "{error}");
+        assert!(!error.is_transient());
+        let admin = member.client().with_identities(Identities::superuser());
+        let contenders = || {
+            let page = admin.list(List::of(lock.clone()), Consistency::Linearizable);
+            page.wait().unwrap().children.len()
+        };
+        check(Denied { error, has_run: has_run.get(), service }, &contenders);
+    });
+}
+
+fn denied_right(error: &Error) -> Option<Rights> {
+    let cause = match error.op()? {
+        OpError::InTxn { cause, .. } => cause,
+        cause => cause,
+    };
+    match cause {
+        OpError::NoAuth { right, .. } => Some(*right),
+        _ => None,
+    }
+}
+
+#[test]
+fn a_lock_that_cannot_be_released_is_an_error() {
+    run_without(Rights::DELETE, |denied, contenders| {
+        assert!(denied.has_run && matches!(denied.error, Error::NotReleased(_)));
+        assert_eq!(contenders(), 1);
+        denied.service.close().wait().unwrap();
+        assert_eq!(contenders(), 0);
+    });
+}
+
+#[test]
+fn a_lock_that_cannot_be_read_reports_the_permission_and_leaves_no_znode() {
+    run_without(Rights::READ, |denied, contenders| {
+        assert!(!denied.has_run);
+        wait_until(|| contenders() == 0);
+    });
+}
+
+#[test]
+fn a_lock_that_cannot_be_created_reports_the_permission() {
+    run_without(Rights::CREATE, |denied, contenders| {
+        assert!(!denied.has_run);
+        assert_eq!(contenders(), 0);
+    });
+}
+
+/// Runs `future` while leaving `sim` unborrowed during its polls.
+fn wait_unborrowed<T>(sim: &RefCell<Sim>, future: impl Future<Output = T>) -> T {
+    let mut future = pin!(future);
+    for _ in 0..6_000 {
+        if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            return output;
+        }
+        sim.borrow_mut().run_for(SECOND / 100);
+    }
+    panic!("the future did not complete");
+}
+
+/// Lets the lease of `term` run out without yielding to the executor.
+fn overrun(sim: &RefCell<Sim>, term: &Term) {
+    let mut sim = sim.borrow_mut();
+    assert!(term.is_held());
+    sim.lose_quorum();
+    sim.run_for(4 * SECOND);
+    sim.cluster.heal();
+}
+
+#[test]
+fn work_that_overruns_its_lease_in_its_last_poll_fails() {
+    on_member_and_remote(|sim| {
+        let service = sim.service_with_ttl(sim.local, 3 * SECOND);
+        let sim = &RefCell::new(sim);
+        let work = service.with_lock("/lock", async |term| overrun(sim, &term));
+        assert_eq!(wait_unborrowed(sim, work), Err(Error::LockLost));
+        let again = service.with_lock("/lock", |_| ready(()));
+        assert_eq!(wait_unborrowed(sim, again), Ok(()));
+    });
+}
+
+#[test]
+fn a_leader_that_overruns_its_lease_in_its_last_poll_runs_again() {
+    on_member_and_remote(|sim| {
+        let service = sim.service_with_ttl(sim.local, 3 * SECOND);
+        let sim = &RefCell::new(sim);
+        let runs = &Cell::new(0);
+        let job = service.lead("/leader", |term| async move {
+            if runs.replace(runs.get() + 1) == 0 {
+                overrun(sim, &term);
+            }
+            runs.get()
+        });
+        assert_eq!(wait_unborrowed(sim, job), Ok(2));
+    });
+}
+
+#[test]
+fn every_call_ends_in_time_without_a_majority() {
+    let (data, ttl) = (tempfile::tempdir().unwrap(), Duration::from_secs(5));
+    let mut members = drivers(data.path(), 3);
+    let client = members[0].client().clone();
+    let sessions = [(); 6].map(|()| client.open_session(ttl).wait().unwrap());
+    let lock = sessions[0].lock(&"/lock".parse().unwrap()).wait().unwrap();
+    let leader = sessions[1].campaign(&"/leader".parse().unwrap(), "me").wait().unwrap();
+    let chief = sessions[2].campaign(&"/chief".parse().unwrap(), "me").wait().unwrap();
+    members.truncate(1);
+    thread::sleep(Duration::from_secs(1));
+    let (closing, path) = (sessions[4].clone(), "/x".parse().unwrap());
+    let began = Instant::now();
+    let mut calls = [
+        ("LockGuard::release", taken(lock.release())),
+        ("LeaderGuard::resign", taken(leader.resign())),
+        ("LeaderGuard::proclaim", taken(chief.proclaim("still me"))),
+        ("Session::close", taken(closing.close())),
+        ("Session::create", taken(sessions[5].create(&path, "", CreateMode::Persistent))),
+        ("Session::grant_lease", taken(sessions[5].grant_lease(ttl))),
+        ("Client::set", taken(client.set(&path, "", None))),
+        ("Client::open_session", taken(client.open_session(ttl))),
+    ];
+    while began.elapsed() < Duration::from_secs(12) && !calls.iter_mut().all(|it| it.1()) {
+        thread::sleep(Duration::from_millis(50));
+    }
+    let late = calls.iter_mut().filter_map(|(name, done)| (!done()).then_some(*name));
+    assert_eq!(late.collect::<Vec<_>>(), [""; 0], "these are not answered after 12 s");
+}
+
+/// Whether the answer is there.
+fn taken<T: 'static>(answer: Completion<T>) -> Box<dyn FnMut() -> bool> {
+    Box::new(move || answer.is_done())
+}

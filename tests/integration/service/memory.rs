@@ -1,0 +1,50 @@
+//! Memory that a follower retains. The allocator counts for the whole process, so the test runs
+//! alone in a child process.
+
+use std::{env, process::Command};
+
+use peak_alloc::PeakAlloc;
+use quorate::Limits;
+
+use super::fixture::{Access, SECOND, Sim};
+
+#[global_allocator]
+static ALLOCATOR: PeakAlloc = PeakAlloc;
+
+const IS_CHILD: &str = "QUORATE_TEST_CHILD";
+const VALUE_BYTES: usize = 16 << 10;
+
+#[test]
+fn an_unread_follower_keeps_only_the_newest_value() {
+    if env::var_os(IS_CHILD).is_none() {
+        return run_in_child("service::memory::an_unread_follower_keeps_only_the_newest_value");
+    }
+    for access in [Access::Member, Access::Remote] {
+        // The history and the log tail would share the old values, and hide their cost.
+        let mut limits = Limits::default();
+        limits.history_bytes_max = 4 * VALUE_BYTES;
+        limits.log_tail_bytes_max = 4 * VALUE_BYTES;
+        let mut sim = Sim::with_limits(access, limits);
+        let service = sim.service(sim.local);
+        let value = sim.wait(service.follow("/config/blob")).unwrap();
+        let tree = sim.wait(service.follow_tree("/config")).unwrap();
+        for round in 0..200 {
+            sim.wait(service.put("/config/blob", vec![round; VALUE_BYTES])).unwrap();
+        }
+        sim.run_for(SECOND);
+        let before = ALLOCATOR.current_usage();
+        assert_eq!(value.get().unwrap()[0], 199);
+        assert_eq!(tree.get()["/config/blob"][0], 199);
+        drop((value, tree));
+        sim.run_for(SECOND / 10);
+        let retained = before.saturating_sub(ALLOCATOR.current_usage());
+        assert!(retained < 20 * VALUE_BYTES, "{access:?}: {retained} bytes");
+    }
+}
+
+fn run_in_child(test: &str) {
+    let mut command = Command::new(env::current_exe().unwrap());
+    let output = command.args(["--exact", test]).env(IS_CHILD, "1").output().unwrap();
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && stdout.contains("1 passed"), "{stdout}");
+}

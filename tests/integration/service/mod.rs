@@ -1,0 +1,20 @@
+//! Tests of `Service` through the public API, on members and on remote clients.
+//!
+//! Most run in the simulator. Those that need threads, sockets or processes use real members on
+//! loopback, and wait for conditions rather than for fixed times.
+
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    clippy::unwrap_used,
+    reason = "some of these tests use real time, threads and sockets"
+)]
+
+mod embedding;
+mod fixture;
+mod followers;
+mod locks;
+mod memory;
+mod remote;
+mod shutdown;
+mod writes;

@@ -1,0 +1,127 @@
+//! Remote clients: their calls time out, their connection lasts, and their exit frees their locks.
+
+use std::{
+    io::{BufRead as _, BufReader},
+    net::TcpListener,
+    process::{Command, Stdio},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use quorate::{
+    Filter, List,
+    client::{Client, Completion, Error},
+    node::Consistency,
+    service::Service,
+};
+use slog::{Drain, Logger, OwnedKVList, Record};
+use testkit::example;
+
+use super::fixture::{DEADLINE, LONG_TTL, Members, concurrently, connect, path, wait_until};
+
+#[derive(Clone, Copy, Debug)]
+enum Outage {
+    /// The only address accepts connections, and never responds.
+    SilentListener,
+    /// The only member stops after the client has used it.
+    StoppedMember,
+}
+
+#[test]
+fn calls_time_out_when_no_member_answers() {
+    fn error_of<T: 'static>(mut call: Completion<T>) -> Box<dyn FnOnce() -> Option<Error>> {
+        Box::new(move || call.wait_timeout(DEADLINE)?.err())
+    }
+
+    concurrently([Outage::SilentListener, Outage::StoppedMember], |outage| {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let service = match outage {
+            Outage::SilentListener => {
+                Service::new(Client::connect([listener.local_addr().unwrap()]).start().unwrap())
+            }
+            Outage::StoppedMember => {
+                let (_cluster, member) = Members::single();
+                let service = connect(&member);
+                service.put("/a", "1").wait().unwrap();
+                service
+            }
+        };
+        let client = service.client();
+        let calls = [
+            ("get", error_of(service.get("/a"))),
+            ("put", error_of(service.put("/a", "2"))),
+            ("delete", error_of(service.delete("/a"))),
+            ("status", error_of(client.status())),
+            ("follow", error_of(service.follow("/a"))),
+            ("follow_tree", error_of(service.follow_tree("/a"))),
+            ("living", error_of(service.living("/a"))),
+            ("watch", error_of(client.watch(Filter::Subtree(path("/a")), None))),
+        ];
+        for (name, error) in calls {
+            let error = error().unwrap_or_else(|| panic!("{name} did not fail"));
+            assert!(error.is_transient(), "{name}: {error:?}");
+        }
+    });
+}
+
+/// Counts the connections that a client logs.
+struct Connections(Arc<AtomicU64>);
+
+impl Drain for Connections {
+    type Ok = ();
+    type Err = slog::Never;
+
+    fn log(&self, record: &Record<'_>, _: &OwnedKVList) -> Result<(), slog::Never> {
+        if record.msg().to_string().starts_with("connected to") {
+            self.0.fetch_add(1, Ordering::SeqCst);
+        }
+        Ok(())
+    }
+}
+
+#[test]
+fn one_connection_serves_any_number_of_status_calls() {
+    let (_cluster, member) = Members::single();
+    let connections = Arc::new(AtomicU64::new(0));
+    let logger = Logger::root(Connections(Arc::clone(&connections)), slog::o!());
+    let client = Client::connect([member.transport().local_addr()]).logger(logger).start().unwrap();
+    for _ in 0..300 {
+        for status in [(); 5].map(|()| client.status()) {
+            status.wait().unwrap();
+        }
+    }
+    Service::new(client).put("/a", "1").wait().unwrap();
+    assert_eq!(connections.load(Ordering::SeqCst), 1);
+}
+
+#[test]
+fn a_worker_that_returns_from_main_releases_its_lock_before_the_ttl() {
+    let worker = example::executable("returning_worker");
+    let (_cluster, member) = Members::single();
+    let address = member.transport().local_addr().to_string();
+    // A client that does not wait at exit wins the race now and then, so this is repeated.
+    concurrently(["guard", "task", "blocking"], |style| {
+        for round in 0..5 {
+            let parent = format!("/{style}-{round}");
+            let mut child = Command::new(&worker)
+                .args([style, &address, &parent, &LONG_TTL.as_secs().to_string()])
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped())
+                .spawn()
+                .unwrap();
+            let ephemerals = || {
+                let list = List::of(path(&parent));
+                member.client().list(list, Consistency::Linearizable).wait().unwrap().children.len()
+            };
+            let mut line = String::new();
+            BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
+            assert_eq!(line, "holding\n");
+            assert_eq!(ephemerals(), 1);
+            // Closes the worker's standard input, which makes it return.
+            assert!(child.wait().unwrap().success());
+            wait_until(|| ephemerals() == 0);
+        }
+    });
+}

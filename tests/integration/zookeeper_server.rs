@@ -1,0 +1,179 @@
+//! `examples/zookeeper_server` as a process: it serves soon after its start, and when it is told to
+//! end it answers what it has taken, and forgets nothing.
+#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "a real process")]
+
+use std::{
+    collections::BTreeSet,
+    io::{BufRead as _, BufReader, Read as _, Write as _},
+    net::{Shutdown, SocketAddr, TcpStream},
+    path::Path,
+    process::{Child, Command, ExitStatus, Stdio},
+    thread,
+    time::{Duration, Instant},
+};
+
+use quorate::zookeeper::{
+    AclEntry, ConnectRequest, ConnectResponse, CreateRequest, Id, OpCode, Request, Response,
+    WatchedRequest,
+};
+use rustix::process::{Pid, Signal, kill_process};
+use testkit::{example, wait};
+
+#[test]
+fn it_serves_soon_and_a_sigterm_lets_it_answer_what_it_has_taken() {
+    let executable = example::executable("zookeeper_server");
+    let data = tempfile::tempdir().expect("a folder");
+    let server = Server::start(&executable, data.path());
+    let clients: Vec<_> = (0..CLIENTS).map(|_| server.connect()).collect();
+    let clients: Vec<_> = (0..CLIENTS)
+        .zip(clients)
+        .map(|(client, socket)| thread::spawn(move || creates(client, socket)))
+        .collect();
+    wait::until("a write of every client", || {
+        let children = server.children();
+        (0..CLIENTS).all(|client| children.contains(&name(client, 1)))
+    });
+    let status = server.end();
+    assert_eq!(status.code(), Some(0), "{status}");
+    let mut acknowledged = BTreeSet::new();
+    for (client, thread) in clients.into_iter().enumerate() {
+        let answered = thread.join().expect("its answers are whole");
+        assert!(answered > 0, "requests of client {client} were under way");
+        acknowledged.extend((1..=answered).map(|number| name(client, number)));
+    }
+    let server = Server::start(&executable, data.path());
+    let mut found = server.children();
+    assert!(found.remove("zookeeper"));
+    let lost: Vec<_> = acknowledged.difference(&found).collect();
+    assert!(lost.is_empty(), "acknowledged, and not there: {lost:?}");
+    let silent: Vec<_> = found.difference(&acknowledged).collect();
+    assert!(silent.is_empty(), "done, and nobody was told: {silent:?}");
+    assert_eq!(server.end().code(), Some(0));
+}
+
+/// A running server. Dropping it kills it.
+struct Server {
+    child: Child,
+    address: SocketAddr,
+}
+
+impl Server {
+    /// Starts it, and waits until it opens sessions.
+    fn start(executable: &Path, data: &Path) -> Self {
+        let begun = Instant::now();
+        let child = Command::new(executable)
+            .args(["--id", "1", "--client", "127.0.0.1:0", "--data"])
+            .arg(data)
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .spawn();
+        let address = SocketAddr::from(([127, 0, 0, 1], 0));
+        let mut this = Self { child: child.expect("it starts"), address };
+        let mut line = String::new();
+        let stdout = this.child.stdout.take().expect("piped");
+        BufReader::new(stdout).read_line(&mut line).expect("it says where it serves");
+        let address = line.trim().strip_prefix("serving on ").and_then(|it| it.parse().ok());
+        this.address = address.expect("an address");
+        this.connect();
+        let took = begun.elapsed();
+        assert!(took < READY_MAX, "it has served only after {took:?}");
+        this
+    }
+
+    /// A client with a session.
+    fn connect(&self) -> TcpStream {
+        let mut socket = TcpStream::connect(self.address).expect("it listens");
+        socket.set_read_timeout(Some(PATIENCE)).expect("it is open");
+        let mut packet = Vec::new();
+        let (protocol_version, last_zxid_seen, timeout, session) = (0, 0, 30_000, 0);
+        let (password, read_only) = (Some(&[0; 16][..]), None);
+        ConnectRequest { protocol_version, last_zxid_seen, timeout, session, password, read_only }
+            .encode(&mut packet);
+        socket.write_all(&framed(&packet)).expect("it is open");
+        let packet = receive(&mut socket);
+        assert!(ConnectResponse::decode(&packet).expect("valid").timeout > 0);
+        socket
+    }
+
+    fn children(&self) -> BTreeSet<String> {
+        let mut socket = self.connect();
+        let mut packet = Vec::new();
+        Request::GetChildren(WatchedRequest { path: "/", watch: false }).encode(1, &mut packet);
+        socket.write_all(&framed(&packet)).expect("it is open");
+        let packet = receive(&mut socket);
+        match Response::decode(Some(OpCode::GetChildren), &packet) {
+            Ok((_, Response::Names(it))) => it.names.into_iter().map(str::to_owned).collect(),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Asks it to end, as a service's keeper does, and waits until it has.
+    fn end(mut self) -> ExitStatus {
+        kill_process(Pid::from_child(&self.child), Signal::TERM).expect("it runs");
+        wait::until_some("the server to exit", || self.child.try_wait().expect("its own child"))
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        // Its own child, which may be gone already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+/// Creates one node after the other, waiting for nothing, until nobody listens; returns how many
+/// were answered: the first ones, each with a whole packet, and then an end in order.
+fn creates(client: usize, mut socket: TcpStream) -> i32 {
+    let mut writer = socket.try_clone().expect("it is open");
+    let writes = thread::spawn(move || {
+        for number in 1.. {
+            let path = format!("/{}", name(client, number));
+            let acl = vec![AclEntry { perms: 31, id: Id { scheme: "world", id: "anyone" } }];
+            let create = CreateRequest { path: &path, data: Some(&[7; 256]), acl, flags: 0 };
+            let mut packet = Vec::new();
+            Request::Create(OpCode::Create, create).encode(number, &mut packet);
+            if writer.write_all(&framed(&packet)).is_err() {
+                return;
+            }
+        }
+    });
+    let mut all = Vec::new();
+    socket.read_to_end(&mut all).expect("the end comes in order, behind the answers");
+    // The writer may wait for room.
+    let _ = socket.shutdown(Shutdown::Both);
+    writes.join().expect("it ends");
+    let (mut rest, mut answered) = (&all[..], 0);
+    while let Some((length, more)) = rest.split_first_chunk() {
+        let packet = more.get(..u32::from_be_bytes(*length) as usize).expect("it is whole");
+        let (header, _) = Response::decode(Some(OpCode::Create), packet).expect("valid");
+        answered += 1;
+        assert_eq!((header.xid, header.err), (answered, 0));
+        rest = &more[packet.len()..];
+    }
+    assert!(rest.is_empty(), "an answer is torn");
+    answered
+}
+
+fn name(client: usize, number: i32) -> String {
+    format!("{client}-{number}")
+}
+
+/// A packet behind its length.
+fn framed(packet: &[u8]) -> Vec<u8> {
+    let length = u32::try_from(packet.len()).expect("short").to_be_bytes();
+    [&length[..], packet].concat()
+}
+
+fn receive(socket: &mut TcpStream) -> Vec<u8> {
+    let mut length = [0; 4];
+    socket.read_exact(&mut length).expect("it is answered");
+    let mut packet = vec![0; u32::from_be_bytes(length) as usize];
+    socket.read_exact(&mut packet).expect("it is answered");
+    packet
+}
+
+const CLIENTS: usize = 4;
+/// How long a founder listens for an existing cluster. A single server must skip that.
+const READY_MAX: Duration = Duration::from_secs(5);
+const PATIENCE: Duration = Duration::from_secs(20);

@@ -1,0 +1,85 @@
+//! kazoo and Curator contend with handles of this crate for a lock and an election.
+//!
+//! `tests/interop/run.sh` provides the clients and runs these tests. A plain `cargo test` does not.
+#![allow(clippy::disallowed_methods)] // real clocks
+
+#[expect(dead_code, reason = "`clients.rs` uses the rest")]
+mod cluster;
+mod contenders;
+
+use std::{env, process::Command, sync::Arc};
+
+use quorate::recipes::Layout;
+use tokio::task::JoinSet;
+
+use crate::{
+    cluster::{Cluster, MEMBERS, PERSISTENT, client, path, run},
+    contenders::{Protected, ROUNDS, lock_as_handle, session},
+};
+
+/// `QUORATE_KAZOO` must name a Python interpreter that has kazoo.
+#[test]
+fn kazoo_and_handles_serve_in_turn() {
+    let python = required_variable("QUORATE_KAZOO");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../interop/contend.py");
+    let layouts = [Layout::Kazoo, Layout::Curator, Layout::Kazoo];
+    serve_in_turn("kazoo", layouts, &[&python, script]);
+}
+
+/// `QUORATE_CURATOR` must be a class path with Apache Curator and `tests/interop/curator`.
+#[test]
+fn curator_and_handles_serve_in_turn() {
+    let classes = required_variable("QUORATE_CURATOR");
+    serve_in_turn("curator", [Layout::Curator; MEMBERS], &["java", "-cp", &classes, "Contend"]);
+}
+
+/// A program, whose proposal is `name`, and handles of these layouts want a lock and an election.
+fn serve_in_turn(name: &str, layouts: [Layout; MEMBERS], program: &[&str]) {
+    let cluster = Cluster::start();
+    let spawn = |arguments: &[&str]| {
+        let mut command = Command::new(program[0]);
+        command.args(&program[1..]).arg(cluster.all()).args(arguments);
+        command.spawn().expect("it starts")
+    };
+    run(async {
+        let (zk, protected) = (client(&cluster.all()).await, Arc::new(Protected::default()));
+        for (node, data) in [("/locks", "0"), ("/count", "0"), ("/app", "")] {
+            zk.create(node, data.as_bytes(), &PERSISTENT).await.expect("created");
+        }
+        let rounds = ROUNDS.to_string();
+        let mut others = [(); 2].map(|()| spawn(&["lock", "/locks/one", "/count", &rounds]));
+        let mut contenders = JoinSet::new();
+        for (at, layout) in layouts.into_iter().enumerate() {
+            let session = session(&cluster, at).await;
+            contenders.spawn(lock_as_handle(session, layout, Arc::clone(&protected)));
+        }
+        while let Some(ended) = contenders.join_next().await {
+            ended.expect("nothing went wrong");
+        }
+        assert!(others.iter_mut().all(|it| it.wait().expect("it ends").success()));
+        zk.sync("/").await.expect("synced");
+        let (count, _) = zk.get_data("/count").await.expect("read");
+        let expected = ((MEMBERS + others.len()) * ROUNDS).to_string();
+        assert_eq!(String::from_utf8_lossy(&count), expected, "no step was lost or done twice");
+
+        let election = path("/app/leader");
+        let (first, last) = (session(&cluster, 0).await, session(&cluster, 1).await);
+        let leads = first.campaign_with(layouts[0], &election, "first").await.expect("it leads");
+        let mut other = spawn(&["elect", "/app/leader", "/enough"]);
+        while zk.list_children("/app/leader").await.expect("listed").len() < 2 {
+            tokio::task::yield_now().await;
+        }
+        let mut campaign = last.campaign_with(layouts[0], &election, "last");
+        let mut observed = cluster.handle(2).observe(&election);
+        leads.resign().await.expect("resigned");
+        while observed.next_async().await.expect("it lives").expect("told").proposal != name {}
+        assert!(campaign.try_take().is_none(), "{name} came first");
+        zk.create("/enough", b"", &PERSISTENT).await.expect("created");
+        drop(campaign.await.expect("it leads"));
+        assert!(other.wait().expect("it ends").success());
+    });
+}
+
+fn required_variable(name: &str) -> String {
+    env::var(name).unwrap_or_else(|_| panic!("{name} must be set: run tests/interop/run.sh"))
+}
