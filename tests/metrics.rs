@@ -1,10 +1,6 @@
 //! What an exporter of the application gets to see of running members.
 
-#![expect(
-    clippy::disallowed_methods,
-    clippy::unwrap_used,
-    reason = "these members run in real time"
-)]
+#![expect(clippy::unwrap_used, reason = "a failed setup fails the test")]
 
 use std::{
     collections::{BTreeMap, BTreeSet},

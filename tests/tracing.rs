@@ -1,10 +1,6 @@
 //! What a subscriber of `tracing` is told of running members, which were given no logger.
 
-#![expect(
-    clippy::disallowed_methods,
-    clippy::unwrap_used,
-    reason = "some members run in real time"
-)]
+#![expect(clippy::unwrap_used, reason = "a failed setup fails the test")]
 
 use std::{
     fmt,

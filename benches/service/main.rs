@@ -6,8 +6,6 @@
 //! through a remote client of that follower. All figures are CPU time of the whole process, which
 //! includes the three members. The exit code is 1 if a target is missed.
 
-#![expect(clippy::disallowed_methods, reason = "a benchmark measures time and disks")]
-
 mod load;
 mod scenarios;
 mod table;

@@ -9,8 +9,7 @@
 
 #![expect(
     clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "a benchmark measures time and disks, runs processes, and finds ports for them"
+    reason = "a benchmark measures time and disks, and runs processes"
 )]
 
 mod crowd;

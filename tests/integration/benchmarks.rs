@@ -1,7 +1,5 @@
 //! Two builds of a benchmark, compared. The programs here are scripts that write given rows.
 
-#![expect(clippy::disallowed_methods, reason = "programs are files, and their runs take time")]
-
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -34,8 +32,8 @@ const PROGRAMS: [(&str, &str); 5] = [
 
 /// Returns the path of a script.
 ///
-/// A shell writes it. A file that is open for writing cannot be executed, and a process that another
-/// test is spawning could inherit a descriptor of this process.
+/// A shell writes it. A file that is open for writing cannot be executed, and a process that
+/// another test is spawning could inherit a descriptor of this process.
 fn program(name: &str) -> PathBuf {
     static FOLDER: OnceLock<PathBuf> = OnceLock::new();
     let folder = FOLDER.get_or_init(|| {

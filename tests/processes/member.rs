@@ -129,7 +129,7 @@ pub(crate) trait Requests {
         loop {
             let ids = [0, 1, 2].map(|member| self.request(member, "checksum"));
             for (member, id) in ids.into_iter().enumerate() {
-                let state = self.wait_for(id).expect("a running member has a checksum");
+                let state = self.wait_for(id).unwrap_or_else(|_| self.insist(member, "checksum"));
                 let (index, checksum) = state.split_once(' ').expect("an index and a checksum");
                 let all = reported.entry(index.to_owned()).or_default();
                 all[member] = Some(checksum.to_owned());

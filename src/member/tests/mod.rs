@@ -1,9 +1,5 @@
 //! Instances on loopback that found their cluster, join it, lose their disks, and leave.
-#![expect(
-    clippy::disallowed_types,
-    clippy::disallowed_methods,
-    reason = "real instances need real sockets and time"
-)]
+#![expect(clippy::disallowed_methods, reason = "real instances need real time")]
 
 mod recovery;
 
