@@ -12,15 +12,6 @@
 //! (default 2); `--only alone`, `follower` or `damage`. The program panics if data is lost or
 //! wrong.
 
-#[path = "../tests/storage/damage.rs"]
-mod damage;
-#[path = "../tests/storage/model.rs"]
-mod model;
-#[path = "../tests/storage/points.rs"]
-mod points;
-#[path = "../tests/storage/script.rs"]
-mod script;
-
 use std::{
     env,
     io::{self, IsTerminal as _, Write as _},
@@ -33,9 +24,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use damage::Store;
-use points::Stride;
-use script::Plan;
+use testkit::storage::damage::Store;
+use testkit::storage::points::Stride;
+use testkit::storage::script::Plan;
+use testkit::storage::{damage, points, script};
 
 const ALONE: Plan =
     Plan { members: 1, operations: 2_000, payload_bytes_max: 60, snapshot_log_bytes: 6 << 10 };

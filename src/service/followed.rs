@@ -24,7 +24,10 @@ use crate::{
     client::{
         Client, Completion, Error,
         call::Call,
-        state::{followed::{FollowedCell, Freshness, Scope}, notify::Subscription},
+        state::{
+            followed::{FollowedCell, Freshness, Scope},
+            notify::Subscription,
+        },
         streams::impl_stream,
     },
     path::Path,

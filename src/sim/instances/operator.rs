@@ -88,7 +88,9 @@ impl Run {
                 survivors.iter().find(|at| world.machines[**at].node().is_none())
             })?;
             self.world.network.isolate(rescuer, self.world.machines.len());
-            (0..self.world.machines.len()).filter(|at| *at != rescuer).for_each(|at| self.crash(at));
+            (0..self.world.machines.len())
+                .filter(|at| *at != rescuer)
+                .for_each(|at| self.crash(at));
             self.world.run_for(Duration::from_secs(12))?;
         }
         Ok(())
