@@ -1,10 +1,10 @@
-//! The ZooKeeper client protocol, of clients from 3.4 to 3.9.
+//! The ZooKeeper client protocol, for clients from 3.4 to 3.9.
 //!
-//! [`Request`] and [`Response`] are what packets say; both directions are here, for servers and
-//! for clients. A packet is a record behind its length, a big-endian number of 4 bytes.
+//! [`Listener`] serves ZooKeeper clients from a member. [`Connection`] is the sans-IO state machine
+//! for one client, and [`proto`] contains the wire records.
 //!
-//! `docs/zookeeper.md` has a table of all operations: what is as in ZooKeeper, what differs, and
-//! what is refused.
+//! `docs/zookeeper.md` lists all operations, and says which behave as in ZooKeeper, which differ,
+//! and which are unsupported.
 
 mod acl;
 mod client_socket;
@@ -39,12 +39,11 @@ mod tests;
 
 #[cfg(feature = "tls-no-provider")]
 pub use self::secure::SecurePort;
+// These paths predate `proto`, and remain for compatibility.
+#[doc(hidden)]
 pub use self::{
     code::{ErrorCode, EventType, OpCode, WatcherType},
-    connection::Connection,
     jute::JuteError,
-    listener::Listener,
-    options::{ConnectionOptions, ListenerOptions, ServerAddress},
     record::{
         AclEntry, AuthPacket, ClientIdentity, ConnectRequest, ConnectResponse, Create2Response,
         CreateRequest, CreateTtlRequest, GetAclResponse, GetChildren2Response, GetDataResponse, Id,
@@ -55,7 +54,33 @@ pub use self::{
     },
     request::Request,
     response::{PartResponse, Response},
+};
+pub use self::{
+    connection::Connection,
+    listener::Listener,
+    options::{ConnectionOptions, ListenerOptions, ServerAddress},
     traffic::{Latency, Traffic},
     watches::Watches,
     words::Word,
 };
+
+/// The wire records and numeric codes of the ZooKeeper client protocol.
+///
+/// [`Request`] and [`Response`] can both be encoded and decoded, so they serve clients as well as
+/// servers. On the wire, each packet is preceded by its length as a 4-byte big-endian integer.
+pub mod proto {
+    pub use super::{
+        code::{ErrorCode, EventType, OpCode, WatcherType},
+        jute::JuteError,
+        record::{
+            AclEntry, AuthPacket, ClientIdentity, ConnectRequest, ConnectResponse, Create2Response,
+            CreateRequest, CreateTtlRequest, GetAclResponse, GetChildren2Response, GetDataResponse,
+            Id, MultiHeader, NamesResponse, NumberResponse, PathRecord, ReconfigRequest,
+            ReplyHeader, RequestHeader, SaslRecord, SetAclRequest, SetDataRequest,
+            SetWatches2Request, SetWatchesRequest, StatRecord, VersionRequest, WatchRequest,
+            WatchedRequest, WatcherEvent, WhoAmIResponse,
+        },
+        request::Request,
+        response::{PartResponse, Response},
+    };
+}
