@@ -1,4 +1,4 @@
-//! Access control lists, identities, stats and errors, as ZooKeeper has them.
+//! Conversion of ACLs, identities, stats and errors to and from ZooKeeper's forms.
 
 use crate::{
     client::Error,
@@ -13,7 +13,7 @@ use crate::{
     },
 };
 
-/// The list that a client with these identities sets; `None` if it is none.
+/// Converts an ACL that a client with the identities `who` sets. Returns `None` if it is invalid.
 pub(super) fn acl_of(entries: &[AclEntry<'_>], who: &Identities) -> Option<Acl> {
     let mut grants: Vec<Grant> = Vec::with_capacity(entries.len().min(Acl::GRANTS_MAX));
     for entry in entries {
@@ -21,14 +21,14 @@ pub(super) fn acl_of(entries: &[AclEntry<'_>], who: &Identities) -> Option<Acl> 
         let rights = Rights::from_bits(rights)?;
         let grant = Grant { principal: principal(&entry.id)?, rights };
         if !grants.contains(&grant) {
-            // One more than there may be is refused below.
+            // `Acl::new` rejects a list that is one entry over the limit.
             if grants.len() > Acl::GRANTS_MAX {
                 return None;
             }
             grants.push(grant);
         }
     }
-    // As ZooKeeper does, before it looks at any node.
+    // Like ZooKeeper, validate the ACL before accessing any znode.
     Acl::new(grants).ok().filter(|acl| acl.resolve(who).is_some())
 }
 
@@ -53,7 +53,7 @@ fn principal(id: &Id<'_>) -> Option<Principal> {
     }
 }
 
-/// Who somebody is, in a scheme.
+/// Returns the scheme and id of a principal.
 pub(super) fn scheme_of(principal: &Principal) -> (&'static str, String) {
     match principal {
         Principal::World => ("world", "anyone".into()),
@@ -68,7 +68,7 @@ pub(super) fn scheme_of(principal: &Principal) -> (&'static str, String) {
     }
 }
 
-/// What whoAmI tells of an identity: its scheme and user.
+/// Returns the scheme and user that `whoAmI` reports for an identity.
 pub(super) fn user_of(identity: &Identity) -> (&'static str, String) {
     match identity {
         Identity::Digest(id) => ("digest", id.user().into()),
@@ -78,9 +78,9 @@ pub(super) fn user_of(identity: &Identity) -> (&'static str, String) {
     }
 }
 
-/// The identities of a client that has proved one more; `None` if that cannot be.
+/// Returns `had` plus the identity that `proof` authenticates, or `None` if authentication fails.
 ///
-/// The hash of a password is what ZooKeeper makes of it: Base64 of SHA-1 of `user:password`.
+/// Passwords are hashed as in ZooKeeper: the Base64 of the SHA-1 of `user:password`.
 pub(super) fn with_proof(
     had: &Identities,
     (scheme, proof): (&str, &[u8]),
@@ -88,7 +88,7 @@ pub(super) fn with_proof(
 ) -> Option<Identities> {
     let mut all = had.as_slice().to_vec();
     match scheme {
-        // It is known from the connection.
+        // The connection already has its IP identity.
         "ip" => {}
         "digest" => {
             let user = proof.split(|&byte| byte == b':').next().unwrap_or_default();
@@ -110,21 +110,21 @@ pub(super) fn with_proof(
     Identities::new(kept).ok()
 }
 
-/// Counters wrap, as ZooKeeper's do.
+/// Truncates a counter to 32 bits, so that it wraps as in ZooKeeper.
 pub(super) fn wrapped(count: u64) -> i32 {
     count as i32
 }
 
-/// The version that a client asks for; `None` for any.
+/// Converts an expected version. Returns `None` for -1, which matches any version.
 pub(super) fn version_of(version: i32) -> Option<u64> {
     match version {
         -1 => None,
-        // Below it, what a counter that has wrapped shows.
+        // Other negative values come from a counter that has wrapped.
         version => Some(u64::from(u32::from_be_bytes(version.to_be_bytes()))),
     }
 }
 
-/// A stat, as ZooKeeper's clients see it.
+/// Converts a stat to its wire record.
 pub(super) fn stat_of(stat: &Stat) -> StatRecord {
     let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
     StatRecord {
@@ -135,7 +135,7 @@ pub(super) fn stat_of(stat: &Stat) -> StatRecord {
         version: wrapped(stat.version),
         cversion: wrapped(stat.cversion),
         aversion: wrapped(stat.aversion),
-        // Of containers and nodes with a time to live it is 0, too: who has an owner is ephemeral.
+        // Also 0 for containers and TTL znodes: a non-zero owner means ephemeral.
         ephemeral_owner: stat.owner.map_or(0, |owner| signed(owner.as_u64())),
         data_length: i32::try_from(stat.data_length).unwrap_or(i32::MAX),
         num_children: i32::try_from(stat.children).unwrap_or(i32::MAX),
@@ -143,8 +143,8 @@ pub(super) fn stat_of(stat: &Stat) -> StatRecord {
     }
 }
 
-/// What a client is told; `None` if its connection is to end, because nobody knows what became of
-/// its request, or of its session.
+/// Returns the error code for the client, or `None` if the connection must close because the
+/// outcome of the request or the state of the session is unknown.
 pub(super) fn code_of(error: &Error) -> Option<ErrorCode> {
     match error {
         Error::Request(RequestError::Op(error)) => code_of_op(error),

@@ -1,4 +1,4 @@
-//! A connection with its socket, and what is counted of it.
+//! A connection together with its socket and statistics.
 
 use std::{
     io::{self, Read as _, Write as _},
@@ -16,28 +16,28 @@ pub(super) struct ClientSocket {
     pub(super) stream: Stream,
     pub(super) connection: Connection,
     pub(super) peer: SocketAddr,
-    /// Of the wall clock.
+    /// The wall-clock time at which the connection was accepted.
     pub(super) since_ms: u64,
-    /// Since it was opened, or set back.
+    /// Statistics since the accept or the last reset.
     pub(super) traffic: Traffic,
-    /// It speaks TLS, and its certificate was not looked at.
+    /// Whether this is a TLS connection whose certificate has not been examined yet.
     #[cfg(feature = "tls-no-provider")]
     pub(super) is_unknown: bool,
-    /// It is among those that are touched.
+    /// Whether the connection is in the listener's `touched` list.
     pub(super) touched: bool,
-    /// Nothing more is sent; until then the client may close its side.
+    /// The deadline for the client to close its side, once all output has been sent.
     pub(super) lingers: Option<Duration>,
 }
 
 impl ClientSocket {
-    /// Puts it among those that have something to do.
+    /// Schedules the connection to be served.
     pub(super) fn touch(&mut self, id: u64, touched: &mut Vec<u64>) {
         if !mem::replace(&mut self.touched, true) {
             touched.push(id);
         }
     }
 
-    /// Once the client has said something, its certificate is known.
+    /// Applies the client's certificate, which is available once the first data has arrived.
     #[cfg(feature = "tls-no-provider")]
     pub(super) fn certify(&mut self) {
         if !std::mem::take(&mut self.is_unknown) {
@@ -51,23 +51,23 @@ impl ClientSocket {
         }
     }
 
-    /// Sends what is to be sent next; returns how many bytes have left.
+    /// Writes pending output, and returns the number of bytes written.
     pub(super) fn send(&mut self) -> io::Result<usize> {
         match self.connection.has_parted() {
-            // The end of the connection follows at once, and leaves in the same packet.
+            // The FIN follows immediately, and can share a TCP segment with this data.
             true => self.stream.write_last(self.connection.output()),
             false => self.stream.write(self.connection.output()),
         }
     }
 
-    /// Whether the client says nothing more, and all that it has said was read: then nothing is
-    /// taken back if the socket is closed at once.
+    /// Returns whether the client has closed its session and all input has been read, so that the
+    /// socket can be closed without losing output.
     pub(super) fn has_parted(&self) -> bool {
         self.connection.has_parted() && self.stream.is_read_empty()
     }
 
-    /// All has been sent: says so, and goes on reading for a while. To close a socket with bytes
-    /// that were not read would take back what the client has not read yet.
+    /// Shuts down the write side and keeps reading for a while. Closing a socket with unread input
+    /// would reset the connection and discard responses that the client has not read.
     pub(super) fn linger(&mut self, now: Duration) {
         if self.lingers.is_none() {
             self.lingers = Some(now.saturating_add(LINGER_MAX));
@@ -75,7 +75,7 @@ impl ClientSocket {
         }
     }
 
-    /// Reads what is of no interest any more. Returns whether the client may be sending yet.
+    /// Reads and discards input. Returns whether the client may still be sending.
     pub(super) fn pass_over(&mut self, buffer: &mut [u8], now: Duration) -> bool {
         for _ in 0..PASSED_OVER_MAX {
             match self.stream.read(buffer) {
@@ -89,7 +89,7 @@ impl ClientSocket {
     }
 }
 
-/// How long a client may take to close its side.
+/// The time that a client has to close its side.
 const LINGER_MAX: Duration = Duration::from_secs(1);
-/// Buffers that are read in a round from who is to say nothing more.
+/// The number of reads per turn from a lingering connection.
 const PASSED_OVER_MAX: usize = 4;

@@ -1,4 +1,4 @@
-//! Numbers of the protocol: operations, errors, events, and what tells packets apart.
+//! Numeric protocol codes: operations, errors, event types, reserved xids and create flags.
 
 macro_rules! numbers {
     ($(#[$doc:meta])* $name:ident { $($(#[$one_doc:meta])* $one:ident = $number:literal,)* }) => {
@@ -10,17 +10,17 @@ macro_rules! numbers {
         }
 
         impl $name {
-            /// All of them.
+            /// All variants.
             pub const ALL: &'static [Self] = &[$(Self::$one,)*];
 
-            /// Its number on the wire.
+            /// Returns the code that is used on the wire.
             pub const fn number(self) -> i32 {
                 match self {
                     $(Self::$one => $number,)*
                 }
             }
 
-            /// The one with this number.
+            /// Returns the variant with this code, or `None` if the code is unknown.
             pub const fn from_number(number: i32) -> Option<Self> {
                 match number {
                     $($number => Some(Self::$one),)*
@@ -32,77 +32,77 @@ macro_rules! numbers {
 }
 
 numbers! {
-    /// What a client asks for (`ZooDefs.OpCode`).
+    /// The operation code of a request (`ZooDefs.OpCode`).
     OpCode {
-        /// Makes a node.
+        /// Creates a znode.
         Create = 1,
-        /// Removes a node.
+        /// Deletes a znode.
         Delete = 2,
-        /// A node's stat.
+        /// Reads a znode's stat.
         Exists = 3,
-        /// A node's data and stat.
+        /// Reads a znode's data and stat.
         GetData = 4,
-        /// Replaces a node's data.
+        /// Replaces a znode's data.
         SetData = 5,
-        /// A node's access control list.
+        /// Reads a znode's ACL.
         GetAcl = 6,
-        /// Replaces a node's access control list.
+        /// Replaces a znode's ACL.
         SetAcl = 7,
-        /// The names of a node's children.
+        /// Lists a znode's children.
         GetChildren = 8,
-        /// Waits for all that was acknowledged anywhere.
+        /// Waits until the server has applied all writes that any member has acknowledged.
         Sync = 9,
-        /// Says that the client lives.
+        /// Keeps the session alive.
         Ping = 11,
-        /// The names of a node's children, and its stat.
+        /// Lists a znode's children and reads its stat.
         GetChildren2 = 12,
-        /// Fails unless a node is at a version.
+        /// Fails unless a znode has the given version.
         Check = 13,
-        /// Several changes, all or none.
+        /// Applies several writes atomically.
         Multi = 14,
-        /// Makes a node, and gives its stat.
+        /// Creates a znode and returns its stat.
         Create2 = 15,
-        /// Changes the members.
+        /// Changes the membership.
         Reconfig = 16,
-        /// Whether the client has a watch.
+        /// Checks whether the client has a watch.
         CheckWatches = 17,
-        /// Ends watches.
+        /// Removes watches.
         RemoveWatches = 18,
-        /// Makes a container.
+        /// Creates a container znode.
         CreateContainer = 19,
-        /// Between servers only.
+        /// Deletes an empty container. Only used between ZooKeeper servers.
         DeleteContainer = 20,
-        /// Makes a node with a time to live.
+        /// Creates a znode with a TTL.
         CreateTtl = 21,
-        /// Several reads at one moment.
+        /// Performs several reads at the same point in time.
         MultiRead = 22,
-        /// Adds an identity.
+        /// Authenticates an additional identity.
         Auth = 100,
-        /// Arms the watches of an earlier connection anew.
+        /// Restores the watches of an earlier connection.
         SetWatches = 101,
-        /// A step of SASL.
+        /// Performs one step of a SASL exchange.
         Sasl = 102,
-        /// The session's own ephemeral nodes.
+        /// Lists the session's ephemeral znodes.
         GetEphemerals = 103,
-        /// How many nodes lie below one.
+        /// Counts a znode's descendants.
         GetAllChildrenNumber = 104,
-        /// As [`OpCode::SetWatches`], with persistent ones.
+        /// Like [`OpCode::SetWatches`], but also restores persistent watches.
         SetWatches2 = 105,
-        /// Adds a watch that stays.
+        /// Adds a persistent watch.
         AddWatch = 106,
-        /// The client's own identities.
+        /// Lists the client's identities.
         WhoAmI = 107,
-        /// Between servers only.
+        /// Creates a session. Only used between ZooKeeper servers.
         CreateSession = -10,
-        /// Ends the session.
+        /// Closes the session.
         CloseSession = -11,
-        /// The failed part of a multi.
+        /// Marks a failed operation in the response to a multi.
         Error = -1,
     }
 }
 
 impl OpCode {
-    /// Whether it is to change something.
+    /// Returns whether the operation is treated as a write.
     pub(super) fn is_write(self) -> bool {
         matches!(
             self,
@@ -122,120 +122,120 @@ impl OpCode {
 }
 
 numbers! {
-    /// What a server refuses with (`KeeperException.Code`).
+    /// The error code of a response (`KeeperException.Code`).
     ErrorCode {
-        /// None.
+        /// Success.
         Ok = 0,
-        /// The server cannot.
+        /// An internal server error.
         SystemError = -1,
-        /// An operation of a multi behind the one that failed.
+        /// The operation was skipped because an earlier operation of the multi failed.
         RuntimeInconsistency = -2,
-        /// Data are not what they must be.
+        /// A data inconsistency was found.
         DataInconsistency = -3,
-        /// The connection is lost; clients tell themselves.
+        /// The connection was lost. Generated by the client library.
         ConnectionLoss = -4,
-        /// Bytes are no request.
+        /// The request could not be decoded, or the response could not be encoded.
         MarshallingError = -5,
-        /// No such operation.
+        /// The operation is not implemented.
         Unimplemented = -6,
-        /// It took too long; clients tell themselves.
+        /// The operation timed out. Generated by the client library.
         OperationTimeout = -7,
-        /// A path, a flag or a number that cannot be.
+        /// A path, flag or number is invalid.
         BadArguments = -8,
-        /// A session that never was.
+        /// The session is unknown.
         UnknownSession = -12,
-        /// No quorum of the new members.
+        /// The new configuration has no quorum.
         NewConfigNoQuorum = -13,
-        /// Another change of members is under way.
+        /// Another membership change is in progress.
         ReconfigInProgress = -14,
-        /// Clients tell themselves.
+        /// A generic API error. Generated by the client library.
         ApiError = -100,
-        /// The node, or its parent, is not there.
+        /// The znode or its parent does not exist.
         NoNode = -101,
-        /// A right is missing.
+        /// The ACL denies the operation.
         NoAuth = -102,
-        /// The node is at another version.
+        /// The znode's version differs from the expected version.
         BadVersion = -103,
-        /// An ephemeral node has no children.
+        /// An ephemeral znode cannot have children.
         NoChildrenForEphemerals = -108,
-        /// The node is there already.
+        /// The znode already exists.
         NodeExists = -110,
-        /// The node has children.
+        /// The znode has children.
         NotEmpty = -111,
-        /// The session is over.
+        /// The session has expired.
         SessionExpired = -112,
-        /// Clients tell themselves.
+        /// The callback is invalid. Generated by the client library.
         InvalidCallback = -113,
-        /// The access control list cannot be.
+        /// The ACL is invalid.
         InvalidAcl = -114,
-        /// The identity was not proved.
+        /// Authentication failed.
         AuthFailed = -115,
-        /// The session is another server's now.
+        /// The session has moved to another server.
         SessionMoved = -118,
-        /// The server only reads.
+        /// A write was sent to a read-only server.
         NotReadOnly = -119,
-        /// A local session owns no ephemeral node.
+        /// A local session cannot own ephemeral znodes.
         EphemeralOnLocalSession = -120,
-        /// There is no such watch.
+        /// The watch does not exist.
         NoWatcher = -121,
-        /// The request took too long.
+        /// The request timed out.
         RequestTimeout = -122,
-        /// Members do not change this way.
+        /// Reconfiguration is disabled.
         ReconfigDisabled = -123,
-        /// The session was closed, for it proved no identity.
+        /// The session was closed because the client did not authenticate.
         SessionClosedRequireSaslAuth = -124,
-        /// A quota would be passed.
+        /// The operation would exceed a quota.
         QuotaExceeded = -125,
-        /// The server has too much to do.
+        /// The request was throttled because the server is overloaded.
         ThrottledOp = -127,
     }
 }
 
 numbers! {
-    /// What a watch tells (`Watcher.Event.EventType`).
+    /// The type of a watch event (`Watcher.Event.EventType`).
     EventType {
-        /// Of the connection, not of a node.
+        /// The state of the connection changed. No znode is involved.
         None = -1,
-        /// The node was made.
+        /// The znode was created.
         NodeCreated = 1,
-        /// The node was removed.
+        /// The znode was deleted.
         NodeDeleted = 2,
-        /// The node's data was replaced.
+        /// The znode's data was replaced.
         NodeDataChanged = 3,
-        /// A child of the node was made or removed.
+        /// A child of the znode was created or deleted.
         NodeChildrenChanged = 4,
-        /// The client's watch of the node's data is gone; clients tell themselves.
+        /// A data watch was removed. Generated by the client library.
         DataWatchRemoved = 5,
-        /// The client's watch of the children is gone; clients tell themselves.
+        /// A child watch was removed. Generated by the client library.
         ChildWatchRemoved = 6,
-        /// The client's watch that stays is gone; clients tell themselves.
+        /// A persistent watch was removed. Generated by the client library.
         PersistentWatchRemoved = 7,
     }
 }
 
 numbers! {
-    /// Which watches are meant, where they are asked for or removed (`Watcher.WatcherType`).
+    /// The kind of watch to check for or remove (`Watcher.WatcherType`).
     WatcherType {
-        /// Of children.
+        /// Child watches.
         Children = 1,
-        /// Of data, and of existence.
+        /// Data and existence watches.
         Data = 2,
-        /// All of them.
+        /// Watches of any kind.
         Any = 3,
-        /// That stay, of one node.
+        /// Persistent watches on one znode.
         Persistent = 4,
-        /// That stay, of a whole subtree.
+        /// Persistent watches on a subtree.
         PersistentRecursive = 5,
     }
 }
 
-/// The number of a request, where it says what a packet is.
+/// Reserved xids, which identify special packets.
 pub(crate) mod xid {
-    /// Of an event.
+    /// The xid of a watch event.
     pub(crate) const EVENT: i32 = -1;
 }
 
-/// The flags of a request that makes a node (`CreateMode`).
+/// The flags of a create request (`CreateMode`).
 pub(crate) mod flag {
     pub(crate) const PERSISTENT: i32 = 0;
     pub(crate) const EPHEMERAL: i32 = 1;
@@ -246,5 +246,5 @@ pub(crate) mod flag {
     pub(crate) const PERSISTENT_SEQUENTIAL_TTL: i32 = 6;
 }
 
-/// The state that an event tells: connected, as it comes over a connection.
+/// The `SyncConnected` state, which every event from a server carries.
 pub(crate) const SYNC_CONNECTED: i32 = 3;

@@ -1,13 +1,13 @@
-//! One connection of a client: bytes in, bytes out, and between them what it asks of a node.
+//! The sans-IO state machine for one client connection.
 //!
-//! **Feed bytes, answers and time; then take what it asks, and what it sends, until there is no
-//! more.** It owns no socket, clock or thread, and knows no other connection.
+//! **Feed it bytes, responses and time, then drain its requests and its output.** It owns no
+//! socket, clock or thread, and is independent of other connections.
 //!
 //! Invariants:
-//! - Answers leave in the order of the requests; an event leaves when it is told.
-//! - A write is not asked for while a sync before it waits: the node answers what was asked in
-//!   between after the sync, from a tree without that write.
-//! - What waits is bounded: past a bound, bytes are not looked at, and are not to be read either.
+//! - Responses are sent in request order. An event is queued as soon as it is delivered.
+//! - A write is not submitted while an earlier sync is pending. The member answers the reads
+//!   between them after the sync, and they must not see that write.
+//! - Buffering is bounded. At a limit, input is not parsed, and the caller must stop reading.
 
 mod answers;
 mod life;
@@ -37,15 +37,18 @@ use crate::{
     },
 };
 
-/// A connection of a client; see the [module](crate::zookeeper).
+/// The sans-IO state machine for one ZooKeeper client connection.
+///
+/// Feed it bytes, responses and time, then drain [`take_asks`](Self::take_asks) and
+/// [`output`](Self::output). [`Listener`](crate::zookeeper::Listener) does this for TCP sockets.
 #[derive(Debug)]
 pub struct Connection {
     options: Arc<ConnectionOptions>,
-    /// Its number among the watches.
+    /// The connection's id in `Watches`.
     id: u64,
     phase: Phase,
     input: BytesMut,
-    /// Bytes of whole packets, with which the input begins.
+    /// The length of the complete packets at the start of `input`.
     whole: usize,
     slots: Slots,
     asks: Vec<GatewayRequest>,
@@ -53,50 +56,51 @@ pub struct Connection {
     secret: Secret,
     session: Option<Attachment>,
     identities: Identities,
-    /// The newest transaction that the client was told of.
+    /// The latest zxid sent to the client.
     zxid: Zxid,
-    /// When it was opened, when the client was last heard of, and when the node was told so.
+    /// The times of the accept, the client's last activity, and the last keep-alive.
     opened: Duration,
     heard: Duration,
     kept: Duration,
-    /// Since when the node has not confirmed that the session lives on.
+    /// The time of the oldest keep-alive that the member has not confirmed.
     unrenewed: Option<Duration>,
     now: Duration,
     traffic: Traffic,
-    /// The client has ended its session, and says nothing more.
+    /// The client has closed its session and will send nothing more.
     parted: bool,
-    /// The client sends nothing more; what it has sent is still asked for.
+    /// The client has closed its side. Packets already received are still submitted.
     hung_up: bool,
-    /// Whether somebody takes changes of the members, and one that was asked for.
+    /// Whether the owner handles `reconfig` requests, and the request that it has yet to take.
     reconfigures: bool,
     reconfig: Option<Reconfig>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
-    /// Waits for the first packet.
+    /// Waiting for the first packet.
     Handshake,
-    /// Waits for the answer to a four-letter word.
+    /// Waiting for the response to a four-letter word.
     Word,
-    /// Waits for a session; the client said whether a server that only reads will do.
+    /// Waiting for a session. `says_read_only` is set if the handshake had a `read_only` field.
     Opening {
         says_read_only: bool,
     },
     Serving,
-    /// Waits for the session's attachment under one more identity, which this packet proved.
+    /// Waiting for the session to reattach with the identity that request `xid` authenticated.
     Identifying {
         xid: i32,
     },
-    /// Waits for a change of the members.
+    /// Waiting for a membership change.
     Reconfiguring,
-    /// Sends what there is to send.
+    /// Flushing the remaining output.
     Closing,
     Closed,
 }
 
 impl Connection {
-    /// A connection from `peer`, which has the number `id` among the [`Watches`]. `secret` is of a
-    /// session that it may open: 16 bytes that nobody can guess.
+    /// Creates a connection from `peer`, which `id` identifies in [`Watches`].
+    ///
+    /// `secret` becomes the password if the client opens a new session. It must be unpredictable.
     pub fn new(
         options: Arc<ConnectionOptions>,
         (id, peer): (u64, IpAddr),
@@ -130,7 +134,7 @@ impl Connection {
         }
     }
 
-    /// The client has shown a certificate with this subject, before it has said anything.
+    /// Adds the subject of the client's certificate as an identity, before the first packet.
     #[cfg(feature = "tls-no-provider")]
     pub(super) fn certify(&mut self, subject: &str) {
         let identities = crate::op::Subject::new(subject).ok().and_then(|subject| {
@@ -139,17 +143,17 @@ impl Connection {
         });
         match identities {
             Some(identities) => self.identities = identities,
-            // It would be taken for somebody else.
+            // Continuing would serve the client under the wrong identities.
             None => self.abort(),
         }
     }
 
-    /// Takes bytes of the client.
+    /// Processes bytes received from the client.
     pub fn receive(&mut self, bytes: &[u8], watches: &mut Watches, now: Duration) {
         self.now = now;
         self.traffic.received_bytes += bytes.len() as u64;
         self.input.extend_from_slice(bytes);
-        // Each whole packet says that the client lives, also if it has to wait.
+        // Every complete packet counts as activity, even if it cannot be processed yet.
         while let Some(packet) = self.first_length(self.whole) {
             self.whole += packet;
             self.heard = now;
@@ -157,7 +161,7 @@ impl Connection {
         self.advance(watches, now);
     }
 
-    /// Takes what the node answers, in its order.
+    /// Processes a response from the member. Responses must be passed in the member's order.
     pub fn answer(&mut self, answer: GatewayAnswer, watches: &mut Watches, now: Duration) {
         self.now = now;
         match (self.phase, answer) {
@@ -182,7 +186,7 @@ impl Connection {
         self.advance(watches, now);
     }
 
-    /// Takes an event of a watch that this connection had.
+    /// Queues an event for one of this connection's watches, if the ACL lets the client see it.
     pub fn event(&mut self, notification: (EventType, &Path), event: &Event) {
         let (kind, path) = notification;
         let shown = match kind {
@@ -195,7 +199,7 @@ impl Connection {
         self.send_event(Some(event.zxid), kind, path);
     }
 
-    /// Takes time: tells the node that the client lives, and ends what is past its time.
+    /// Advances time: sends keep-alives to the member and enforces timeouts.
     pub fn tick(&mut self, now: Duration) {
         self.now = now;
         let (silent, timeout) = (now.saturating_sub(self.heard), self.timeout());
@@ -211,13 +215,13 @@ impl Connection {
                     self.abort();
                 }
             }
-            // It has had its time to take what was sent.
+            // The client did not read the remaining output in time.
             Phase::Closing if silent > timeout => self.abort(),
             Phase::Closing | Phase::Closed => {}
         }
     }
 
-    /// The client sends nothing more. Ends the connection once all whole packets were looked at.
+    /// Signals the end of input. The connection closes after processing all complete packets.
     pub fn hang_up(&mut self) {
         self.hung_up = true;
         if self.whole == 0 {
@@ -225,12 +229,12 @@ impl Connection {
         }
     }
 
-    /// Looks at no further packet. What was asked for is still answered.
+    /// Discards unprocessed input. Requests already submitted are still answered.
     pub(super) fn stop_listening(&mut self) {
         (self.input, self.whole) = (BytesMut::new(), 0);
     }
 
-    /// The client is gone, or is to go: its session lives on for its time-out.
+    /// Closes the connection immediately. The session survives until it times out.
     pub fn abort(&mut self) {
         let asked = matches!(self.phase, Phase::Opening { .. });
         let session = self.session.take();
@@ -244,7 +248,7 @@ impl Connection {
         self.slots = Slots::default();
     }
 
-    /// Ends it when what there is to send has left; the session lives on for its time-out.
+    /// Closes the connection after flushing its output. The session survives until it times out.
     pub fn leave(&mut self) {
         if self.phase != Phase::Closed {
             self.abort();
@@ -252,10 +256,10 @@ impl Connection {
         }
     }
 
-    /// So many bytes of [`output`](Self::output) have left.
+    /// Records that `bytes` bytes of [`output`](Self::output) were sent.
     pub fn sent(&mut self, bytes: usize, watches: &mut Watches, now: Duration) {
         self.now = now;
-        // Who is not read shows by what it takes that it lives.
+        // While input is paused, consuming output counts as activity.
         if self.phase == Phase::Closing || !self.wants_input() {
             self.heard = now;
         }
@@ -266,18 +270,19 @@ impl Connection {
         }
     }
 
-    /// Takes what it asks of the node, in this order.
+    /// Passes the queued requests for the member to `take`. They must be submitted in this order.
     pub fn take_asks(&mut self, mut take: impl FnMut(GatewayRequest)) {
         self.asks.drain(..).for_each(&mut take);
     }
 
-    /// What is to be sent next; empty if nothing is.
+    /// Returns the next bytes to send, which are empty if nothing is queued.
     pub fn output(&self) -> &[u8] {
         self.outbox.front()
     }
 
-    /// Whether it takes more bytes: else leave them where they are. It does so also while answers
-    /// wait, for a ping may come behind the requests.
+    /// Returns whether the connection accepts more input. If not, stop reading from the socket.
+    ///
+    /// It accepts input while responses are pending, because a ping may follow the requests.
     pub fn wants_input(&self) -> bool {
         let listens = self.phase == Phase::Handshake || self.phase.has_session();
         listens
@@ -285,7 +290,7 @@ impl Connection {
             && self.input.len() < self.options.packet_bytes_max.saturating_add(4)
     }
 
-    /// Whether it is over: close it.
+    /// Returns whether the connection has ended, so that the socket should be closed.
     pub fn is_over(&self) -> bool {
         match self.phase {
             Phase::Closed => true,
@@ -294,22 +299,23 @@ impl Connection {
         }
     }
 
-    /// Whether time alone has led to something to ask, or to its end.
+    /// Returns whether a tick has queued a request or ended the connection.
     pub(super) fn wants_service(&self) -> bool {
         !self.asks.is_empty() || self.is_over()
     }
 
-    /// Whether it has sent all that it had to, and ended itself: the client may still be sending.
+    /// Returns whether the connection has closed gracefully and flushed its output. The client may
+    /// still be sending.
     pub fn is_finished(&self) -> bool {
         self.phase == Phase::Closing && self.outbox.len() == 0
     }
 
-    /// Whether the client itself has ended the session: nothing is to come from it any more.
+    /// Returns whether the client has closed its session, so that no more input is expected.
     pub fn has_parted(&self) -> bool {
         self.parted
     }
 
-    /// Takes the first four bytes, if they are no length of a packet: a word, to be answered with
+    /// Takes the four-letter word, if the client sent one instead of a handshake. Respond with
     /// [`answer_word`](Self::answer_word).
     pub fn take_word(&mut self) -> Option<[u8; 4]> {
         let word = self.word()?;
@@ -319,39 +325,39 @@ impl Connection {
         Some(word)
     }
 
-    /// Answers a word, and ends.
+    /// Queues the response to a four-letter word, and closes the connection once it is sent.
     pub fn answer_word(&mut self, text: Bytes) {
         if self.phase == Phase::Word {
-            // From here on it has its time to take it.
+            // The timeout for reading the response starts now.
             (self.phase, self.heard) = (Phase::Closing, self.now);
             self.traffic.sent += 1;
             self.outbox.raw(text);
         }
     }
 
-    /// The session, while it is attached here.
+    /// Returns the session while it is attached through this connection.
     pub fn session(&self) -> Option<&Attachment> {
         self.session.as_ref()
     }
 
-    /// What went through it since the last call.
+    /// Returns the traffic statistics since the last call.
     pub fn take_traffic(&mut self) -> Traffic {
         mem::take(&mut self.traffic)
     }
 
-    /// Requests that wait for an answer.
+    /// Returns the number of requests that await a response.
     pub fn pending(&self) -> usize {
         self.slots.len()
     }
 
-    /// Whether the client waits for nothing that it has asked for.
+    /// Returns whether all requests have been answered and all output has been sent.
     pub fn is_idle(&self) -> bool {
         let waits =
             matches!(self.phase, Phase::Opening { .. } | Phase::Identifying { .. } | Phase::Word);
         self.slots.is_empty() && self.asks.is_empty() && self.outbox.len() == 0 && !waits
     }
 
-    /// Bytes that it holds: of packets that are not complete or wait, and of what is to be sent.
+    /// Returns the bytes used by incomplete packets, pending requests and unsent output.
     pub fn held_bytes(&self) -> usize {
         self.input.capacity() + self.slots.kept_bytes + self.outbox.len()
     }
@@ -369,7 +375,7 @@ impl Connection {
             && self.outbox.len() < OUTPUT_BYTES_MAX
     }
 
-    /// Goes on with the bytes that have come.
+    /// Processes as much buffered input as possible.
     fn advance(&mut self, watches: &mut Watches, now: Duration) {
         self.take_turns(watches);
         while self.takes_requests() && self.word().is_none() {
@@ -391,7 +397,7 @@ impl Connection {
         }
     }
 
-    /// Bytes of the packet that begins there, with its length, if all of it has come.
+    /// Returns the size, including its prefix, of the packet at offset `at` if it is complete.
     fn first_length(&self, at: usize) -> Option<usize> {
         let rest = self.input.get(at..)?;
         let length: [u8; 4] = rest.get(..4)?.try_into().ok()?;
@@ -402,13 +408,13 @@ impl Connection {
     fn next_packet(&mut self) -> Option<Bytes> {
         let length: [u8; 4] = self.input.get(..4)?.try_into().ok()?;
         let length = usize::try_from(i32::from_be_bytes(length)).ok();
-        // A negative one is refused whatever the bound is.
+        // A negative length is rejected regardless of the limit.
         let Some(length) = length.filter(|it| *it <= self.options.packet_bytes_max) else {
             self.abort();
             return None;
         };
         if self.input.len() < 4 + length {
-            // Room is made for what has come, not for what is said to come.
+            // Do not reserve memory for the announced length, which is untrusted.
             return None;
         }
         if self.phase == Phase::Serving && self.must_wait() {
@@ -419,8 +425,8 @@ impl Connection {
         Some(self.input.split_to(length).freeze())
     }
 
-    /// Whether the next packet has to wait for an answer: a write behind a sync, and what nothing
-    /// else is done beside behind anything.
+    /// Returns whether the next packet must wait: a write waits for earlier syncs, and `auth` and
+    /// `reconfig` wait for all earlier requests.
     fn must_wait(&self) -> bool {
         let op: Option<[u8; 4]> = self.input.get(8..12).and_then(|it| it.try_into().ok());
         match op.and_then(|op| OpCode::from_number(i32::from_be_bytes(op))) {
@@ -436,14 +442,14 @@ impl Connection {
         Some(slot)
     }
 
-    /// Sends an event. What a client has missed is told without a zxid: if it took one for seen,
-    /// and were cut off before the rest, it would not ask for that again.
+    /// Queues an event. Missed events are sent without a zxid: a client that recorded it and then
+    /// disconnected before receiving the rest would not request them again.
     fn send_event(&mut self, zxid: Option<Zxid>, kind: EventType, path: &Path) {
         self.zxid = self.zxid.max(zxid.unwrap_or(Zxid::ZERO));
         let zxid = zxid.map_or(-1, |zxid| i64::try_from(zxid.as_u64()).unwrap_or(i64::MAX));
         self.traffic.sent += 1;
         if self.outbox.len() > WAITING_BYTES_MAX {
-            // A client that takes nothing: what it has to be told has no end.
+            // The client is not reading, and events would accumulate without limit.
             return self.abort();
         }
         self.outbox.packet(|out| {
@@ -459,17 +465,17 @@ impl Connection {
 }
 
 impl Phase {
-    /// Whether the client has its session, and is told of events.
+    /// Returns whether the client has a session and receives events.
     fn has_session(self) -> bool {
         matches!(self, Self::Serving | Self::Identifying { .. } | Self::Reconfiguring)
     }
 }
 
-/// Bytes to be sent from which on no request is looked at.
+/// The unsent bytes at which request processing pauses.
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
-/// Bytes to be sent above which a client that is told more takes too little.
+/// The unsent bytes above which a further event or view read closes the connection.
 const WAITING_BYTES_MAX: usize = 64 << 20;
-/// Bytes of packets that wait from which on no request is looked at.
+/// The bytes of pending requests at which request processing pauses.
 const KEPT_BYTES_MAX: usize = 4 << 20;
-/// Reads of the whole tree that wait: each may have a long answer.
+/// The maximum number of pending view reads, each of which may have a large response.
 const VIEWS_MAX: usize = 16;

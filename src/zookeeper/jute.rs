@@ -1,50 +1,50 @@
-//! Jute: the encoding of ZooKeeper's records. Big-endian numbers; texts, buffers and lists behind
-//! their length, where -1 stands for none.
+//! Jute, the encoding of ZooKeeper's records. Integers are big-endian. Strings, buffers and lists
+//! have a length prefix, in which -1 means null.
 //!
-//! Nothing is allocated but lists, and those never more than four times the bytes that came and
-//! 1 MiB (`tests/allocation.rs`).
+//! Decoding allocates only for lists, and at most four times the input size plus 1 MiB
+//! (`tests/allocation.rs`).
 
 use thiserror::Error;
 
-/// Why bytes are no record.
+/// An error from decoding a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum JuteError {
-    /// They end within it.
-    #[error("the record goes on after its last byte")]
+    /// The input ends in the middle of the record.
+    #[error("truncated record")]
     Short,
-    /// More bytes follow it.
-    #[error("{left} bytes follow the record")]
+    /// The input continues after the end of the record.
+    #[error("{left} unexpected bytes after the end of the record")]
     Trailing {
-        /// How many.
+        /// The number of trailing bytes.
         left: usize,
     },
-    /// A length is below -1, or longer than what follows.
-    #[error("a length of {length}, and {left} bytes follow")]
+    /// A length prefix is below -1 or exceeds the remaining input.
+    #[error("invalid length prefix {length} with {left} bytes remaining")]
     Length {
-        /// What was said.
+        /// The value of the length prefix.
         length: i32,
-        /// What is there.
+        /// The number of remaining bytes.
         left: usize,
     },
-    /// A text is not UTF-8.
-    #[error("a text is not UTF-8")]
+    /// A string is not valid UTF-8.
+    #[error("string is not valid UTF-8")]
     Text,
-    /// No such operation, or not here.
-    #[error("no operation {0}")]
+    /// The operation code is unknown, or not allowed in this position.
+    #[error("unknown or unexpected operation code {0}")]
     Operation(i32),
-    /// A list of operations does not end as it must.
-    #[error("a list of operations without its end")]
+    /// A multi lacks its terminating header.
+    #[error("truncated multi: missing the terminating header")]
     Unended,
-    /// A multi has too many parts.
-    #[error("a multi of more than {max} parts")]
+    /// A multi has too many operations.
+    #[error("multi has too many operations: must have at most {max}")]
     Parts {
-        /// How many it may have.
+        /// The maximum number of operations.
         max: usize,
     },
 }
 
-/// Bytes of a record, read from the front.
+/// A cursor over an encoded record.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
@@ -65,12 +65,12 @@ impl<'a> Reader<'a> {
         Ok(taken)
     }
 
-    /// One record.
+    /// Decodes the next value.
     pub(crate) fn get<T: Jute<'a>>(&mut self) -> Result<T, JuteError> {
         T::read(self)
     }
 
-    /// Nothing follows.
+    /// Checks that no input remains.
     pub(crate) fn end(&self) -> Result<(), JuteError> {
         match self.rest.len() {
             0 => Ok(()),
@@ -78,7 +78,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A length, or `None` for -1. What it counts takes at least `each` bytes.
+    /// Reads a length prefix for elements of at least `each` bytes. Returns `None` for -1.
     fn length(&mut self, each: usize) -> Result<Option<usize>, JuteError> {
         let length: i32 = self.get()?;
         let left = self.rest.len();
@@ -98,9 +98,9 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// What jute can say: the field of a record, or a record.
+/// A record or field that has a Jute encoding.
 pub(crate) trait Jute<'a>: Sized {
-    /// The fewest bytes that it takes.
+    /// The minimum encoded size.
     const BYTES_MIN: usize;
 
     fn read(from: &mut Reader<'a>) -> Result<Self, JuteError>;
@@ -160,7 +160,7 @@ impl<'a> Jute<'a> for Option<&'a [u8]> {
     }
 }
 
-/// A text. None is read as an empty one, and never written.
+/// A string. Null is decoded as empty, and is never encoded.
 impl<'a> Jute<'a> for &'a str {
     const BYTES_MIN: usize = 4;
 
@@ -174,7 +174,7 @@ impl<'a> Jute<'a> for &'a str {
     }
 }
 
-/// A list. None is read as an empty one, and never written.
+/// A list. Null is decoded as empty, and is never encoded.
 impl<'a, T: Jute<'a>> Jute<'a> for Vec<T> {
     const BYTES_MIN: usize = 4;
 
@@ -201,12 +201,12 @@ fn write_bytes(bytes: Option<&[u8]>, out: &mut Vec<u8>) {
     out.extend_from_slice(bytes);
 }
 
-/// Longer things than a packet are not written: their length would not be read either.
+/// Saturates at `i32::MAX`: a value that long exceeds any packet size that a peer accepts.
 fn write_length(length: usize, out: &mut Vec<u8>) {
     i32::try_from(length).unwrap_or(i32::MAX).write(out);
 }
 
-/// Records of jute: their fields, in order.
+/// Defines records whose fields are encoded in declaration order.
 macro_rules! records {
     ($($(#[$doc:meta])* $name:ident$(<$life:lifetime>)? {
         $($(#[$field_doc:meta])* $field:ident: $type:ty,)*

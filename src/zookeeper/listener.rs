@@ -1,7 +1,7 @@
-//! A listener for ZooKeeper's clients, on the loop of the node's driver.
+//! The listener for ZooKeeper clients, which runs on the driver's event loop.
 //!
-//! It reads and writes sockets, and runs a [`Connection`] for each. What they ask goes to the node
-//! in one batch a turn, and what the node tells comes back in batches, too.
+//! It performs socket I/O and runs a [`Connection`] for each socket. Requests go to the member in
+//! one batch per turn, and responses and events also come back in batches.
 
 mod serve;
 mod sockets;
@@ -45,14 +45,14 @@ use crate::{
     },
 };
 
-/// Serves ZooKeeper's clients on a port, for one node.
+/// A server that accepts ZooKeeper clients on behalf of one member.
 ///
-/// Dropping it does what [`stop`](Self::stop) does. Sessions live on for their time-out.
+/// Dropping it is equivalent to [`stop`](Self::stop). Sessions survive until they time out.
 ///
 /// ```no_run
 /// # fn example(node: quorate::driver::Driver) -> std::io::Result<()> {
 /// use quorate::zookeeper::{Listener, ListenerOptions};
-/// let address = "127.0.0.1:2181".parse().expect("an address");
+/// let address = "127.0.0.1:2181".parse().expect("valid address");
 /// let listener = Listener::spawn(node.client(), address, ListenerOptions::default())?;
 /// println!("listening on {}", listener.local_addr());
 /// # Ok(())
@@ -60,26 +60,26 @@ use crate::{
 /// ```
 #[derive(Debug)]
 pub struct Listener {
-    /// One at least.
+    /// Never empty.
     addresses: Vec<SocketAddr>,
     #[cfg_attr(not(feature = "tls-no-provider"), expect(dead_code, reason = "there are none"))]
     secure: Vec<SocketAddr>,
     stopping: Arc<AtomicBool>,
     service_waker: ServiceWaker,
     drain_max: Duration,
-    /// Ends when the last connection is closed.
+    /// Disconnects when the last connection is closed.
     serves: Receiver<()>,
-    /// Without a driver's loop it has a thread of its own.
+    /// The listener's own thread, if there is no driver event loop to run on.
     thread: Option<JoinHandle<()>>,
     found: Arc<Mutex<BTreeMap<NodeId, ServerAddress>>>,
 }
 
 impl Listener {
-    /// Listens on `address`; port 0 draws a free one.
+    /// Starts listening on `address`. Port 0 selects a free port.
     ///
     /// # Errors
     ///
-    /// When the address cannot be used, or the system has no thread left.
+    /// Fails if the address cannot be bound or a thread cannot be spawned.
     pub fn spawn(
         client: &Client,
         address: SocketAddr,
@@ -88,13 +88,14 @@ impl Listener {
         Self::spawn_on(client, &[address], options)
     }
 
-    /// Listens on all of these addresses, as a name may stand for several: `localhost` often does.
-    /// Those that this machine does not have are passed over. Port 0 draws one port for all.
+    /// Starts listening on several addresses, such as all those that `localhost` resolves to.
+    ///
+    /// Addresses that this machine does not have are skipped. Port 0 selects one free port for all.
     ///
     /// # Errors
     ///
-    /// When this machine has none of the addresses (`AddrNotAvailable`), one cannot be used, or the
-    /// system has no thread left.
+    /// Fails with `AddrNotAvailable` if this machine has none of the addresses. Also fails if one
+    /// of them cannot be bound or a thread cannot be spawned.
     pub fn spawn_on(
         client: &Client,
         addresses: &[SocketAddr],
@@ -137,31 +138,32 @@ impl Listener {
         Ok(Self { addresses, secure, drain_max, stopping, service_waker, serves, thread, found })
     }
 
-    /// Where it listens; the first address, if there are several.
+    /// Returns the listening address, or the first one if there are several.
     pub fn local_addr(&self) -> SocketAddr {
         self.addresses[0]
     }
 
-    /// All addresses at which it listens.
+    /// Returns all plaintext listening addresses.
     pub fn local_addrs(&self) -> &[SocketAddr] {
         &self.addresses
     }
 
-    /// Where clients speak TLS: see [`ListenerOptions::secure`].
+    /// Returns the TLS listening addresses. See [`ListenerOptions::secure`].
     #[cfg(feature = "tls-no-provider")]
     pub fn secure_addrs(&self) -> &[SocketAddr] {
         &self.secure
     }
 
-    /// Where the members are, as `/zookeeper/config` says it here; known within a moment of the
-    /// start, also while there is no leader. A client's `reconfig` may name new ones: see to it
-    /// that the node's transport reaches them, or they do not catch up.
+    /// Returns the member addresses from the local copy of `/zookeeper/config`.
+    ///
+    /// They are available shortly after startup, even without a leader. A client's `reconfig` may
+    /// add members. Your transport must be able to reach them, or they cannot catch up.
     pub fn servers(&self) -> BTreeMap<NodeId, ServerAddress> {
         self.found.lock().clone()
     }
 
-    /// Takes no more connections and requests, waits a while for answers that are under way, and
-    /// closes every connection.
+    /// Stops accepting connections and requests, waits up to [`ListenerOptions::drain_max`] for
+    /// requests in flight, and closes all connections.
     pub fn stop(mut self) {
         self.join();
     }
@@ -169,7 +171,7 @@ impl Listener {
     fn join(&mut self) {
         self.stopping.store(true, Ordering::Release);
         self.service_waker.wake();
-        // Nothing comes here: it waits for the end, unless the loop itself has come here.
+        // Waits for the sender to be dropped. The timeout covers a call from the event loop itself.
         let _ = self.serves.recv_timeout(self.drain_max.saturating_add(STOP_GRACE));
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
@@ -183,10 +185,10 @@ impl Drop for Listener {
     }
 }
 
-/// The loop's side.
+/// The part of the listener that runs on the event loop.
 struct Server {
     registration: Registration,
-    /// Until no more connections are taken.
+    /// Cleared when draining starts.
     ports: Vec<Port>,
     address: SocketAddr,
     secure_port: Option<u16>,
@@ -200,30 +202,30 @@ struct Server {
     shared: Arc<ConnectionOptions>,
     system_znodes: SystemZnodes,
     client_sockets: HashMap<u64, ClientSocket, FixedState>,
-    /// How many of them each address has.
+    /// The number of open connections from each IP address.
     connections_by_address: HashMap<IpAddr, usize, FixedState>,
     next: u64,
     watches: Watches,
     status_queries: StatusQueries,
     reconfigs: Reconfigs,
-    /// Connections that are answered a word.
+    /// Connections that are being sent the response to a four-letter word.
     worded: BTreeSet<u64>,
-    /// Of all connections, since the start or since it was set back.
+    /// Totals for all connections since startup or the last reset.
     traffic: Traffic,
     rejected: u64,
     started: Duration,
     clock: SystemClock,
     gateway_events: VecDeque<GatewayEvent>,
     asks: Vec<(u64, GatewayRequest)>,
-    /// Connections with something to read, to ask or to send.
+    /// Connections that have input, requests or output to process.
     touched: Vec<u64>,
     buffer: Vec<u8>,
     next_tick: Duration,
     /// There may be connections to accept.
     accepts: bool,
-    /// The system had no descriptor left for a connection that waits: it is tried again.
+    /// Accepting failed for lack of file descriptors or memory, and is retried on the next tick.
     accepts_later: bool,
-    /// A gateway that is over is followed by another one, later.
+    /// The gateway has closed. A later tick replaces it.
     gone: bool,
     draining: Option<Duration>,
 }
@@ -239,10 +241,10 @@ impl Server {
         let shared = Arc::new(options.connection.clone());
         let waker = registration.service_waker().waker();
         #[cfg(feature = "tls-no-provider")]
-        let renewal = options.secure.as_ref().map(|it| {
-            // The transport of the member tells its log.
-            Renewal::new(it.certificates.clone(), it.logger.clone())
-        });
+        let renewal = options
+            .secure
+            .as_ref()
+            .map(|it| Renewal::new(it.certificates.clone(), it.logger.clone()));
         Self {
             ports,
             address,
@@ -289,9 +291,9 @@ impl Server {
                 Ok((socket, peer)) => self.welcome((socket, is_secure), peer, now),
                 Err(error) => match error.kind() {
                     io::ErrorKind::WouldBlock => at += 1,
-                    // One that is gone again does not stand for the others.
+                    // One aborted connection does not mean that the backlog is empty.
                     io::ErrorKind::ConnectionAborted | io::ErrorKind::Interrupted => {}
-                    // No descriptors, or no memory: nothing says when there are some again.
+                    // Out of descriptors or memory. No readiness event signals recovery.
                     _ => return self.accepts_later = true,
                 },
             }
@@ -303,7 +305,7 @@ impl Server {
         expect(unused_variables, reason = "no port is secure")
     )]
     fn welcome(&mut self, (socket, is_secure): (TcpStream, bool), peer: SocketAddr, now: Duration) {
-        // As ZooKeeper has it, an address of the old kind stays one on a socket of both.
+        // As in ZooKeeper, an IPv4 client of a dual-stack socket keeps its IPv4 address.
         let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
         let address_count = self.connections_by_address.get(&peer.ip()).copied().unwrap_or(0);
         let full = self.client_sockets.len() >= self.options.connections_max
@@ -347,8 +349,8 @@ impl Server {
         self.client_sockets.entry(id).or_insert(client_socket).touch(id, &mut self.touched);
     }
 
-    /// Hands over what the node has told. After long looks at the tree the rest waits for the next
-    /// round, so that all are heard meanwhile.
+    /// Dispatches gateway events to the connections. After slow view reads, the remaining events
+    /// wait for the next turn so that other work is not starved.
     fn take_events(&mut self, now: Duration) {
         if self.gateway_events.is_empty() {
             let mut buffer = Vec::from(mem::take(&mut self.gateway_events));
@@ -384,7 +386,7 @@ impl Server {
             }
         }
         if gone {
-            // What was answered is told first; so hears who has removed this very member.
+            // Flush responses first, so that a client that removed this member gets its result.
             self.answer_reconfigs(now);
             mem::take(&mut self.touched).into_iter().for_each(|id| self.write(id, now));
             self.gone = true;
@@ -408,7 +410,7 @@ impl Server {
         }
         if self.draining.is_none() && self.stopping.load(Ordering::Acquire) {
             self.draining = Some(now.saturating_add(self.options.drain_max));
-            // Whoever comes now is to try another server at once.
+            // Close the ports so that new clients try another server immediately.
             self.ports.clear();
             self.client_sockets
                 .values_mut()
@@ -419,7 +421,7 @@ impl Server {
             client_socket.connection.tick(now);
             held += client_socket.connection.held_bytes();
             let late = client_socket.lingers.is_some_and(|until| now >= until);
-            // Most of ten thousand have nothing to do.
+            // Skip idle connections, which are usually the vast majority.
             if late || client_socket.connection.wants_service() || self.draining.is_some() {
                 client_socket.touch(id, &mut self.touched);
             }
@@ -427,7 +429,7 @@ impl Server {
         self.shed_load(held);
     }
 
-    /// Closes those that hold most, if all together hold too much.
+    /// Closes the connections that use the most memory until the total is within the limit.
     fn shed_load(&mut self, mut held: usize) {
         if held <= self.options.held_bytes_max {
             return;
@@ -483,7 +485,7 @@ impl Service for Server {
     }
 }
 
-/// Whether it is a whole tree to look at, which may take long.
+/// Returns whether the event carries a view, which may be slow to read.
 fn reads_view(event: &GatewayEvent) -> bool {
     let GatewayEvent::Guest(_, GatewayAnswer::Read { result, .. }) = event else {
         return false;
@@ -496,12 +498,12 @@ fn gateway(client: &Client, service_waker: &ServiceWaker) -> Gateway {
     client.gateway(move || service_waker.wake())
 }
 
-/// How much longer than its answers may take a listener may take to end.
+/// The time that stopping may take beyond `drain_max`.
 const STOP_GRACE: Duration = Duration::from_secs(5);
 const LISTENER: usize = 0;
 const FIRST_CONNECTION: u64 = 1;
 const READ_BYTES: usize = 64 << 10;
-/// For how long a turn looks at whole trees, and for how long it reads.
+/// The time budget in each turn for reading views and sockets.
 const VIEW_READS_MAX: Duration = Duration::from_millis(20);
-/// How often connections are told the time.
+/// The interval between connection ticks.
 const TICK: Duration = Duration::from_millis(100);

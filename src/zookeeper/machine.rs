@@ -1,8 +1,8 @@
-//! What words tell of the process and its machine.
+//! Information about the process and the operating system for four-letter words.
 
 use std::fmt::Write as _;
 
-/// The answer to `envi`, without what only a Java machine has.
+/// Returns the response to `envi`, without the JVM properties.
 pub(super) fn environment(version: &str) -> String {
     let system = rustix::system::uname();
     let text = |it: &std::ffi::CStr| it.to_string_lossy().into_owned();
@@ -28,10 +28,10 @@ pub(super) fn environment(version: &str) -> String {
     out
 }
 
-/// Descriptors that are open, and how many may be, where the system can tell.
+/// Returns the number of open file descriptors and their limit, if available.
 pub(super) fn descriptors() -> (Option<u64>, Option<u64>) {
     let max = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-    // Linux says so since 6.2; before it is 0, and they are counted.
+    // Since Linux 6.2 the size is the number of descriptors. Older kernels report 0.
     let reported = std::fs::metadata("/proc/self/fd").map_or(0, |it| it.len());
     let open = match reported {
         0 => std::fs::read_dir("/proc/self/fd").ok().map(|it| it.count() as u64),
@@ -40,7 +40,7 @@ pub(super) fn descriptors() -> (Option<u64>, Option<u64>) {
     (open, max)
 }
 
-/// A moment as Java writes it, in UTC.
+/// Formats a timestamp as Java does, in UTC.
 pub(super) fn date(wall_ms: u64) -> String {
     let (seconds, days) = (wall_ms / 1000, wall_ms / 86_400_000);
     let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
@@ -57,7 +57,7 @@ pub(super) fn date(wall_ms: u64) -> String {
     format!("{weekday} {month} {day:02} {hour:02}:{minute:02}:{second:02} UTC {year}")
 }
 
-/// From the day of the epoch on.
+/// Starts with the weekday of the Unix epoch.
 const WEEKDAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
 const MONTHS: [&str; 12] =
     ["Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec", "Jan", "Feb"];

@@ -1,4 +1,4 @@
-//! What bounds connections and a listener, and what they tell.
+//! Options for connections and listeners.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,26 +8,30 @@ use std::{
 
 use crate::{id::NodeId, zookeeper::words::Word};
 
-/// What bounds connections, and what they are told.
+/// Limits and settings for each client connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct ConnectionOptions {
-    /// The shortest time-out of a session; one below the cluster's
-    /// [`session_ttl_min`](crate::Limits::session_ttl_min) does nothing. Default: 4 s.
+    /// The minimum session timeout. A value below the cluster's
+    /// [`session_ttl_min`](crate::Limits::session_ttl_min) has no effect. Default: 4 s.
+    #[doc(alias = "minSessionTimeout")]
     pub timeout_min: Duration,
-    /// The longest time-out of a session; one above the cluster's
-    /// [`session_ttl_max`](crate::Limits::session_ttl_max) does nothing. Default: 40 s.
+    /// The maximum session timeout. A value above the cluster's
+    /// [`session_ttl_max`](crate::Limits::session_ttl_max) has no effect. Default: 40 s.
+    #[doc(alias = "maxSessionTimeout")]
     pub timeout_max: Duration,
-    /// Bytes of a packet; a longer one ends the connection. Default: 1,048,575.
+    /// The maximum packet size in bytes. A larger packet closes the connection. Default: 1,048,575.
+    #[doc(alias = "jute.maxbuffer")]
     pub packet_bytes_max: usize,
-    /// Requests that wait for an answer. Default: 1,000.
+    /// The maximum number of requests in flight. Default: 1,000.
     pub requests_max: usize,
-    /// Watches of a connection: a request for one more is refused with `QuotaExceeded`. Default:
-    /// no bound but that of all connections' memory, [`ListenerOptions::held_bytes_max`].
+    /// The maximum number of watches. Requests for more fail with `QuotaExceeded`. Default: limited
+    /// only by the memory for all connections, [`ListenerOptions::held_bytes_max`].
     pub watches_max: usize,
-    /// How long a client may take until it has a session. Default: 10 s.
+    /// The time within which a client must establish a session. Default: 10 s.
     pub handshake_max: Duration,
-    /// Who may do everything: `super:` and the Base64 of the SHA-1 of `super:password`.
+    /// The superuser's digest: `super:` followed by the Base64 of the SHA-1 of `super:password`.
+    /// Default: none.
     pub super_digest: Option<String>,
 }
 
@@ -45,56 +49,57 @@ impl Default for ConnectionOptions {
     }
 }
 
-/// What bounds a listener, and what it tells.
+/// Limits and settings for a [`Listener`](crate::zookeeper::Listener).
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct ListenerOptions {
-    /// What bounds each connection.
+    /// The options for each connection.
     pub connection: ConnectionOptions,
-    /// Connections at once; further ones are closed. Default: 10,000.
+    /// The maximum number of open connections. Further ones are closed. Default: 10,000.
     pub connections_max: usize,
-    /// Of these, connections from one address; further ones are closed. ZooKeeper has 60 unless set
-    /// otherwise (`maxClientCnxns`). Default: 10,000.
+    /// The maximum number of open connections from one IP address. Further ones are closed.
+    /// ZooKeeper calls this `maxClientCnxns` and defaults to 60. Default: 10,000.
+    #[doc(alias = "maxClientCnxns")]
     pub connections_of_address_max: usize,
-    /// Bytes that all connections hold together: of packets that are not complete, of what clients
-    /// do not take, and of watches. Past it those that hold most are closed. Default: 1 GiB.
+    /// The memory limit in bytes for incomplete packets, unsent responses and watches of all
+    /// connections. Above it, the connections that use the most are closed. Default: 1 GiB.
     pub held_bytes_max: usize,
-    /// How long [`Listener::stop`](crate::zookeeper::Listener::stop) waits for answers that are
-    /// under way. Default: 1 s.
+    /// The maximum time that [`Listener::stop`](crate::zookeeper::Listener::stop) waits for
+    /// requests in flight. Default: 1 s.
     pub drain_max: Duration,
-    /// The four-letter words that are answered; others are refused. Default: all of them.
+    /// The enabled four-letter words. Others are refused. Default: all.
     pub words: BTreeSet<Word>,
-    /// Where the members are found, which `/zookeeper/config` tells: the listener of a member
-    /// writes that member's address, and those of others as long as nobody has. Members that are
-    /// not here are told as their own listeners know them. Default: empty.
+    /// The member addresses to publish in `/zookeeper/config`. A listener always writes the address
+    /// of its own member, and writes those of other members only if they have no entry yet. Members
+    /// that are missing here are published by their own listeners. Default: empty.
     pub servers: BTreeMap<NodeId, ServerAddress>,
-    /// A port of its own for clients that speak TLS. Default: none.
+    /// A separate port for TLS clients. Default: none.
     #[cfg(feature = "tls-no-provider")]
     pub secure: Option<crate::zookeeper::SecurePort>,
-    /// Where the member keeps its data, for the word `conf`. Default: none.
+    /// The member's data directory, as reported by the four-letter word `conf`. Default: none.
     pub data_dir: Option<PathBuf>,
 }
 
-/// Where a member is found.
+/// The addresses of a member, as published in `/zookeeper/config`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct ServerAddress {
-    /// By the other members: `HOST:PORT`.
+    /// The address that other members connect to, as `HOST:PORT`.
     pub peer: String,
-    /// The port for elections that a `reconfig` named. Members have none, so otherwise it is 0.
+    /// The election port given in a `reconfig`, or 0. Members do not use an election port.
     pub election: u16,
-    /// By clients: `HOST:PORT`. Curator connects to those that it is told, and to no others: tell
-    /// those of all members, or none.
+    /// The address that clients connect to, as `HOST:PORT`. Curator connects only to published
+    /// addresses, so set this for all members or for none.
     pub client: Option<String>,
 }
 
 impl ServerAddress {
-    /// The address that other members know, `HOST:PORT`.
+    /// Creates an entry with the address that other members connect to, as `HOST:PORT`.
     pub fn new(peer: impl Into<String>) -> Self {
         Self { peer: peer.into(), election: 0, client: None }
     }
 
-    /// The same with the address that clients know, `HOST:PORT`.
+    /// Sets the address that clients connect to, as `HOST:PORT`.
     #[must_use]
     pub fn client(self, client: impl Into<String>) -> Self {
         Self { client: Some(client.into()), ..self }

@@ -1,4 +1,4 @@
-//! What a connection has to send: packets behind their lengths. Large data is not copied.
+//! A connection's output buffer of length-prefixed packets. Large data is not copied.
 
 use std::collections::VecDeque;
 
@@ -12,16 +12,16 @@ use crate::zookeeper::{
 
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
-    /// Before the tail.
+    /// Sent before `tail`.
     chunks: VecDeque<Bytes>,
     tail: Vec<u8>,
-    /// Bytes of the first chunk, or of the tail if there is none, that have left.
+    /// Bytes already sent from the first chunk, or from the tail if there are no chunks.
     sent: usize,
     length: usize,
 }
 
 impl Outbox {
-    /// A packet that is not an answer.
+    /// Queues a packet with a length prefix.
     pub(super) fn packet(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         let start = self.tail.len();
         self.tail.extend_from_slice(&[0; 4]);
@@ -32,7 +32,7 @@ impl Outbox {
         self.length += length + 4;
     }
 
-    /// Bytes that are no packet.
+    /// Queues bytes without a length prefix.
     pub(super) fn raw(&mut self, bytes: Bytes) {
         self.length += bytes.len();
         let head = std::mem::take(&mut self.tail);
@@ -40,7 +40,7 @@ impl Outbox {
         self.chunks.extend(chunks);
     }
 
-    /// An answer.
+    /// Queues a response.
     pub(super) fn reply(
         &mut self,
         (xid, zxid): (i32, i64),
@@ -53,7 +53,7 @@ impl Outbox {
         });
     }
 
-    /// The answer to getData.
+    /// Queues the response to `getData`.
     pub(super) fn node(
         &mut self,
         (xid, zxid): (i32, i64),
@@ -71,20 +71,20 @@ impl Outbox {
         ReplyHeader { xid, zxid, err: 0 }.write(&mut self.tail);
         i32::try_from(data.len()).unwrap_or(i32::MAX).write(&mut self.tail);
         let head = std::mem::take(&mut self.tail);
-        // What has left of the tail stays counted, as it is the first chunk now.
+        // `sent` stays valid: if it referred to the tail, that is now the first chunk.
         self.chunks.push_back(Bytes::from(head));
         self.chunks.push_back(data.clone());
         stat.write(&mut self.tail);
         self.length += length + 4;
     }
 
-    /// What is to leave next; empty if nothing is.
+    /// Returns the next bytes to send, which are empty if nothing is queued.
     pub(super) fn front(&self) -> &[u8] {
         let first = self.chunks.front().map_or(&self.tail[..], |chunk| &chunk[..]);
         first.get(self.sent..).unwrap_or_default()
     }
 
-    /// So much of the front has left.
+    /// Consumes `bytes` bytes of the front.
     pub(super) fn sent(&mut self, bytes: usize) {
         self.sent += bytes;
         self.length = self.length.saturating_sub(bytes);
@@ -106,14 +106,14 @@ impl Outbox {
         }
     }
 
-    /// Bytes that wait.
+    /// Returns the number of unsent bytes.
     pub(super) fn len(&self) -> usize {
         self.length
     }
 }
 
-/// Data from here on is shared with the tree until it has left.
+/// Data of at least this size is shared with the tree instead of copied.
 const SHARED_BYTES_MIN: usize = 8 << 10;
 const HEADER_BYTES: usize = ReplyHeader::BYTES_MIN;
-/// Of a buffer that is empty.
+/// The capacity that an empty tail retains.
 const TAIL_BYTES_KEPT: usize = 64 << 10;

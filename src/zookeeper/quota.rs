@@ -1,8 +1,8 @@
-//! Quotas as ZooKeeper's clients set them: by nodes below `/zookeeper/quota`.
+//! ZooKeeper's quota interface: the znodes under `/zookeeper/quota`.
 //!
-//! `/zookeeper/quota/a/zookeeper_limits` holds the bounds of `/a`. They are the tree's own quota:
-//! an operation on the one brings along one on the other. What is counted is read at
-//! `/zookeeper/quota/a/zookeeper_stats`.
+//! `/zookeeper/quota/a/zookeeper_limits` holds the limits of `/a`. Writing that znode also sets the
+//! native quota of `/a` in the same transaction. `/zookeeper/quota/a/zookeeper_stats` reports the
+//! usage.
 
 use crate::{
     op::{Op, Quota, Usage},
@@ -10,11 +10,11 @@ use crate::{
     zookeeper::code::ErrorCode,
 };
 
-/// What new content of the node at `path`, or its end, does to the quota of another node.
+/// Returns the quota operation implied by writing `data` to `path`, or by deleting it (`None`).
 ///
 /// # Errors
 ///
-/// [`ErrorCode::BadArguments`] if the content says no bounds.
+/// Returns [`ErrorCode::BadArguments`] if `data` is not a valid list of limits.
 pub(super) fn change(path: &str, data: Option<&[u8]>) -> Result<Option<Op>, ErrorCode> {
     let Some(path) = below(path, "/zookeeper_limits") else {
         return Ok(None);
@@ -23,18 +23,18 @@ pub(super) fn change(path: &str, data: Option<&[u8]>) -> Result<Option<Op>, Erro
     Ok(Some(Op::SetQuota { path, quota }))
 }
 
-/// The node whose usage the node at `path` tells.
+/// Returns the znode whose usage is reported at `path`, if that is a statistics znode.
 pub(super) fn counted(path: &str) -> Option<Path> {
     below(path, "/zookeeper_stats")
 }
 
-/// ZooKeeper keeps no quota of the root: of it, these are nodes like others.
+/// Returns the znode that a quota path refers to. As in ZooKeeper, the root cannot have a quota.
 fn below(path: &str, name: &str) -> Option<Path> {
     let path = path.strip_prefix(ROOT)?.strip_suffix(name)?;
     Path::new(path).ok()
 }
 
-/// The bounds that data says, as `count=5,bytes=-1;countHardLimit=9`; a negative one is none.
+/// Parses limits such as `count=5,bytes=-1;countHardLimit=9`. A negative value means unlimited.
 fn bounds(data: &[u8]) -> Option<Quota> {
     let mut quota = Quota::default();
     let pairs = std::str::from_utf8(data).ok()?.split([',', ';']).filter(|it| !it.is_empty());
@@ -54,7 +54,7 @@ fn bounds(data: &[u8]) -> Option<Quota> {
     Some(quota)
 }
 
-/// What the node that tells of it holds.
+/// Formats the data of a statistics znode.
 pub(super) fn stats(usage: Usage) -> String {
     format!("count={},bytes={}", usage.nodes, usage.bytes)
 }

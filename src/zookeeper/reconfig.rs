@@ -1,9 +1,9 @@
-//! A change of the members that a client asks for: `reconfig`.
+//! Membership changes through ZooKeeper's `reconfig`.
 //!
-//! Members change one by one here, so a change of several is not one transaction: whoever joins
-//! comes first, as a learner; then `/zookeeper/config` tells where it is, so that the others can
-//! reach it; it becomes a voter once it has caught up; and last go those who leave. What fails on
-//! the way leaves what was done before it.
+//! Members change one at a time, so a `reconfig` of several is not atomic. New members are first
+//! added as learners. Their addresses are then published in `/zookeeper/config` so that peers can
+//! reach them, and they are promoted once they have caught up. Leaving members are removed last. A
+//! failure does not roll back the earlier steps.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,7 +35,7 @@ use crate::{
     },
 };
 
-/// What a client asks for.
+/// A `reconfig` request, with the identities of its client.
 #[derive(Clone, Debug)]
 pub(super) struct Reconfig {
     joining: String,
@@ -43,16 +43,16 @@ pub(super) struct Reconfig {
     members: String,
     config_id: i64,
     who: Identities,
-    /// When the client is answered at the latest.
+    /// The deadline for the response.
     until: Duration,
 }
 
-/// The changes that are under way, each for one connection.
+/// The `reconfig` requests in progress, one per connection.
 pub(super) struct Reconfigs {
-    /// Does what the client may ask for.
+    /// A superuser client. The requester's permission is checked separately.
     client: Client,
     waker: Waker,
-    /// Whether one of them changes something.
+    /// Whether one of the requests is changing the membership.
     busy: Arc<AtomicBool>,
     out: Vec<Running>,
 }
@@ -62,13 +62,13 @@ struct Running {
     change: Pin<Box<dyn Future<Output = Reconfigured> + Send>>,
 }
 
-/// What became of a change.
+/// The result of a `reconfig`.
 #[derive(Debug)]
 pub(super) enum Reconfigured {
-    /// What `/zookeeper/config` says now.
+    /// The new data and stat of `/zookeeper/config`.
     Done(Bytes, Stat),
     Refused(ErrorCode),
-    /// Nobody knows.
+    /// The outcome is unknown.
     Unknown,
 }
 
@@ -99,7 +99,7 @@ impl Reconfigs {
         self.out.push(Running { connection, change });
     }
 
-    /// Goes on with all of them, and gives what is done: by connection.
+    /// Polls all requests, and returns the completed ones with their connection ids.
     pub(super) fn poll(&mut self) -> Vec<(u64, Reconfigured)> {
         let (mut context, mut done) = (Context::from_waker(&self.waker), Vec::new());
         self.out.retain_mut(|running| match running.change.as_mut().poll(&mut context) {
@@ -113,18 +113,18 @@ impl Reconfigs {
     }
 }
 
-/// What the members are to be.
+/// The membership changes that a `reconfig` requires.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Plan {
     add: Vec<NodeId>,
     promote: Vec<NodeId>,
     remove: Vec<NodeId>,
-    /// Where those are that were named.
+    /// The addresses of the members that the request lists.
     addresses: BTreeMap<NodeId, ServerAddress>,
 }
 
 impl Plan {
-    /// `None` if it cannot be read, or cannot be.
+    /// Returns `None` if the request is malformed or the resulting membership is invalid.
     fn of(
         asked: &Reconfig,
         now: &BTreeMap<NodeId, MemberEntry>,
@@ -145,7 +145,7 @@ impl Plan {
                 let leaving = leaving?;
                 let stays = now.keys().copied().filter(|id| !leaving.contains(id)).collect();
                 let joining = servers(&asked.joining)?;
-                // Clients have to find it.
+                // A joining server must have a client address.
                 if joining.iter().any(|it| it.address.client.is_none()) {
                     return None;
                 }
@@ -159,7 +159,7 @@ impl Plan {
         for Server { id, votes, address } in joining {
             match now.get(&id) {
                 None => plan.add.push(id),
-                // A voter that only listens again: no step leads there.
+                // Demoting a voter to a learner is not supported.
                 Some(member) if member.voter && !votes => return None,
                 Some(_) => {}
             }
@@ -191,7 +191,7 @@ async fn reconfigure(
     let data = loop {
         match client.get(&config, Consistency::Linearizable).await {
             Ok((data, _)) => break data,
-            // A cluster that has only begun: somebody makes it now.
+            // In a new cluster, a listener is still creating the znode.
             Err(Error::Request(RequestError::Op(OpError::NoNode { .. })))
                 if client.now() < asked.until =>
             {
@@ -219,7 +219,7 @@ async fn reconfigure(
     Change { client, config, until, changed: false, silent }.make(plan).await
 }
 
-/// Frees the way for the next one, also when this one is dropped.
+/// A guard that clears the busy flag, even if the `reconfig` is cancelled.
 struct Busy(Arc<AtomicBool>);
 
 impl Drop for Busy {
@@ -228,14 +228,14 @@ impl Drop for Busy {
     }
 }
 
-/// A change that may be made.
+/// A validated and authorized membership change.
 struct Change {
     client: Client,
     config: Path,
     until: Duration,
-    /// Whether it has changed a member.
+    /// Whether any step has been applied.
     changed: bool,
-    /// Why the last step was refused: without these the others are no majority.
+    /// The unresponsive voters without which the last step would have left no quorum.
     silent: BTreeSet<NodeId>,
 }
 
@@ -260,7 +260,7 @@ impl Change {
         }
         let own = self.client.status().await.map_err(refusal)?.id;
         self.remove(plan.remove.iter().copied().filter(|&id| id != own).collect(), &plan).await?;
-        // A member that has gone writes nothing any more.
+        // A removed member cannot write, so write the configuration first.
         let leaves = plan.remove.contains(&own).then_some(own);
         let written = self.write(&plan.addresses, leaves).await?;
         if leaves.is_some() {
@@ -269,8 +269,8 @@ impl Change {
         Ok(written)
     }
 
-    /// Removes some, in an order in which the voters that are heard stay a majority if there is
-    /// one: the silent ones may have to go first.
+    /// Removes members in an order that keeps a quorum of responsive voters, if there is such an
+    /// order. Unresponsive voters may have to be removed first.
     async fn remove(
         &mut self,
         mut leaving: Vec<NodeId>,
@@ -290,7 +290,7 @@ impl Change {
         Ok(())
     }
 
-    /// Changes one member, as soon as that is possible.
+    /// Applies one step, retrying until the deadline.
     async fn step(&mut self, step: Step, plan: &Plan) -> Result<(), Option<ErrorCode>> {
         loop {
             let asked = match step {
@@ -312,7 +312,7 @@ impl Change {
             };
             let late = self.client.now() >= self.until;
             match (why, step) {
-                // Somebody else has done it.
+                // A concurrent change has already applied this step.
                 (MembershipError::AlreadyMember(_), _) | (MembershipError::NotAMember(_), _) => {
                     return Ok(());
                 }
@@ -335,20 +335,20 @@ impl Change {
         }
     }
 
-    /// The leader is to go: another voter that stays is to lead.
+    /// Transfers leadership from a leaving leader to a voter that stays.
     async fn replace_leader(&self, leader: NodeId, plan: &Plan) -> Result<(), Option<ErrorCode>> {
         let Status { members, .. } = self.client.status().await.map_err(refusal)?;
         let stays = |(id, member): &(&NodeId, &MemberEntry)| {
             member.voter && **id != leader && !plan.remove.contains(id)
         };
         if let Some((&next, _)) = members.iter().find(stays) {
-            // Whether it comes to it is seen when the leader is removed.
+            // A failed transfer is detected by the next attempt to remove the leader.
             let _ = self.client.transfer_leader(next).await;
         }
         Ok(())
     }
 
-    /// Writes where the members are, without one that leaves next; gives what is there then.
+    /// Writes `/zookeeper/config` without the member `leaves`. Returns the new data and stat.
     async fn write(
         &self,
         addresses: &BTreeMap<NodeId, ServerAddress>,
@@ -366,7 +366,7 @@ impl Change {
             let set = self.client.set(&self.config, text.clone(), Some(stat.version));
             match set.await.map(|written| written.outcome) {
                 Ok(Outcome::Set { stat }) => return Ok((text, stat)),
-                // Another member has told something meanwhile.
+                // Another member wrote concurrently: retry.
                 Err(Error::Request(RequestError::Op(OpError::BadVersion { .. }))) => {}
                 Ok(_) => return Err(None),
                 Err(error) => return Err(refusal(error)),
@@ -375,7 +375,7 @@ impl Change {
     }
 }
 
-/// Waits a moment: whoever polls does so ten times a second.
+/// Waits briefly. It registers no waker, because the listener polls ten times per second.
 async fn pause(client: &Client) {
     let until = client.now().saturating_add(PAUSE);
     let is_over = |_: &mut Context<'_>| match client.now() >= until {
@@ -385,10 +385,10 @@ async fn pause(client: &Client) {
     poll_fn(is_over).await;
 }
 
-/// Nobody knows what became of a change that was not answered.
+/// Returns the error code, or `None` if the outcome of the change is unknown.
 fn refusal(error: Error) -> Option<ErrorCode> {
     code_of(&error)
 }
 
-/// Between two attempts.
+/// The delay between retries.
 const PAUSE: Duration = Duration::from_millis(50);

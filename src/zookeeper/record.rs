@@ -1,257 +1,259 @@
-//! The records of ZooKeeper 3.9's client protocol (`zookeeper.jute`), as they stand in a packet:
-//! texts and buffers are slices of it. What a path or a list may be is said elsewhere.
+//! The records of ZooKeeper 3.9's client protocol (`zookeeper.jute`).
+//!
+//! Strings and buffers borrow from the packet. Paths and ACLs are not validated here.
 
 use crate::zookeeper::jute::{Jute, JuteError, Reader, records};
 
 records! {
-    /// Somebody, in a scheme.
+    /// An identity in an authentication scheme.
     Id<'a> {
-        /// `world`, `auth`, `digest`, `ip`, ..
+        /// The scheme, such as `world`, `auth`, `digest` or `ip`.
         scheme: &'a str,
-        /// Who.
+        /// The identity, in the format of the scheme.
         id: &'a str,
     }
 
-    /// Rights of somebody.
+    /// An ACL entry, which grants permissions to an identity.
     AclEntry<'a> {
-        /// Bits: read 1, write 2, create 4, delete 8, admin 16.
+        /// The permission bits: read 1, write 2, create 4, delete 8, admin 16.
         perms: i32,
-        /// Whose.
+        /// The identity that has the permissions.
         id: Id<'a>,
     }
 
-    /// What is to be known of a node.
+    /// The metadata of a znode.
     StatRecord {
-        /// The transaction that created it.
+        /// The zxid that created the znode.
         czxid: i64,
-        /// The transaction that last changed its data.
+        /// The zxid that last changed its data.
         mzxid: i64,
-        /// When it was created, in milliseconds.
+        /// The creation time, in milliseconds since the Unix epoch.
         ctime: i64,
-        /// When its data was last changed, in milliseconds.
+        /// The time of the last data change, in milliseconds since the Unix epoch.
         mtime: i64,
-        /// Changes of its data.
+        /// The number of changes to its data.
         version: i32,
-        /// Changes of its children.
+        /// The number of changes to its children.
         cversion: i32,
-        /// Changes of its access control list.
+        /// The number of changes to its ACL.
         aversion: i32,
-        /// The session that owns it, or its kind.
+        /// The session that owns an ephemeral znode. For other znodes, 0 or a marker of their kind.
         ephemeral_owner: i64,
-        /// Bytes of data.
+        /// The length of its data in bytes.
         data_length: i32,
-        /// How many children it has.
+        /// The number of children.
         num_children: i32,
-        /// The transaction that last changed its list of children.
+        /// The zxid that last changed its list of children.
         pzxid: i64,
     }
 
-    /// Before each request.
+    /// The header of a request.
     RequestHeader {
-        /// Chosen by the client; the answer has it.
+        /// The request id, which the client chooses and the response repeats.
         xid: i32,
         /// An [`OpCode`](super::OpCode).
         op: i32,
     }
 
-    /// Before each answer and each event.
+    /// The header of a response or watch event.
     ReplyHeader {
-        /// That of the request, or -1 for an event.
+        /// The xid of the request, or -1 for an event.
         xid: i32,
-        /// The last transaction that the server has applied.
+        /// The last zxid that the server has applied.
         zxid: i64,
         /// An [`ErrorCode`](super::ErrorCode).
         err: i32,
     }
 
-    /// Before each part of a multi, and once at its end.
+    /// The header that precedes each operation of a multi, and also terminates the list.
     MultiHeader {
         /// An [`OpCode`](super::OpCode).
         op: i32,
-        /// Whether this is the end.
+        /// Whether this header terminates the list.
         done: bool,
         /// An [`ErrorCode`](super::ErrorCode).
         err: i32,
     }
 
-    /// Proves an identity.
+    /// An authentication request.
     AuthPacket<'a> {
-        /// 0.
+        /// Always 0.
         kind: i32,
-        /// The scheme.
+        /// The authentication scheme.
         scheme: &'a str,
-        /// The proof.
+        /// The credentials.
         auth: Option<&'a [u8]>,
     }
 
-    /// Of create, create2 and createContainer.
+    /// A `create`, `create2` or `createContainer` request.
     CreateRequest<'a> {
-        /// The path, or what stands before the number.
+        /// The path, or the path prefix of a sequential znode.
         path: &'a str,
-        /// Its data.
+        /// The initial data.
         data: Option<&'a [u8]>,
-        /// Who may do what.
+        /// The ACL of the new znode.
         acl: Vec<AclEntry<'a>>,
         /// A `CreateMode`.
         flags: i32,
     }
 
-    /// Of createTTL.
+    /// A `createTTL` request.
     CreateTtlRequest<'a> {
-        /// The path, or what stands before the number.
+        /// The path, or the path prefix of a sequential znode.
         path: &'a str,
-        /// Its data.
+        /// The initial data.
         data: Option<&'a [u8]>,
-        /// Who may do what.
+        /// The ACL of the new znode.
         acl: Vec<AclEntry<'a>>,
         /// A `CreateMode`.
         flags: i32,
-        /// Milliseconds.
+        /// The TTL in milliseconds.
         ttl: i64,
     }
 
-    /// Of delete, and of check.
+    /// A `delete` or `check` request.
     VersionRequest<'a> {
-        /// The node.
+        /// The znode's path.
         path: &'a str,
-        /// The version it must be at, or -1.
+        /// The expected version, or -1 for any.
         version: i32,
     }
 
-    /// Of exists, getData, getChildren and getChildren2.
+    /// An `exists`, `getData`, `getChildren` or `getChildren2` request.
     WatchedRequest<'a> {
-        /// The node.
+        /// The znode's path.
         path: &'a str,
-        /// Whether a watch is armed.
+        /// Whether to set a watch.
         watch: bool,
     }
 
-    /// Of setData.
+    /// A `setData` request.
     SetDataRequest<'a> {
-        /// The node.
+        /// The znode's path.
         path: &'a str,
         /// The new data.
         data: Option<&'a [u8]>,
-        /// The version it must be at, or -1.
+        /// The expected version, or -1 for any.
         version: i32,
     }
 
-    /// Of getACL, sync, getEphemerals and getAllChildrenNumber; the answer to create and sync.
+    /// A `getACL`, `sync`, `getEphemerals` or `getAllChildrenNumber` request, or the response to
+    /// `create` or `sync`.
     PathRecord<'a> {
         /// The path.
         path: &'a str,
     }
 
-    /// Of setACL.
+    /// A `setACL` request.
     SetAclRequest<'a> {
-        /// The node.
+        /// The znode's path.
         path: &'a str,
-        /// The new list.
+        /// The new ACL.
         acl: Vec<AclEntry<'a>>,
-        /// The version that its list must be at, or -1.
+        /// The expected ACL version, or -1 for any.
         version: i32,
     }
 
-    /// Of checkWatches, removeWatches and addWatch.
+    /// A `checkWatches`, `removeWatches` or `addWatch` request.
     WatchRequest<'a> {
-        /// The node.
+        /// The znode's path.
         path: &'a str,
-        /// A [`WatcherType`](super::WatcherType); of addWatch, 0 for one that stays, 1 for a
-        /// recursive one.
+        /// A [`WatcherType`](super::WatcherType). For `addWatch`, 0 means persistent and 1 means
+        /// persistent recursive.
         kind: i32,
     }
 
-    /// Of setWatches.
+    /// A `setWatches` request.
     SetWatchesRequest<'a> {
-        /// What the client had seen.
+        /// The last zxid that the client has seen.
         relative_zxid: i64,
-        /// Watches of data.
+        /// The paths with data watches.
         data: Vec<&'a str>,
-        /// Watches of nodes that were not there.
+        /// The paths with watches on znodes that did not exist.
         exist: Vec<&'a str>,
-        /// Watches of children.
+        /// The paths with child watches.
         child: Vec<&'a str>,
     }
 
-    /// Of setWatches2.
+    /// A `setWatches2` request.
     SetWatches2Request<'a> {
-        /// What the client had seen.
+        /// The last zxid that the client has seen.
         relative_zxid: i64,
-        /// Watches of data.
+        /// The paths with data watches.
         data: Vec<&'a str>,
-        /// Watches of nodes that were not there.
+        /// The paths with watches on znodes that did not exist.
         exist: Vec<&'a str>,
-        /// Watches of children.
+        /// The paths with child watches.
         child: Vec<&'a str>,
-        /// Watches that stay.
+        /// The paths with persistent watches.
         persistent: Vec<&'a str>,
-        /// Recursive ones.
+        /// The paths with persistent recursive watches.
         recursive: Vec<&'a str>,
     }
 
-    /// Of reconfig.
+    /// A `reconfig` request.
     ReconfigRequest<'a> {
-        /// Who joins.
+        /// The servers to add, in an incremental change.
         joining: &'a str,
-        /// Who leaves.
+        /// The ids of the servers to remove, in an incremental change.
         leaving: &'a str,
-        /// All members.
+        /// The complete new membership, in a non-incremental change.
         members: &'a str,
-        /// The configuration that it must be, or -1.
+        /// The expected configuration version, or -1 for any.
         config_id: i64,
     }
 
-    /// Of sasl, both ways.
+    /// A `sasl` request or response.
     SaslRecord<'a> {
-        /// A step of the mechanism.
+        /// The token for one step of the exchange.
         token: Option<&'a [u8]>,
     }
 
-    /// The answer to create2, createContainer and createTTL.
+    /// The response to `create2`, `createContainer` or `createTTL`.
     Create2Response<'a> {
-        /// The node's path.
+        /// The path of the new znode.
         path: &'a str,
         /// Its stat.
         stat: StatRecord,
     }
 
-    /// The answer to getData.
+    /// The response to `getData`.
     GetDataResponse<'a> {
-        /// The node's data.
+        /// The znode's data.
         data: Option<&'a [u8]>,
         /// Its stat.
         stat: StatRecord,
     }
 
-    /// The answer to getACL.
+    /// The response to `getACL`.
     GetAclResponse<'a> {
-        /// The node's list.
+        /// The znode's ACL.
         acl: Vec<AclEntry<'a>>,
         /// Its stat.
         stat: StatRecord,
     }
 
-    /// The answer to getChildren, and to getEphemerals.
+    /// The response to `getChildren` or `getEphemerals`.
     NamesResponse<'a> {
-        /// Names, or paths.
+        /// The names of the children, or the paths of the ephemeral znodes.
         names: Vec<&'a str>,
     }
 
-    /// The answer to getChildren2.
+    /// The response to `getChildren2`.
     GetChildren2Response<'a> {
-        /// Names.
+        /// The names of the children.
         names: Vec<&'a str>,
         /// The parent's stat.
         stat: StatRecord,
     }
 
-    /// The answer to getAllChildrenNumber; also the error in a multi.
+    /// The response to `getAllChildrenNumber`, or the error of an operation in a multi.
     NumberResponse {
-        /// How many.
+        /// The number of descendants, or the error code.
         number: i32,
     }
 
-    /// One of the answer to whoAmI.
+    /// One identity in the response to `whoAmI`.
     ClientIdentity<'a> {
         /// The scheme.
         scheme: &'a str,
@@ -259,54 +261,54 @@ records! {
         user: &'a str,
     }
 
-    /// The answer to whoAmI.
+    /// The response to `whoAmI`.
     WhoAmIResponse<'a> {
-        /// All that the client is.
+        /// All identities of the client.
         clients: Vec<ClientIdentity<'a>>,
     }
 
-    /// What a watch tells.
+    /// A watch event.
     WatcherEvent<'a> {
         /// An [`EventType`](super::EventType).
         kind: i32,
-        /// 3, connected.
+        /// The connection state: always 3 (`SyncConnected`).
         state: i32,
-        /// The node.
+        /// The znode's path.
         path: &'a str,
     }
 }
 
-/// The first packet of a client.
+/// The handshake request, which is the first packet from a client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(clippy::exhaustive_structs, reason = "the protocol fixes its fields")]
 pub struct ConnectRequest<'a> {
-    /// 0.
+    /// Always 0.
     pub protocol_version: i32,
-    /// The newest transaction that the client has seen.
+    /// The last zxid that the client has seen.
     pub last_zxid_seen: i64,
-    /// The session's time-out that the client wants, in milliseconds.
+    /// The requested session timeout in milliseconds.
     pub timeout: i32,
-    /// The session to be had back, or 0.
+    /// The session to resume, or 0 for a new session.
     pub session: i64,
-    /// Its password.
+    /// The session's password.
     pub password: Option<&'a [u8]>,
-    /// Whether a server that only reads will do; clients before 3.4 do not say.
+    /// Whether the client accepts a read-only server. Clients before 3.4 omit this field.
     pub read_only: Option<bool>,
 }
 
-/// The first packet of a server.
+/// The handshake response, which is the first packet from a server.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(clippy::exhaustive_structs, reason = "the protocol fixes its fields")]
 pub struct ConnectResponse<'a> {
-    /// 0.
+    /// Always 0.
     pub protocol_version: i32,
-    /// The session's time-out in milliseconds; 0 if it is over.
+    /// The negotiated session timeout in milliseconds, or 0 if the session has expired.
     pub timeout: i32,
-    /// The session; 0 if it is over.
+    /// The session id, or 0 if the session has expired.
     pub session: i64,
-    /// Its password.
+    /// The session's password.
     pub password: Option<&'a [u8]>,
-    /// Whether the server only reads; only told to a client that said.
+    /// Whether the server is read-only. Omitted if the request omitted its `read_only` field.
     pub read_only: Option<bool>,
 }
 

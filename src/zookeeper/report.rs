@@ -1,6 +1,6 @@
-//! The answers to four-letter words that tell of the server, in ZooKeeper's formats.
+//! Responses to four-letter words, in ZooKeeper's formats.
 //!
-//! What only a Java server has is left out. A long answer is cut behind a line: see
+//! JVM-specific values are omitted. Long responses are truncated at a line boundary: see
 //! [`WORD_BYTES_MAX`].
 
 use std::{
@@ -27,19 +27,18 @@ use crate::{
     },
 };
 
-/// What there is to tell.
+/// The server state from which responses are rendered.
 pub(super) struct Report<'a> {
     pub(super) status: &'a Status,
     pub(super) view: Option<&'a View>,
     pub(super) options: &'a ListenerOptions,
-    /// What `/zookeeper/config` says.
+    /// The contents of `/zookeeper/config`.
     pub(super) config: &'a str,
     pub(super) address: SocketAddr,
-    /// Where clients speak TLS.
     pub(super) secure_port: Option<u16>,
     pub(super) client_sockets: &'a HashMap<u64, ClientSocket, FixedState>,
     pub(super) watches: &'a Watches,
-    /// Of all connections, since the start or since it was set back.
+    /// Totals for all connections since startup or the last reset.
     pub(super) traffic: &'a Traffic,
     /// Connections that were closed at once, because there were too many.
     pub(super) rejected: u64,
@@ -47,23 +46,23 @@ pub(super) struct Report<'a> {
     pub(super) wall_ms: u64,
 }
 
-/// Whether the node takes part in a cluster that has a leader.
+/// Returns whether the member is active in a cluster that has a leader.
 pub(super) fn serves(status: &Status) -> bool {
     status.leader.is_some() && status.ended.is_none() && status.waiting.is_none()
 }
 
-/// Why the node does not serve, if it knows.
+/// Returns the reason that the member is not serving, if known.
 pub(super) fn waits(status: &Status) -> Option<String> {
     let ended = status.ended.as_ref().map(ToString::to_string);
     ended.or_else(|| status.waiting.as_ref().map(ToString::to_string))
 }
 
-/// The answer to a word that needs nobody.
+/// Returns the response to a word that does not need the member's status.
 pub(super) fn plain(word: Word) -> String {
     match word {
         Word::Ruok => "imok".into(),
         Word::Envi => machine::environment(VERSION),
-        // The mask of what is traced.
+        // The trace mask, for `gtmk`.
         _ => "0".into(),
     }
 }
@@ -182,8 +181,8 @@ impl Report<'_> {
         format!("datadir_size: {}\nlogdir_size: {}\n", disk.snapshot_bytes, disk.log_bytes)
     }
 
-    /// Sessions by the tick in which they end, or of another member than the leader with their
-    /// time-outs, and the nodes that they own.
+    /// Lists the sessions and their ephemeral znodes. The leader groups sessions by the tick in
+    /// which they expire, and other members list their timeouts.
     fn dump(&self) -> String {
         let leases = self.leases();
         let is_session = |it: &&LeaseStat| it.lease == it.session.lease();
@@ -294,7 +293,7 @@ impl Report<'_> {
         out + "\n"
     }
 
-    /// A name and a value in each line.
+    /// Renders `mntr`, with one name and value per line.
     fn monitor(&self) -> String {
         let (status, traffic) = (self.status, self.traffic);
         let mut out = String::new();
@@ -368,7 +367,7 @@ impl Report<'_> {
     }
 }
 
-/// How much is told of a connection.
+/// The level of detail in a connection listing.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Detail {
     Brief,
@@ -377,7 +376,7 @@ enum Detail {
 
 fn connection(socket: &ClientSocket, detail: Detail, out: &mut String) {
     let traffic = &socket.traffic;
-    // Who waits for a session or a word is not held back.
+    // A connection that is waiting for a session or a word is not reported as throttled.
     let free = socket.connection.session().is_none() || socket.connection.wants_input();
     let interest = u8::from(free);
     let (queued, received, sent) = (socket.connection.pending(), traffic.received, traffic.sent);
@@ -402,7 +401,7 @@ fn connection(socket: &ClientSocket, detail: Detail, out: &mut String) {
     *out += ")\n";
 }
 
-/// Cuts what has become too long behind its last whole line, and says so.
+/// Truncates an oversized response after its last complete line. Returns whether it did so.
 fn is_long(out: &mut String) -> bool {
     if out.len() < WORD_BYTES_MAX {
         return false;
@@ -414,13 +413,13 @@ fn is_long(out: &mut String) -> bool {
     true
 }
 
-/// What is said while there is no leader.
+/// The response while there is no leader.
 pub(super) const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requests\n";
-/// What clients take the server for, to know what it can.
+/// The reported version, from which clients infer the supported features.
 const VERSION: &str = "3.9.0-quorate, built on 2026-01-01 00:00 UTC";
-/// The longest answer to a word; it ends with `...` if there was more.
+/// The maximum size of a response. A truncated response ends with `...`.
 const WORD_BYTES_MAX: usize = 4 << 20;
-/// Sessions and leases that are looked at for `dump`.
+/// The maximum number of sessions and leases that `dump` examines.
 const DUMPED_LEASES_MAX: usize = 16_384;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Requests: what a packet of a client asks for, behind its header.
+//! Encoding and decoding of requests.
 
 use crate::{
     config::TXN_OPS_MAX,
@@ -13,97 +13,97 @@ use crate::{
     },
 };
 
-/// What a client asks for; texts and buffers are slices of its packet.
+/// A client request. Strings and buffers borrow from the packet.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Request<'a> {
-    /// Makes a node: [`OpCode::Create`], or [`OpCode::Create2`] or [`OpCode::CreateContainer`].
+    /// Creates a znode with [`OpCode::Create`], [`OpCode::Create2`] or [`OpCode::CreateContainer`].
     Create(OpCode, CreateRequest<'a>),
-    /// Makes a node with a time to live.
+    /// Creates a znode with a TTL.
     CreateTtl(CreateTtlRequest<'a>),
-    /// Removes a node.
+    /// Deletes a znode.
     Delete(VersionRequest<'a>),
-    /// A node's stat.
+    /// Reads a znode's stat.
     Exists(WatchedRequest<'a>),
-    /// A node's data and stat.
+    /// Reads a znode's data and stat.
     GetData(WatchedRequest<'a>),
-    /// Replaces a node's data.
+    /// Replaces a znode's data.
     SetData(SetDataRequest<'a>),
-    /// A node's list.
+    /// Reads a znode's ACL.
     GetAcl(PathRecord<'a>),
-    /// Replaces a node's list.
+    /// Replaces a znode's ACL.
     SetAcl(SetAclRequest<'a>),
-    /// The names of a node's children.
+    /// Lists a znode's children.
     GetChildren(WatchedRequest<'a>),
-    /// Waits for all that was acknowledged anywhere.
+    /// Waits until the server has applied all writes that any member has acknowledged.
     Sync(PathRecord<'a>),
-    /// Says that the client lives.
+    /// Keeps the session alive.
     Ping,
-    /// The names of a node's children, and its stat.
+    /// Lists a znode's children and reads its stat.
     GetChildren2(WatchedRequest<'a>),
-    /// Fails unless a node is at a version.
+    /// Fails unless a znode has the given version.
     Check(VersionRequest<'a>),
-    /// Several changes, all or none.
+    /// Applies several writes atomically.
     Multi(Vec<Request<'a>>),
-    /// Changes the members.
+    /// Changes the membership.
     Reconfig(ReconfigRequest<'a>),
-    /// Whether the client has a watch.
+    /// Checks whether the client has a watch.
     CheckWatches(WatchRequest<'a>),
-    /// Ends watches.
+    /// Removes watches.
     RemoveWatches(WatchRequest<'a>),
-    /// Several reads at one moment.
+    /// Performs several reads at the same point in time.
     MultiRead(Vec<Request<'a>>),
-    /// Adds an identity.
+    /// Authenticates an additional identity.
     Auth(AuthPacket<'a>),
-    /// Arms the watches of an earlier connection anew.
+    /// Restores the watches of an earlier connection.
     SetWatches(SetWatchesRequest<'a>),
-    /// A step of SASL.
+    /// Performs one step of a SASL exchange.
     Sasl(SaslRecord<'a>),
-    /// The session's own ephemeral nodes.
+    /// Lists the session's ephemeral znodes.
     GetEphemerals(PathRecord<'a>),
-    /// How many nodes lie below one.
+    /// Counts a znode's descendants.
     GetAllChildrenNumber(PathRecord<'a>),
-    /// Arms the watches of an earlier connection anew.
+    /// Restores the watches of an earlier connection, including persistent watches.
     SetWatches2(SetWatches2Request<'a>),
-    /// Adds a watch that stays.
+    /// Adds a persistent watch.
     AddWatch(WatchRequest<'a>),
-    /// The client's own identities.
+    /// Lists the client's identities.
     WhoAmI,
-    /// Ends the session.
+    /// Closes the session.
     CloseSession,
 }
 
 impl<'a> Request<'a> {
-    /// Reads a packet: the number that the client chose, and what it asks for.
+    /// Decodes a packet into its xid and request.
     ///
     /// # Errors
     ///
-    /// [`JuteError`]; of an operation that is not known, [`JuteError::Operation`]. What could be
-    /// read of the header is in [`header`](Self::header).
+    /// Returns [`JuteError::Operation`] for an unknown operation, and another [`JuteError`] for a
+    /// malformed packet. [`header`](Self::header) may still be able to decode the header.
     pub fn decode(packet: &'a [u8]) -> Result<(i32, Self), JuteError> {
         let mut from = Reader::new(packet);
         let RequestHeader { xid, op } = from.get()?;
         let op = OpCode::from_number(op).ok_or(JuteError::Operation(op))?;
-        // As the server does, bytes behind a request are passed over.
+        // Trailing bytes are ignored, as in ZooKeeper.
         Ok((xid, Self::read(op, &mut from)?))
     }
 
-    /// The header of a packet, whatever follows it.
+    /// Decodes only the header of a packet.
     ///
     /// # Errors
     ///
-    /// [`JuteError::Short`].
+    /// Returns [`JuteError::Short`] if the packet is shorter than a header.
     pub fn header(packet: &'a [u8]) -> Result<RequestHeader, JuteError> {
         Reader::new(packet).get()
     }
 
-    /// Writes a packet, without its length.
+    /// Appends the packet to `out`, without a length prefix.
     pub fn encode(&self, xid: i32, out: &mut Vec<u8>) {
         RequestHeader { xid, op: self.op().number() }.write(out);
         self.write(out);
     }
 
-    /// What kind it is.
+    /// Returns the operation code.
     pub fn op(&self) -> OpCode {
         match self {
             Self::Create(op, _) => *op,
@@ -207,22 +207,23 @@ impl<'a> Request<'a> {
 }
 
 impl<'a> ConnectRequest<'a> {
-    /// Reads the first packet of a client.
+    /// Decodes the first packet from a client.
     ///
     /// # Errors
     ///
-    /// [`JuteError`].
+    /// Returns a [`JuteError`] if the packet is malformed.
     pub fn decode(packet: &'a [u8]) -> Result<Self, JuteError> {
         Reader::new(packet).get()
     }
 
-    /// Writes the packet, without its length.
+    /// Appends the packet to `out`, without a length prefix.
     pub fn encode(&self, out: &mut Vec<u8>) {
         self.write(out);
     }
 }
 
-/// The parts of a multi: no more than any cluster allows, for they take more room than their bytes.
+/// Decodes the operations of a multi. Their number is capped at the most that any cluster allows,
+/// because they take more memory decoded than encoded.
 fn read_parts<'a>(
     from: &mut Reader<'a>,
     allowed: fn(OpCode) -> bool,
@@ -259,5 +260,5 @@ fn is_read(op: OpCode) -> bool {
     matches!(op, OpCode::GetData | OpCode::GetChildren)
 }
 
-/// Parts of a multi.
+/// The maximum number of operations in a multi.
 const PARTS_MAX: usize = TXN_OPS_MAX as usize;

@@ -1,4 +1,4 @@
-//! Responses: what a server answers behind the header of its packet.
+//! Encoding and decoding of responses.
 
 use crate::zookeeper::{
     code::{ErrorCode, OpCode},
@@ -10,55 +10,56 @@ use crate::zookeeper::{
     },
 };
 
-/// What a request is answered with, or told by an event.
+/// The body of a response or watch event.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Response<'a> {
-    /// Nothing but the header: of delete, ping, auth, of watches that were set or removed, of a
-    /// close, and of every error.
+    /// No body. Used for `delete`, `ping`, `auth`, `closeSession`, setting or removing watches, and
+    /// all errors.
     Empty,
-    /// Of create, and of sync.
+    /// The response to `create` or `sync`.
     Path(PathRecord<'a>),
-    /// Of create2, createContainer and createTTL.
+    /// The response to `create2`, `createContainer` or `createTTL`.
     Created(Create2Response<'a>),
-    /// Of exists, setData and setACL.
+    /// The response to `exists`, `setData` or `setACL`.
     Stat(StatRecord),
-    /// Of getData, of the configuration, and of a reconfig.
+    /// The response to `getData`, `getConfig` or `reconfig`.
     Node(GetDataResponse<'a>),
-    /// Of getACL.
+    /// The response to `getACL`.
     Acl(GetAclResponse<'a>),
-    /// Of getChildren, and of getEphemerals.
+    /// The response to `getChildren` or `getEphemerals`.
     Names(NamesResponse<'a>),
-    /// Of getChildren2.
+    /// The response to `getChildren2`.
     Children(GetChildren2Response<'a>),
-    /// Of getAllChildrenNumber, and of addWatch: 0.
+    /// The response to `getAllChildrenNumber`, or to `addWatch` with the value 0.
     Number(NumberResponse),
-    /// Of multi and multiRead, in the order of the parts.
+    /// The response to `multi` or `multiRead`, in the order of the operations.
     Multi(Vec<PartResponse<'a>>),
-    /// Of sasl.
+    /// The response to `sasl`.
     Sasl(SaslRecord<'a>),
-    /// Of whoAmI.
+    /// The response to `whoAmI`.
     WhoAmI(WhoAmIResponse<'a>),
-    /// Of no request: what a watch tells.
+    /// A watch event, which belongs to no request.
     Event(WatcherEvent<'a>),
 }
 
-/// What became of a part of a multi.
+/// The result of one operation of a multi.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum PartResponse<'a> {
-    /// It was done, as part of this kind.
+    /// The operation succeeded.
     Done(OpCode, Response<'a>),
-    /// It was not; 0 if only another one is to blame.
+    /// The operation failed with this error code. 0 means that another operation caused the
+    /// failure.
     Failed(i32),
 }
 
 impl<'a> Response<'a> {
-    /// Reads a packet that answers a request of this kind; `None` for that of an event.
+    /// Decodes the response to a request of type `op`, or a watch event if `op` is `None`.
     ///
     /// # Errors
     ///
-    /// [`JuteError`].
+    /// Returns a [`JuteError`] if the packet is malformed.
     pub fn decode(op: Option<OpCode>, packet: &'a [u8]) -> Result<(ReplyHeader, Self), JuteError> {
         let mut from = Reader::new(packet);
         let header: ReplyHeader = from.get()?;
@@ -71,7 +72,7 @@ impl<'a> Response<'a> {
         Ok((header, response))
     }
 
-    /// Writes a packet, without its length.
+    /// Appends the packet to `out`, without a length prefix.
     pub fn encode(&self, header: &ReplyHeader, out: &mut Vec<u8>) {
         header.write(out);
         self.write(out);
@@ -146,22 +147,22 @@ impl PartResponse<'_> {
 }
 
 impl<'a> ConnectResponse<'a> {
-    /// Reads the first packet of a server.
+    /// Decodes the first packet from a server.
     ///
     /// # Errors
     ///
-    /// [`JuteError`].
+    /// Returns a [`JuteError`] if the packet is malformed.
     pub fn decode(packet: &'a [u8]) -> Result<Self, JuteError> {
         Reader::new(packet).get()
     }
 
-    /// Writes the packet, without its length.
+    /// Appends the packet to `out`, without a length prefix.
     pub fn encode(&self, out: &mut Vec<u8>) {
         self.write(out);
     }
 }
 
-/// Ends the parts of a multi.
+/// Writes the terminating header of a multi.
 pub(crate) fn end_parts(out: &mut Vec<u8>) {
     MultiHeader { op: OpCode::Error.number(), done: true, err: -1 }.write(out);
 }

@@ -1,10 +1,10 @@
-//! Packets of all kinds, for the tests and the fuzz targets.
+//! Sample packets of every kind, for tests and fuzz targets.
 
 #[cfg(any(test, fuzzing))]
 use crate::zookeeper::response::{PartResponse, Response};
 use crate::zookeeper::{code::OpCode, record::*, request::Request};
 
-/// One whose fields all differ.
+/// Returns a stat whose fields all differ.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn stat() -> StatRecord {
     StatRecord {
@@ -27,7 +27,7 @@ fn acl() -> Vec<AclEntry<'static>> {
     vec![entry(31, "world", "anyone"), entry(1, "digest", "ann:x")]
 }
 
-/// One of each request, and some that are not as short as can be.
+/// Returns a request of each kind, and some longer variants.
 pub(crate) fn requests() -> Vec<Request<'static>> {
     let (path, version) = ("/a/b", -1);
     let create = CreateRequest { path, data: DATA, acl: acl(), flags: 3 };
@@ -84,7 +84,7 @@ pub(crate) fn requests() -> Vec<Request<'static>> {
     changes.into_iter().chain(reads).chain(others).collect()
 }
 
-/// One of each response but events, with the kind of request that it answers.
+/// Returns a response of each kind except events, with the operation that it answers.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn responses() -> Vec<(OpCode, Response<'static>)> {
     let (path, names) = ("/a", vec!["x", "y"]);

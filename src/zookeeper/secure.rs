@@ -1,4 +1,4 @@
-//! A port on which ZooKeeper's clients speak TLS.
+//! The TLS port for ZooKeeper clients.
 
 use std::net::SocketAddr;
 
@@ -6,26 +6,27 @@ use slog::Logger;
 
 use crate::{config::default_logger, tls::Certificates};
 
-/// Where clients connect with TLS, as to Apache's `secureClientPort`.
+/// A port for TLS clients, like ZooKeeper's `secureClientPort`.
 ///
-/// A client's certificate makes it the identity `x509`, with the subject as Java writes it.
+/// A client certificate gives the client an `x509` identity: its subject, formatted as in Java.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
+#[doc(alias = "secureClientPort")]
 pub struct SecurePort {
-    /// Where to listen. Port 0 draws a free one.
+    /// The addresses to listen on. Port 0 selects a free port.
     pub addresses: Vec<SocketAddr>,
-    /// This server's certificate, and the authorities that sign those of clients.
+    /// The server's certificate, and the CAs that sign client certificates.
     pub certificates: Certificates,
-    /// Whether clients without a certificate are taken, too: Apache's `ssl.clientAuth=want`.
-    /// Default: no.
+    /// Whether to also accept clients without a certificate, like ZooKeeper's
+    /// `ssl.clientAuth=want`. Default: `false`.
     pub takes_anybody: bool,
-    /// Where to warn of a certificate that ends soon, or of new files that cannot be used. Default:
-    /// nowhere, or to `tracing` with the feature of that name.
+    /// The logger for warnings about an expiring certificate or renewed files that cannot be used.
+    /// Default: discards them, or forwards them to `tracing` if that feature is enabled.
     pub logger: Logger,
 }
 
 impl SecurePort {
-    /// Takes clients with a certificate alone.
+    /// Creates a port that requires client certificates.
     pub fn new(addresses: impl Into<Vec<SocketAddr>>, certificates: Certificates) -> Self {
         Self {
             addresses: addresses.into(),
@@ -36,7 +37,7 @@ impl SecurePort {
     }
 }
 
-/// Loggers cannot be compared, and do not count.
+/// Ignores the logger, which cannot be compared.
 impl PartialEq for SecurePort {
     fn eq(&self, other: &Self) -> bool {
         let Self { addresses, certificates, takes_anybody, logger: _ } = self;

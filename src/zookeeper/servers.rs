@@ -1,4 +1,4 @@
-//! What `/zookeeper/config` says: one line a member, and a version.
+//! The format of `/zookeeper/config`: one line per member, followed by a version.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
@@ -8,7 +8,7 @@ use crate::{
     zookeeper::options::ServerAddress,
 };
 
-/// A member in a line: `server.N=HOST:PORT:ELECTION_PORT[:ROLE][;[HOST:]PORT]`.
+/// One member's line: `server.N=HOST:PORT:ELECTION_PORT[:ROLE][;[HOST:]PORT]`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Server {
     pub(super) id: NodeId,
@@ -41,31 +41,31 @@ impl ServerAddress {
         self.peer.rsplit_once(':').map(|(_, port)| port)
     }
 
-    /// The sockets that it names: no other member can have them.
+    /// Returns the socket addresses of this entry, which no other member may use.
     pub(super) fn places(&self) -> impl Iterator<Item = String> + '_ {
         let host = self.peer.rsplit_once(':').map_or("", |(host, _)| host);
         let election = (self.election != 0).then(|| format!("{host}:{}", self.election));
         [Some(self.peer.clone()), election, self.client.clone()].into_iter().flatten()
     }
 
-    /// Whether this is the other one, which may know a port for elections beside it.
+    /// Returns whether both have the same addresses, ignoring the election port.
     fn is_at(&self, other: &Self) -> bool {
         (&self.peer, &self.client) == (&other.peer, &other.client)
     }
 }
 
-/// Where the members are, as the node says it.
+/// Parses the member addresses from the configuration.
 pub(super) fn addresses(text: &str) -> BTreeMap<NodeId, ServerAddress> {
     text.lines().filter_map(Server::parse).map(|it| (it.id, it.address)).collect()
 }
 
-/// The version of what the node says; 0 before it says anything.
+/// Parses the version from the configuration. Returns 0 if it has none.
 pub(super) fn version(text: &str) -> i64 {
     let version = text.lines().find_map(|line| line.strip_prefix(VERSION));
     version.and_then(|it| i64::from_str_radix(it, 16).ok()).unwrap_or(0)
 }
 
-/// What the node is to say. The version is the last transaction before it.
+/// Formats the configuration. Its version is the last zxid before it is written.
 pub(super) fn text(
     members: &BTreeMap<NodeId, MemberEntry>,
     address: impl Fn(NodeId) -> Option<ServerAddress>,
@@ -74,9 +74,9 @@ pub(super) fn text(
     format!("{}{VERSION}{:x}", lines(members, address), zxid.as_u64())
 }
 
-/// What is to be written in the place of `now`; `None` if it says already what it must.
+/// Returns the configuration that should replace `now`, or `None` if `now` is up to date.
 ///
-/// A member's own listener knows best where it is. What others have written stays.
+/// A listener is authoritative for its own member's address. Other existing entries are kept.
 pub(super) fn rewritten(
     now: &str,
     (own, zxid, members): (NodeId, Zxid, &BTreeMap<NodeId, MemberEntry>),
@@ -93,8 +93,8 @@ pub(super) fn rewritten(
     (lines(members, address) != before).then(|| text(members, address, zxid))
 }
 
-/// One line for each member whose address is known. ZooKeeper's Java code, and Curator with it,
-/// reads no line that names one port twice.
+/// Formats a line for each member whose address is known. ZooKeeper's Java code, which Curator
+/// uses, rejects a line that has the same port twice.
 fn lines(
     members: &BTreeMap<NodeId, MemberEntry>,
     address: impl Fn(NodeId) -> Option<ServerAddress>,
@@ -112,7 +112,7 @@ fn lines(
     out
 }
 
-/// Where clients go; without a host it is any that the server has.
+/// Parses a client address. A missing host means the wildcard address.
 fn client_of(text: &str) -> Option<String> {
     match port(text) {
         Some(port) => Some(format!("0.0.0.0:{port}")),
@@ -120,7 +120,7 @@ fn client_of(text: &str) -> Option<String> {
     }
 }
 
-/// `HOST:PORT`; a host that has colons stands in brackets.
+/// Validates `HOST:PORT`. A host that contains colons must be in brackets.
 fn address_of(text: &str) -> Option<String> {
     let (host, number) = text.rsplit_once(':')?;
     let whole = host.starts_with('[') && host.ends_with(']') || !host.contains(':');

@@ -1,4 +1,4 @@
-//! What a connection has asked for and not answered yet: one slot a request, in order.
+//! A connection's queue of pending requests, and their translation into transactions and reads.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -18,17 +18,17 @@ use crate::{
     },
 };
 
-/// The requests that are not answered, oldest first.
+/// The pending requests, oldest first.
 ///
-/// Invariant: what is counted is counted of those that are here.
+/// Invariant: the counters cover exactly the slots in the queue.
 #[derive(Debug, Default)]
 pub(super) struct Slots {
     queue: VecDeque<Slot>,
-    /// Syncs among them.
+    /// The number of pending syncs.
     pub(super) syncs: usize,
-    /// Reads of the whole tree among them.
+    /// The number of pending view reads.
     pub(super) views: usize,
-    /// Bytes of the packets that wait with them, here or in the node.
+    /// The size of the packets that pending requests retain, here or in the member.
     pub(super) kept_bytes: usize,
 }
 
@@ -61,68 +61,68 @@ impl Slots {
     }
 }
 
-/// A request that is not answered, what the client calls it, and when it came.
+/// A pending request, with its header and arrival time.
 #[derive(Debug)]
 pub(super) struct Slot {
     pub(super) header: RequestHeader,
     pub(super) since: Duration,
-    /// Bytes of the packet, as long as it is needed.
+    /// The size of the packet, if it is retained.
     pub(super) bytes: usize,
     pub(super) waits: Waits,
 }
 
-/// What a request waits for.
+/// The result that a pending request is waiting for.
 #[derive(Debug)]
 pub(super) enum Waits {
-    /// Nothing but the requests before it.
+    /// Only the completion of earlier requests.
     Turn(Turn),
     /// A transaction of one operation.
     Write(OpCode),
-    /// A transaction of several.
+    /// A transaction of several operations.
     Multi(Box<Plan>),
     /// The end of the session.
     Close,
-    /// A read of one node, and whether a watch is to be armed.
+    /// A read of one znode, and whether to set a watch.
     Exists(Path, bool),
     /// As [`Waits::Exists`].
     Data(Path, bool),
-    /// A read round, for the path in this packet.
+    /// A read barrier for the `sync` in this packet.
     Sync(Bytes),
-    /// The tree, for what this packet asks.
+    /// A view from which to answer the request in this packet.
     View(Bytes),
-    /// A change of the members.
+    /// A membership change.
     Reconfig,
 }
 
-/// What is answered without the node, when its turn comes.
+/// A request that the connection answers itself when it reaches the front of the queue.
 #[derive(Debug)]
 pub(super) enum Turn {
     Ping,
     WhoAmI,
-    /// There is no SASL here. A server without it gives no token; after an error a client of the
-    /// JVM connects again and again, and does not say why.
+    /// SASL is not supported. Like a ZooKeeper server without SASL, respond with no token: after an
+    /// error, the Java client would reconnect forever without reporting the cause.
     Sasl,
-    /// No such operation: the answer is the last one.
+    /// An unknown operation. The connection closes after the response.
     Unknown,
     Refused(ErrorCode),
-    /// A multi of nothing.
+    /// An empty multi.
     Nothing,
-    /// AddWatch, checkWatches or removeWatches, in this packet.
+    /// The packet of an `addWatch`, `checkWatches` or `removeWatches`.
     Watch(Bytes),
 }
 
-/// The parts of a multi, and the operations of the transaction that they became.
+/// The mapping between the parts of a multi and the operations of its transaction.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
-    /// What each part is answered as.
+    /// The operation code of each part's response.
     pub(super) parts: Vec<OpCode>,
-    /// For each operation its part, and what it means if a guard does not hold, or if it is the one
-    /// that stands for a part that cannot be.
+    /// For each operation, the index of its part, and the error code to return if it is a guard
+    /// that fails or the placeholder for an invalid part.
     pub(super) ops: Vec<(usize, ErrorCode)>,
 }
 
 impl Plan {
-    /// The transaction. A part that cannot be is refused when those before it have held.
+    /// Builds the transaction. An invalid part is reported only if all earlier parts succeed.
     pub(super) fn of(parts: &[Request<'_>], origin: (&Bytes, &Identities)) -> (Self, Txn) {
         let (mut plan, mut then) = (Self::default(), Vec::with_capacity(parts.len()));
         for (at, part) in parts.iter().enumerate() {
@@ -135,7 +135,7 @@ impl Plan {
                     }
                 }
                 Err(code) => {
-                    // Refused to everybody, whatever there is and whoever asks.
+                    // Deleting the root always fails, regardless of the state and the client.
                     then.push(Op::Delete { path: Path::root(), version: None }.into());
                     plan.ops.push((at, code));
                     plan.parts.extend(parts[at + 1..].iter().map(|it| answered_as(it.op())));
@@ -147,7 +147,7 @@ impl Plan {
     }
 }
 
-/// Creates that give a stat are all answered as one.
+/// Returns the operation code of the response: `Create2` for all creates that return a stat.
 fn answered_as(op: OpCode) -> OpCode {
     match op {
         OpCode::CreateContainer | OpCode::CreateTtl => OpCode::Create2,
@@ -155,14 +155,14 @@ fn answered_as(op: OpCode) -> OpCode {
     }
 }
 
-/// The transaction of a single change; `origin` is its packet, and who sends it.
+/// Builds the transaction for a single write. `origin` is its packet and the client's identities.
 pub(super) fn txn_of(
     request: &Request<'_>,
     origin: (&Bytes, &Identities),
 ) -> Result<Txn, ErrorCode> {
     let [first, last] = steps_of(request, origin)?.map(|it| it.map(|(step, _)| step));
     let body = match (first, last) {
-        // Guards are told apart by their places.
+        // A `check` needs `Many`, whose errors identify the failed guard by its index.
         (None, Some(step)) if request.op() != OpCode::Check => Body::One(step),
         (first, last) => {
             Body::Many { then: first.into_iter().chain(last).collect(), otherwise: None }
@@ -171,8 +171,8 @@ pub(super) fn txn_of(
     Ok(Txn::with_body(body).for_zookeeper())
 }
 
-/// The steps of a change, each with what it means if it is a guard that does not hold; what the
-/// last one does is the answer.
+/// Returns the steps of a write, each with its error code if it is a guard that fails. The outcome
+/// of the last step becomes the response.
 fn steps_of(
     request: &Request<'_>,
     origin: (&Bytes, &Identities),
@@ -184,7 +184,7 @@ fn steps_of(
     Ok(match request {
         Request::Create(op, request) => {
             let step = match (op, request.flags) {
-                // The operation says it.
+                // The operation code implies the container flag.
                 (OpCode::CreateContainer, flag::PERSISTENT) => create(
                     &CreateRequest { flags: flag::CONTAINER, ..request.clone() },
                     None,
@@ -250,7 +250,7 @@ fn create(
     Ok(Step { op: Op::Create { path, data, mode, acl: Some(acl) }, null })
 }
 
-/// A mode and its time to live, if they go together.
+/// Returns the create mode, or `None` if the flags and the TTL are invalid or inconsistent.
 fn mode_of(flags: i32, ttl_ms: Option<i64>) -> Option<CreateMode> {
     let ttl = || {
         let ttl = std::time::Duration::from_millis(u64::try_from(ttl_ms?).ok()?);
@@ -266,7 +266,7 @@ fn mode_of(flags: i32, ttl_ms: Option<i64>) -> Option<CreateMode> {
         flag::PERSISTENT_SEQUENTIAL_TTL => return ttl().map(CreateMode::SequentialTtl),
         _ => return None,
     };
-    // Only a mode with a time to live has one.
+    // Only TTL modes may have a TTL.
     ttl_ms.is_none_or(|ttl| ttl < 0).then_some(mode)
 }
 
@@ -274,7 +274,7 @@ pub(super) fn checked(path: &str) -> Result<Path, ErrorCode> {
     Path::new(path).map_err(|_| ErrorCode::BadArguments)
 }
 
-/// A read: what to ask, and what it waits for. A path that cannot be names no node.
+/// Returns the gateway request for a read and the result to wait for. An invalid path is `NoNode`.
 pub(super) fn read_of(
     request: &Request<'_>,
     packet: &Bytes,
@@ -300,5 +300,5 @@ pub(super) fn read_of(
     })
 }
 
-/// Nodes that are always there.
+/// Znodes that cannot be deleted.
 const SPECIAL: [&str; 4] = ["/", "/zookeeper", "/zookeeper/config", "/zookeeper/quota"];

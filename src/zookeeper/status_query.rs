@@ -1,7 +1,7 @@
-//! What is asked of the node for whoever asks the listener about it.
+//! Batched status queries for four-letter words.
 //!
-//! One inquiry is out; what is asked meanwhile goes with the next one. So however many ask, the
-//! node answers one at a time.
+//! At most one query is in flight, regardless of the number of clients. Words that arrive in the
+//! meantime share the next query.
 
 use std::{
     pin::Pin,
@@ -16,11 +16,11 @@ use crate::{
     zookeeper::words::Word,
 };
 
-/// The words that wait for the node.
+/// The four-letter words that are waiting for the member's status.
 pub(super) struct StatusQueries {
     client: Client,
     waker: Waker,
-    /// By whom, in the order in which they came.
+    /// Connection ids and their words, in arrival order.
     waiting: Vec<(u64, Word)>,
     out: Option<StatusQuery>,
 }
@@ -28,7 +28,7 @@ pub(super) struct StatusQueries {
 struct StatusQuery {
     words: Vec<(u64, Word)>,
     status: Fetch<Status>,
-    /// Only for words that need it: while views are asked for, writes are dearer.
+    /// Only fetched for words that need it, because views make writes more expensive.
     view: Option<Fetch<View>>,
 }
 
@@ -37,7 +37,7 @@ enum Fetch<T> {
     Done(Result<T, Error>),
 }
 
-/// What the node said.
+/// The result of a query, with the words that were waiting for it.
 pub(super) struct QueryResult {
     pub(super) words: Vec<(u64, Word)>,
     pub(super) status: Result<Status, Error>,
@@ -54,7 +54,7 @@ impl StatusQueries {
         self.waiting.push((connection, word));
     }
 
-    /// What there is, when the node has answered; asks what waits, when nothing is out.
+    /// Starts a query if words are waiting and none is in flight. Returns its result once complete.
     pub(super) fn poll(&mut self) -> Option<QueryResult> {
         if self.out.is_none() && !self.waiting.is_empty() {
             let words = std::mem::take(&mut self.waiting);
@@ -76,14 +76,14 @@ impl StatusQueries {
         Some(QueryResult { words: status_query.words, status, view })
     }
 
-    /// Whether something waits that could be asked now.
+    /// Returns whether a new query can be started.
     pub(super) fn has_more(&self) -> bool {
         self.out.is_none() && !self.waiting.is_empty()
     }
 }
 
 impl<T> Fetch<T> {
-    /// Whether it is answered; else the waker is called then.
+    /// Returns whether the result is available. If not, registers the waker.
     fn poll(&mut self, context: &mut Context<'_>) -> bool {
         if let Self::Waits(answer) = self {
             match Pin::new(answer).poll(context) {

@@ -1,5 +1,4 @@
-//! The znodes that every ZooKeeper has: made by the first server, and `/zookeeper/config` kept up
-//! with the members.
+//! Creation of the `/zookeeper` znodes, and maintenance of `/zookeeper/config`.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -15,35 +14,36 @@ use crate::{
     zookeeper::{options::ServerAddress, report::serves, servers},
 };
 
-/// Makes them, and rewrites the one that names the members.
+/// A state machine that creates the system znodes and updates the configuration when the membership
+/// changes.
 #[derive(Debug)]
 pub(super) struct SystemZnodes {
     client: Client,
     servers: BTreeMap<NodeId, ServerAddress>,
-    /// To be made, the last one first.
+    /// The znodes still to be created, in reverse order.
     left: Vec<Op>,
     step: Step,
-    /// The members of whom the node is known to tell.
+    /// The membership that the configuration is known to reflect.
     published: Option<BTreeMap<NodeId, MemberEntry>>,
-    /// What the node said when it was read last, and where the members are by it.
+    /// The configuration as last read, and the member addresses in it.
     config: String,
     found: Arc<Mutex<BTreeMap<NodeId, ServerAddress>>>,
-    /// Whether it may say something else now.
+    /// Whether the configuration may have changed since it was read.
     unread: bool,
     reads: Option<Completion<(Bytes, Stat)>>,
     next_check: Duration,
 }
 
-/// What is under way.
+/// The request in flight.
 #[derive(Debug)]
 enum Step {
     Nothing,
     Makes(Completion<Written>),
-    /// Have the members changed?
+    /// Fetching the status to detect a membership change.
     Asks(Box<Completion<Status>>),
-    /// What does the node say of them?
+    /// Reading the configuration.
     Reads(Completion<(Bytes, Stat)>),
-    /// Who are they now? Whoever is named there has joined by then, or has left.
+    /// Fetching the status again, so that it is at least as recent as the configuration.
     Compares(Bytes, Stat, Box<Completion<Status>>),
     Writes(Completion<Written>),
 }
@@ -67,24 +67,24 @@ impl SystemZnodes {
         znodes
     }
 
-    /// What `/zookeeper/config` says.
+    /// Returns the contents of `/zookeeper/config`.
     pub(super) fn config(&self) -> &str {
         &self.config
     }
 
-    /// Where the members are by it, now and later.
+    /// Returns a shared handle to the member addresses, which is kept up to date.
     pub(super) fn found(&self) -> Arc<Mutex<BTreeMap<NodeId, ServerAddress>>> {
         Arc::clone(&self.found)
     }
 
-    /// A node has changed.
+    /// Handles a change to the znode at `path`.
     pub(super) fn notice(&mut self, path: &Path) {
         if path.as_str() == CONFIG {
             (self.published, self.unread) = (None, true);
         }
     }
 
-    /// Goes a step on, when the last one is done.
+    /// Starts the next step if the previous one has completed.
     pub(super) fn tick(&mut self, now: Duration) {
         self.read_on();
         self.step = match std::mem::replace(&mut self.step, Step::Nothing) {
@@ -95,7 +95,7 @@ impl SystemZnodes {
                 Some(Err(Error::Request(RequestError::Op(OpError::NodeExists { .. })))) => {
                     self.made(now)
                 }
-                // There is no leader yet; it is asked for again.
+                // There is no leader yet: retry.
                 Some(Err(_)) => self.begin(now),
             },
             Step::Asks(mut asked) => match asked.try_take() {
@@ -123,7 +123,7 @@ impl SystemZnodes {
             },
             Step::Writes(mut asked) => match asked.try_take() {
                 None => Step::Writes(asked),
-                // Somebody else was faster, or all is well: it is read again.
+                // Whether the write succeeded or lost a race, the znode is read again.
                 Some(_) => Step::Nothing,
             },
         };
@@ -141,8 +141,8 @@ impl SystemZnodes {
         Step::Asks(Box::new(self.client.status()))
     }
 
-    /// Reads what the node says here, whoever wrote it: also while there is no leader, for the
-    /// members have to find each other then.
+    /// Refreshes the configuration with a local read. This must work without a leader, because
+    /// members need the addresses to elect one.
     fn read_on(&mut self) {
         let asked = self.reads.as_mut().map(Completion::try_take);
         match (asked, Path::new(CONFIG)) {
@@ -170,7 +170,7 @@ impl SystemZnodes {
         serves(status) && self.published.as_ref() != Some(&status.members)
     }
 
-    /// Writes what the node must say, unless it does: only over what was read.
+    /// Updates an outdated configuration, on condition that it has not changed since it was read.
     fn compare(&mut self, status: Status, data: &[u8], stat: &Stat) -> Step {
         let cluster = (status.id, status.zxid, &status.members);
         let rewritten = servers::rewritten(&String::from_utf8_lossy(data), cluster, &self.servers);
@@ -186,7 +186,7 @@ impl SystemZnodes {
     }
 }
 
-/// To be made, the last one first.
+/// Returns the operations that create the system znodes, in reverse order.
 fn nodes() -> Vec<Op> {
     let node = |path: &str, acl| {
         let path = Path::new(path).ok()?.into();
@@ -204,5 +204,5 @@ fn nodes() -> Vec<Op> {
 }
 
 pub(super) const CONFIG: &str = "/zookeeper/config";
-/// How often the members are looked at.
+/// The interval between membership checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,49 +1,48 @@
-//! What goes through connections: packets, and how long clients wait for answers.
+//! Packet counts and request latencies of connections.
 
 use std::time::Duration;
 
 use crate::zookeeper::{code::OpCode, record::RequestHeader};
 
-/// What went through a connection since it was last asked.
+/// Traffic statistics of a connection over an interval.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Traffic {
-    /// Packets that came; a four-letter word is one.
+    /// The number of packets received. A four-letter word counts as one.
     pub received: u64,
-    /// Bytes that came.
+    /// The number of bytes received.
     pub received_bytes: u64,
-    /// Answers and events, which have left or wait to.
+    /// The number of responses and events that were sent or queued.
     pub sent: u64,
-    /// Of all requests.
+    /// The latency of all requests.
     pub latency: Latency,
-    /// Of those that changed nothing.
+    /// The latency of reads.
     pub reads: Latency,
-    /// Of those that were to change something.
+    /// The latency of writes.
     pub updates: Latency,
-    /// The last answer.
     pub(super) last: Option<LastAnswer>,
 }
 
-/// How long answers took, in whole milliseconds.
+/// Request latency statistics, in whole milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Latency {
-    /// How many answers.
+    /// The number of responses.
     pub count: u64,
-    /// The sum of all.
+    /// The sum of all latencies.
     pub sum_ms: u64,
-    /// The shortest; 0 if there was none.
+    /// The minimum latency, or 0 if there were no responses.
     pub min_ms: u64,
-    /// The longest.
+    /// The maximum latency.
     pub max_ms: u64,
 }
 
-/// The last answer of a connection.
+/// The last response of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct LastAnswer {
-    /// To what, in ZooKeeper's four letters.
+    /// ZooKeeper's abbreviation of the operation.
     pub(super) op: &'static str,
-    /// The client's number of the last request that has one.
+    /// The last non-negative xid.
     pub(super) xid: Option<i32>,
     pub(super) zxid: i64,
     /// On the listener's clock.
@@ -52,7 +51,7 @@ pub(super) struct LastAnswer {
 }
 
 impl Traffic {
-    /// Adds what went through later.
+    /// Adds the statistics of a later interval.
     pub fn absorb(&mut self, later: &Self) {
         self.received += later.received;
         self.received_bytes += later.received_bytes;
@@ -66,7 +65,7 @@ impl Traffic {
         }
     }
 
-    /// A request was answered at `now`, which came at `since`.
+    /// Records a request that arrived at `since` and was answered at `now`.
     pub(super) fn answered(
         &mut self,
         header: &RequestHeader,
@@ -81,7 +80,7 @@ impl Traffic {
         its.absorb(&one);
         self.latency.absorb(&one);
         self.sent += 1;
-        // Those of the protocol itself are negative.
+        // Negative xids are reserved by the protocol.
         let xid = Some(header.xid).filter(|xid| *xid >= 0).or(self.last.and_then(|it| it.xid));
         let op = op.map_or("NA", letters);
         self.last = Some(LastAnswer { op, xid, zxid, at: now, latency_ms });
@@ -89,7 +88,7 @@ impl Traffic {
 }
 
 impl Latency {
-    /// Rounded to four places, as ZooKeeper has it.
+    /// Returns the mean latency, rounded to four decimal places as in ZooKeeper.
     pub fn average_ms(&self) -> f64 {
         if self.count == 0 {
             return 0.0;
@@ -109,7 +108,7 @@ impl Latency {
     }
 }
 
-/// As `FinalRequestProcessor` has them.
+/// Returns the abbreviation that ZooKeeper's `FinalRequestProcessor` uses.
 fn letters(op: OpCode) -> &'static str {
     match op {
         OpCode::Create | OpCode::Create2 | OpCode::CreateContainer | OpCode::CreateTtl => "CREA",

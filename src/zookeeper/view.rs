@@ -1,4 +1,4 @@
-//! What is read of a whole tree: children, lists, several nodes at once, and watches armed anew.
+//! Reads that are served from a view: children, ACLs, `multiRead` and the restoration of watches.
 
 use bytes::Bytes;
 
@@ -22,9 +22,9 @@ use crate::{
     },
 };
 
-/// Looks at the tree for a request, arms the watches that it asks for, and writes the body of its
-/// answer. What it writes before an error does not count; an answer that is too long is one, of
-/// marshalling.
+/// Serves a read from `view`: sets the requested watches and writes the response body to `out`.
+///
+/// After an error, the caller must discard `out`. An oversized response is a `MarshallingError`.
 pub(super) fn look(
     request: &Request<'_>,
     view: &View,
@@ -52,7 +52,7 @@ pub(super) fn look(
                 watch(Kind::Children, path)?;
             }
         }
-        // Of a node whose data is not its own; the others are read by themselves.
+        // Only quota statistics znodes, whose data is computed, are read through a view.
         Request::Exists(request) => {
             let path = named(request.path)?;
             let found = content(view, &path);
@@ -87,8 +87,8 @@ pub(super) fn look(
     Ok(())
 }
 
-/// The watches of a client that was connected elsewhere: what has changed since is told at once,
-/// and the others are armed (`DataTree.setWatches`).
+/// Restores the watches of a reconnected client (`DataTree.setWatches`). Watches on znodes that
+/// have changed fire immediately, and the others are set.
 pub(super) fn set_watches(
     request: &SetWatches2Request<'_>,
     view: &View,
@@ -126,7 +126,7 @@ pub(super) fn set_watches(
     Ok(())
 }
 
-/// The paths of a setWatches, as those of a setWatches2.
+/// Returns a `setWatches` or `setWatches2` request in the form of the latter.
 pub(super) fn all_watches<'a>(request: &Request<'a>) -> Option<SetWatches2Request<'a>> {
     match request {
         Request::SetWatches(request) => Some(SetWatches2Request {
@@ -142,7 +142,7 @@ pub(super) fn all_watches<'a>(request: &Request<'a>) -> Option<SetWatches2Reques
     }
 }
 
-/// Writes one part of several, or why it cannot be read; an error is one of them all.
+/// Writes the result or error of one part of a `multiRead`. An `Err` fails the whole request.
 fn read_part(
     part: &Request<'_>,
     view: &View,
@@ -182,11 +182,11 @@ fn check_length(out: &[u8]) -> Result<(), ErrorCode> {
     if out.len() > ANSWER_BYTES_MAX { Err(ErrorCode::MarshallingError) } else { Ok(()) }
 }
 
-/// A node's data, if it is not null, and its stat.
+/// Returns a znode's data, or `None` if it is null, and its stat.
 fn content(view: &View, path: &Path) -> Result<(Option<Bytes>, Stat), ErrorCode> {
     let (data, mut stat) = view.read(path).map_err(code)?;
     let usage = quota::counted(path.as_str()).and_then(|counted| {
-        // Who may read the node that tells it may know it.
+        // Permission to read the statistics znode is sufficient to see the usage.
         let all = view.clone().seen_by(Identities::superuser());
         Some(all.quota(&counted).ok()??.1)
     });
@@ -198,7 +198,7 @@ fn content(view: &View, path: &Path) -> Result<(Option<Bytes>, Stat), ErrorCode>
     Ok((Some(data), stat))
 }
 
-/// Writes the names of a node's children as a list; gives the node's stat.
+/// Writes the list of a znode's children, and returns the znode's stat.
 fn children(view: &View, path: &Path, out: &mut Vec<u8>) -> Result<Stat, ErrorCode> {
     let (start, mut count) = (out.len(), 0i32);
     count.write(out);
@@ -220,10 +220,10 @@ fn children(view: &View, path: &Path, out: &mut Vec<u8>) -> Result<Stat, ErrorCo
     }
 }
 
-/// Writes the session's own ephemeral nodes that begin so.
+/// Writes the paths of the session's ephemeral znodes that start with `prefix`.
 fn owned(view: &View, session: SessionId, prefix: &str, out: &mut Vec<u8>) {
     let (mut names, mut after): (Vec<Path>, Option<Path>) = (Vec::new(), None);
-    // They are its own, also those that it may not read.
+    // A session may list its own znodes regardless of their ACLs.
     let view = view.clone().seen_by(Identities::superuser());
     // A session that owns nothing has no page.
     while let Ok(page) = view.owned(session.lease(), after.as_ref()) {
@@ -237,7 +237,7 @@ fn owned(view: &View, session: SessionId, prefix: &str, out: &mut Vec<u8>) {
     Response::Names(NamesResponse { names }).write(out);
 }
 
-/// Those that can be paths.
+/// Parses the paths, skipping invalid ones.
 fn paths(list: &[&str]) -> Vec<Path> {
     list.iter().filter_map(|path| Path::new(path).ok()).collect()
 }
@@ -250,5 +250,5 @@ fn code(error: OpError) -> ErrorCode {
     code_of_op(&error).unwrap_or(ErrorCode::SystemError)
 }
 
-/// Bytes of an answer: what was asked for may be the same large node a thousand times.
+/// The maximum response size. A `multiRead` may request the same large znode many times.
 const ANSWER_BYTES_MAX: usize = 64 << 20;

@@ -1,8 +1,9 @@
-//! The watches of many connections, with ZooKeeper's rules (`WatchManager`, `DataTree`).
+//! The watch table of a listener, with ZooKeeper's semantics (`WatchManager`, `DataTree`).
 //!
-//! Watches of data and of existence are one kind, and fire once; those of children, too. Watches
-//! that stay tell of data and children of one node; recursive ones of data below it, and of no list
-//! of children. Whoever has several that one change fires is told once.
+//! Data and existence watches are the same kind. They fire once, as do child watches. Persistent
+//! watches report data and child changes of one znode. Recursive watches report changes to the
+//! znodes of a subtree, but not `NodeChildrenChanged`. A connection gets each event once, even if
+//! several of its watches match.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -14,19 +15,19 @@ use crate::{
     zookeeper::code::{ErrorCode, EventType, WatcherType},
 };
 
-/// The watches of all connections of one listener. Connections are numbers.
+/// The watches of all connections of one listener, keyed by connection id.
 #[derive(Debug, Default)]
 pub struct Watches {
     data: HashMap<Path, BTreeSet<u64>, FixedState>,
     children: HashMap<Path, BTreeSet<u64>, FixedState>,
     persistent: HashMap<Path, BTreeSet<u64>, FixedState>,
     recursive: HashMap<Path, BTreeSet<u64>, FixedState>,
-    /// The same, by connection.
+    /// The same watches, indexed by connection.
     of: HashMap<u64, Own, FixedState>,
     count: usize,
-    /// What all hold, and not one connection alone.
+    /// The memory used by the watches of all connections.
     held_bytes: usize,
-    /// How many there are in each of ZooKeeper's [`TABLES`].
+    /// The number of watches in each of ZooKeeper's [`TABLES`].
     in_table: [usize; 2],
 }
 
@@ -37,7 +38,6 @@ struct Own {
     held_bytes: usize,
 }
 
-/// What kind of watch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub(super) enum Kind {
     Data,
@@ -47,7 +47,7 @@ pub(super) enum Kind {
 }
 
 impl Watches {
-    /// Arms a watch of a connection that may have `most`; one that is armed already stays one.
+    /// Sets a watch for a connection that may have at most `most`. Duplicates have no effect.
     pub(super) fn add(
         &mut self,
         (connection, most): (u64, usize),
@@ -69,7 +69,7 @@ impl Watches {
         Ok(())
     }
 
-    /// Ends a connection's watches of a node; returns whether there were any.
+    /// Removes a connection's matching watches on `path`. Returns whether there were any.
     pub(super) fn remove(&mut self, connection: u64, meant: WatcherType, path: &Path) -> bool {
         let mut removed = false;
         for kind in meant_by(meant) {
@@ -78,14 +78,14 @@ impl Watches {
         removed
     }
 
-    /// Whether a connection has such a watch of a node.
+    /// Returns whether a connection has a matching watch on `path`.
     pub(super) fn has(&self, connection: u64, meant: WatcherType, path: &Path) -> bool {
         let own = self.of.get(&connection);
         let has = |kind: &Kind| own.is_some_and(|own| own.all.contains(&(*kind, path.clone())));
         meant_by(meant).iter().any(has)
     }
 
-    /// A connection is gone, and its watches with it.
+    /// Removes all watches of a closed connection.
     pub fn leave(&mut self, connection: u64) {
         let own = self.of.get(&connection);
         let all: Vec<(Kind, Path)> = own.into_iter().flat_map(|own| &own.all).cloned().collect();
@@ -95,8 +95,8 @@ impl Watches {
         self.of.remove(&connection);
     }
 
-    /// A change fires watches: says whom to tell what, in ZooKeeper's order. Each is to be handed
-    /// to [`Connection::event`](super::Connection::event).
+    /// Triggers the watches that match `event`, and calls `notify` for each notification in
+    /// ZooKeeper's order. Pass each one to [`Connection::event`](super::Connection::event).
     pub fn fire(&mut self, event: &Event, mut notify: impl FnMut(u64, EventType, &Path)) {
         if self.is_empty() {
             return;
@@ -129,32 +129,32 @@ impl Watches {
         }
     }
 
-    /// How many there are.
+    /// Returns the number of watches.
     pub fn len(&self) -> usize {
         self.count
     }
 
-    /// Whether there is none.
+    /// Returns whether there are no watches.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// Bytes that all hold.
+    /// Returns the bytes used by all watches.
     pub(super) fn held_bytes(&self) -> usize {
         self.held_bytes
     }
 
-    /// Bytes that those of a connection hold.
+    /// Returns the bytes used by the watches of one connection.
     pub(super) fn held_bytes_of(&self, connection: u64) -> usize {
         self.of.get(&connection).map_or(0, |own| own.held_bytes)
     }
 
-    /// How many there are in both of ZooKeeper's tables.
+    /// Returns the number of watches as ZooKeeper counts them, summed over both tables.
     pub(super) fn len_in_tables(&self) -> usize {
         self.in_table.iter().sum()
     }
 
-    /// Of those of data, with those that stay: connections, paths, and how many.
+    /// Returns the numbers of connections, paths and watches, for data and persistent watches.
     pub(super) fn summary(&self) -> (usize, usize, usize) {
         let of_data = |own: &&Own| {
             let ends = [own.all.first(), own.all.last()];
@@ -165,7 +165,7 @@ impl Watches {
         (connections, paths, self.in_table[0])
     }
 
-    /// Connections with watches of data or such as stay, and the paths of these.
+    /// Returns each connection with the paths of its data and persistent watches.
     pub(super) fn by_connection(&self) -> impl Iterator<Item = (u64, impl Iterator<Item = &Path>)> {
         self.of.iter().map(|(&connection, own)| {
             let of_data = own.all.iter().filter(|(kind, _)| *kind != Kind::Children);
@@ -180,7 +180,7 @@ impl Watches {
         })
     }
 
-    /// Paths with watches of data or such as stay, and the connections of these.
+    /// Returns each path that has data or persistent watches, with the watching connections.
     pub(super) fn by_path(&self) -> impl Iterator<Item = (&Path, BTreeSet<u64>)> {
         self.paths_of_data().map(|path| {
             let indexes = [&self.data, &self.persistent, &self.recursive];
@@ -197,7 +197,7 @@ impl Watches {
         self.data.keys().chain(persistent).chain(recursive)
     }
 
-    /// Takes out those of a node that fire once.
+    /// Removes the one-shot watches on `path`, and returns their connections.
     fn take(&mut self, kind: Kind, path: &Path) -> BTreeSet<u64> {
         let taken = self.index(kind).remove(path).unwrap_or_default();
         for connection in &taken {
@@ -214,7 +214,7 @@ impl Watches {
         removed
     }
 
-    /// Takes one off its connection's list.
+    /// Removes a watch from the index by connection.
     fn remove_entry(&mut self, connection: u64, kind: Kind, path: &Path) -> bool {
         let Some(own) = self.of.get_mut(&connection) else {
             return false;
@@ -229,7 +229,8 @@ impl Watches {
         true
     }
 
-    /// Counts one that came or went in each table where no other stands for it.
+    /// Counts an added or removed watch in each table where the connection has no other watch on
+    /// the same path.
     fn tally(&mut self, connection: u64, kind: Kind, path: &Path, count: impl Fn(&mut usize)) {
         let stay = !(self.persistent.is_empty() && self.recursive.is_empty());
         let own = self.of.get(&connection).filter(|_| stay || kind > Kind::Children);
@@ -262,7 +263,7 @@ fn unlist(index: &mut HashMap<Path, BTreeSet<u64>, FixedState>, path: &Path, con
     }
 }
 
-/// Bytes that a watch takes: its path, and its places in both lists.
+/// Estimates the memory of a watch: its path and its entries in both indexes.
 fn held_by(path: &Path) -> usize {
     PLACES_BYTES + path.as_str().len()
 }
@@ -278,8 +279,8 @@ fn meant_by(meant: WatcherType) -> &'static [Kind] {
 }
 
 const PLACES_BYTES: usize = 384;
-/// ZooKeeper has one of data and one of children, and those that stay in both. Of the same
-/// connection and node each has one.
+/// ZooKeeper's data and child watch tables. Persistent watches are in both. Each table has at most
+/// one entry per connection and path.
 const TABLES: [[Kind; 3]; 2] = [
     [Kind::Data, Kind::Persistent, Kind::Recursive],
     [Kind::Children, Kind::Persistent, Kind::Recursive],

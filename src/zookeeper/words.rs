@@ -1,21 +1,22 @@
-//! The four-letter words: what may be asked of a server without being a client of it.
+//! Four-letter words: monitoring commands that need no session.
 
 use std::collections::BTreeSet;
 
 macro_rules! words {
     ($($(#[$doc:meta])* $one:ident = $letters:literal,)*) => {
-        /// A question of four letters, sent instead of the first packet.
+        /// A four-letter word: a monitoring command that is sent instead of the handshake.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
         #[non_exhaustive]
+        #[doc(alias = "4lw")]
         pub enum Word {
             $($(#[$doc])* $one,)*
         }
 
         impl Word {
-            /// All of them.
+            /// All four-letter words.
             pub const ALL: &'static [Self] = &[$(Self::$one,)*];
 
-            /// Its letters.
+            /// Returns the command as it is sent, such as `"ruok"`.
             pub const fn letters(self) -> &'static str {
                 match self {
                     $(Self::$one => $letters,)*
@@ -26,44 +27,44 @@ macro_rules! words {
 }
 
 words! {
-    /// How the server is set up.
+    /// Reports the server's configuration.
     Conf = "conf",
-    /// The connections.
+    /// Lists the connections.
     Cons = "cons",
-    /// Sets what is counted of each connection back to zero.
+    /// Resets the statistics of all connections.
     Crst = "crst",
-    /// How large the log and the snapshots are.
+    /// Reports the sizes of the log and the snapshots.
     Dirs = "dirs",
-    /// The sessions, and the ephemeral nodes that they own.
+    /// Lists the sessions and their ephemeral znodes.
     Dump = "dump",
-    /// The machine and the process.
+    /// Reports the environment of the server process.
     Envi = "envi",
-    /// Which traces are written: none.
+    /// Reports the trace mask, which is always 0.
     Gtmk = "gtmk",
-    /// What the state comes to.
+    /// Reports the digest of the replicated state.
     Hash = "hash",
-    /// Whether the server serves writes.
+    /// Reports whether the server accepts writes.
     Isro = "isro",
-    /// All numbers, a name and a value in each line.
+    /// Reports metrics, with one name and value per line.
     Mntr = "mntr",
-    /// Whether the server lives.
+    /// Checks that the server is running.
     Ruok = "ruok",
-    /// The server in a few lines.
+    /// Reports a summary of the server's state.
     Srvr = "srvr",
-    /// Sets what is counted of the server back to zero.
+    /// Resets the server's statistics.
     Srst = "srst",
-    /// As [`Word::Srvr`], with the connections.
+    /// Like [`Word::Srvr`], but also lists the connections.
     Stat = "stat",
-    /// The watches of each session.
+    /// Lists the watches by session.
     Wchc = "wchc",
-    /// The sessions that watch each path.
+    /// Lists the watches by path.
     Wchp = "wchp",
-    /// How many watches there are.
+    /// Reports the number of watches.
     Wchs = "wchs",
 }
 
 impl Word {
-    /// The one with these letters.
+    /// Parses a four-letter word. Returns `None` if it is unknown.
     ///
     /// ```
     /// use quorate::zookeeper::Word;
@@ -74,8 +75,8 @@ impl Word {
         Self::ALL.iter().copied().find(|word| word.letters() == letters)
     }
 
-    /// As `4lw.commands.whitelist` names them: `*` for all, else letters between commas. `None` if
-    /// one is not known.
+    /// Parses a list in the format of `4lw.commands.whitelist`: comma-separated words, or `*` for
+    /// all. Returns `None` if a word is unknown.
     ///
     /// ```
     /// use quorate::zookeeper::Word;
@@ -94,7 +95,7 @@ impl Word {
         Some(words)
     }
 
-    /// Whether it is answered by whoever lives, also without a leader.
+    /// Returns whether the listener can answer without the member's status, even with no leader.
     pub(super) fn is_local(self) -> bool {
         matches!(self, Self::Ruok | Self::Envi | Self::Gtmk)
     }

@@ -1,4 +1,4 @@
-//! What a connection answers: each slot with what the node has said.
+//! Conversion of the member's results into responses, one for each slot.
 
 use std::cmp::Ordering;
 
@@ -26,7 +26,7 @@ use crate::{
 };
 
 impl Connection {
-    /// Answers what needs nothing but its turn.
+    /// Answers the requests at the front of the queue that need no result from the member.
     pub(super) fn take_turns(&mut self, watches: &mut Watches) {
         while matches!(self.slots.first(), Some(Slot { waits: Waits::Turn(_), .. })) {
             let Some(Slot { header, waits: Waits::Turn(turn), .. }) = self.next_slot() else {
@@ -94,13 +94,13 @@ impl Connection {
             }
             (Request::CheckWatches(_), _, Some(meant)) => watches.has(self.id, meant, &path),
             (Request::RemoveWatches(_), _, Some(meant)) => watches.remove(self.id, meant, &path),
-            // There the number is part of what cannot be read.
+            // In ZooKeeper, an unknown mode or watcher type is a decoding error.
             _ => return ErrorCode::MarshallingError,
         };
         if found { ErrorCode::Ok } else { ErrorCode::NoWatcher }
     }
 
-    /// Who it is among the watches, and how many it may have.
+    /// Returns the connection's id and its watch limit.
     fn watcher(&self) -> (u64, usize) {
         (self.id, self.options.watches_max)
     }
@@ -114,14 +114,14 @@ impl Connection {
         match waits {
             Waits::Write(op) => self.written(at, op, result),
             Waits::Multi(plan) => self.multi(at, &plan, result),
-            // Its nodes may live on: the client is to look elsewhere, or to wait for the end.
+            // The ephemeral znodes may still exist. The client must retry or wait for expiry.
             Waits::Close if !has_ended(&result) => self.abort(),
             Waits::Close => {
                 self.outbox.reply(at, ErrorCode::Ok, |_| {});
                 self.session = None;
                 self.asks.push(GatewayRequest::Leave);
                 (self.phase, self.parted) = (Phase::Closing, true);
-                // Nothing behind it is answered.
+                // Requests after the close are not answered.
                 self.slots = Slots::default();
             }
             _ => self.abort(),
@@ -142,7 +142,7 @@ impl Connection {
                 return self.refuse(at, code);
             }
         };
-        // The last step of several is the one that was asked for.
+        // The last step is the operation that the client requested.
         let outcome = match &outcome {
             Outcome::Txn { results, .. } => results.last().unwrap_or(&outcome),
             one => one,
@@ -261,7 +261,7 @@ impl Connection {
             return self.abort();
         };
         if self.outbox.len() > WAITING_BYTES_MAX {
-            // One long answer after another that the client does not take.
+            // The client keeps requesting large responses without reading them.
             return self.abort();
         }
         let watcher = self.watcher();
@@ -270,7 +270,7 @@ impl Connection {
             let mut fired = Vec::new();
             let notify = |kind, path: &Path| fired.push((kind, path.clone()));
             if view::set_watches(&all, tree, watch, notify).is_err() {
-                // Clients do not look at a refusal: they would wait for events that never come.
+                // Clients ignore an error here, and would wait for events that never arrive.
                 return self.abort();
             }
             for (kind, path) in fired {
@@ -286,7 +286,7 @@ impl Connection {
     }
 }
 
-/// Whether a session that was to be closed is over.
+/// Returns whether the result of a close shows that the session has ended.
 fn has_ended(closed: &Result<Outcome, Error>) -> bool {
     let over = |error: &OpError| matches!(error, OpError::SessionEnded { .. });
     match closed {
@@ -296,7 +296,7 @@ fn has_ended(closed: &Result<Outcome, Error>) -> bool {
     }
 }
 
-/// What an operation is answered with, but for a create without a stat.
+/// Converts an outcome into a response. Callers handle plain `create`, which returns no stat.
 fn done(outcome: &Outcome) -> Response<'_> {
     match outcome {
         Outcome::Created { path, stat } => {

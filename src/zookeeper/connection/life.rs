@@ -1,5 +1,5 @@
-//! The session of a connection: how it begins, lives on, and ends. The client says that it lives,
-//! the node that the cluster knows it.
+//! The session lifecycle of a connection. Client activity triggers keep-alives, and the member
+//! confirms when the cluster has renewed the session.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::{
 };
 
 impl Connection {
-    /// Asks for the session that the first packet names, or for a new one.
+    /// Handles the handshake by resuming the given session or opening a new one.
     pub(super) fn connect(&mut self, packet: &[u8]) {
         let Ok(request) = ConnectRequest::decode(packet) else {
             return self.abort();
@@ -53,7 +53,7 @@ impl Connection {
             Err(Error::Request(RequestError::Op(
                 OpError::SessionEnded { .. } | OpError::BadSecret { .. },
             ))) => return self.expired(says_read_only),
-            // Another server may do; the client tries.
+            // The client will try another server.
             Err(_) => return self.abort(),
         };
         let session = i64::try_from(attachment.session.as_u64()).unwrap_or(i64::MAX);
@@ -75,7 +75,7 @@ impl Connection {
         self.outbox.packet(|out| response.write(out));
     }
 
-    /// Tells the client at once that its session is over.
+    /// Responds to the handshake with "session expired".
     fn expired(&mut self, says_read_only: bool) {
         let response = ConnectResponse {
             protocol_version: 0,
@@ -89,7 +89,7 @@ impl Connection {
         self.phase = Phase::Closing;
     }
 
-    /// Tells the node that the client lives; not with each packet, but soon after the last one.
+    /// Sends a keep-alive soon after client activity, at most once per interval.
     pub(super) fn keep_alive(&mut self, now: Duration) {
         let interval = (self.timeout() / KEEP_ALIVES).min(KEEP_ALIVE_INTERVAL_MAX);
         let due = now.saturating_sub(self.kept) >= interval;
@@ -107,20 +107,20 @@ impl Connection {
         }
     }
 
-    /// Whether the client lives, and the member cannot say so to the cluster any more: the client
-    /// is to know before its session ends there.
+    /// Returns whether the client is active but the member cannot renew its session. The client
+    /// must be disconnected before the session expires in the cluster.
     pub(super) fn is_cut_off(&self, now: Duration) -> bool {
         let soon = self.timeout() / KEEP_ALIVES;
         let unheard = self.unrenewed.is_some_and(|since| now.saturating_sub(since) >= soon);
         unheard && self.session.is_some_and(|it| now.saturating_add(soon) >= it.until)
     }
 
-    /// The session has ended, or is another connection's.
+    /// Handles a session that has ended or moved to another connection.
     pub(super) fn over(&mut self, cause: Detach) {
         self.session = None;
         self.asks.push(GatewayRequest::Leave);
         match cause {
-            // The answer to the close is there, or comes with nothing behind it.
+            // The response to the close is the last output.
             Detach::Closed => self.phase = Phase::Closing,
             Detach::Expired | Detach::Moved | Detach::NodeEnded => self.abort(),
         }
@@ -131,8 +131,8 @@ impl Connection {
     }
 }
 
-/// A session whose client speaks is kept alive so often in its time-out, or more often.
+/// The minimum number of keep-alives per session timeout for an active client.
 const KEEP_ALIVES: u32 = 6;
-/// What the client said last may not have left when the member crashes. With the tick of the
-/// listener that is less than the renewal interval by which a leader ends sessions late (500 ms).
+/// A crash of the member can lose the keep-alive for the client's last packet. This interval plus
+/// the listener's tick stays within the renewal interval (500 ms) by which a leader delays expiry.
 const KEEP_ALIVE_INTERVAL_MAX: Duration = Duration::from_millis(400);

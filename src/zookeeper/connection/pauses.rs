@@ -1,4 +1,4 @@
-//! What a connection does alone: nothing else of its client is looked at meanwhile.
+//! `auth` and `reconfig`, which pause the processing of a connection's other requests.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::{
 };
 
 impl Connection {
-    /// Adds an identity: the session is attached once more, with one identity more.
+    /// Authenticates an additional identity, and reattaches the session with it.
     pub(super) fn identify(&mut self, xid: i32, proof: (&str, &[u8])) {
         let digest = self.options.super_digest.as_deref();
         let Some(identities) = with_proof(&self.identities, proof, digest) else {
@@ -41,13 +41,12 @@ impl Connection {
         self.outbox.reply((xid, 0), code, |_| {});
     }
 
-    /// Somebody takes the changes of the members that the client asks for.
+    /// Enables `reconfig` requests, which the caller must then handle.
     pub(in crate::zookeeper) fn takes_reconfig(self) -> Self {
         Self { reconfigures: true, ..self }
     }
 
-    /// Takes a change of the members that the client asks for, to be answered with
-    /// [`reconfigured`](Self::reconfigured).
+    /// Takes the pending `reconfig` request. Respond with [`reconfigured`](Self::reconfigured).
     pub(in crate::zookeeper) fn take_reconfig(&mut self) -> Option<Reconfig> {
         self.reconfig.take()
     }
@@ -55,13 +54,13 @@ impl Connection {
     pub(super) fn reconfigure(&mut self, header: RequestHeader, asked: &ReconfigRequest<'_>) {
         self.wait(header, Waits::Reconfig);
         self.phase = Phase::Reconfiguring;
-        // Nothing of the client is answered meanwhile, and it gives up a server that is silent for
-        // two thirds of the time-out.
+        // Pings are not answered meanwhile, and a client disconnects from a server that is silent
+        // for two thirds of the session timeout.
         let until = self.now.saturating_add(self.timeout() / 3);
         self.reconfig = Some(Reconfig::new(asked, self.identities.clone(), until));
     }
 
-    /// Tells the client what became of the change.
+    /// Sends the result of a `reconfig` to the client.
     pub(in crate::zookeeper) fn reconfigured(
         &mut self,
         result: Reconfigured,

@@ -1,4 +1,4 @@
-//! What a client asks for: each packet becomes a question to the node, and a slot for its answer.
+//! Request dispatch: each packet gets a slot for its response, and may be submitted to the member.
 
 use bytes::Bytes;
 
@@ -26,15 +26,15 @@ impl Connection {
             }
             Ok((_, Request::Reconfig(it))) if self.reconfigures => self.reconfigure(header, &it),
             Ok((_, request)) => self.submit(header, &request, &packet),
-            // As the server does: what it cannot do ends the connection, what it cannot read not.
-            // No part of a multi is another one.
+            // As in ZooKeeper, an unknown operation closes the connection, but a malformed request
+            // does not. A nested multi counts as malformed.
             Err(JuteError::Operation(op)) if op == header.op && !is_multi(op) => {
                 self.wait(header, Waits::Turn(Turn::Unknown));
             }
             Err(_) if header.op == OpCode::Auth.number() => self.abort(),
             Err(error) => {
                 let code = match error {
-                    // As with fewer that are still too many for a transaction.
+                    // The same code as for a smaller multi that exceeds the transaction limit.
                     JuteError::Parts { .. } => ErrorCode::BadArguments,
                     _ => ErrorCode::MarshallingError,
                 };
@@ -69,7 +69,7 @@ impl Connection {
                 })
             }
             request => {
-                // Behind a sync, so that they share its round.
+                // A read after a pending sync shares the sync's read round.
                 let fresh = self.slots.syncs > 0;
                 let consistency =
                     if fresh { Consistency::Linearizable } else { Consistency::Local };

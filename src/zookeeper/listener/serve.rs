@@ -1,4 +1,4 @@
-//! What the connections of a listener have to do in one turn: reading, asking and sending.
+//! The work for each connection in one turn: reading, submitting requests and writing.
 
 use std::{
     collections::hash_map::Entry,
@@ -10,16 +10,16 @@ use std::{
 use super::{Server, VIEW_READS_MAX};
 
 impl Server {
-    /// Reads, asks and sends for all that have something to do.
+    /// Serves all connections that have pending work.
     pub(super) fn serve(&mut self, now: Duration) {
         let mut touched = mem::take(&mut self.touched);
         let mut read = 0;
-        // A thousand handshakes at once must not keep the node from its heartbeats.
+        // The time budget keeps a burst of handshakes from delaying Raft heartbeats.
         while read < touched.len() && self.client.now().saturating_sub(now) <= VIEW_READS_MAX {
             self.read(touched[read], now);
             read += 1;
         }
-        // Those that are left come first, or who sends without end would keep them out.
+        // Unserved connections go first next turn, so that a busy client cannot starve them.
         let again = mem::replace(&mut self.touched, touched.split_off(read));
         self.touched.extend(again);
         self.gateway.send(mem::take(&mut self.asks));
@@ -58,7 +58,7 @@ impl Server {
                     #[cfg(feature = "tls-no-provider")]
                     client_socket.certify();
                     client_socket.connection.receive(&self.buffer[..count], &mut self.watches, now);
-                    // Who asks a word may say at once that there is no more.
+                    // Take the word now: the client may close its side right after sending it.
                     word = client_socket.connection.take_word();
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -72,7 +72,7 @@ impl Server {
         }
     }
 
-    /// Adds up what went through a connection, and begins the change of members that it asks for.
+    /// Collects a connection's statistics, and starts its `reconfig` if it has requested one.
     fn serve_connection(&mut self, id: u64) {
         if let Some(client_socket) = self.client_sockets.get_mut(&id) {
             if let Some(asked) = client_socket.connection.take_reconfig() {
@@ -102,7 +102,7 @@ impl Server {
                 }
             }
         }
-        // What had to wait for room may be asked now.
+        // Sending may have unblocked requests that were waiting for buffer space.
         client_socket.connection.take_asks(|ask| self.asks.push((id, ask)));
         if self.draining.is_some() && client_socket.connection.is_idle() {
             client_socket.connection.leave();
@@ -151,6 +151,6 @@ impl Server {
     }
 }
 
-/// Buffers that one connection may fill in a turn: the node has its own turn between, and others
-/// wait for both.
+/// The number of reads per connection and turn. More would delay the member, which shares the event
+/// loop, and the other connections.
 const READS_PER_TURN: usize = 1;

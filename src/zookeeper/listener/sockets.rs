@@ -1,21 +1,21 @@
-//! The sockets at which a listener waits for connections.
+//! Listening sockets.
 
 use std::{io, net::SocketAddr};
 
 use mio::net::TcpListener;
 
-/// A socket that waits for clients, who may have to speak TLS there.
+/// A listening socket, for either plaintext or TLS.
 #[derive(Debug)]
 pub(super) struct Port {
     pub(super) socket: TcpListener,
     pub(super) is_secure: bool,
 }
 
-/// One for each of the addresses that this machine has: at least one in all.
+/// Binds each of the addresses that this machine has. Fails if it has none.
 pub(super) fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
     let mut sockets: Vec<TcpListener> = Vec::new();
     for (at, address) in addresses.iter().enumerate() {
-        // A name may stand for one address twice.
+        // A host name may resolve to the same address twice.
         if addresses[..at].contains(address) {
             continue;
         }
@@ -25,7 +25,7 @@ pub(super) fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
         }
         match TcpListener::bind(address) {
             Ok(socket) => {
-                // After an outage all clients come at once; who finds no room waits for a second.
+                // After an outage all clients reconnect at once, and a full backlog costs them 1 s.
                 rustix::net::listen(&socket, BACKLOG)?;
                 sockets.push(socket);
             }
@@ -36,11 +36,11 @@ pub(super) fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
     if sockets.is_empty() { Err(io::ErrorKind::AddrNotAvailable.into()) } else { Ok(sockets) }
 }
 
-/// Whether this machine has no such address, or none of its family.
+/// Returns whether the error means that this machine lacks the address or its family.
 fn is_elsewhere(error: &io::Error) -> bool {
     let family = rustix::io::Errno::AFNOSUPPORT.raw_os_error();
     error.kind() == io::ErrorKind::AddrNotAvailable || error.raw_os_error() == Some(family)
 }
 
-/// Connections that the system keeps until they are accepted.
+/// The length of the kernel's accept queue.
 const BACKLOG: i32 = 4096;

@@ -1,4 +1,4 @@
-//! Four-letter words, and what else a listener asks the node itself.
+//! The listener's handling of four-letter words and `reconfig` results.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -13,7 +13,7 @@ use crate::zookeeper::{
 };
 
 impl Server {
-    /// Answers the words that waited for the node.
+    /// Answers the four-letter words whose status query has completed.
     pub(super) fn answer_words(&mut self, now: Duration) {
         let Some(QueryResult { words, status, view }) = self.status_queries.poll() else {
             return;
@@ -21,7 +21,7 @@ impl Server {
         let status = status.ok();
         let waits = status.as_ref().and_then(report::waits);
         let status = status.filter(serves);
-        // Who asks the same gets the same.
+        // Render each word only once.
         let mut texts: BTreeMap<Word, Bytes> = BTreeMap::new();
         for (id, word) in words {
             if matches!(word, Word::Crst | Word::Srst) && status.is_some() {
@@ -78,7 +78,7 @@ impl Server {
         let Some(client_socket) = client_sockets.get_mut(&id) else {
             return;
         };
-        // Words are answered to whoever comes: those who do not take the answers share one room.
+        // Words are unauthenticated, so all their unsent responses share one memory limit.
         if waiting + text.len() > WORDS_BYTES_MAX {
             client_socket.connection.abort();
         } else {
@@ -106,7 +106,7 @@ impl Server {
         }
     }
 
-    /// Tells clients what became of the changes of members that they have asked for.
+    /// Sends the results of completed `reconfig` requests.
     pub(super) fn answer_reconfigs(&mut self, now: Duration) {
         for (id, result) in self.reconfigs.poll() {
             if let Some(client_socket) = self.client_sockets.get_mut(&id) {
@@ -117,5 +117,5 @@ impl Server {
     }
 }
 
-/// Bytes of answers to words that all clients together may leave waiting.
+/// The limit on unsent responses to four-letter words, in bytes, for all clients together.
 const WORDS_BYTES_MAX: usize = 64 << 20;

@@ -1,5 +1,4 @@
-//! Every record there and back, against bytes written by hand where the two sides could agree on
-//! something wrong, and against hostile bytes.
+//! Round trips of every record, comparisons with literal bytes, and malformed input.
 
 use crate::zookeeper::{
     record::*,

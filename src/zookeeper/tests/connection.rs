@@ -1,4 +1,4 @@
-//! What a client asks of a connection, and what it is answered and told.
+//! Requests, responses and events of a connection.
 
 use std::time::Duration;
 

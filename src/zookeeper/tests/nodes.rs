@@ -1,5 +1,5 @@
-//! What ZooKeeper's clients know of nodes, and others do not: null data, numbers of 32 bits, and
-//! quotas that are nodes; and who may be told of a list of children.
+//! ZooKeeper-specific znode behavior: null data, 32-bit counters, quota znodes, and ACL checks for
+//! child events.
 
 use std::time::Duration;
 

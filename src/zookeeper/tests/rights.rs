@@ -1,4 +1,4 @@
-//! What a client may not do, alone and inside a multi.
+//! ACL enforcement for single operations and within a multi.
 
 use super::world::{World, create, delete, get, open};
 use crate::zookeeper::{record::*, *};

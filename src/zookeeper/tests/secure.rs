@@ -1,4 +1,4 @@
-//! Clients that speak TLS, on their port.
+//! The TLS port.
 #![expect(clippy::disallowed_types, reason = "the clients of a listener have sockets")]
 
 use std::{

@@ -1,4 +1,4 @@
-//! A member without its majority, one without room, and answers that have no end.
+//! Loss of quorum, exhausted capacity and oversized responses.
 
 use std::time::Duration;
 

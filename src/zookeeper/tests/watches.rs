@@ -1,4 +1,4 @@
-//! How many watches a client may have.
+//! Watch limits.
 
 use super::world::{WATCHES_MAX, World, create, get, set};
 use crate::zookeeper::{record::*, *};

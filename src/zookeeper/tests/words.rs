@@ -1,4 +1,4 @@
-//! The four-letter words, as monitors ask them.
+//! Four-letter words, as monitoring tools use them.
 #![expect(clippy::disallowed_methods, reason = "real threads are waited for in real time")]
 #![expect(clippy::disallowed_types, reason = "the clients of a listener have sockets")]
 

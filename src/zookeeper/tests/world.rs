@@ -1,4 +1,4 @@
-//! A node of its own, and connections to it without a socket: bytes in, bytes out, on virtual time.
+//! A test fixture: a single member and socketless connections, on virtual time.
 
 use std::{collections::VecDeque, net::IpAddr, sync::Arc, time::Duration};
 
