@@ -22,7 +22,7 @@ pub(super) struct ClientSocket {
     pub(super) traffic: Traffic,
     /// Whether this is a TLS connection whose certificate has not been examined yet.
     #[cfg(feature = "tls-no-provider")]
-    pub(super) is_unknown: bool,
+    pub(super) certificate_pending: bool,
     /// Whether the connection is in the listener's `touched` list.
     pub(super) touched: bool,
     /// The deadline for the client to close its side, once all output has been sent.
@@ -40,7 +40,7 @@ impl ClientSocket {
     /// Applies the client's certificate, which is available once the first data has arrived.
     #[cfg(feature = "tls-no-provider")]
     pub(super) fn certify(&mut self) {
-        if !std::mem::take(&mut self.is_unknown) {
+        if !std::mem::take(&mut self.certificate_pending) {
             return;
         }
         if let Some(subject) = self.stream.certificate().map(crate::tls::subject) {
@@ -76,8 +76,8 @@ impl ClientSocket {
     }
 
     /// Reads and discards input. Returns whether the client may still be sending.
-    pub(super) fn pass_over(&mut self, buffer: &mut [u8], now: Duration) -> bool {
-        for _ in 0..PASSED_OVER_MAX {
+    pub(super) fn discard_input(&mut self, buffer: &mut [u8], now: Duration) -> bool {
+        for _ in 0..DISCARD_READS_MAX {
             match self.stream.read(buffer) {
                 Ok(0) => return false,
                 Ok(_) => {}
@@ -92,4 +92,4 @@ impl ClientSocket {
 /// The time that a client has to close its side.
 const LINGER_MAX: Duration = Duration::from_secs(1);
 /// The number of reads per turn from a lingering connection.
-const PASSED_OVER_MAX: usize = 4;
+const DISCARD_READS_MAX: usize = 4;

@@ -209,7 +209,7 @@ struct Server {
     status_queries: StatusQueries,
     reconfigs: Reconfigs,
     /// Connections that are being sent the response to a four-letter word.
-    worded: BTreeSet<u64>,
+    word_connections: BTreeSet<u64>,
     /// Totals for all connections since startup or the last reset.
     traffic: Traffic,
     rejected: u64,
@@ -265,7 +265,7 @@ impl Server {
             watches: Watches::default(),
             status_queries: StatusQueries::new(client, waker.clone()),
             reconfigs: Reconfigs::new(client, waker),
-            worded: BTreeSet::new(),
+            word_connections: BTreeSet::new(),
             traffic: Traffic::default(),
             rejected: 0,
             started: client.now(),
@@ -288,7 +288,7 @@ impl Server {
         while let Some(Port { socket, is_secure }) = self.ports.get(at) {
             let is_secure = *is_secure;
             match socket.accept() {
-                Ok((socket, peer)) => self.welcome((socket, is_secure), peer, now),
+                Ok((socket, peer)) => self.add_connection((socket, is_secure), peer, now),
                 Err(error) => match error.kind() {
                     io::ErrorKind::WouldBlock => at += 1,
                     // One aborted connection does not mean that the backlog is empty.
@@ -304,7 +304,12 @@ impl Server {
         not(feature = "tls-no-provider"),
         expect(unused_variables, reason = "no port is secure")
     )]
-    fn welcome(&mut self, (socket, is_secure): (TcpStream, bool), peer: SocketAddr, now: Duration) {
+    fn add_connection(
+        &mut self,
+        (socket, is_secure): (TcpStream, bool),
+        peer: SocketAddr,
+        now: Duration,
+    ) {
         // As in ZooKeeper, an IPv4 client of a dual-stack socket keeps its IPv4 address.
         let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
         let address_count = self.connections_by_address.get(&peer.ip()).copied().unwrap_or(0);
@@ -342,7 +347,7 @@ impl Server {
             since_ms: self.clock.now().wall_ms,
             traffic: Traffic::default(),
             #[cfg(feature = "tls-no-provider")]
-            is_unknown: is_secure,
+            certificate_pending: is_secure,
             touched: false,
             lingers: None,
         };

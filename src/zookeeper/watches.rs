@@ -265,7 +265,7 @@ fn unlist(index: &mut HashMap<Path, BTreeSet<u64>, FixedState>, path: &Path, con
 
 /// Estimates the memory of a watch: its path and its entries in both indexes.
 fn held_by(path: &Path) -> usize {
-    PLACES_BYTES + path.as_str().len()
+    INDEX_ENTRIES_BYTES + path.as_str().len()
 }
 
 fn meant_by(meant: WatcherType) -> &'static [Kind] {
@@ -278,7 +278,7 @@ fn meant_by(meant: WatcherType) -> &'static [Kind] {
     }
 }
 
-const PLACES_BYTES: usize = 384;
+const INDEX_ENTRIES_BYTES: usize = 384;
 /// ZooKeeper's data and child watch tables. Persistent watches are in both. Each table has at most
 /// one entry per connection and path.
 const TABLES: [[Kind; 3]; 2] = [

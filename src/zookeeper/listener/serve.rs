@@ -35,7 +35,7 @@ impl Server {
         };
         client_socket.touched = false;
         if client_socket.lingers.is_some() {
-            if !client_socket.pass_over(&mut self.buffer, now) {
+            if !client_socket.discard_input(&mut self.buffer, now) {
                 self.close(id);
             } else if client_socket.stream.is_readable() {
                 client_socket.touch(id, &mut self.touched);

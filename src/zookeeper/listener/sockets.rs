@@ -29,7 +29,7 @@ pub(super) fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
                 rustix::net::listen(&socket, BACKLOG)?;
                 sockets.push(socket);
             }
-            Err(error) if is_elsewhere(&error) => {}
+            Err(error) if is_unavailable(&error) => {}
             Err(error) => return Err(error),
         }
     }
@@ -37,7 +37,7 @@ pub(super) fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
 }
 
 /// Returns whether the error means that this machine lacks the address or its family.
-fn is_elsewhere(error: &io::Error) -> bool {
+fn is_unavailable(error: &io::Error) -> bool {
     let family = rustix::io::Errno::AFNOSUPPORT.raw_os_error();
     error.kind() == io::ErrorKind::AddrNotAvailable || error.raw_os_error() == Some(family)
 }

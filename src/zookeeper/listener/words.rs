@@ -26,7 +26,7 @@ impl Server {
         for (id, word) in words {
             if matches!(word, Word::Crst | Word::Srst) && status.is_some() {
                 texts.clear();
-                self.set_back(word);
+                self.reset_stats(word);
             }
             let text = texts.entry(word).or_insert_with(|| {
                 let report = status.as_ref().map(|status| Report {
@@ -58,7 +58,7 @@ impl Server {
         }
     }
 
-    fn set_back(&mut self, word: Word) {
+    fn reset_stats(&mut self, word: Word) {
         match word {
             Word::Srst => self.traffic = Traffic::default(),
             _ => self
@@ -69,12 +69,12 @@ impl Server {
     }
 
     fn answer_word(&mut self, id: u64, text: Bytes) {
-        let Self { client_sockets, worded, .. } = self;
-        worded.retain(|id| client_sockets.contains_key(id));
+        let Self { client_sockets, word_connections, .. } = self;
+        word_connections.retain(|id| client_sockets.contains_key(id));
         let held = |id: &u64| {
             client_sockets.get(id).map_or(0, |client_socket| client_socket.connection.held_bytes())
         };
-        let waiting: usize = worded.iter().map(held).sum();
+        let waiting: usize = word_connections.iter().map(held).sum();
         let Some(client_socket) = client_sockets.get_mut(&id) else {
             return;
         };
@@ -83,7 +83,7 @@ impl Server {
             client_socket.connection.abort();
         } else {
             client_socket.connection.answer_word(text);
-            worded.insert(id);
+            word_connections.insert(id);
         }
         client_socket.touch(id, &mut self.touched);
     }
