@@ -45,6 +45,10 @@ impl Slots {
         self.syncs -= usize::from(matches!(slot.waits, Waits::Sync(_)));
         self.views -= usize::from(matches!(slot.waits, Waits::View(_)));
         self.kept_bytes -= slot.bytes;
+        debug_assert!(
+            !self.queue.is_empty() || (self.syncs, self.views, self.kept_bytes) == (0, 0, 0),
+            "the counters of an empty queue must be zero"
+        );
         Some(slot)
     }
 

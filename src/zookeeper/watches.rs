@@ -225,6 +225,7 @@ impl Watches {
         own.held_bytes -= held_by(path);
         self.held_bytes -= held_by(path);
         self.count -= 1;
+        debug_assert_eq!(self.count == 0, self.held_bytes == 0, "watch accounting is inconsistent");
         self.tally(connection, kind, path, |count| *count -= 1);
         true
     }
