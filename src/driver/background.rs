@@ -1,20 +1,20 @@
-//! Work of a host that another thread does, so that it delays nobody.
+//! Slow work that a host passes to another thread.
 
 use crate::{node::Garbage, wal::Chore, wal::ChoreDone};
 
-/// Work that takes long and is not urgent.
+/// A task that is slow and not urgent.
 #[derive(Debug)]
-#[must_use = "run it, and hand back what it returns"]
+#[must_use = "run the task, and pass its result to `Host::background_task_done`"]
 pub struct BackgroundTask(Work);
 
 #[derive(Debug)]
 enum Work {
-    /// What is large is dropped here.
+    /// Large values to drop.
     Drop(Garbage),
     Log(Chore),
 }
 
-/// What came of a [`BackgroundTask`]: to be handed to
+/// The result of a [`BackgroundTask`], to be passed to
 /// [`Host::background_task_done`](super::Host::background_task_done).
 #[derive(Debug)]
 pub struct BackgroundTaskDone(pub(super) ChoreDone);
@@ -28,7 +28,7 @@ impl BackgroundTask {
         Self(Work::Log(chore))
     }
 
-    /// Does it.
+    /// Runs the task. A result must be passed back to the host.
     pub fn run(self) -> Option<BackgroundTaskDone> {
         match self.0 {
             Work::Drop(garbage) => {

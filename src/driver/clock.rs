@@ -1,4 +1,4 @@
-//! The clocks of this machine: no other file of this module reads them.
+//! The system clocks. No other file of this module reads them.
 
 use std::{
     sync::Arc,
@@ -12,16 +12,16 @@ use crate::{
     time::Now,
 };
 
-/// The machine's clocks, for ticks and for handles alike.
+/// The system's monotonic and wall clocks, used for ticks and by client handles.
 ///
-/// The monotonic one goes on while the machine sleeps, where the platform can tell
-/// (`CLOCK_BOOTTIME`): after a sleep a handle knows at once that its lease is over, while the
-/// node's logical time advances by no more than a tick.
+/// Where the platform supports it (`CLOCK_BOOTTIME`), the monotonic clock advances while the
+/// machine is suspended. After a resume, a handle thus knows immediately that its lease has
+/// expired, while the node's logical time advances by at most one tick.
 ///
-/// No monotonic clock counts the time for which a virtual machine was paused. Where the wall clock
-/// jumps ahead, handles take that for such a pause: a holder whose lease may have ended in it is
-/// `Suspended` until the next renewal. Before anything has corrected the wall clock, a pause cannot
-/// be seen. Until then only the tokens of locks and leaderships keep out what a late holder writes.
+/// No monotonic clock counts the time for which a virtual machine was paused. Handles treat a
+/// forward jump of the wall clock as such a pause: a holder whose lease may have expired in it is
+/// `Suspended` until the next renewal. A pause is undetectable until the wall clock is corrected.
+/// Until then, only fencing tokens protect against the writes of a stale holder.
 ///
 /// ```
 /// let clock = quorate::driver::SystemClock::start();
@@ -35,15 +35,15 @@ pub struct SystemClock {
 }
 
 impl SystemClock {
-    /// Starts at zero.
+    /// Creates a clock whose monotonic time starts at zero.
     pub fn start() -> Self {
         Self { start: monotonic(), origin: Duration::ZERO }
     }
 
-    /// The time since the start, and the wall clock.
+    /// Returns the monotonic time since the start, and the wall-clock time.
     pub fn now(&self) -> Now {
         let (mono, wall) = (monotonic(), wall());
-        // A thread that had to wait between the two readings has nothing to compare.
+        // The readings are not comparable if the thread was descheduled between them.
         if monotonic().saturating_sub(mono) < JUMP_MIN / 2 {
             WALL_CLOCK.lock().compare(mono, wall);
         }
@@ -51,7 +51,7 @@ impl SystemClock {
         Now { mono: self.reading(mono), wall_ms }
     }
 
-    /// The monotonic clock, as handles read it.
+    /// Returns the monotonic clock in the form that client handles use.
     pub fn handle(&self) -> Clock {
         let clock = *self;
         Clock::new(move || clock.reading(monotonic())).with_pauses(move |at| clock.paused_since(at))
@@ -101,15 +101,15 @@ impl TurnClock {
     }
 }
 
-/// What is less may be the time between two readings.
+/// A smaller jump may just be the delay between the two readings.
 const JUMP_MIN: Duration = Duration::from_millis(100);
 
 static WALL_CLOCK: Mutex<WallClock> = Mutex::new(WallClock::NEW);
 
-/// How the wall clock has moved beside the monotonic one.
+/// A detector of jumps of the wall clock relative to the monotonic clock.
 #[derive(Debug)]
 struct WallClock {
-    /// How far it was ahead, in microseconds.
+    /// The last offset of the wall clock from the monotonic clock, in microseconds.
     ahead_us: Option<i128>,
     pauses: Pauses,
 }

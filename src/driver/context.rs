@@ -1,4 +1,4 @@
-//! Where the hosts of one member follow each other.
+//! The state that outlives the individual hosts of a member.
 
 use std::{fmt, sync::Arc};
 
@@ -11,7 +11,7 @@ use crate::{
     driver::{Inbox, SystemClock},
 };
 
-/// What the hosts of one member have in common: whoever has a handle of one has it of the next.
+/// The state that the successive hosts of a member share, so that handles work across them.
 #[derive(Clone)]
 pub(crate) struct HostContext {
     pub(crate) inbox: Inbox,
@@ -27,7 +27,7 @@ impl HostContext {
         Self { inbox, shared, clock }
     }
 
-    /// Of a client outside the cluster.
+    /// Creates the context of a remote client.
     #[cfg(feature = "tcp")]
     pub(crate) fn remote() -> Self {
         let (inbox, clock) = (Inbox::new(), SystemClock::start());
@@ -35,7 +35,7 @@ impl HostContext {
         Self { inbox, shared, clock }
     }
 
-    /// Of a world in which everything happens in one thread, with this clock.
+    /// Creates the context of a member in a single-threaded simulation with the given clock.
     #[cfg(feature = "sim")]
     pub(crate) fn simulated(inbox: Inbox, clock: Clock) -> Self {
         inbox.mailbox.simulate();
@@ -43,7 +43,7 @@ impl HostContext {
         Self { inbox, shared, clock: SystemClock::start() }
     }
 
-    /// Of a client outside the cluster in such a world.
+    /// Creates the context of a remote client in a simulation.
     #[cfg(feature = "sim")]
     pub(crate) fn simulated_remote(clock: Clock) -> Self {
         let inbox = Inbox::new();

@@ -1,10 +1,10 @@
-//! Where a host's writes become durable: within its turn, or on a thread of their own.
+//! The persistence of a host's writes, either within its turn or on a separate thread.
 //!
-//! A write for which the disk has no room, or the process no descriptors, waits until there is
-//! some; the host goes on meanwhile, as it does while a disk hangs.
+//! A write that lacks disk space or file descriptors waits and is retried. The host keeps running
+//! meanwhile, as it does while a disk hangs. On the disk thread, all writes that arrive during one
+//! fsync share the next one (group commit).
 //!
-//! On the thread, all that came while the last fsync ran becomes durable with the next one.
-//! Invariant: jobs are done, and their ends told, in the order in which they came.
+//! Invariant: jobs run, and their results are reported, in the order of submission.
 
 mod queue;
 
@@ -22,22 +22,22 @@ use crate::{
     wal::{Chore, ChoreDone, WalError},
 };
 
-/// A host's side of its log.
+/// The host's interface to its log.
 #[derive(Debug)]
 pub(super) enum Disk {
     Inline(Worker, VecDeque<JobResult>),
     Offloaded(Offloaded),
 }
 
-/// The queue of the thread that writes, which ends with it.
+/// The queue of the disk thread. Dropping it stops the thread.
 #[derive(Debug)]
 pub(super) struct Offloaded {
     queue: Arc<Queue>,
-    /// Frames and requests since the last job.
+    /// The number of frames and requests since the last job.
     inputs: usize,
 }
 
-/// What the log is to do.
+/// An operation on the log.
 #[derive(Debug)]
 pub(super) enum Job {
     Write(Write, Token),
@@ -45,29 +45,29 @@ pub(super) enum Job {
     Scrub,
 }
 
-/// What came of a job.
+/// The result of a job.
 #[derive(Debug)]
 pub(super) enum JobResult {
     Durable(Token),
     Failed(Token, DiskError),
-    /// A chore failed, and the log with it.
+    /// A chore failed and poisoned the log.
     Broken(DiskError),
-    /// The write that ends next went without its snapshot.
+    /// The next write to complete was persisted without its snapshot.
     SnapshotDropped,
     Chore(Chore),
 }
 
-/// The log, and who does its jobs.
+/// The owner of the log, which runs its jobs.
 #[derive(Debug)]
 pub(super) struct Worker {
     log: Log,
     timer: DiskTimer,
     disk_use: DiskUse,
-    /// A write that lacked something, with its tokens, and those after it.
+    /// A write that failed transiently and the writes behind it, each with its tokens.
     waiting: VecDeque<(Write, Vec<Token>)>,
-    /// How many it was given.
+    /// The number of scrub jobs so far.
     scrubs: u64,
-    /// Goes after the log, and so tells that it is closed.
+    /// Declared after `log`, so that dropping it signals that the log is closed.
     open: Option<Sender<()>>,
 }
 
@@ -76,7 +76,7 @@ impl Disk {
         Self::Inline(Worker::new(log, member), VecDeque::new())
     }
 
-    /// From now on somebody else does the jobs: calls [`Queue::work`].
+    /// Moves the jobs to the thread that calls [`Queue::work`].
     pub(super) fn offload(&mut self, tick_interval: Duration) -> Option<Arc<Queue>> {
         let queue = Arc::new(Queue::new(tick_interval));
         match mem::replace(
@@ -94,14 +94,14 @@ impl Disk {
         }
     }
 
-    /// The host has taken so many frames or requests.
+    /// Records that the host has taken `count` frames or requests.
     pub(super) fn count_inputs(&mut self, count: usize) {
         if let Self::Offloaded(Offloaded { inputs, .. }) = self {
             *inputs = inputs.saturating_add(count);
         }
     }
 
-    /// Gives a job; its end comes out of [`ended`](Self::ended).
+    /// Submits a job. [`ended`](Self::ended) returns its result.
     pub(super) fn give(&mut self, job: Job) {
         match self {
             Self::Inline(worker, ends) => worker.run([job], ends),
@@ -112,7 +112,7 @@ impl Disk {
         }
     }
 
-    /// What has ended since the last call, in order.
+    /// Returns the results since the last call, in order.
     pub(super) fn ended(&mut self) -> VecDeque<JobResult> {
         match self {
             Self::Inline(worker, ends) => {
@@ -125,7 +125,6 @@ impl Disk {
         }
     }
 
-    /// What the disk holds.
     pub(super) fn disk_use(&self) -> DiskUse {
         match self {
             Self::Inline(worker, _) => worker.disk_use,
@@ -153,7 +152,7 @@ impl Drop for Offloaded {
 }
 
 impl Job {
-    /// Whether it is a write of a few bytes of entries, and of nothing else.
+    /// Returns whether the job is a write of only a few bytes of entries.
     fn is_small(&self) -> bool {
         let Self::Write(write, _) = self else { return false };
         let bytes: usize = write.entries.iter().map(|entry| entry.data.len()).sum();
@@ -167,13 +166,13 @@ impl Worker {
         Self { log, timer, disk_use, waiting: VecDeque::new(), scrubs: 0, open: None }
     }
 
-    /// Whether a write lacks something.
+    /// Returns whether a write is waiting to be retried.
     fn is_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// Does the jobs; writes that follow each other share an fsync where they can. First comes what
-    /// has waited.
+    /// Retries the waiting writes, and then runs `jobs`. Consecutive writes share an fsync if
+    /// possible.
     fn run(&mut self, jobs: impl IntoIterator<Item = Job>, ends: &mut VecDeque<JobResult>) {
         self.persist(ends);
         let mut jobs = jobs.into_iter().peekable();
@@ -196,7 +195,7 @@ impl Worker {
                         self.persist(ends);
                     }
                 }
-                // These may make the room that a write waits for.
+                // These may free the space that a write is waiting for.
                 Job::ChoreDone(done) => {
                     let result = self.log.chore_done(done);
                     ends.extend(result.err().map(JobResult::Broken));
@@ -214,7 +213,7 @@ impl Worker {
         self.disk_use = self.log.disk_use();
     }
 
-    /// Makes durable what waits, up to the first write that lacks something.
+    /// Persists the waiting writes, up to the first that fails transiently.
     fn persist(&mut self, ends: &mut VecDeque<JobResult>) {
         while let Some((write, _)) = self.waiting.front() {
             let persist = |log: &mut Log| self.timer.time(write, || log.persist(write));
@@ -237,14 +236,15 @@ impl Worker {
     }
 }
 
-/// After an opening so many scrubs read, and then one in [`SCRUBS_PER_READ`]: bits rot slowly, and
-/// to read all the time would be much of what a quiet member costs.
+/// The number of scrubs that read data after the store is opened. After that, only one in
+/// [`SCRUBS_PER_READ`] does: bit rot is slow, and constant reading would dominate an idle member's
+/// cost.
 const EAGER_SCRUBS: u64 = 10;
 const SCRUBS_PER_READ: u64 = 10;
-/// Frames and requests between two writes of a member that has nothing else to do: a request, and
-/// the acknowledgements of six others.
+/// The most frames and requests between two writes of an otherwise idle member: one request and the
+/// acknowledgements of six peers.
 const LONE_INPUTS_MAX: usize = 7;
-/// Bytes of entries that take a disk no longer than one does.
+/// The size up to which entries take no longer to write than a single byte.
 const SMALL_BYTES_MAX: usize = 2 << 10;
 
 #[cfg(test)]
@@ -318,13 +318,13 @@ mod tests {
         assert_eq!(syncs(&worker), 3, "1 to 6; the record; 7");
         let in_order: Vec<_> = (1..=6).map(|number| format!("durable {number}")).collect();
         assert_eq!(describe(ends), in_order);
-        // Nothing waits for bytes that are staged before the entries of a write.
+        // Snapshot data that is only staged does not need an fsync of its own.
         let begin = vec![SnapshotWrite::Begin { index: 9, term: 2 }];
         let staging = Write { snapshot: begin, ..entries(8, 8) };
         let mut ends = VecDeque::new();
         worker.run([job(9, staging), job(10, entries(9, 9))], &mut ends);
         assert_eq!((syncs(&worker), describe(ends).len()), (4, 2));
-        // What replaces the end of the log is no continuation of it.
+        // A write that overwrites the tail of the log is not merged with the previous one.
         let mut ends = VecDeque::new();
         worker.run([job(11, entries(10, 11)), job(12, entries(11, 11))], &mut ends);
         assert_eq!((syncs(&worker), describe(ends).len()), (6, 2));

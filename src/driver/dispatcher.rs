@@ -1,8 +1,8 @@
-//! Where calls of handles become requests of an endpoint, and its outputs become their answers.
+//! Translates the calls of handles into endpoint requests, and endpoint outputs into their results.
 //!
-//! Invariants: every promise that comes in is filled, by an output or when the endpoint ends.
-//! Whoever waits for an answer is woken when all are filled that came together, or each would be
-//! awake before the next one is: two switches of threads for every answer.
+//! Invariants: every promise is filled, by an output or when the endpoint ends. Waiters are woken
+//! only after a whole batch of promises is filled. Otherwise each response would cost two thread
+//! switches.
 
 mod deferred;
 mod watches;
@@ -47,13 +47,13 @@ pub(crate) struct Dispatcher {
     gateways: Gateways,
     remote_server: RemoteServer,
     pub(super) follows: Follows,
-    /// Those whose answers are there.
+    /// The wakers of the promises that were filled in this batch.
     wakers: Vec<Waker>,
-    /// Of the last tick: what is asked for now is not asked for earlier.
+    /// The start of the current turn, a lower bound for the time of any new request.
     now: Duration,
 }
 
-/// Gives random bytes, or says why there are none.
+/// A fallible source of random bytes.
 pub(crate) struct Entropy(Box<dyn FnMut() -> Result<[u8; 16], String> + Send>);
 
 impl Entropy {
@@ -81,7 +81,7 @@ impl Dispatcher {
         }
     }
 
-    /// Takes a call of a handle.
+    /// Handles a call from a client handle.
     pub(crate) fn call(&mut self, call: Call, endpoint: &mut dyn Endpoint) {
         match call {
             Call::Txn { identities, txn, promise } => {
@@ -179,7 +179,7 @@ impl Dispatcher {
         }
     }
 
-    /// Hands an output to whom it belongs.
+    /// Routes an output to its owner.
     pub(crate) fn deliver(&mut self, output: Output, endpoint: &mut dyn Endpoint, now: Duration) {
         match output {
             Output::Reply { ticket, .. }
@@ -240,19 +240,19 @@ impl Dispatcher {
         }
     }
 
-    /// Wakes those whose answers were delivered.
+    /// Wakes the waiters whose responses were delivered.
     pub(crate) fn wake(&mut self, endpoint: &mut dyn Endpoint) {
         self.gateways.hand_over(endpoint, &mut self.routes);
         self.remote_server.hand_over();
         self.wakers.drain(..).for_each(wake);
     }
 
-    /// What is asked for from now on is asked for at this moment.
+    /// Sets the time with which new requests are stamped.
     pub(crate) fn begin_turn(&mut self, now: Duration) {
         (self.now, self.routes.now) = (now, now);
     }
 
-    /// Feeds the recipes and the sessions with time.
+    /// Runs the timers of recipes, gateways, remote clients, followers and sessions.
     pub(crate) fn tick(&mut self, endpoint: &mut dyn Endpoint) {
         self.recipes.tick(endpoint, &mut self.routes);
         self.gateways.tick(endpoint);
@@ -261,37 +261,37 @@ impl Dispatcher {
         self.routes.sessions.tick(endpoint, self.now);
     }
 
-    /// Whether something is put off until the next tick.
+    /// Returns whether any work is deferred to the next tick.
     pub(crate) fn waits_for_a_tick(&self) -> bool {
         self.recipes.waits_for_a_tick() || self.follows.waits_for_a_tick()
     }
 
-    /// When the next keep-alive of a handle is due.
+    /// Returns the time at which the next keep-alive of a handle is due.
     pub(super) fn next_keep_alive(&self) -> Option<Duration> {
         self.routes.sessions.next_keep_alive()
     }
 
-    /// Does what the recipes ask for, and what clients of gateways have waited for. Returns whether
-    /// the endpoint has something to do because of it.
+    /// Submits the pending requests of recipes, followers and gateway clients. Returns whether this
+    /// gave the endpoint work.
     pub(crate) fn pump(&mut self, endpoint: &mut dyn Endpoint) -> bool {
         let recipes = self.recipes.pump(endpoint, &mut self.routes);
         let follows = self.follows.adopt(endpoint, &mut self.routes);
         self.gateways.pump(endpoint, &mut self.routes) || recipes || follows
     }
 
-    /// Answers those who have waited since before `late`. The endpoint does so itself while its own
-    /// time goes on.
+    /// Times out the requests made before `late`. The endpoint does this itself while its clock
+    /// advances.
     pub(crate) fn give_up(&mut self, late: Duration) {
         self.routes.give_up(late);
         self.recipes.give_up(late);
     }
 
-    /// Whether something that handles have given back is on its way to the others.
+    /// Returns whether the release of a guard or the closing of a session is in flight.
     pub(super) fn gives_back(&self) -> bool {
         self.recipes.gives_back() || self.routes.closes()
     }
 
-    /// Answers everything that waits: the endpoint is gone.
+    /// Fails all pending calls, because the endpoint has stopped.
     pub(crate) fn end(&mut self, gone: &NodeGone) {
         self.routes.end(gone);
         self.recipes.end(gone);
@@ -300,7 +300,7 @@ impl Dispatcher {
         self.follows.end();
     }
 
-    /// Submits a command outside of any sequence, and keeps who waits for its answer.
+    /// Submits a request that has no sequence number, and registers its waiter.
     fn submit<T>(
         &mut self,
         request: Request,
@@ -321,8 +321,8 @@ impl Dispatcher {
         }
     }
 
-    /// Submits a transaction of a session, for a handle that had seen its refusals up to this
-    /// generation.
+    /// Submits a transaction of a session. `generation` counts the refusals that the handle has
+    /// seen.
     fn write<T>(
         &mut self,
         session: &Arc<SessionCell>,
@@ -364,8 +364,7 @@ impl Dispatcher {
         }
     }
 
-    /// Takes a place in the queue at `path`, under a name that begins with what `prefix` makes of
-    /// random bytes.
+    /// Enqueues a contender at `path`. `prefix` derives the start of its name from random bytes.
     fn contend(
         &mut self,
         path: Path,
@@ -447,8 +446,7 @@ impl Dispatcher {
             Waiter::KeptLease(promise, session) => {
                 promise.fill(found(output).and_then(|answer| match answer.outcome {
                     ReadOutcome::Lease(stat) => {
-                        // Nothing is promised before a keep-alive was committed: the first goes at
-                        // once.
+                        // The lease is not guaranteed until a keep-alive commits, so send one now.
                         let until = Duration::ZERO;
                         let cell = LeaseCell::new(stat.lease, stat.ttl, session, until);
                         Ok(self.keep(cell, self.now))
@@ -479,7 +477,7 @@ impl Dispatcher {
         if let Output::Session { result: Ok(attachment), .. } = &output {
             if self.remote_server.has(client) {
                 let before = self.routes.sessions.attach(attachment, Owner::Remote(client));
-                // Who attaches once more has ended the attachment itself.
+                // A client that reattaches has ended its previous attachment itself.
                 let before = before.filter(|it| it.remote() != Some(client));
                 self.detached(attachment.session, before, Detach::Moved, endpoint);
                 self.remote_server.attached(client, attachment);
@@ -488,7 +486,7 @@ impl Dispatcher {
         self.remote_server.answer(client, number, output);
     }
 
-    /// A session was attached by a handle.
+    /// Registers a session that a handle has attached.
     fn attached(
         &mut self,
         attachment: Attachment,
@@ -505,7 +503,7 @@ impl Dispatcher {
         Session::new(cell, Client::new(Arc::clone(&self.shared), who))
     }
 
-    /// An attachment is over: its owner is told, if there is one here.
+    /// Notifies the local owner, if any, that its attachment has ended.
     fn detached(
         &mut self,
         session: SessionId,
@@ -524,7 +522,7 @@ impl Dispatcher {
         }
     }
 
-    /// Gives a handle of a lease that was granted before.
+    /// Creates a handle for a lease that was granted earlier.
     fn keep_lease(
         &mut self,
         session: Session,
@@ -544,7 +542,7 @@ impl Dispatcher {
         }
     }
 
-    /// Keeps a lease alive from `first` on, as long as the handle and its clones live.
+    /// Sends keep-alives for a lease from `first` on, while the handle or a clone of it exists.
     fn keep(&mut self, cell: LeaseCell, first: Duration) -> Lease {
         let cell = Arc::new(cell);
         let lease = Lease::new(Arc::clone(&cell));

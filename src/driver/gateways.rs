@@ -1,6 +1,6 @@
-//! The clients of gateways: what they ask, in order, and what each gateway is told.
+//! The clients of gateways: their requests, in order, and the events for each gateway.
 //!
-//! Invariant: each request that is to be answered is answered once, or its gateway is over.
+//! Invariant: each request that expects a response gets exactly one, unless its gateway has ended.
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -32,33 +32,33 @@ use crate::{
 #[derive(Debug, Default)]
 pub(super) struct Gateways {
     open: BTreeMap<u64, OpenGateway>,
-    /// Clients whose requests wait for room, in the order of their turns.
+    /// The clients whose requests wait for capacity, in round-robin order.
     queue: VecDeque<ClientId>,
 }
 
 #[derive(Debug)]
 struct OpenGateway {
     cell: Arc<GatewayCell>,
-    /// Tells of every change of the tree.
+    /// A watch on the whole tree.
     watch: WatchId,
     clients: HashMap<u64, Client, FixedState>,
-    /// What was not handed over yet.
+    /// The events that were not yet passed to the gateway.
     events: Vec<GatewayEvent>,
 }
 
 #[derive(Debug, Default)]
 struct Client {
     session: Option<SessionId>,
-    /// It waits for its first attachment.
+    /// Whether the client is waiting for its first attachment.
     is_opening: bool,
-    /// Until the session is attached, maybe once more.
+    /// The attach request in flight, kept for retries.
     attaching: Option<Attaching>,
-    /// How many of its requests were taken, and answered.
+    /// The number of accepted requests. `answered` counts their responses.
     requested: u64,
     answered: u64,
-    /// Refusals that wait for the answers to what was asked before, with their numbers.
+    /// Refusals that wait for the responses to earlier requests, with their request numbers.
     late: VecDeque<(u64, GatewayAnswer)>,
-    /// Requests that wait until there is room. If there are any, the client is in the queue.
+    /// The requests that wait for capacity. If there are any, the client is in `Gateways::queue`.
     waiting: VecDeque<GatewayRequest>,
 }
 
@@ -71,7 +71,7 @@ struct Attaching {
 }
 
 impl Gateways {
-    /// Takes what the clients of a gateway ask.
+    /// Handles requests from the clients of a gateway.
     pub(super) fn request(
         &mut self,
         cell: Arc<GatewayCell>,
@@ -91,7 +91,8 @@ impl Gateways {
         }
     }
 
-    /// Asks what has waited for room, each client in its turn. Returns whether there was any.
+    /// Submits waiting requests round-robin while there is capacity. Returns whether there were
+    /// any.
     pub(super) fn pump(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) -> bool {
         let mut submitted = false;
         while !self.queue.is_empty() && !endpoint.is_crowded() {
@@ -113,8 +114,8 @@ impl Gateways {
         submitted
     }
 
-    /// Without a leader nobody waits for a session: another member may have one to give, and who is
-    /// held here loses the time that his own session has left.
+    /// Refuses the clients that wait for a session while there is no leader. Another member may be
+    /// able to serve them, and waiting here would use up their session's TTL.
     pub(super) fn tick(&mut self, endpoint: &dyn Endpoint) {
         if endpoint.has_leader() && endpoint.refusal().is_none() {
             return;
@@ -130,7 +131,7 @@ impl Gateways {
         }
     }
 
-    /// Answers a request.
+    /// Delivers the response to a request.
     pub(super) fn answer(
         &mut self,
         id: ClientId,
@@ -172,33 +173,33 @@ impl Gateways {
         }
     }
 
-    /// Tells a client something that it has not asked for.
+    /// Sends a client an unsolicited message.
     pub(super) fn deliver(&mut self, id: ClientId, answer: GatewayAnswer) {
         if let Some(gateway) = self.open.get_mut(&id.gateway) {
             gateway.events.push(GatewayEvent::Guest(id.client, answer));
         }
     }
 
-    /// A client's attachment is over.
+    /// Handles the end of a client's attachment.
     pub(super) fn detached(&mut self, id: ClientId, cause: Detach) {
         let Some(client) = self.client(id) else {
             return;
         };
         client.session = None;
-        // One that attaches once more has ended the attachment itself.
+        // A client that reattaches has ended its previous attachment itself.
         if client.attaching.is_none() || cause != Detach::Moved {
             self.deliver(id, GatewayAnswer::Over(cause));
         }
     }
 
-    /// Something has changed in the tree.
+    /// Queues changes of the tree for a gateway.
     pub(super) fn changed(&mut self, gateway: u64, changes: Changes) {
         if let Some(gateway) = self.open.get_mut(&gateway) {
             gateway.events.push(GatewayEvent::Changes(changes));
         }
     }
 
-    /// Hands over what there is to tell.
+    /// Passes the queued events to the gateways, and ends those that cannot keep up.
     pub(super) fn hand_over(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
         let is_late = |gateway: &mut OpenGateway| !gateway.cell.deliver(&mut gateway.events);
         let late = self.open.iter_mut().filter_map(|(&id, gateway)| is_late(gateway).then_some(id));
@@ -207,7 +208,7 @@ impl Gateways {
         }
     }
 
-    /// A gateway was dropped.
+    /// Removes a gateway and its clients.
     pub(super) fn remove(&mut self, id: u64, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
         let Some(gateway) = self.open.remove(&id) else {
             return;
@@ -218,7 +219,7 @@ impl Gateways {
         }
     }
 
-    /// A gateway is over, with all that its clients wait for.
+    /// Ends a gateway, and with it all pending requests of its clients.
     pub(super) fn end_one(
         &mut self,
         id: u64,
@@ -232,7 +233,7 @@ impl Gateways {
         self.remove(id, endpoint, routes);
     }
 
-    /// The endpoint has ended.
+    /// Ends all gateways, because the endpoint has stopped.
     pub(super) fn end(&mut self, gone: &NodeGone) {
         self.queue.clear();
         for (_, mut gateway) in mem::take(&mut self.open) {
@@ -240,7 +241,7 @@ impl Gateways {
         }
     }
 
-    /// Whether the client has not left.
+    /// Returns whether the client is still connected.
     pub(super) fn has(&self, id: ClientId) -> bool {
         self.open.get(&id.gateway).is_some_and(|it| it.clients.contains_key(&id.client))
     }
@@ -249,7 +250,7 @@ impl Gateways {
         self.open.get_mut(&id.gateway)?.clients.get_mut(&id.client)
     }
 
-    /// A gateway is known from its first call on.
+    /// Registers a gateway on its first call. Returns `false` if that fails.
     fn open(
         &mut self,
         cell: Arc<GatewayCell>,
@@ -277,7 +278,8 @@ impl Gateways {
         }
     }
 
-    /// Keeps what there is no room for, and what comes behind it; gives back what may be asked.
+    /// Returns `request` if it can be submitted now. Queues it if there is no capacity, or if
+    /// earlier requests of the client are queued.
     fn hold_back(
         &mut self,
         id: ClientId,
@@ -305,7 +307,7 @@ impl Gateways {
         None
     }
 
-    /// Submits a request, or refuses it behind the answers to those before it.
+    /// Submits a request. A refusal is delivered after the responses to earlier requests.
     fn submit(
         &mut self,
         id: ClientId,
@@ -347,7 +349,7 @@ impl Gateways {
         }
     }
 
-    /// Attaches a session once more after a refusal, if that may help; returns whether it does.
+    /// Retries a refused attach request if that may succeed. Returns whether it did.
     fn attach_again(
         &mut self,
         id: ClientId,
@@ -375,7 +377,7 @@ impl OpenGateway {
 }
 
 impl Client {
-    /// Submits a request, or says what the answer is already.
+    /// Submits a request, or returns its immediate response.
     fn submit(
         &mut self,
         request: GatewayRequest,
@@ -388,7 +390,7 @@ impl Client {
         let others_have_room = endpoint.others_have_room();
         let unwritten = |error| {
             let error = match (error, self.session) {
-                // Another member takes it: the client is to go there.
+                // Another member has disk space, so make the client move there.
                 (SubmitError::DiskFull, Some(session)) if others_have_room => {
                     Error::SessionOver { session, cause: Detach::Moved }
                 }
@@ -428,7 +430,7 @@ impl Client {
                 };
                 (endpoint.read(read).map_err(unread)?, None)
             }
-            // These two are not answered.
+            // These have no response.
             GatewayRequest::KeepAlive | GatewayRequest::Leave => {
                 return Err(Box::new(GatewayAnswer::Over(Detach::Moved)));
             }
@@ -436,7 +438,7 @@ impl Client {
         Ok((ticket, write))
     }
 
-    /// Another epoch was in force than was known here: asks for the one after it.
+    /// Retries with the next epoch if the session's epoch was newer than this member knew.
     fn attach_again(
         &mut self,
         refusal: &RequestError,
@@ -450,7 +452,7 @@ impl Client {
         endpoint.submit(attaching.request(epoch.saturating_add(1))).ok()
     }
 
-    /// Tells the refusals whose turn has come.
+    /// Delivers the refusals whose earlier requests have all been answered.
     fn deliver_late(&mut self, number: u64, events: &mut Vec<GatewayEvent>) {
         while self.late.front().is_some_and(|(requested, _)| *asked == self.answered + 1) {
             self.answered += 1;
@@ -459,7 +461,7 @@ impl Client {
         }
     }
 
-    /// The client is gone; its session lives on, unless it is another client's already.
+    /// Forgets the client's session, unless another client has attached it. The session stays open.
     fn leave(self, id: ClientId, routes: &mut Routes) {
         if let Some(session) = self.session.filter(|&it| routes.sessions.is_of_client(it, id)) {
             routes.sessions.remove(session);
@@ -481,5 +483,5 @@ fn check_seen(seen: Zxid, applied: Zxid) -> Result<(), SubmitError> {
     }
 }
 
-/// How often somebody else may attach a session meanwhile.
+/// The maximum number of retries when other clients attach the session concurrently.
 const TRIES_MAX: u32 = 8;

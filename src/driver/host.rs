@@ -1,8 +1,7 @@
 //! One turn of the run loop.
 //!
-//! Invariants: what must be durable first is sent only after its fsync; a tick is taken on a
-//! drained node; no turn takes more than its share of what has arrived, and none
-//! takes anything while the node waits for its disk.
+//! Invariants: a message that depends on a write is sent only after the fsync. Only a drained node
+//! is ticked. A turn takes a bounded amount of input, and none while the node waits for its disk.
 
 mod drain;
 mod ticks;
@@ -34,10 +33,10 @@ use crate::{
     wal::{OsFs, WalError},
 };
 
-/// A node with its log, its transport and the requests of its handles.
+/// A node together with its log, its transport and the requests of its client handles.
 ///
-/// [`Driver::spawn`](crate::driver::Driver::spawn) gives it a thread. To drive it by hand, call
-/// [`turn`](Self::turn) when something has arrived, and when the next tick is due.
+/// [`Driver::spawn`](crate::driver::Driver::spawn) runs it on a thread. To drive it manually, call
+/// [`turn`](Self::turn) whenever input has arrived or the next tick is due.
 ///
 /// ```
 /// use std::time::Duration;
@@ -57,7 +56,7 @@ use crate::{
 /// let mut mono = Duration::ZERO;
 /// while !write.is_done() {
 ///     let turn = host.turn(Now { mono, wall_ms: 0 });
-///     mono = turn.next_tick; // virtual time: nobody waits for it
+///     mono = turn.next_tick; // virtual time, so there is no need to sleep
 /// }
 /// assert!(write.wait().is_ok());
 /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -73,73 +72,71 @@ pub struct Host {
     turn_clock: Option<TurnClock>,
     tick_interval: Duration,
     next_tick: Duration,
-    /// For how many ticks it has not asked to be woken.
+    /// The number of ticks that the idle host is sleeping through.
     deferred_ticks: u32,
-    /// How long a call waits for its answer.
     request_timeout: Duration,
     id: NodeId,
     arrivals: Arrivals,
-    /// Whether another host may come after this one, for the same handles.
+    /// Whether another host may replace this one and take over its handles.
     has_successor: bool,
-    /// Of the transport, until a driver serves them.
+    /// The transport's sockets, until a driver serves them.
     sockets: Option<Sockets>,
     background: Vec<BackgroundTask>,
-    /// Until when views are published though nobody reads them.
+    /// The time until which views are published even if they are not read.
     publish_until: Option<Duration>,
-    /// Tasks of the log that were handed out and have not come back.
+    /// The number of outstanding background tasks of the log.
     log_tasks_out: usize,
     next_scrub: Duration,
-    /// When the transport is asked next how it reaches the others.
+    /// The time at which the transport is next asked for the reachability of peers.
     next_peers: Duration,
     meter: Meter,
-    /// Whether this turn has told handles something.
+    /// Whether this turn has notified any handle.
     told: bool,
     over: bool,
 }
 
-/// Why a host cannot be opened.
+/// An error from opening a host.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum HostError {
     /// The data directory cannot be opened.
     #[error(transparent)]
     Wal(#[from] WalError),
-    /// What it holds does not fit the configuration.
+    /// The stored state does not match the configuration.
     #[error(transparent)]
     Node(#[from] OpenError),
-    /// An inbox belongs to one host: make a new one for each, also to open a host again.
-    #[error("the inbox belongs to another host already: make one for each")]
+    /// The inbox was already used by a host. Each host needs a new inbox, even when it is reopened.
+    #[error("the inbox was already used by another host: create a new one for each host")]
     InboxTaken,
-    /// The transport was made for another host.
+    /// The transport was created for another host.
     #[error(transparent)]
     Transport(#[from] Differs),
 }
 
-/// What a turn has led to.
+/// The result of [`Host::turn`].
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Turn {
-    /// Whether there is more to do than one turn takes: turn again at once.
+    /// Whether work remains, in which case the host should be turned again immediately.
     pub more: bool,
-    /// When the next turn is due, on the clock of [`Now::mono`]: for a tick, or because the time of
-    /// something is over that a handle waits for.
+    /// The time of the next tick or of a handle's next timer, on the clock of [`Now::mono`].
     pub next_tick: Duration,
-    /// Work for another thread; or run it here, when it delays nobody.
+    /// Tasks to run on another thread, or on this one if the delay is acceptable.
     pub housework: Vec<BackgroundTask>,
-    /// Whether handles may know something new. Whoever turns the host in the thread of the
-    /// application looks at its completions then.
+    /// Whether any handle may have been notified. An application that turns the host on its own
+    /// thread should then check its completions.
     pub told: bool,
-    /// Why the node has ended, if it has; further turns do nothing.
+    /// The cause, if the node has ended. Further turns then do nothing.
     pub ended: Option<Ended>,
 }
 
 impl Host {
-    /// A host for the member that `config` describes, on the data directory `dir`, which is made
-    /// if it is not there. `inbox` is where the transport delivers.
+    /// Opens a host for the member that `config` describes, creating the data directory `dir` if it
+    /// does not exist. `inbox` must be the inbox to which `transport` delivers.
     ///
     /// # Errors
     ///
-    /// [`HostError`] says what is wrong with the directory or the configuration, and the remedy.
+    /// Fails if the directory cannot be opened, and in the same cases as [`new`](Self::new).
     pub fn open(
         config: Config,
         dir: &Path,
@@ -150,13 +147,13 @@ impl Host {
         Self::new(config, log, restored, transport, inbox)
     }
 
-    /// A host for the member that `config` describes, as `log` has restored it. `inbox` is where
-    /// the transport delivers.
+    /// Creates a host for the member that `config` describes, from the state restored from `log`.
+    /// `inbox` must be the inbox to which `transport` delivers.
     ///
     /// # Errors
     ///
-    /// [`HostError`] when what was restored does not fit the configuration, or the inbox has a
-    /// host.
+    /// Returns a [`HostError`] if the restored state or the transport does not match the
+    /// configuration, or if the inbox was already used by a host.
     pub fn new(
         config: Config,
         log: Log,
@@ -173,7 +170,7 @@ impl Host {
         Ok(host)
     }
 
-    /// One of several hosts that follow each other.
+    /// Creates one of the successive hosts that share `host_context`.
     pub(crate) fn with_context(
         config: Config,
         log: Log,
@@ -222,12 +219,12 @@ impl Host {
         })
     }
 
-    /// Replaces what a simulator has its own of: the clock of the handles, which must be the one
-    /// of the turns, and the source of session secrets and recipe ids. To be called before
+    /// Replaces the handles' clock and the source of session secrets and recipe ids, for
+    /// simulation. The clock must be the one that supplies the time of each turn. Call this before
     /// [`client`](Self::client).
     ///
-    /// Its handles belong to the thread that turns it. If that waited for an answer, there would
-    /// never be one: so to wait for what is not there panics.
+    /// The handles must be used on the thread that turns the host. Blocking on a pending result
+    /// there would deadlock, so it panics instead.
     #[must_use]
     pub fn simulated(
         mut self,
@@ -255,12 +252,15 @@ impl Host {
         self
     }
 
-    /// One turn: takes what has arrived, ticks when it is time, drains the node, and answers.
-    /// Blocks for nothing but the log, and under a [`Driver`](crate::driver::Driver) not for that.
+    /// Runs one iteration of the loop: takes input, ticks if due, drains the node, and responds.
+    ///
+    /// This blocks only on the log, and under a [`Driver`](crate::driver::Driver) not at all.
     ///
     /// [`Now::mono`] may have any origin: the handles' clock ([`Client::now`]) adopts it. It must
     /// keep pace with real time, as [`SystemClock`] does. If it falls behind, handles report their
     /// leases as suspended early. For virtual time, use [`simulated`](Self::simulated).
+    #[doc(alias = "poll")]
+    #[doc(alias = "step")]
     pub fn turn(&mut self, now: Now) -> Turn {
         if let Some(clock) = &self.turn_clock {
             clock.align(now.mono);
@@ -289,8 +289,7 @@ impl Host {
         self.done(false, now.mono)
     }
 
-    /// Takes back what [`BackgroundTask::run`] returned. An error ends the
-    /// member, with the next turn.
+    /// Accepts the result of [`BackgroundTask::run`]. A failed task ends the node in the next turn.
     pub fn background_task_done(&mut self, done: BackgroundTaskDone) {
         self.log_tasks_out = self.log_tasks_out.saturating_sub(1);
         self.disk.give(Job::ChoreDone(done.0));
@@ -302,23 +301,23 @@ impl Host {
         self.background_task_done(done);
     }
 
-    /// A handle without identities, which may do what the world may; see
-    /// [`client`](crate::client).
+    /// Returns a client without identities, which has the permissions that ACLs grant to everyone.
+    /// See [`client`](crate::client).
     pub fn client(&self) -> Client {
         Client::new(Arc::clone(&self.shared), Identities::none())
     }
 
-    /// The node, to look at.
+    /// Returns the node, for inspection.
     pub fn node(&self) -> &Node {
         &self.node
     }
 
-    /// The member's id.
+    /// Returns the member's id.
     pub fn id(&self) -> NodeId {
         self.id
     }
 
-    /// The node, to make its memory go bad.
+    /// Returns the node, so that the simulator can corrupt its memory.
     #[cfg(feature = "sim")]
     pub(crate) fn node_mut(&mut self) -> &mut Node {
         &mut self.node
@@ -344,8 +343,8 @@ impl Host {
         }
     }
 
-    /// Whether there is something to do yet before an orderly end: others wait for what handles
-    /// have given back, and for a leader.
+    /// Returns whether a graceful shutdown must still wait for releases by handles to commit, or
+    /// for a leadership transfer.
     pub(crate) fn is_leaving(&mut self) -> bool {
         let calls = &self.arrivals.calls;
         !self.over
@@ -355,7 +354,7 @@ impl Host {
                 || self.node.hand_over())
     }
 
-    /// From now on this loop serves the sockets of its transport, if that has any.
+    /// Moves the transport's sockets, if any, to the given event loop.
     pub(super) fn move_sockets(&mut self, to: &LoopHandle) -> io::Result<()> {
         self.sockets.take().map_or(Ok(()), |sockets| sockets.move_to(to))
     }
@@ -371,19 +370,19 @@ impl Host {
         self.turn_clock.take().map_or(self.clock, TurnClock::into_system)
     }
 
-    /// From now on its writes are done by who calls [`Queue::work`].
+    /// Moves the log's writes to the thread that calls [`Queue::work`].
     pub(super) fn offload_disk(&mut self) -> Option<Arc<Queue>> {
         self.disk.offload(self.tick_interval)
     }
 
-    /// The same, of a simulator.
+    /// Moves the log's writes to a simulated disk thread.
     #[cfg(feature = "sim")]
     pub(crate) fn simulated_writer(&mut self) -> Option<crate::driver::Writer> {
         self.offload_disk().and_then(crate::driver::Writer::new)
     }
 
-    /// Answers whoever has waited for too long. While the node's time goes on it does so itself,
-    /// and knows more; a node that waits for its disk can take nothing, and its time stands still.
+    /// Fails the requests that have timed out. A running node does this itself, with more precise
+    /// errors. A node that waits for its disk takes no input, and its clock does not advance.
     fn give_up(&mut self, now: Duration) {
         let waits = self.node.is_blocked();
         let request_timeout = if waits {
@@ -409,7 +408,7 @@ impl Host {
         }
     }
 
-    /// Takes a bounded share of what has arrived. Returns whether there is more.
+    /// Takes a bounded amount of input. Returns whether more remains.
     fn take(&mut self) -> bool {
         if self.node.is_blocked() {
             return false;
@@ -419,7 +418,7 @@ impl Host {
         }
         let frames = self.arrivals.frames.len().min(FRAMES_PER_TURN);
         for (from, bytes) in self.arrivals.frames.drain(..frames) {
-            // The node counts what it refuses, and its logger says why.
+            // The node counts and logs the frames that it rejects.
             let _ = self.node.step(from, bytes);
         }
         let calls = self.arrivals.calls.len().min(CALLS_PER_TURN);
@@ -438,7 +437,7 @@ impl Host {
         !(self.arrivals.frames.is_empty() && self.arrivals.calls.is_empty())
     }
 
-    /// Shares the tree with readers, as long as there are any: sharing makes writes dearer.
+    /// Publishes a view of the tree only while there are readers, because sharing it slows writes.
     fn publish(&mut self, now: Duration) {
         let published = &self.shared.published;
         if published.take_wanted() {
@@ -456,14 +455,15 @@ impl Host {
         }
     }
 
-    /// Handles are about to be told something: nobody who knows of it may be shown an older tree.
+    /// Updates the view before handles are notified, so that they never see an older tree
+    /// afterwards.
     fn renew_view(&self) {
         if self.shared.published.is_older(self.node.zxid()) && !self.node.is_quarantined() {
             drop(self.shared.published.publish(Some(self.node.view())));
         }
     }
 
-    /// Reading back what is at rest is the least urgent: only when nothing else is to be done.
+    /// Schedules a scrub of the stored files. It has the lowest priority, so the log must be idle.
     fn scrub(&mut self, now: Duration) {
         if now < self.next_scrub || self.log_tasks_out > 0 || self.node.is_blocked() {
             return;
@@ -494,7 +494,7 @@ impl Host {
         }
     }
 
-    /// Answers everything, and takes nothing more.
+    /// Fails all pending requests, and stops taking input.
     fn end(&mut self, why: &str) {
         self.over = true;
         self.meter.end(&self.node, &*self.transport, &self.shared.mailbox);
@@ -513,7 +513,7 @@ impl Host {
 
     fn done(&mut self, more: bool, now: Duration) -> Turn {
         let next_tick = match self.node.is_blocked() {
-            // There is nothing to do before the disk is done, and that is news of its own.
+            // Nothing can happen until the disk completes, which causes a turn of its own.
             true => self.next_tick.max(now.saturating_add(self.tick_interval)),
             false => self.next_tick,
         };
@@ -531,7 +531,10 @@ impl Drop for Host {
     fn drop(&mut self) {
         if !self.over {
             self.end(match thread::panicking() {
-                true => "a panic ended the node: see the standard error of the process",
+                true => {
+                    "the node stopped because of a panic: see the standard error of the \
+                    process"
+                }
                 false => "the node was stopped",
             });
         }
@@ -548,18 +551,17 @@ impl fmt::Debug for Host {
     }
 }
 
-/// Sixteen bytes from the system.
 fn random_bytes() -> Result<[u8; 16], String> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).map_err(|error| error.to_string())?;
     Ok(bytes)
 }
 
-/// Frames that one turn takes.
+/// The maximum number of frames per turn.
 const FRAMES_PER_TURN: usize = 4096;
-/// Requests that one turn takes.
+/// The maximum number of requests per turn.
 const CALLS_PER_TURN: usize = 8192;
-/// From one scrub, which may read 4 MiB, to the next; also how often a full disk is tried again.
+/// The interval between scrubs, which read up to 4 MiB each, and between retries on a full disk.
 const SCRUB_INTERVAL: Duration = Duration::from_secs(1);
-/// For how many ticks views are published after the last one was read.
+/// The number of ticks for which views are published after the last one was read.
 const PUBLISH_TICKS: u32 = 4;

@@ -6,19 +6,19 @@ use crate::request::WatchId;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct ClientId {
     pub(super) gateway: u64,
-    /// As the adapter has numbered it.
+    /// The number that the protocol adapter assigned.
     pub(super) client: u64,
 }
 
-/// A client outside the cluster.
+/// A remote client.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(super) struct RemoteId {
     pub(super) remote_queue: u64,
-    /// Of its connection.
+    /// The number of the client's connection.
     pub(super) connection: u64,
 }
 
-/// What kind of answer a recipe waits for.
+/// The kind of request whose response a recipe waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum RecipeRequest {
     Submit,

@@ -1,4 +1,4 @@
-//! Where a host persists: the durable log, or nowhere.
+//! The storage of a host: the write-ahead log, or none.
 
 use std::{path::Path, sync::Arc};
 
@@ -8,23 +8,23 @@ use crate::{
     wal::{Chore, ChoreDone, Fs, Wal, WalError},
 };
 
-/// Where a host persists what its node writes.
+/// The storage to which a host persists the writes of its node.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Log {
-    /// The durable log.
+    /// The durable write-ahead log.
     Wal(Box<Wal>),
-    /// Nowhere: for tests and measurements. A member that is opened again on it has forgotten what
-    /// it acknowledged, so it must never be.
+    /// No storage, for tests and benchmarks. A member that uses it must never be restarted, because
+    /// it would forget the writes that it acknowledged.
     Memory,
 }
 
 impl Log {
-    /// Opens the durable log in `dir`, and gives back what it holds.
+    /// Opens the write-ahead log in `dir`, and returns it with the recovered state.
     ///
     /// # Errors
     ///
-    /// Those of [`Wal::open`].
+    /// Fails like [`Wal::open`].
     pub fn open(
         fs: Arc<dyn Fs>,
         dir: &Path,
@@ -35,7 +35,7 @@ impl Log {
         Ok((Self::Wal(Box::new(wal)), restored))
     }
 
-    /// Makes `write` durable; after an error that is passing, the same one again.
+    /// Makes `write` durable. After a transient error, it must be called with the same write.
     pub(super) fn persist(&mut self, write: &Write) -> Result<(), WalError> {
         match self {
             Self::Wal(wal) => wal.persist(write),
@@ -43,7 +43,7 @@ impl Log {
         }
     }
 
-    /// Gives up the snapshot of a write that lacked something, if nothing depends on it.
+    /// Drops the snapshot of a write that failed transiently, unless the write depends on it.
     pub(super) fn skip_snapshot(&mut self) -> bool {
         match self {
             Self::Wal(wal) => wal.skip_snapshot(),
@@ -58,7 +58,8 @@ impl Log {
         }
     }
 
-    /// Tries again what has lacked something; else, if it `reads`, checks a piece of its files.
+    /// Retries the work that failed transiently. Otherwise verifies part of a file if `reads` is
+    /// set.
     pub(super) fn scrub(&mut self, reads: bool) -> Option<Chore> {
         match self {
             Self::Wal(wal) if reads => wal.scrub(),
@@ -67,7 +68,7 @@ impl Log {
         }
     }
 
-    /// An error poisons the log: nothing can be made durable any more.
+    /// Completes a chore. An error poisons the log, so that all later writes fail.
     pub(super) fn chore_done(&mut self, done: ChoreDone) -> Result<(), DiskError> {
         match self {
             Self::Wal(wal) => wal.chore_done(done).map_err(DiskError::from),
@@ -75,7 +76,6 @@ impl Log {
         }
     }
 
-    /// What the disk holds.
     pub(super) fn disk_use(&self) -> DiskUse {
         let mut disk = DiskUse::default();
         if let Self::Wal(wal) = self {

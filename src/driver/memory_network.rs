@@ -1,4 +1,4 @@
-//! A network within one process.
+//! An in-process network.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +14,7 @@ use crate::{
     node::Message,
 };
 
-/// Connects the hosts of one process, and can cut them off from each other.
+/// A network that connects the hosts of one process, and can simulate partitions.
 ///
 /// ```
 /// use quorate::{NodeId, driver::{Inbox, MemoryNetwork}};
@@ -34,34 +34,35 @@ pub struct MemoryNetwork {
 #[derive(Debug, Default)]
 struct Links {
     inboxes: BTreeMap<NodeId, Inbox>,
-    /// From, to.
+    /// The blocked links, as `(from, to)`.
     cut: BTreeSet<(NodeId, NodeId)>,
 }
 
 impl MemoryNetwork {
-    /// A network without hosts.
+    /// Creates a network without hosts.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Connects a host; one that is connected again under its id replaces itself.
+    /// Connects a host, replacing any host that has the same id, and returns its transport.
     pub fn connect(&self, id: NodeId, inbox: Inbox) -> MemoryTransport {
         self.links.lock().inboxes.insert(id, inbox.clone());
         MemoryTransport { from: id, inbox, links: Arc::clone(&self.links), unsent: Vec::new() }
     }
 
-    /// Loses what two hosts send to each other.
+    /// Drops all frames between `a` and `b`, in both directions.
+    #[doc(alias = "partition")]
     pub fn cut(&self, a: NodeId, b: NodeId) {
         self.cut_one_way(a, b);
         self.cut_one_way(b, a);
     }
 
-    /// Loses what `from` sends to `to`.
+    /// Drops all frames from `from` to `to`.
     pub fn cut_one_way(&self, from: NodeId, to: NodeId) {
         self.links.lock().cut.insert((from, to));
     }
 
-    /// Cuts a host off from all that are connected now.
+    /// Partitions a host from all hosts that are currently connected.
     pub fn isolate(&self, id: NodeId) {
         let mut links = self.links.lock();
         let others: Vec<NodeId> = links.inboxes.keys().copied().collect();
@@ -71,18 +72,18 @@ impl MemoryNetwork {
         }
     }
 
-    /// Undoes all cuts.
+    /// Removes all partitions.
     pub fn heal(&self) {
         self.links.lock().cut.clear();
     }
 
-    /// Takes a host off the network.
+    /// Removes a host from the network.
     pub fn disconnect(&self, id: NodeId) {
         self.links.lock().inboxes.remove(&id);
     }
 }
 
-/// Carries the frames of one host over a [`MemoryNetwork`].
+/// The transport of one host on a [`MemoryNetwork`].
 #[derive(Debug)]
 pub struct MemoryTransport {
     from: NodeId,
@@ -105,7 +106,7 @@ impl Transport for MemoryTransport {
         if self.unsent.is_empty() {
             return;
         }
-        // Whoever is woken may send at once, so nobody is while the links is locked.
+        // A woken receiver may send immediately, so deliver only after unlocking `links`.
         let links = self.links.lock();
         let mut bundles: Vec<(NodeId, Inbox, Vec<Bytes>)> = Vec::new();
         for Message { to, bytes } in self.unsent.drain(..) {

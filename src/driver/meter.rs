@@ -1,7 +1,6 @@
-//! What a host measures: counted where it happens, and published once a second.
+//! The metrics of a host, which are counted as events occur and published once per second.
 //!
-//! Invariant: a request costs no more here than a few additions, and a drain of the node two looks
-//! at the clock.
+//! Invariant: a request costs only a few additions here, and a drain of the node two clock reads.
 
 mod peers;
 #[cfg(feature = "tcp")]
@@ -26,14 +25,13 @@ use crate::{
     node::{Node, Output, Ready, RequestError, Role, Status, SubmitError, Write},
 };
 
-/// The numbers of one host.
+/// The metrics of one host.
 #[derive(Debug)]
 pub(super) struct Meter {
     series: Series,
     commit: Histogram,
     apply: Histogram,
-    /// The last entries of the writes that a leader has handed out and that are not committed, and
-    /// when it did so.
+    /// The last index and the start time of each uncommitted write of a leader.
     proposed: VecDeque<(u64, Duration)>,
     /// By kind and outcome, in the order of [`KINDS`] and [`OUTCOMES`].
     answers: [[u64; OUTCOMES.len()]; KINDS.len()],
@@ -42,13 +40,13 @@ pub(super) struct Meter {
     gave_up: BTreeMap<&'static str, u64>,
     /// The transport's totals at the last publication.
     links: BTreeMap<NodeId, Link>,
-    /// Requests for which the inbox had no room.
+    /// The number of requests refused because the inbox was full.
     overflows: u64,
     publishes_at: Duration,
 }
 
 impl Meter {
-    /// What the transport has carried by now belongs to an earlier host of the same member.
+    /// Creates a meter. The transport's traffic so far belongs to an earlier host, and is skipped.
     pub(super) fn new(member: NodeId, transport: &dyn Transport) -> Self {
         series::describe();
         let mut series = Series::new(member);
@@ -68,7 +66,7 @@ impl Meter {
         }
     }
 
-    /// Drains the node once, and looks at what that does.
+    /// Drains the node once, and records the metrics of the drain.
     pub(super) fn drain(
         &mut self,
         node: &mut Node,
@@ -102,7 +100,7 @@ impl Meter {
         *self.gave_up.entry(reason).or_default() += requests as u64;
     }
 
-    /// Publishes everything if it is time.
+    /// Publishes the metrics if they are due.
     pub(super) fn publish(
         &mut self,
         now: Duration,
@@ -118,13 +116,13 @@ impl Meter {
         }
     }
 
-    /// Publishes everything for the last time: the member has ended, or was stopped.
+    /// Publishes the metrics for the last time, because the node has ended or was stopped.
     pub(super) fn end(&mut self, node: &Node, transport: &dyn Transport, mailbox: &Mailbox) {
         if thread::panicking() {
-            // Nobody knows what the node is like.
+            // The node's state may be inconsistent.
             return;
         }
-        // It keeps no count of the others any more.
+        // The node no longer tracks the progress of its peers.
         let status = Status { role: Role::Follower, ..node.status() };
         self.publish_all(&status, node, transport, mailbox);
         self.publish_role(node.ended().map(|_| ENDED));
@@ -160,7 +158,7 @@ impl Meter {
         transport: &dyn Transport,
         mailbox: &Mailbox,
     ) {
-        // The exporter may have come after the host.
+        // The exporter may have been installed after the host was created.
         self.commit = self.series.histogram("quorate_commit_seconds");
         self.apply = self.series.histogram("quorate_apply_seconds");
         self.publish_consensus(status, node);
@@ -244,7 +242,7 @@ fn publish_inbound(
     count(series, "quorate_received_bytes_total", &[], traffic.received_bytes);
 }
 
-/// Measures how long the log takes for a write.
+/// A timer for writes to the log.
 #[derive(Debug)]
 pub(super) struct DiskTimer {
     series: Box<Series>,
@@ -256,7 +254,7 @@ impl DiskTimer {
         Self { series: Box::new(Series::new(member)), clock: SystemClock::start().handle() }
     }
 
-    /// Does a write, and measures it if it ends with an fsync.
+    /// Performs a write, and records its duration if it includes an fsync.
     pub(super) fn time<E>(
         &self,
         write: &Write,
@@ -272,7 +270,7 @@ impl DiskTimer {
     }
 }
 
-/// Its place in [`OUTCOMES`].
+/// Returns the index of the result in [`OUTCOMES`].
 fn outcome<T>(result: &Result<T, RequestError>) -> usize {
     match result {
         Ok(_) => 0,
@@ -294,10 +292,10 @@ fn role(role: Role) -> &'static str {
 const ROLES: [&str; 4] = ["follower", "candidate", "leader", "learner"];
 const ENDED: &str = "ended";
 const KINDS: [&str; 3] = ["write", "read", "session"];
-/// It did what was asked for; the tree did not allow it; it did nothing, for want of a leader or of
-/// time; nobody knows.
+/// In order: succeeded; rejected by the state machine; not applied, for lack of a leader or of
+/// time; outcome unknown.
 const OUTCOMES: [&str; 4] = ["ok", "refused", "failed", "unknown"];
-/// From one publication to the next.
+/// The interval between publications.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Writes whose commit is measured. More are out only where no majority answers.
+/// The most writes whose commit is timed at once. It is exceeded only without a quorum.
 const PROPOSED_MAX: usize = 1_024;

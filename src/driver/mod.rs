@@ -1,8 +1,9 @@
-//! One turn of the run loop over a node, a log and a transport; and the thread around it.
+//! The run loop that connects a node to its log and transport, and the threads that run it.
 //!
-//! [`Host::turn`] is the whole loop, once, without blocking but for the disk: a simulator calls it
-//! by hand. [`Driver`] is a thread that calls it, beside one that writes. An application can write
-//! its own on the public loop of [`Node`](crate::node::Node).
+//! [`Host::turn`] runs one iteration of the loop and blocks only on the disk, so a simulator can
+//! call it directly. [`Driver`] calls it on one thread, and writes the log on another. An
+//! application can also build its own loop on the tick-and-ready API of
+//! [`Node`](crate::node::Node).
 
 mod background;
 mod clock;

@@ -1,4 +1,4 @@
-//! Without the feature `metrics` nothing is measured, and nothing is paid for it.
+//! No-op meters for builds without the `metrics` feature.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! A member that has no node yet, or no more: it says what it waits for, and keeps what it is asked
-//! for until it has one.
+//! The stand-in for a member that currently has no node. It reports the reason in the status, and
+//! leaves requests queued until there is a node.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -14,14 +14,13 @@ use crate::{
     time::Now,
 };
 
-/// What answers in place of a node.
+/// An endpoint that responds in place of a node.
 #[derive(Debug)]
 pub(crate) struct PlaceholderEndpoint {
-    /// Joins, and hears of nobody: it only says how a member is that belongs to no cluster.
+    /// A joining node that receives no messages. It only supplies the status of a non-member.
     node: Node,
-    /// How long a call waits for its answer.
     request_timeout: Duration,
-    /// What the member waits for.
+    /// The reason for which the member is waiting.
     why: Arc<Mutex<String>>,
 }
 
@@ -32,8 +31,8 @@ impl PlaceholderEndpoint {
         Ok(Self { node: Node::open(joining, Restored::new(store, boot))?, request_timeout, why })
     }
 
-    /// Answers who asks for the status, and who has waited for too long; and what handles do by
-    /// themselves goes on. Returns when more of that is due.
+    /// Answers status requests, fails the requests that have timed out, and runs the timers and
+    /// tasks of handles. Returns the time of the next turn.
     pub(crate) fn turn(&self, shared: &Arc<Shared>, now: Now) -> Duration {
         let mailbox = &shared.mailbox;
         mailbox.begin_turn(now.mono);
@@ -56,5 +55,5 @@ impl PlaceholderEndpoint {
     }
 }
 
-/// How often it looks who has waited for too long.
+/// The interval between checks for timeouts.
 const TURN: Duration = Duration::from_millis(100);

@@ -1,6 +1,6 @@
-//! Runs the recipes of the handles: feeds them with answers and events, does what they ask for.
+//! Runs the recipes of handles: feeds them responses and events, and performs their actions.
 //!
-//! What the endpoint refuses is fed back at the next tick, so that no recipe spins.
+//! A refusal by the endpoint is fed back at the next tick, so that no recipe spins.
 
 mod contention;
 mod queues;
@@ -46,17 +46,17 @@ pub(super) struct Recipes {
     by_session: BTreeSet<(SessionId, u64)>,
     queues: Queues,
     sweep: Sweep,
-    /// Those that may have something to do.
+    /// The recipes that may have work to do.
     touched: BTreeSet<u64>,
     /// The recipes of sessions that have a request in flight.
     in_flight: BTreeSet<u64>,
     /// The requests that wait for room in `in_flight`, oldest first.
     backlog: VecDeque<(u64, Action)>,
-    /// Fed at the next tick.
+    /// The inputs to feed at the next tick.
     deferred: Vec<(u64, Input)>,
     /// Recipes to run at the next tick: they wait for a renewal, or for the rate limit.
     suspended: BTreeSet<u64>,
-    /// Who waits for the end of a place, and since when, in order.
+    /// The start time and recipe id of each awaited release, oldest first.
     releasing: VecDeque<(Duration, u64)>,
 }
 
@@ -72,17 +72,17 @@ struct Recipe {
 #[derive(Debug)]
 enum Machine {
     Contender(Box<Contention>),
-    /// With the identities of whoever observes.
+    /// An election observer, with the identities of its client.
     Observer(Box<Observer>, Identities, Arc<Stream<Leadership>>),
     Queue(Box<SharedQueue>, Identities),
     /// A contender whose znode could not be deleted. It does not keep its session open.
     Orphan(Box<Contender>, SessionId),
 }
 
-/// How a recipe stands after it was told everything.
+/// The state of a recipe after it has handled all inputs.
 enum RecipeStatus {
     Running,
-    /// Its turn has come, and its session waits for a renewal.
+    /// It is first in the queue, but its session is waiting for a renewal.
     Suspended,
     /// Its handles are done with it, but its znode remains.
     Orphaned,
@@ -90,7 +90,7 @@ enum RecipeStatus {
 }
 
 impl Recipes {
-    /// Takes a place in a queue: makes a znode with this prefix and data.
+    /// Starts a contender, which creates a znode with this prefix and data.
     pub(super) fn contend(
         &mut self,
         mut contender: Contender,
@@ -115,7 +115,7 @@ impl Recipes {
         self.run(id, Machine::Contender(Box::new(contention)));
     }
 
-    /// Follows an election for somebody.
+    /// Starts observing an election.
     pub(super) fn observe(
         &mut self,
         id: u64,
@@ -126,11 +126,11 @@ impl Recipes {
         self.run(id, Machine::Observer(Box::new(observer), who, stream));
     }
 
-    /// Gives up a place in a queue; `promise` is filled when its znode is gone.
+    /// Removes a contender from its queue. `promise` is filled when its znode is deleted.
     pub(super) fn release(&mut self, id: u64, promise: Option<Promise<()>>, now: Duration) {
         let machine = self.running.get_mut(&id).map(|recipe| &mut recipe.machine);
         let Some(Machine::Contender(contention)) = machine else {
-            // It is gone already, and its znode with it.
+            // The contender and its znode are already gone.
             if let Some(promise) = promise {
                 promise.fill(Ok(()));
             }
@@ -145,7 +145,7 @@ impl Recipes {
         self.touched.insert(id);
     }
 
-    /// Answers those who have given up a place before `late`; it is given back all the same.
+    /// Times out the releases that started before `late`. The znodes are still deleted.
     pub(super) fn give_up(&mut self, late: Duration) {
         while self.releasing.front().is_some_and(|(requested_at, _)| *requested_at < late) {
             let Some((_, id)) = self.releasing.pop_front() else {
@@ -159,7 +159,7 @@ impl Recipes {
         }
     }
 
-    /// Whether a place is being given back.
+    /// Returns whether a release is in progress.
     pub(super) fn gives_back(&self) -> bool {
         let mut machines = self.running.values().map(|recipe| &recipe.machine);
         machines.any(|it| matches!(it, Machine::Contender(it) if !it.contender.contends()))
@@ -169,7 +169,7 @@ impl Recipes {
         self.take(id, endpoint, routes);
     }
 
-    /// Feeds the answer to a question.
+    /// Feeds a recipe the response to its request.
     pub(super) fn answer(&mut self, id: u64, recipe_request: RecipeRequest, output: Output) {
         if let RecipeRequest::Exists(watch) = recipe_request {
             self.predecessor_checked(id, watch, &output);
@@ -181,7 +181,7 @@ impl Recipes {
         }
     }
 
-    /// A question was refused after it was taken: the recipe hears of it with the next tick.
+    /// Handles the late refusal of a request. The recipe receives it at the next tick.
     pub(super) fn refused(&mut self, id: u64, recipe_request: RecipeRequest, error: SubmitError) {
         let (zxid, why) = (Zxid::ZERO, Failure::from(error));
         self.deferred.push((
@@ -203,7 +203,7 @@ impl Recipes {
         }
     }
 
-    /// A watch of a recipe is over.
+    /// Handles the end of a recipe's watch.
     pub(super) fn watch_ended(&mut self, id: u64, watch: WatchId) {
         let Some(recipe) = self.running.get_mut(&id) else {
             return;
@@ -214,7 +214,7 @@ impl Recipes {
         }
     }
 
-    /// A session is over here: so is every place of it.
+    /// Ends all contenders of a session that is no longer attached here.
     pub(super) fn session_over(
         &mut self,
         session: SessionId,
@@ -234,7 +234,7 @@ impl Recipes {
         !(self.deferred.is_empty() && self.suspended.is_empty()) || self.queues.has_waiting()
     }
 
-    /// Feeds what was put off.
+    /// Runs the periodic checks, and feeds the deferred inputs.
     pub(super) fn tick(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
         self.sweep(endpoint, routes);
         self.touched.append(&mut self.suspended);
@@ -244,7 +244,7 @@ impl Recipes {
         }
     }
 
-    /// Does what the recipes ask for. Returns whether the endpoint is to answer something.
+    /// Performs the actions of the recipes. Returns whether any request was submitted.
     pub(super) fn pump(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) -> bool {
         let mut requested_any = false;
         while let Some(id) = self.touched.pop_first() {
@@ -300,7 +300,7 @@ impl Recipes {
         self.in_flight.len() > before
     }
 
-    /// The endpoint has ended: whoever waits is told why.
+    /// Fails all recipes, because the endpoint has stopped.
     pub(super) fn end(&mut self, gone: &NodeGone) {
         self.deferred.clear();
         self.touched.clear();
@@ -378,24 +378,24 @@ impl Machine {
         }
     }
 
-    /// Who reads and watches.
+    /// Returns the caller of the recipe's reads and watches.
     fn caller(&self) -> Caller {
         match self {
-            // In the session, so that a read waits for what was submitted before.
+            // Use the session, so that a read is ordered after its earlier writes.
             Self::Contender(contention) => Caller::Session(contention.session.id()),
             Self::Orphan(_, session) => Caller::Session(*session),
             Self::Observer(_, who, _) | Self::Queue(_, who) => Caller::Plain(who.clone()),
         }
     }
 
-    /// In whose session it writes.
+    /// Returns the session in which the recipe writes.
     fn session(&self) -> Option<SessionId> {
         self.caller().session()
     }
 }
 
 impl Recipe {
-    /// Does what is asked for, or gives what the recipe is to be fed with later.
+    /// Performs an action. If it is refused, returns the input to feed the recipe later.
     fn perform(
         &mut self,
         action: Action,
@@ -479,7 +479,7 @@ impl Recipe {
         }
     }
 
-    /// Tells the handle where it stands.
+    /// Publishes the recipe's state to its handle.
     fn settle(&mut self) -> RecipeStatus {
         match &mut self.machine {
             Machine::Contender(contention) => contention.settle(),
@@ -497,7 +497,7 @@ impl Recipe {
     }
 }
 
-/// What an answer is to the recipe that has asked.
+/// Converts a response to the input for the recipe that made the request.
 fn input(recipe_request: RecipeRequest, output: Output) -> Option<Input> {
     Some(match (recipe_request, output) {
         (_, Output::Reply { zxid, result, .. }) => Input::Replied {
@@ -533,5 +533,5 @@ fn input(recipe_request: RecipeRequest, output: Output) -> Option<Input> {
 /// The most requests that contenders have in flight. A burst of them must leave room in a session's
 /// default limits for its writes and for closing it.
 const IN_FLIGHT_MAX: usize = 1024;
-/// Events that a recipe's watch hands out before more are asked for.
+/// The credit of a recipe's watch.
 const CREDIT: u32 = 16;

@@ -1,4 +1,4 @@
-//! What a driver waits for from its endpoint, and for whom.
+//! The routing tables from an endpoint's tickets and watches to their owners.
 
 use std::{collections::HashMap, mem, sync::Arc, time::Duration};
 
@@ -24,52 +24,52 @@ use crate::{
 #[derive(Default)]
 pub(super) struct Routes {
     pub(super) sessions: Sessions,
-    /// The requests that are not answered.
+    /// The requests in flight.
     requests: HashMap<Ticket, Expected, FixedState>,
     watches: HashMap<WatchId, Watching, FixedState>,
-    /// When this turn began.
+    /// The start of the current turn.
     pub(super) now: Duration,
-    /// Whoever waits for an answer has asked for it then, or later.
+    /// A lower bound for the submission time of the requests that have not timed out.
     oldest_request: Duration,
 }
 
-/// A request that is not answered.
+/// A request in flight.
 struct Expected {
     waiter: Waiter,
-    /// Its place in the session, if it is a write of one.
+    /// The sequence number, if the request is a write of a session.
     write: Option<SessionWrite>,
     requested_at: Duration,
 }
 
-/// Who waits for the answer to a request.
+/// The recipient of a response.
 pub(super) enum Waiter {
     Written(Promise<Written>, Timeout),
     /// Followers that wait for the tree to catch up.
     Barrier,
     Answer(ReadPromise),
-    /// Whoever opens or attaches a session.
+    /// A call that opens or attaches a session.
     Session(Promise<Session>, Secret, Identities),
     Done(Promise<()>),
-    /// The end of a session, whether or not somebody waits for it.
+    /// The closing of a session, which may or may not be awaited.
     Closed(Option<Promise<()>>),
-    /// Who waited has given up.
+    /// The waiter has timed out.
     Nobody,
-    /// Whoever is granted a lease that was asked for at that moment.
+    /// A lease grant, with the time at which it was requested.
     Granted(Promise<Lease>, Session, Duration),
     KeptLease(Promise<Lease>, Session),
-    /// Until what the watch is to start from was applied.
+    /// A watch that waits for its starting zxid to be applied.
     Watch(Box<Watch>, Promise<Watcher>),
     Recipe(u64, RecipeRequest),
     Gateway(ClientId),
-    /// A client outside the cluster, which has given it this number.
+    /// A remote client, with its request number.
     Remote(RemoteId, u64),
 }
 
-/// Who watches.
+/// The owner of a watch.
 #[derive(Debug)]
 pub(super) enum Watching {
     Handle(Arc<Stream<Changes>>),
-    /// A handle, once the watch stands; with the size of its buffer.
+    /// A handle that waits for the watch to be armed, with the size of its buffer.
     Arming(Promise<Watcher>, u32),
     Recipe(u64),
     Gateway(u64),
@@ -78,12 +78,12 @@ pub(super) enum Watching {
 }
 
 impl Routes {
-    /// Keeps whom the answer to a request is for.
+    /// Registers the recipient of a response.
     pub(super) fn expect(&mut self, ticket: Ticket, write: Option<SessionWrite>, waiter: Waiter) {
         self.requests.insert(ticket, Expected { waiter, write, requested_at: self.now });
     }
 
-    /// Answers those who have waited since before `late`: the requests take their course.
+    /// Times out the waiters of requests made before `late`. The requests stay in flight.
     pub(super) fn give_up(&mut self, late: Duration) {
         if self.oldest_request >= late {
             return;
@@ -104,12 +104,12 @@ impl Routes {
         }
     }
 
-    /// Whether a session is being closed.
+    /// Returns whether a session is being closed.
     pub(super) fn closes(&self) -> bool {
         self.requests.values().any(|it| matches!(it.waiter, Waiter::Closed(_)))
     }
 
-    /// Whom an answer is for. Its session acknowledges it from now on.
+    /// Takes the recipient of a response. The session acknowledges the response from now on.
     pub(super) fn answered(&mut self, ticket: Ticket) -> Option<Waiter> {
         let Expected { waiter, write, .. } = self.requests.remove(&ticket)?;
         if let Some(write) = write {
@@ -118,13 +118,13 @@ impl Routes {
         Some(waiter)
     }
 
-    /// Whom a refusal is for, which came later, and the place that the write has had.
+    /// Takes the recipient of a late refusal, and the sequence number of the write.
     pub(super) fn refused(&mut self, ticket: Ticket) -> Option<(Waiter, Option<SessionWrite>)> {
         let Expected { waiter, write, .. } = self.requests.remove(&ticket)?;
         Some((waiter, write))
     }
 
-    /// Keeps whom the events of a watch are for.
+    /// Registers the owner of a watch.
     pub(super) fn watch(&mut self, watch: WatchId, watching: Watching) {
         self.watches.insert(watch, watching);
     }
@@ -133,12 +133,12 @@ impl Routes {
         self.watches.get(&watch)
     }
 
-    /// A watch has ended; returns whose it was.
+    /// Removes a watch that has ended, and returns its owner.
     pub(super) fn watch_ended(&mut self, watch: WatchId) -> Option<Watching> {
         self.watches.remove(&watch)
     }
 
-    /// Ends a watch.
+    /// Cancels a watch.
     pub(super) fn unwatch(&mut self, watch: WatchId, endpoint: &mut dyn Endpoint) {
         self.watches.remove(&watch);
         endpoint.unwatch(watch);
@@ -168,7 +168,7 @@ impl Routes {
 }
 
 impl Waiter {
-    /// Says that no answer came in time, to whom that is of use.
+    /// Fails the waiter with a timeout, if it is of a kind that times out.
     fn give_up(&mut self) {
         let late = || Error::Request(RequestError::TimedOut);
         match mem::replace(self, Self::Nobody) {
@@ -185,7 +185,7 @@ impl Waiter {
                     promise.fill(Err(Error::timed_out()));
                 }
             }
-            // They wait for others by nature, or tell theirs themselves.
+            // These wait indefinitely by design, or handle timeouts themselves.
             waiter @ (Self::Written(_, Timeout::Session)
             | Self::Recipe(..)
             | Self::Gateway(_)
@@ -195,7 +195,7 @@ impl Waiter {
         }
     }
 
-    /// Says why the request was not taken; whoever looks at that adopts something.
+    /// Fails the waiter of a refused request. Reading a write's error applies `adopt`.
     pub(super) fn refuse(self, error: Error, adopt: Option<Adopt>) {
         match self {
             Self::Written(promise, _) => promise.fill_adopting(Err(error), adopt),
@@ -214,12 +214,12 @@ impl Waiter {
         }
     }
 
-    /// Whether somebody looks at the answer to a write.
+    /// Returns whether the application reads the result of this write.
     pub(super) fn is_looked_at(&self) -> bool {
         matches!(self, Self::Written(..) | Self::Granted(..))
     }
 
-    /// Says that the endpoint is gone.
+    /// Fails the waiter, because the endpoint has stopped.
     fn close(self, gone: &NodeGone) {
         match self {
             Self::Written(promise, _) => promise.close(gone),

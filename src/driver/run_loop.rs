@@ -1,7 +1,7 @@
-//! A member's loop, and the threads that run it and work for it.
+//! A member's run loop and its threads.
 //!
-//! The loop is a value, so that the disk's thread can go on with it while its own thread is stuck
-//! in a write (docs/design/run-loop.md, "Lone writes").
+//! The loop is a movable value, so that the disk thread can take it over while the loop's thread is
+//! stalled in a write (docs/design/run-loop.md, "Lone writes").
 
 #[cfg(feature = "tcp")]
 mod hosts;
@@ -25,10 +25,10 @@ use crate::{
     node::Ended,
 };
 
-/// A member's loop: it turns a host, and serves sockets between the turns.
+/// A member's run loop, which turns a host and serves sockets between turns.
 pub(super) struct RunLoop {
     running_host: Option<RunningHost>,
-    /// If hosts follow each other.
+    /// Set if the loop runs a sequence of hosts.
     #[cfg(feature = "tcp")]
     sequence: Option<hosts::SequenceState>,
     clock: SystemClock,
@@ -37,35 +37,35 @@ pub(super) struct RunLoop {
     work: Sender<BackgroundTask>,
     done: Arc<Mutex<Vec<BackgroundTaskDone>>>,
     loop_status: Arc<Mutex<LoopStatus>>,
-    /// The last field: it goes when the sockets are closed.
+    /// Declared last, so that it is dropped after the sockets are closed.
     _runs: Sender<()>,
 }
 
-/// A host whose threads run.
+/// A host whose threads are running.
 #[derive(Debug)]
 struct RunningHost {
     host: Host,
-    /// Unless it has no disk.
+    /// `None` if the host has no disk.
     queue: Option<Arc<Queue>>,
-    /// Ends when its log is closed.
+    /// Disconnects when the log is closed.
     #[cfg_attr(not(feature = "tcp"), expect(dead_code, reason = "no other host follows"))]
     log_closed: Option<Receiver<()>>,
-    /// The thread that was started for its disk.
+    /// The thread that was started as the disk thread.
     writer: Option<ThreadId>,
     stopped_at: Option<Duration>,
 }
 
-/// What it takes to start a thread that works for a member.
+/// The state needed to start a member's threads.
 #[derive(Clone, Debug)]
 struct Spawner {
     name: String,
     mailbox: Arc<Mailbox>,
     sockets: LoopHandle,
-    /// Held by each of them as long as it runs.
+    /// Each thread holds a clone while it runs.
     running: Sender<()>,
 }
 
-/// What it takes to wait for the end of a member's threads.
+/// A handle for waiting until a member's threads have exited.
 #[derive(Debug)]
 pub(super) struct Threads {
     loop_status: Arc<Mutex<LoopStatus>>,
@@ -75,13 +75,13 @@ pub(super) struct Threads {
 
 #[derive(Debug, Default)]
 struct LoopStatus {
-    /// The one that runs the loop.
+    /// The thread that currently runs the loop.
     thread: Option<ThreadId>,
-    /// Why the last host has ended.
+    /// The cause for which the last host ended.
     ended: Option<Ended>,
 }
 
-/// What a thread does.
+/// The current role of a thread.
 enum ThreadRole {
     Loop(Box<RunLoop>),
     Disk(Arc<Queue>),
@@ -124,7 +124,7 @@ impl RunLoop {
         Ok((run_loop, threads))
     }
 
-    /// It runs this host, and no other one.
+    /// Sets the only host that the loop runs.
     pub(super) fn attach_host(&mut self, host: Host) -> io::Result<()> {
         self.running_host = Some(self.spawner.attach_host(host)?);
         Ok(())
@@ -136,7 +136,8 @@ impl RunLoop {
         spawner.spawn("", |mailbox| role.run(mailbox)).map(drop)
     }
 
-    /// Runs to the end, or until the other thread has the loop: then this one has the queue.
+    /// Runs the loop until it ends, or until the other thread takes it over. In that case, returns
+    /// the disk queue for this thread to serve.
     fn run(mut self: Box<Self>) -> Option<Arc<Queue>> {
         let thread = Some(thread::current().id());
         self.loop_status.lock().thread = thread;
@@ -159,7 +160,7 @@ impl RunLoop {
             let pause = if has_write { Duration::ZERO } else { pause.min(HOST_SLEEP_MAX) };
             self.sockets.serve_until(pause, || mailbox.has_work(takes_nothing));
             let kept = match &queue {
-                // Allocators keep memory by thread, so the tree is best changed by one.
+                // Allocators keep per-thread arenas, so one thread should modify the tree.
                 Some(queue) if is_writer => queue.hand_back(self),
                 Some(queue) if has_write => queue.write_lone(self),
                 _ => Some(self),
@@ -169,7 +170,8 @@ impl RunLoop {
         }
     }
 
-    /// One turn of the host. Returns how long it is until the next one, unless the host is over.
+    /// Turns the host once. Returns the time until the next turn, or `None` if the host has
+    /// stopped.
     fn turn(&mut self) -> Option<Duration> {
         let RunningHost { host, stopped_at, .. } = self.running_host.as_mut()?;
         if self.spawner.mailbox.poll_stopped() {
@@ -186,7 +188,7 @@ impl RunLoop {
         let turn = host.turn(self.clock.now());
         for task in turn.housework {
             if let Err(refused) = self.work.try_send(task) {
-                // Better late than on top of a pile.
+                // The task queue is full, so run the task here.
                 if let Some(finished) = refused.into_inner().run() {
                     host.background_task_done(finished);
                 }
@@ -204,14 +206,14 @@ impl RunLoop {
 
     fn drop_host(&mut self) {
         if self.running_host.take().is_some() {
-            // Protocols tell their clients what the host has said last.
+            // Let the protocol listeners send the host's final responses.
             self.sockets.serve_until(Duration::ZERO, || true);
         }
     }
 }
 
 impl Spawner {
-    /// Serves the sockets of a host with its node, and starts a thread for its disk.
+    /// Moves a host's sockets to this loop, and starts its disk thread.
     fn attach_host(&self, mut host: Host) -> io::Result<RunningHost> {
         host.move_sockets(&self.sockets)?;
         let queue = host.offload_disk();
@@ -258,11 +260,11 @@ impl Threads {
         self.loop_status.lock().thread != Some(thread::current().id())
     }
 
-    /// Waits for the end of a member that was stopped. Returns why its node had ended, if it had.
+    /// Waits for a stopped member's threads. Returns the cause if its node had already ended.
     pub(super) fn join(self) -> Option<Ended> {
         if self.may_wait() {
             let _ = self.loop_runs.recv();
-            // What they were given last may be half of a file: let them finish.
+            // The other threads may be in the middle of writing a file.
             let _ = self.any_runs.recv_timeout(DISK_TIMEOUT);
         }
         self.loop_status.lock().ended.take()
@@ -275,9 +277,9 @@ impl fmt::Debug for RunLoop {
     }
 }
 
-/// How long a node that is stopped goes on for what others wait for.
+/// The time for which a stopping node may finish releases and the leadership transfer.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long to wait for threads that a disk may keep.
+/// The time to wait for threads that may be blocked on the disk.
 const DISK_TIMEOUT: Duration = Duration::from_secs(5);
-/// Tasks that wait for the thread for background tasks.
+/// The capacity of the queue of background tasks.
 const TASKS_MAX: usize = 64;

@@ -1,7 +1,7 @@
-//! The sessions that are attached here: their sequence numbers, and who they belong to.
+//! The sessions that are attached here, with their sequence numbers and owners.
 //!
-//! Invariant (docs/design/sessions.md, "Sequence numbers"): after a write of a session was refused
-//! here, no write of it that was submitted before the application saw the refusal is sent.
+//! Invariant (docs/design/sessions.md, "Sequence numbers"): after a session's write is refused
+//! here, none of its writes that were submitted before the application saw the refusal is sent.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -22,7 +22,7 @@ use crate::{
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
     attached: HashMap<SessionId, AttachedSession, FixedState>,
-    /// When the next keep-alive of each session and lease of a handle is due.
+    /// The due time of the next keep-alive of each session and lease that has a handle.
     keep_alives: BTreeSet<(Duration, SessionId, Option<LeaseId>)>,
 }
 
@@ -30,28 +30,28 @@ pub(super) struct Sessions {
 struct AttachedSession {
     id: SessionId,
     epoch: u64,
-    /// The number of the last write that the endpoint took.
+    /// The sequence number of the last write that the endpoint accepted.
     last_seq: u64,
     /// Every reply up to this number has reached its client.
     acked: u64,
     owner: Owner,
 }
 
-/// Who attached a session.
+/// The owner of an attached session.
 #[derive(Debug)]
 pub(super) enum Owner {
     Handle(HandleSession),
     /// A client of a gateway, which sends its own keep-alives.
     Gateway(ClientId),
-    /// A client outside the cluster, which numbers its own writes.
+    /// A remote client, which numbers its own writes.
     Remote(RemoteId),
 }
 
-/// What a session has beside its sequence while handles keep it alive.
+/// The additional state of a session that handles keep alive.
 #[derive(Debug)]
 pub(super) struct HandleSession {
     pub(super) cell: Arc<SessionCell>,
-    /// Goes up with each refusal of a write.
+    /// The number of refused writes.
     generation: u64,
     /// Whether a write was refused and no result for the application reports that yet.
     has_unreported_gap: bool,
@@ -59,21 +59,21 @@ pub(super) struct HandleSession {
     leases: BTreeMap<LeaseId, KeptLease>,
 }
 
-/// A lease whose handles live.
+/// A lease that is kept alive while it has handles.
 #[derive(Debug)]
 struct KeptLease {
     cell: Weak<LeaseCell>,
     keep_alive_at: Duration,
 }
 
-/// A write's place in its session.
+/// The session and sequence number of a write.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SessionWrite {
     session: SessionId,
     seq: u64,
 }
 
-/// Why a handle's write was not taken, and what whoever looks at that adopts.
+/// The error of a handle's refused write, and the generation that its reader adopts.
 #[derive(Debug)]
 pub(super) struct Refusal {
     pub(super) error: Error,
@@ -81,7 +81,7 @@ pub(super) struct Refusal {
 }
 
 impl Sessions {
-    /// A handle has attached a session; returns whose it was here until now.
+    /// Registers a session that a handle has attached. Returns the previous local owner.
     pub(super) fn attach_handle(
         &mut self,
         cell: Arc<SessionCell>,
@@ -97,7 +97,7 @@ impl Sessions {
         before
     }
 
-    /// Somebody has attached a session; returns whose it was here until now.
+    /// Registers an attached session. Returns the previous local owner.
     pub(super) fn attach(&mut self, attachment: &Attachment, owner: Owner) -> Option<Owner> {
         let &Attachment { session: id, epoch, last_seq, .. } = attachment;
         let before = self.remove(id);
@@ -105,37 +105,37 @@ impl Sessions {
         before
     }
 
-    /// Forgets a session; returns whose it was.
+    /// Removes a session, and returns its owner.
     pub(super) fn remove(&mut self, id: SessionId) -> Option<Owner> {
         let session = self.attached.remove(&id)?;
         session.forget_keep_alives(&mut self.keep_alives);
         Some(session.owner)
     }
 
-    /// An attachment is over; returns whose it was, if it was one of these.
+    /// Removes a session if it is attached with `epoch`, and returns its owner.
     pub(super) fn detached(&mut self, id: SessionId, epoch: u64) -> Option<Owner> {
         self.owner(id, epoch)?;
         self.remove(id)
     }
 
-    /// Whose the session is under this epoch.
+    /// Returns the owner of a session if it is attached with `epoch`.
     pub(super) fn owner(&self, id: SessionId, epoch: u64) -> Option<&Owner> {
         let session = self.attached.get(&id).filter(|session| session.epoch == epoch)?;
         Some(&session.owner)
     }
 
-    /// Whether the session is attached for this client of a gateway.
+    /// Returns whether this gateway client owns the session.
     pub(super) fn is_of_client(&self, id: SessionId, client: ClientId) -> bool {
         let owner = self.attached.get(&id).map(|session| &session.owner);
         matches!(owner, Some(Owner::Gateway(owner)) if *owner == client)
     }
 
-    /// Whether the session is attached for this client outside the cluster.
+    /// Returns whether this remote client owns the session.
     pub(super) fn is_of_remote(&self, id: SessionId, client: RemoteId) -> bool {
         self.attached.get(&id).and_then(|it| it.owner.remote()) == Some(client)
     }
 
-    /// Whether the session is attached for this handle.
+    /// Returns whether this handle owns the session.
     pub(super) fn is_of_handle(&self, cell: &Arc<SessionCell>) -> bool {
         let handle = self.attached.get(&cell.id).and_then(AttachedSession::handle);
         handle.is_some_and(|handle| Arc::ptr_eq(&handle.cell, cell))
@@ -153,8 +153,8 @@ impl Sessions {
         session.submit(endpoint, request)
     }
 
-    /// Submits a handle's write, unless the application has not seen an earlier refusal yet:
-    /// `generation` says what it had seen.
+    /// Submits a handle's write, unless the application has not yet seen an earlier refusal.
+    /// `generation` counts the refusals that it has seen.
     pub(super) fn submit_of_handle(
         &mut self,
         endpoint: &mut dyn Endpoint,
@@ -169,7 +169,7 @@ impl Sessions {
         let session = self.attached.get_mut(&cell.id).ok_or_else(|| refused(over(cell)))?;
         let seen = session.handle().is_none_or(|handle| generation >= handle.generation);
         if !seen && !Mutant::LaterTaken.active() {
-            // Only who looks at the refusal itself knows where the hole would be.
+            // Only a caller that has read the refusal knows of the gap in its writes.
             return Err(refused(Error::Withheld));
         }
         session.submit(endpoint, request).map_err(|error| {
@@ -191,7 +191,7 @@ impl Sessions {
             return Err(over(cell));
         }
         let session = self.attached.get_mut(&cell.id).ok_or_else(|| over(cell))?;
-        // Whatever becomes of it, nobody keeps the session alive any more.
+        // Stop the keep-alives whether or not the close succeeds.
         session.forget_keep_alives(&mut self.keep_alives);
         Ok(session.submit(endpoint, |seq| Request::CloseSession { seq })?)
     }
@@ -217,22 +217,21 @@ impl Sessions {
         Some(Adopt { handle: Arc::clone(&handle.cell.generation), generation })
     }
 
-    /// The reply to a write has reached its client.
+    /// Records that the reply to a write has reached its client.
     pub(super) fn replied(&mut self, write: SessionWrite) {
         if let Some(session) = self.attached.get_mut(&write.session) {
             session.acked = session.acked.max(write.seq.min(session.last_seq));
         }
     }
 
-    /// Says that the client of a session lives. If that is refused or lost, the next one is as
-    /// good.
+    /// Submits a keep-alive. If it is refused or lost, the next one replaces it.
     pub(super) fn keep_alive(&self, endpoint: &mut dyn Endpoint, id: SessionId) {
         if let Some(session) = self.attached.get(&id) {
             session.keep_alive(endpoint);
         }
     }
 
-    /// Keeps a lease alive as long as its handles live, from `first` on.
+    /// Sends keep-alives for a lease from `first` on, while it has handles.
     pub(super) fn keep_lease(&mut self, cell: &Arc<LeaseCell>, id: SessionId, first: Duration) {
         let session = self.attached.get_mut(&id);
         if let Some(handle) = session.and_then(AttachedSession::handle_mut) {
@@ -244,12 +243,12 @@ impl Sessions {
         }
     }
 
-    /// The lease, if it has handles here.
+    /// Returns the lease if it has handles here.
     pub(super) fn lease(&self, id: SessionId, lease: LeaseId) -> Option<Arc<LeaseCell>> {
         self.attached.get(&id)?.handle()?.leases.get(&lease)?.cell.upgrade()
     }
 
-    /// A lease of a session under this epoch has ended.
+    /// Ends a lease if its session is attached with `epoch`.
     pub(super) fn lease_ended(&mut self, id: SessionId, epoch: u64, lease: LeaseId) {
         let session = self.attached.get_mut(&id).filter(|session| session.epoch == epoch);
         let handle = session.and_then(AttachedSession::handle_mut);
@@ -267,7 +266,7 @@ impl Sessions {
 
     /// Submits the keep-alives of handles that are due.
     pub(super) fn tick(&mut self, endpoint: &mut dyn Endpoint, now: Duration) {
-        // Each once, also when the next one is due at once.
+        // Collect first, so that each is sent once even if its successor is already due.
         let due = self.keep_alives.iter().take_while(|(at, ..)| *at <= now);
         for (at, id, lease) in due.copied().collect::<Vec<_>>() {
             self.keep_alives.remove(&(at, id, lease));
@@ -288,8 +287,8 @@ impl Sessions {
         }
     }
 
-    /// The endpoint has ended, and with it what it knows of sessions. Where another one follows,
-    /// their handles have to begin anew.
+    /// Forgets all sessions, because the endpoint has stopped. If another endpoint follows, the
+    /// sessions and leases of handles end, and must be opened again.
     pub(super) fn end(&mut self, gone: &NodeGone) {
         self.keep_alives.clear();
         let handles = self.attached.drain().filter_map(|(_, session)| match session.owner {
@@ -333,11 +332,11 @@ impl AttachedSession {
 
     fn keep_alive(&self, endpoint: &mut dyn Endpoint) {
         let &Self { id: session, epoch, acked, .. } = self;
-        // Refused or lost: the next one is as good.
+        // If it is refused or lost, the next one replaces it.
         let _ = endpoint.submit(Request::KeepAlive { session, epoch, acked });
     }
 
-    /// Submits a lease's keep-alive; gives when the next one is due, if its handles live.
+    /// Submits a lease's keep-alive. Returns the time of the next one, if the lease has handles.
     fn keep_lease_alive(
         &mut self,
         endpoint: &mut dyn Endpoint,
@@ -350,7 +349,7 @@ impl AttachedSession {
         if let Some(cell) = kept.cell.upgrade().filter(|cell| !cell.is_over()) {
             match endpoint.submit(Request::KeepLeaseAlive { session, epoch, lease }) {
                 Err(SubmitError::NoLease { .. }) => cell.end(),
-                // Refused or lost: the next one is as good.
+                // If it is refused or lost, the next one replaces it.
                 _ => {
                     kept.keep_alive_at = next_keep_alive(now, cell.ttl);
                     return Some(kept.keep_alive_at);
@@ -361,7 +360,7 @@ impl AttachedSession {
         None
     }
 
-    /// Nobody keeps the session and its leases alive any more.
+    /// Cancels the keep-alives of the session and its leases.
     fn forget_keep_alives(&self, due: &mut BTreeSet<(Duration, SessionId, Option<LeaseId>)>) {
         if let Some(handle) = self.handle() {
             due.remove(&(handle.keep_alive_at, self.id, None));
@@ -372,12 +371,12 @@ impl AttachedSession {
     }
 }
 
-/// What a write of a session gets that is not attached here.
+/// Returns the error for a write of a session that is not attached here.
 pub(super) fn over(cell: &SessionCell) -> Error {
     cell.over_error().unwrap_or(Error::SessionOver { session: cell.id, cause: Detach::Moved })
 }
 
-/// Two keep-alives may be lost before the third comes in time.
+/// Returns the time of the next keep-alive, which is a third of the TTL away to tolerate losses.
 fn next_keep_alive(now: Duration, ttl: Duration) -> Duration {
     now.saturating_add(ttl / 3)
 }

@@ -1,4 +1,4 @@
-//! The handle of the threads around a host.
+//! The handle of the threads that run a host.
 
 use std::io;
 
@@ -38,11 +38,11 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Starts the threads.
+    /// Starts the threads that run `host`.
     ///
     /// # Errors
     ///
-    /// When the system gives no thread, or no descriptor.
+    /// Fails if the operating system cannot provide a thread or a file descriptor.
     pub fn spawn(mut host: Host) -> io::Result<Self> {
         let client = host.client();
         let name = host.id().to_string();
@@ -53,7 +53,7 @@ impl Driver {
         Ok(Self { client, threads: Some(threads) })
     }
 
-    /// Starts the threads of a member whose hosts follow each other: the first one comes, too.
+    /// Starts the threads of a member that runs a sequence of hosts, initially without a host.
     #[cfg(feature = "tcp")]
     pub(crate) fn spawn_without_host(
         host_context: &HostContext,
@@ -67,21 +67,23 @@ impl Driver {
         Ok((Self { client, threads: Some(threads) }, hosts))
     }
 
-    /// A handle of the node.
+    /// Returns a client of the node.
     pub fn client(&self) -> &Client {
         &self.client
     }
 
-    /// Whether the node still runs; one that has ended says why in [`stop`](Self::stop).
+    /// Returns whether the node is running. If it has ended, [`stop`](Self::stop) returns the
+    /// cause.
     pub fn is_running(&self) -> bool {
         self.threads.as_ref().is_some_and(Threads::loop_runs)
     }
 
-    /// Stops the node and waits until its files and sockets are closed. Everything that waits for
-    /// it is answered. Returns why the node had ended, if it had.
+    /// Stops the node, completes all pending requests, and waits until its files and sockets are
+    /// closed. Returns the cause if the node had already ended.
     ///
-    /// A disk that hangs keeps the files open. Then this returns after 5 s all the same, and the
-    /// data directory cannot be opened again before the disk goes on, or the process has ended.
+    /// If the disk hangs, this stops waiting after 5 s with the files still open. The data
+    /// directory then cannot be reopened until the disk recovers or the process exits.
+    #[doc(alias = "shutdown")]
     pub fn stop(mut self) -> Option<Ended> {
         self.join()
     }

@@ -1,4 +1,4 @@
-//! The seam between a host and the network.
+//! The interface between a host and the network.
 
 use std::{collections::BTreeMap, fmt, io, sync::Arc, time::Duration};
 
@@ -16,80 +16,83 @@ use crate::{
     node::{Message, Peer},
 };
 
-/// Carries frames to other members. It may lose, repeat and reorder them; it never blocks.
+/// A carrier of frames to other members.
+///
+/// It may lose, duplicate and reorder frames, but must not block.
 pub trait Transport: Send {
-    /// Sends `message`, or drops it when its receiver cannot be reached or is too slow.
+    /// Sends `message`, or drops it if its receiver is unreachable or too slow.
     fn send(&mut self, message: Message);
 
-    /// Called after a burst of messages: what was buffered leaves now.
+    /// Sends all buffered messages. The host calls this after each batch of messages.
     fn flush(&mut self) {}
 
-    /// What it was made for, as far as it knows: a host refuses the transport of another.
+    /// Returns the member, cluster and inbox for which the transport was created, if known. A host
+    /// rejects a transport that was created for another host.
     fn made_for(&self) -> MadeFor {
         MadeFor::default()
     }
 
-    /// Where the other members are, and whether they answer there, if it knows: for the member's
+    /// Returns the address and reachability of each peer, if known, for the member's
     /// [`Status`](crate::node::Status).
     fn peers(&self) -> BTreeMap<NodeId, Peer> {
         BTreeMap::new()
     }
 
-    /// What its connections have carried so far, for a host that publishes it once a second.
+    /// Returns the traffic counters, which the host publishes as metrics once per second.
     #[cfg(feature = "metrics")]
     fn traffic(&self) -> Traffic {
         Traffic::default()
     }
 }
 
-/// What the connections of a member have carried; see [`Transport::traffic`].
+/// The traffic counters of a member's connections. See [`Transport::traffic`].
 #[cfg(feature = "metrics")]
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Traffic {
-    /// By peer.
+    /// The outgoing connection to each peer.
     pub peers: BTreeMap<NodeId, Link>,
-    /// Connections that were refused, by reason: a word in lower case.
+    /// The number of refused connections by reason, which is a lowercase metric label.
     pub refused: BTreeMap<&'static str, u64>,
-    /// Bytes of frames that came.
+    /// The total size of the received frames.
     pub received_bytes: u64,
 }
 
-/// The way to one peer.
+/// The state and counters of the connection to one peer.
 #[cfg(feature = "metrics")]
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Link {
-    /// Whether frames reach it at present, as far as is known.
+    /// Whether the connection is currently established.
     pub connected: bool,
-    /// How often a connection failed or ended.
+    /// The number of failed attempts and closed connections.
     pub failures: u64,
-    /// Bytes of frames that were sent.
+    /// The total size of the sent frames.
     pub sent_bytes: u64,
-    /// Frames that were dropped.
+    /// The number of dropped frames.
     pub dropped_frames: u64,
 }
 
-/// What a transport was made for; see [`Transport::made_for`].
+/// The host for which a transport was created. See [`Transport::made_for`].
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct MadeFor {
-    /// The member whose frames it carries.
+    /// The member whose frames the transport carries.
     pub id: Option<NodeId>,
-    /// Its cluster.
+    /// The cluster of that member.
     pub cluster: Option<ClusterId>,
-    /// Where it delivers.
+    /// The inbox to which the transport delivers.
     pub inbox: Option<Inbox>,
     pub(crate) sockets: Option<Sockets>,
 }
 
-/// Sockets of a transport that a driver's thread can serve beside its node.
+/// The sockets of a transport, which a driver's thread can serve along with its node.
 #[derive(Clone)]
 #[expect(clippy::type_complexity, reason = "one function, which several threads may call")]
 pub(crate) struct Sockets(Arc<dyn Fn(&LoopHandle) -> io::Result<()> + Send + Sync>);
 
 impl Sockets {
-    /// `move_to` puts them on another loop.
+    /// Wraps a function that moves the sockets to another event loop.
     #[cfg(feature = "tcp")]
     pub(crate) fn new(
         move_to: impl Fn(&LoopHandle) -> io::Result<()> + Send + Sync + 'static,
@@ -109,7 +112,7 @@ impl fmt::Debug for Sockets {
 }
 
 impl MadeFor {
-    /// What it has that is not this.
+    /// Returns the first mismatch with the given host.
     pub(super) fn differs(&self, id: NodeId, cluster: ClusterId, inbox: &Inbox) -> Option<Differs> {
         let other = |it: &Inbox| !Arc::ptr_eq(&it.mailbox, &inbox.mailbox);
         if let Some(made_for) = self.id.filter(|it| *it != id) {
@@ -122,36 +125,38 @@ impl MadeFor {
     }
 }
 
-/// How a transport was made for another host than the one that it was given to.
+/// A mismatch between a transport and the host that it was given to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum Differs {
-    /// It carries the frames of another member.
-    #[error("the transport was made for member {made_for}, and the configuration is of {id}")]
+    /// The transport was created for another member.
+    #[error("the transport was made for member {made_for}, but the configuration has id {id}")]
     Member {
-        /// The transport's.
+        /// The member id of the transport.
         made_for: NodeId,
-        /// The configuration's.
+        /// The member id in the configuration.
         id: NodeId,
     },
-    /// It is of another cluster.
-    #[error("the transport was made for cluster {made_for}, and the configuration is of {cluster}")]
+    /// The transport was created for another cluster.
+    #[error("the transport was made for cluster {made_for}, but the configuration has {cluster}")]
     Cluster {
-        /// The transport's.
+        /// The cluster id of the transport.
         made_for: ClusterId,
-        /// The configuration's.
+        /// The cluster id in the configuration.
         cluster: ClusterId,
     },
-    /// It delivers somewhere else.
-    #[error("the transport delivers into another inbox: give both the same one")]
+    /// The transport delivers to another inbox.
+    #[error(
+        "the transport delivers to another inbox: give the host and the transport the same one"
+    )]
     Inbox,
 }
 
-/// Where everything arrives for one host: frames from transports, requests from handles. Cheap to
-/// clone, bounded, and the one thing that the host waits on.
+/// The bounded queue through which a host receives frames from its transport and requests from its
+/// clients.
 ///
-/// Make one, give a clone to the transport, and the inbox itself to
-/// [`Host::new`](crate::driver::Host::new).
+/// It is cheap to clone, and is the only source of input that the host waits on. Create one, give a
+/// clone to the transport, and pass the original to [`Host::new`](crate::driver::Host::new).
 ///
 /// ```
 /// use std::time::Duration;
@@ -159,7 +164,7 @@ pub enum Differs {
 /// let inbox = Inbox::new();
 /// let peer = NodeId::new(2).expect("not 0");
 /// assert!(inbox.deliver(peer, "frame".into()));
-/// // A loop of one's own takes them itself:
+/// // A custom run loop takes the frames itself:
 /// assert_eq!(inbox.take_frames(Duration::ZERO), [(peer, "frame".into())]);
 /// ```
 #[derive(Clone, Debug)]
@@ -168,29 +173,33 @@ pub struct Inbox {
 }
 
 impl Inbox {
-    /// An inbox with room for 16,384 frames of together 256 MiB, and for 65,536 requests.
+    /// Creates an inbox for up to 16,384 frames totaling 256 MiB, and 65,536 requests.
     pub fn new() -> Self {
         Self::bounded(16_384, 256 << 20, 65_536)
     }
 
-    /// An inbox with this room. A frame above `frame_bytes_max` is taken when no other waits.
+    /// Creates an inbox with the given capacity. A frame larger than `frame_bytes_max` is accepted
+    /// if no other frame is queued.
     pub fn bounded(frames_max: usize, frame_bytes_max: usize, requests_max: usize) -> Self {
         Self { mailbox: Arc::new(Mailbox::new(frames_max, frame_bytes_max, requests_max)) }
     }
 
-    /// Hands over a frame from member `from`. Returns `false` when the host is gone or its inbox
-    /// is full; the frame is dropped then, which is allowed: consensus sends it again.
+    /// Delivers a frame from member `from`.
+    ///
+    /// Returns `false` and drops the frame if the host is gone or the inbox is full. This is safe,
+    /// because Raft retransmits.
     pub fn deliver(&self, from: NodeId, bytes: Bytes) -> bool {
         self.mailbox.deliver(from, [bytes]) == 1
     }
 
-    /// [`deliver`](Self::deliver) for several frames at once; wakes the host once. Returns how many
-    /// were taken, the first ones.
+    /// Delivers several frames like [`deliver`](Self::deliver), and wakes the host only once.
+    ///
+    /// Returns the number of leading frames that were accepted.
     pub fn deliver_all(&self, from: NodeId, frames: impl IntoIterator<Item = Bytes>) -> usize {
         self.mailbox.deliver(from, frames)
     }
 
-    /// Hands over what has happened at the connections of clients outside the cluster.
+    /// Delivers events from the connections of remote clients.
     #[cfg(feature = "tcp")]
     pub(crate) fn connection_events(
         &self,
@@ -201,8 +210,7 @@ impl Inbox {
             .call(Call::Remote { remote_queue: Arc::clone(remote_queue), connection_events });
     }
 
-    /// Takes the frames that have arrived, for a loop of one's own; waits at most for `timeout`
-    /// for the first.
+    /// Takes the queued frames, for a custom run loop. Waits up to `timeout` for the first one.
     pub fn take_frames(&self, timeout: Duration) -> Vec<(NodeId, Bytes)> {
         self.mailbox.wait(timeout);
         let mut arrivals = Arrivals::default();

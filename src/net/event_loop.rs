@@ -2,7 +2,7 @@
 //!
 //! Invariants: no wakeup is lost between checking for work and going to sleep, and waking a loop
 //! that is already awake costs no system call.
-#![expect(clippy::disallowed_methods, reason = "this room waits for sockets, with real deadlines")]
+#![expect(clippy::disallowed_methods, reason = "this module polls sockets with real deadlines")]
 
 use std::{
     collections::BTreeMap,
@@ -244,7 +244,7 @@ impl LoopHandle {
             return Err(io::ErrorKind::NotConnected.into());
         }
         if number >= u64::BITS {
-            return Err(io::Error::other("a driver serves 63 listeners at most"));
+            return Err(io::Error::other("cannot add a listener: a driver supports at most 63"));
         }
         let slot = number as usize;
         let state = WakerState { woken: AtomicBool::new(true), shared: Arc::clone(&self.shared) };

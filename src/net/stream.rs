@@ -123,9 +123,10 @@ impl Stream {
         }
         match (tcp.peer_addr(), tcp.local_addr()) {
             // A TCP self-connection, which can happen if a local port has no listener.
-            (Ok(peer), Ok(local)) if peer == local => {
-                Some(Err(io::Error::other("nobody listens there")))
-            }
+            (Ok(peer), Ok(local)) if peer == local => Some(Err(io::Error::other(
+                "connection refused: no process is listening on the \
+                    port",
+            ))),
             (Ok(_), _) => Some(Ok(())),
             (Err(error), _) if error.kind() == io::ErrorKind::NotConnected => None,
             (Err(error), _) => Some(Err(error)),

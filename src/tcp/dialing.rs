@@ -1,5 +1,4 @@
-//! The way to a connection: one address after the other, then the greeting, with proofs if there
-//! are secrets or certificates.
+//! Outgoing connections: name resolution, connecting to each address in turn, and the handshake.
 
 use std::{
     io::{self, Read, Write},
@@ -27,36 +26,36 @@ pub(crate) struct Connecting {
     pub(crate) stream: Option<Stream>,
     /// The socket address that was tried last.
     pub(super) address: Option<SocketAddr>,
-    /// Finds what a name stands for.
+    /// The DNS lookup in progress.
     lookup: Option<Lookup>,
-    /// Addresses that were not tried, the next one last.
+    /// The untried addresses, in reverse order.
     left: Vec<SocketAddr>,
     until: Duration,
-    /// Why the last one was none.
+    /// The error of the last address.
     fault: DialFault,
 }
 
-/// The hello was sent, and has until then to be answered.
+/// A handshake whose hello was sent. It times out at `until`.
 #[derive(Debug)]
 pub(crate) struct OutboundHandshake {
     pub(crate) stream: Stream,
     pub(crate) until: Duration,
     hello: [u8; HELLO_BYTES],
-    /// How the peer's challenge was answered.
+    /// The challenge and the proof, once the challenge is answered.
     transcript: Option<Transcript>,
     answer: Vec<u8>,
 }
 
-/// What is next.
+/// The time of the next step of a connection.
 pub(crate) enum Next {
-    /// Another step.
+    /// Immediately.
     Step,
-    /// Nothing before this moment, unless there is news.
+    /// At this time, or earlier if there is an event.
     At(Duration),
 }
 
 impl Connecting {
-    /// To an address, or a name, which is looked up anew each time.
+    /// Starts an attempt to connect to `address`. A host name is resolved for each attempt.
     pub(crate) fn to(address: &str, registration: &Registration) -> Result<Self, DialFault> {
         if let Ok(address) = address.parse() {
             return Ok(Self::to_socket(address));
@@ -76,7 +75,7 @@ impl Connecting {
         Self { stream: None, address: None, lookup, left, until: Duration::ZERO, fault }
     }
 
-    /// Tries one address after the other; `None` as soon as a stream is connected.
+    /// Tries each address in turn. Returns `None` once a stream is connected.
     pub(crate) fn step(
         &mut self,
         number: usize,
@@ -121,7 +120,7 @@ impl Connecting {
 }
 
 impl OutboundHandshake {
-    /// Says hello on a connection that stands.
+    /// Sends the hello on an established connection.
     pub(crate) fn new(
         mut stream: Stream,
         hello: &Hello,
@@ -137,7 +136,7 @@ impl OutboundHandshake {
         #[cfg(not(feature = "tls-no-provider"))]
         let _ = in_clear;
         let hello = hello.encode();
-        // A new socket has room for it.
+        // The send buffer of a new socket has room for it.
         stream.write_all(&hello)?;
         let until = now.saturating_add(options.handshake_timeout);
         Ok(Self { stream, until, hello, transcript: None, answer: Vec::new() })
@@ -196,7 +195,7 @@ impl OutboundHandshake {
     }
 }
 
-/// Reads until `bytes` has so many; returns whether it has.
+/// Reads until `bytes` has `length` bytes. Returns `false` if that would block.
 pub(super) fn fill(stream: &mut Stream, bytes: &mut Vec<u8>, length: usize) -> io::Result<bool> {
     while bytes.len() < length {
         let mut part = [0; 64];
@@ -211,34 +210,34 @@ pub(super) fn fill(stream: &mut Stream, bytes: &mut Vec<u8>, length: usize) -> i
     Ok(true)
 }
 
-/// Why there is no connection to a peer.
+/// The reason for which an outgoing connection failed.
 #[derive(Debug, Error)]
 pub(crate) enum DialFault {
-    #[error("the address cannot be resolved: {0}")]
+    #[error("failed to resolve the address: {0}")]
     Resolve(#[source] io::Error),
-    #[error("the name stands for no address")]
+    #[error("the host name resolved to no addresses")]
     NoAddress,
     #[error("{0}")]
     Io(#[from] io::Error),
-    #[error("the answer is not right: {0}")]
+    #[error("invalid handshake response: {0}")]
     Answer(#[source] TcpRefusal),
-    #[error("the peer refuses: {0}")]
+    #[error("the peer refused the connection: {0}")]
     Refused(#[source] TcpRefusal),
-    #[error("node {id} answers there")]
+    #[error("the address belongs to another member, with id {id}")]
     OtherMember { id: NodeId },
-    #[error("the peer asks for a secret, and this member has none")]
+    #[error("the peer requires a secret, but none is configured")]
     NoSecret,
-    #[error("the peer does not prove that it knows the cluster's secret")]
+    #[error("the peer did not authenticate with the cluster secret")]
     Unproven,
     #[error(
-        "it closes the connection without an answer: is this where members listen for members?"
+        "connection closed without a handshake response: check that members listen on this port"
     )]
     ProbeError,
-    #[error("the peer gave no sign of life")]
+    #[error("the peer stopped responding to liveness probes")]
     Silent,
-    #[error("the connection is no longer wanted")]
+    #[error("the connection was closed because the peer's address changed")]
     Closed,
 }
 
-/// Addresses of one name that are tried.
+/// The maximum number of addresses to try for one host name.
 const ADDRESSES_MAX: usize = 8;

@@ -1,7 +1,7 @@
-//! Questions to whoever answers at an address: so members find each other before they know any id.
+//! Discovery requests (probes), with which members find each other before they know any ids.
 //!
-//! A question is the first frame of a connection whose hello is for [`ANY_NODE`], and its answer
-//! comes back on the same one. What they say is not known here.
+//! A request is the first frame of a connection whose hello is addressed to [`ANY_NODE`]. The
+//! response returns on the same connection. Both are opaque to this module.
 
 use std::{fmt, io, net::IpAddr, time::Duration};
 
@@ -14,11 +14,11 @@ use super::{
 use crate::{id::NodeId, net::Stream};
 
 #[expect(clippy::type_complexity, reason = "two functions, each with its line above")]
-/// Takes questions and answers on the thread that serves the sockets, so neither may wait.
+/// The callbacks for discovery. They run on the event loop's thread, so they must not block.
 pub(crate) struct DiscoveryHandler {
-    /// Answers a question that came from this address.
+    /// Returns the response to a request from the given IP address.
     pub(crate) answer: Box<dyn Fn(IpAddr, &[u8]) -> Vec<u8> + Send + Sync>,
-    /// Hears what became of a question to this address (`host:port`).
+    /// Receives the result of a request to the given address (`host:port`).
     pub(crate) on_response: Box<dyn Fn(&str, Result<Answer, ProbeError>) + Send + Sync>,
 }
 
@@ -30,11 +30,11 @@ pub(crate) struct Answer {
     pub(crate) local_ip: Option<IpAddr>,
 }
 
-/// Why a question has no answer.
+/// The error of a failed probe.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ProbeError {
     pub(crate) why: String,
-    /// Who listens there, and takes no questions: release 0.1 does not.
+    /// The member at the address, if it does not support discovery, as in release 0.1.
     pub(crate) member: Option<NodeId>,
 }
 
@@ -44,14 +44,14 @@ impl fmt::Debug for DiscoveryHandler {
     }
 }
 
-/// A connection on which somebody asks.
+/// An incoming discovery connection.
 #[derive(Debug)]
 pub(super) struct InboundProbe {
     address: IpAddr,
     reader: FrameReader,
-    /// What is to be written.
+    /// The bytes that remain to be written.
     out: Vec<u8>,
-    /// It is closed then, however slowly it speaks.
+    /// The time at which the connection is closed, even if it is still active.
     pub(super) until: Duration,
 }
 
@@ -60,7 +60,7 @@ impl InboundProbe {
         Self { address, reader: FrameReader::new(PROBE_BYTES_MAX), out: welcome, until }
     }
 
-    /// Reads questions, and answers them.
+    /// Reads requests and writes their responses.
     pub(super) fn step(
         &mut self,
         stream: &mut Stream,
@@ -82,7 +82,7 @@ impl InboundProbe {
                         self.out.put_u32_le(u32::try_from(answer.len()).unwrap_or(0));
                         self.out.put_slice(&answer);
                     }
-                    // It asks, and takes no answer.
+                    // The peer is not reading its responses.
                     Ok(Some(_)) => {}
                     Ok(None) => break,
                     Err(fault) => return Ok(Err(fault)),
@@ -100,10 +100,10 @@ impl InboundProbe {
     }
 }
 
-/// The receiver of a hello by whoever does not know who answers there.
+/// The receiver id in the hello of a discovery request, whose sender does not know the real id.
 pub(crate) const ANY_NODE: NodeId = match NodeId::new((1 << 62) - 1) {
     Some(id) => id,
-    None => panic!("it is the greatest id"),
+    None => panic!("the greatest node id is valid"),
 };
-/// Of one question or answer.
+/// The maximum size of a discovery request or response.
 pub(crate) const PROBE_BYTES_MAX: usize = 64 << 10;

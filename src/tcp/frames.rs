@@ -1,9 +1,9 @@
-//! Frames on a byte stream: a prefix with the length and its check, then the frame.
+//! Framing on a byte stream. Each frame follows a prefix with its length and a CRC of the length.
 //!
-//! Reading slices frames out of large blocks, without a copy of their own; writing gathers many
-//! frames into few slices. Works on `Read` and `Write`, and knows no socket.
+//! The reader slices frames out of large blocks without copying them, and the writer gathers many
+//! frames into a few slices. Both work on any `Read` or `Write`.
 //!
-//! Invariant: no more is allocated for a frame than twice what came of it, above `EAGER_BYTES`.
+//! Invariant: above `EAGER_BYTES`, the allocation for a frame is at most twice the bytes received.
 
 use std::{
     io::{self, IoSlice, Read, Write},
@@ -13,7 +13,7 @@ use std::{
 use bytes::{Buf, Bytes, BytesMut};
 use thiserror::Error;
 
-/// Cuts a stream into frames.
+/// A buffer that splits a byte stream into frames.
 #[derive(Debug)]
 pub(crate) struct FrameReader {
     /// Initialised to its full length; the first `filled` bytes came from the stream.
@@ -27,7 +27,7 @@ impl FrameReader {
         Self { block: BytesMut::new(), filled: 0, frame_bytes_max }
     }
 
-    /// Reads once; 0 is the end of the stream.
+    /// Reads once. Returns 0 at the end of the stream.
     pub(crate) fn fill(&mut self, stream: &mut impl Read) -> io::Result<usize> {
         if self.block.len() - self.filled < READ_BYTES_MIN {
             self.grow();
@@ -37,7 +37,7 @@ impl FrameReader {
         Ok(count)
     }
 
-    /// The next whole frame; an empty one is a probe.
+    /// Returns the next complete frame. An empty frame is a liveness probe.
     pub(crate) fn next(&mut self) -> Result<Option<Bytes>, StreamFault> {
         let Some(length) = self.length()? else {
             return Ok(None);
@@ -59,39 +59,39 @@ impl FrameReader {
         prefix.map(|prefix| length_of(*prefix, self.frame_bytes_max)).transpose()
     }
 
-    /// Makes room: for the frame under way as far as it may be trusted, or for a whole block.
+    /// Grows the buffer to a whole block, or towards the current frame's size within the invariant.
     fn grow(&mut self) {
         let wanted = self.length().ok().flatten().unwrap_or(0) + PREFIX_BYTES;
         let trusted = EAGER_BYTES.max(self.filled * 2);
         let size = wanted.min(trusted).max(BLOCK_BYTES) + READ_BYTES_MIN;
-        // The room is taken back in place when nobody holds a frame of it any more.
+        // This reuses the allocation if no frame still refers to it.
         self.block.truncate(self.filled);
         self.block.reserve(size - self.filled);
         self.block.resize(size, 0);
     }
 }
 
-/// Why a stream of frames cannot go on.
+/// A fatal framing error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub(crate) enum StreamFault {
-    #[error("the prefix of a frame is damaged")]
+    #[error("corrupt frame length prefix")]
     Prefix,
-    #[error("a frame has at most {max} bytes, not {actual}")]
+    #[error("frame of {actual} bytes exceeds the limit of {max} bytes")]
     TooLong { actual: usize, max: usize },
 }
 
-/// Frames that leave together.
+/// Frames that are written together.
 #[derive(Debug, Default)]
 pub(crate) struct FrameBatch {
-    /// Prefixes, and the frames that are cheaper to copy than to point at.
+    /// The prefixes, and the frames that are cheaper to copy than to reference.
     scratch: Vec<u8>,
     large: Vec<Bytes>,
     parts: Vec<Part>,
     bytes: usize,
     count: usize,
-    /// Frames without probes.
+    /// The number of frames, excluding probes.
     frames: usize,
-    /// Bytes that have left, with prefixes.
+    /// The number of bytes written, including prefixes.
     written: usize,
 }
 
@@ -123,7 +123,7 @@ impl FrameBatch {
         }
     }
 
-    /// Whether it is worth a system call of its own.
+    /// Returns whether the batch is large enough for a system call of its own.
     pub(crate) fn is_full(&self) -> bool {
         self.bytes >= BATCH_BYTES || self.parts.len() >= BATCH_PARTS || self.count >= BATCH_FRAMES
     }
@@ -132,22 +132,22 @@ impl FrameBatch {
         self.count == 0
     }
 
-    /// Frames in it, without probes.
+    /// Returns the number of frames, excluding probes.
     pub(super) fn frames(&self) -> usize {
         self.frames
     }
 
-    /// Bytes of the frames in it, without prefixes.
+    /// Returns the total size of the frames, excluding prefixes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Whether some of it has left: nothing can be added then.
+    /// Returns whether the batch is partly written, in which case no frames may be added.
     pub(crate) fn is_begun(&self) -> bool {
         self.written > 0
     }
 
-    /// Writes as much as the stream takes; returns whether that was all.
+    /// Writes as much as the stream accepts. Returns whether the batch is completely written.
     pub(crate) fn write_to(&mut self, stream: &mut impl Write) -> io::Result<bool> {
         while self.written < self.bytes + self.count * PREFIX_BYTES {
             let slice = |part: &Part| match part {
@@ -175,16 +175,16 @@ impl FrameBatch {
     }
 }
 
-/// What stands before a frame: its length, and the check of that.
+/// Encodes the prefix of a frame: its length and the CRC of the length.
 pub(super) fn prefix_of(length: usize) -> [u8; PREFIX_BYTES] {
-    let length = u32::try_from(length).expect("what is sent is below the limit of a frame");
+    let length = u32::try_from(length).expect("outgoing frames are within the size limit");
     let mut prefix = [0; PREFIX_BYTES];
     prefix[..4].copy_from_slice(&length.to_le_bytes());
     prefix[4..].copy_from_slice(&check(length).to_le_bytes());
     prefix
 }
 
-/// The length of the frame behind a prefix.
+/// Decodes and checks the frame length in a prefix.
 pub(super) fn length_of(prefix: [u8; PREFIX_BYTES], max: usize) -> Result<usize, StreamFault> {
     let mut prefix = &prefix[..];
     let length = prefix.get_u32_le();
@@ -195,22 +195,22 @@ pub(super) fn length_of(prefix: [u8; PREFIX_BYTES], max: usize) -> Result<usize,
     if actual > max { Err(StreamFault::TooLong { actual, max }) } else { Ok(actual) }
 }
 
-/// The check of a length: a stream that lost its step is noticed at once.
+/// Returns the CRC of a length, which detects a desynchronized stream immediately.
 fn check(length: u32) -> u32 {
     crc32c::crc32c(&length.to_le_bytes())
 }
 
 pub(super) const PREFIX_BYTES: usize = 8;
-/// What is read at once, and what a frame that is kept can pin in memory at most.
+/// The size of one read, and the most memory that a retained small frame can pin.
 const BLOCK_BYTES: usize = 64 << 10;
-/// Room below which a read is not worth its system call.
+/// The least free space that is worth a read system call.
 const READ_BYTES_MIN: usize = 4 << 10;
-/// What is allocated for a frame before any of it came.
+/// The most that is allocated for a frame before any of it has arrived.
 const EAGER_BYTES: usize = 1 << 20;
-/// Frames up to here are copied beside their prefix.
+/// Frames up to this size are copied next to their prefix.
 const COPY_BYTES_MAX: usize = 2 << 10;
 const BATCH_BYTES: usize = 1 << 20;
-/// Below the 1,024 slices that systems take at once.
+/// This is below the limit of 1,024 slices in a vectored write.
 const BATCH_PARTS: usize = 512;
 const BATCH_FRAMES: usize = 4_096;
 
@@ -218,7 +218,7 @@ const BATCH_FRAMES: usize = 4_096;
 mod tests {
     use super::*;
 
-    /// Takes and gives at most `step` bytes a call.
+    /// A stream that reads and writes at most `step` bytes per call.
     struct Trickle {
         bytes: Vec<u8>,
         at: usize,

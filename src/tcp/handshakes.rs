@@ -174,7 +174,7 @@ impl Handshakes {
         let logger = &local.options.logger;
         if refusal == TcpRefusal::Late {
             // TCP health checks connect without sending anything.
-            debug!(logger, "a connection said nothing"; "address" => %address);
+            debug!(logger, "incoming connection did not complete its handshake"; "address" => %address);
         } else if self.log_limiter.is_due(address.ip(), format!("{refusal} {claimed}"), now) {
             warn!(logger, "connection refused: {}", refusal.remedy(); "address" => %address,
                 "why" => %refusal, "claimed" => claimed);
@@ -263,8 +263,8 @@ impl Handshakes {
                 let count = &mut self.status.accept_failures;
                 *count += 1;
                 if count.is_power_of_two() {
-                    warn!(local.options.logger, "connections of peers cannot be accepted: see the \
-                        limit of open files"; "why" => %error, "count" => *count);
+                    warn!(local.options.logger, "failed to accept a connection: check the limit \
+                        of open files"; "why" => %error, "count" => *count);
                 }
                 self.accepts_at = now.saturating_add(ACCEPT_PAUSE);
             }

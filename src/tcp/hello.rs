@@ -1,6 +1,6 @@
-//! The first bytes of a connection: who dials whom, and the answer.
+//! The hello that opens a connection, and the welcome that answers it.
 //!
-//! A pure codec of fixed size. It knows no socket.
+//! Both messages have a fixed size. This module performs no I/O.
 //!
 //! ```text
 //! hello    0 4 magic "QRTH"  4 2 version  6 2 flags (1: the dialing side takes frames, too;
@@ -8,7 +8,7 @@
 //!                                                 4: it is a client, and no member)
 //!          8 16 cluster     24 8 from     32 8 to
 //!         40 4 CRC32C of bytes 0..40
-//! welcome  0 4 magic "QRTW"  4 2 version  6 2 code (0: go on)     8 8 who answers
+//! welcome  0 4 magic "QRTW"  4 2 version  6 2 code (0: accept)    8 8 responder id
 //!         16 4 CRC32C of bytes 0..16                     all numbers little-endian
 //! ```
 
@@ -20,17 +20,17 @@ use thiserror::Error;
 use super::discovery::ANY_NODE;
 use crate::id::{ClusterId, NodeId};
 
-/// What the dialing side says first.
+/// The initiator's first message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Hello {
     pub(crate) cluster: ClusterId,
     pub(crate) from: NodeId,
     pub(crate) to: NodeId,
-    /// Whether the dialing side takes frames on this connection: release 0.1 does not.
+    /// Whether the initiator accepts frames on this connection. Release 0.1 does not.
     pub(crate) hears: bool,
-    /// Whether it answers a challenge: see `secret`.
+    /// Whether the initiator can answer a challenge. See `secret`.
     pub(crate) proves: bool,
-    /// Whether it is a member, and no client of any.
+    /// Whether the initiator is a member rather than a remote client.
     pub(crate) serves: bool,
 }
 
@@ -61,7 +61,8 @@ impl Hello {
         Ok(Self { cluster, from, to, hears, proves, serves: !asks })
     }
 
-    /// Whether the member `id` of `cluster` listens to this; to a question if it `answers` any.
+    /// Checks that member `id` of `cluster` accepts this hello. Discovery requests are accepted
+    /// only if `answers` is set.
     pub(super) fn check(
         &self,
         cluster: ClusterId,
@@ -87,7 +88,7 @@ impl Hello {
     }
 }
 
-/// What the listening side answers.
+/// The responder's reply to a hello.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Welcome {
     pub(super) from: NodeId,
@@ -117,42 +118,45 @@ impl Welcome {
     }
 }
 
-/// Why a connection is closed before its first frame.
+/// The reason for which a connection is closed before its first frame.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash, Error)]
 #[non_exhaustive]
 pub enum TcpRefusal {
-    /// The first bytes are not those of a member of any cluster.
-    #[error("the first bytes are not a member's hello")]
+    /// The first bytes are not a valid handshake message.
+    #[error("the first bytes are not a quorate handshake")]
     Garbage,
-    /// The other side speaks another version of the protocol.
-    #[error("the other side speaks another version of the stream protocol")]
+    /// The peer uses a different protocol version.
+    #[error("the peer uses an incompatible protocol version")]
     Version,
     /// The hello's checksum does not match.
-    #[error("the hello's checksum does not match")]
+    #[error("the handshake checksum does not match")]
     Checksum,
-    /// The other side belongs to another cluster.
-    #[error("the other side belongs to another cluster")]
+    /// The peer belongs to another cluster.
+    #[error("the peer belongs to another cluster")]
     OtherCluster,
     /// The connection was meant for another member: an address is out of date.
     #[error("the connection was meant for another member")]
     OtherReceiver,
-    /// The sender has the receiver's own id: an address points back, or an id is used twice.
+    /// The sender has the receiver's id: a member dials itself, or two members share an id.
     #[error("the sender has the receiver's own id")]
     Itself,
-    /// No whole hello came before the deadline.
-    #[error("no whole hello came before the deadline")]
+    /// The handshake did not complete in time.
+    #[doc(alias = "timeout")]
+    #[error("the handshake timed out")]
     Late,
-    /// As many connections as allowed are open.
-    #[error("as many connections as allowed are open")]
+    /// A connection limit is reached.
+    #[error("the connection limit is reached")]
     Full,
-    /// The other side does not prove that it knows the secret.
-    #[error("the other side does not prove that it knows the cluster's secret")]
+    /// The peer did not authenticate with the cluster secret.
+    #[doc(alias = "unauthenticated")]
+    #[error("the connection was not authenticated with the cluster secret")]
     Unproven,
-    /// The other side speaks in the clear, and only TLS is taken.
-    #[error("the other side speaks in the clear, and only TLS is taken")]
+    /// The peer connected without TLS, but TLS is required.
+    #[doc(alias = "plaintext")]
+    #[error("the connection is unencrypted, but only TLS is taken on this port")]
     Clear,
-    /// The other side has no certificate of a member.
-    #[error("the other side has no certificate of a member of this cluster")]
+    /// The TLS handshake failed, or the peer's certificate is not that of a member.
+    #[error("no valid member certificate for this cluster was presented")]
     Untrusted,
 }
 
@@ -173,19 +177,22 @@ impl TcpRefusal {
         }
     }
 
-    /// What to do about it, in the log of the side that refuses.
+    /// Returns the remedy that the refusing side logs.
     pub(super) fn remedy(self) -> &'static str {
         match self {
             Self::Garbage | Self::Checksum | Self::Late => {
-                "this port is for members, and clients have one of their own"
+                "this is the member port; ZooKeeper clients must use the ZooKeeper port"
             }
-            Self::Version => "run releases that work together",
-            Self::OtherCluster => "give all members the same cluster, and their own addresses",
+            Self::Version => "run compatible releases on all members",
+            Self::OtherCluster => {
+                "give all members the same cluster name, and check their \
+                addresses"
+            }
             Self::OtherReceiver | Self::Itself => "correct the addresses of the members",
-            Self::Full => "see who opens so many connections, and the limit of open files",
+            Self::Full => "check the source of the connections, and the limit of open files",
             Self::Unproven => "give all members the same secret",
             Self::Clear => "give all members certificates",
-            Self::Untrusted => "give all members certificates of this cluster",
+            Self::Untrusted => "give all members certificates issued for this cluster",
         }
     }
 
@@ -218,7 +225,7 @@ pub(super) fn framed(bytes: &mut [u8]) {
     tail.copy_from_slice(&crc32c::crc32c(head).to_le_bytes());
 }
 
-/// The bytes after the version, once magic, version and checksum are right.
+/// Verifies the magic, version and checksum, and returns the bytes after the version.
 pub(super) fn unframed<'a>(bytes: &'a [u8], magic: &[u8; 4]) -> Result<&'a [u8], TcpRefusal> {
     let (head, tail) = bytes.split_at(bytes.len() - 4);
     if head[..4] != magic[..] {

@@ -29,14 +29,14 @@ use crate::{
     net::{Registration, Stream},
 };
 
-/// Who is connected, and what came.
+/// The incoming connections and their counters.
 #[derive(Debug)]
 pub(super) struct Inbound {
     handshakes: Handshakes,
-    /// By number: the first is the oldest.
+    /// By socket number, which is also the order of age.
     connections: BTreeMap<usize, Connection>,
     members: BTreeMap<NodeId, usize>,
-    /// Clients outside the cluster that have just said hello.
+    /// The remote clients that have just completed their handshake.
     clients: Vec<AcceptedClient>,
     status: InboundStatus,
 }
@@ -51,27 +51,27 @@ struct Connection {
 #[derive(Debug)]
 enum Phase {
     PeerConnection(Box<PeerConnection>),
-    /// Somebody asks who is here.
+    /// A discovery connection.
     Asks(Box<InboundProbe>),
 }
 
-/// What a member sends, and what it is told on its own connection.
+/// An incoming connection from a member.
 #[derive(Debug)]
 struct PeerConnection {
     from: NodeId,
     reader: FrameReader,
     last_received: Duration,
-    /// Newest first; `None` if it takes no frames here.
+    /// The frames to return on this connection, newest first. `None` if the peer accepts none.
     answers: Option<VecDeque<Bytes>>,
-    /// What is to be written.
+    /// The bytes that remain to be written.
     out: Vec<u8>,
 }
 
-/// What a turn has led to.
+/// The result of a turn.
 pub(super) struct Turn {
     /// There is more to read.
     pub(super) more: bool,
-    /// When something is due though there is no news.
+    /// The time at which a turn is due even without an event.
     pub(super) next: Duration,
 }
 
@@ -97,12 +97,12 @@ impl Inbound {
         }
     }
 
-    /// Gives the clients outside the cluster that have said hello since the last call.
+    /// Takes the remote clients that have completed their handshake since the last call.
     pub(super) fn take_clients(&mut self) -> Vec<AcceptedClient> {
         std::mem::take(&mut self.clients)
     }
 
-    /// Takes what the loop says of a socket.
+    /// Handles a readiness event for a socket.
     pub(super) fn notice(&mut self, number: usize, event: &Event) {
         match self.connections.get_mut(&number) {
             Some(connection) => connection.stream.notice(event),
@@ -110,7 +110,7 @@ impl Inbound {
         }
     }
 
-    /// Another loop tells of its sockets from now on.
+    /// Moves the sockets to another event loop.
     pub(super) fn move_to(
         &mut self,
         local: &LocalContext,
@@ -124,8 +124,8 @@ impl Inbound {
         Ok(())
     }
 
-    /// Keeps a frame for a member that dials this one and is not dialed itself. Only the newest few
-    /// wait, and only small ones: this says what is wrong, and carries no load.
+    /// Queues a frame for a member that dials this one but is not dialed itself. Only the newest
+    /// few small frames are kept, because this path is for diagnostics and not for replication.
     pub(super) fn answer(&mut self, to: NodeId, frame: Bytes) {
         let connection = self.members.get(&to).and_then(|number| self.connections.get_mut(number));
         if let Some(Connection { phase: Phase::PeerConnection(peer_connection), .. }) = connection {
@@ -260,7 +260,7 @@ impl Connection {
 }
 
 impl PeerConnection {
-    /// Hands over frames, a bounded number of blocks at once.
+    /// Reads a bounded number of blocks, and delivers their frames to the inbox.
     fn read(
         &mut self,
         stream: &mut Stream,
@@ -299,10 +299,10 @@ impl PeerConnection {
         Ok(())
     }
 
-    /// Answers a probe, with what waits for the member that asks.
+    /// Answers a liveness probe, and appends the frames queued for the peer.
     fn sign(&mut self) {
         if self.out.len() > OUT_BYTES_MAX {
-            // It asks, and takes no answer.
+            // The peer is not reading its responses.
             return;
         }
         self.out.push(SIGN);
@@ -325,12 +325,12 @@ impl PeerConnection {
     }
 }
 
-/// How a connection ended.
+/// The reason for which a connection was closed.
 #[derive(Debug, Error)]
 enum End {
     #[error("the peer has closed it")]
     Closed,
-    #[error("the peer gave no sign of life")]
+    #[error("the peer stopped sending liveness probes")]
     Silent,
     #[error("{0}")]
     Fault(StreamFault),
@@ -342,11 +342,11 @@ enum End {
 const REQUESTS_MAX: usize = 2 * crate::config::MEMBERS_MAX;
 /// The answer to a probe.
 const SIGN: u8 = 1;
-/// Before the length (4 bytes) and the bytes of a frame that follows it.
+/// The tag of a returned frame. The length (4 bytes) and the frame follow it.
 pub(super) const ANSWER: u8 = 2;
 pub(super) const ANSWER_BYTES_MAX: usize = 4 << 10;
 const ANSWERS_MAX: usize = 4;
-/// What may wait for a member that takes no answers.
+/// The output buffer limit for a peer that does not read.
 const OUT_BYTES_MAX: usize = 64 << 10;
-/// Blocks that a member's connection may fill in one turn.
+/// The maximum number of blocks read from one member in a turn.
 const READS_PER_TURN: usize = 16;

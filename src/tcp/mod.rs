@@ -1,23 +1,32 @@
-//! A ready-made transport between members, on standard sockets.
+//! A TCP transport between members.
 //!
-//! Each member dials each other one, and sends on the connection it dialed; it receives on those
-//! that others dialed. A connection starts with a [hello](TcpRefusal) that names cluster, sender
-//! and receiver, and is closed with a typed, counted reason when that is not right. Frames follow,
-//! each behind its length. When a connection ends it is dialed again, with growing pauses, and a
-//! name is looked up anew each time. Everything is bounded by [`TcpOptions`]; past a bound frames
-//! are dropped and counted, as consensus repeats what matters. A member that dials this one and
-//! whose address is not known here gets its answers on its own connection, a few small frames a
-//! second: enough to learn that.
+//! Each member dials every other member. It sends on the connections that it dialed, and receives
+//! on those that it accepted. A connection starts with a hello that names the cluster, the sender
+//! and the receiver. If the handshake fails, the connection is closed and counted under a
+//! [`TcpRefusal`]. Length-prefixed frames follow the handshake. A closed connection is redialed
+//! with exponential backoff, and host names are resolved again for each attempt. [`TcpOptions`]
+//! bounds all resources. Frames that exceed a bound are dropped and counted, because Raft
+//! retransmits what it needs.
 //!
-//! The thread of a [`Driver`](crate::driver::Driver) serves the sockets beside its node. Until
-//! there is one, a thread of the transport does.
+//! If a peer connects but its address is not known here, it receives a few small frames per second
+//! on its own connection, which is enough to report the misconfiguration to it.
 //!
-//! **Trust.** A member may crash, stall or be cut off; it does not lie. Without a secret or
-//! certificates whoever can reach the port and knows the cluster's name can pose as a member: set
-//! one of them, or keep the port inside a private network. `docs/securing.md` has the commands.
+//! The thread of a [`Driver`](crate::driver::Driver) serves the sockets as well as its node. Until
+//! a driver is started, the transport uses a thread of its own.
 //!
-//! The module knows frames as opaque bytes, and nothing of consensus or of the namespace.
-#![expect(clippy::disallowed_types, reason = "this room is the transport on real sockets")]
+//! # Security
+//!
+//! Members may crash, stall or be partitioned, but are assumed not to be malicious. Without a
+//! secret or certificates, any process that can reach the port and knows the cluster name can
+//! impersonate a member. Configure one of them, or keep the port on a private network.
+//! `docs/securing.md` has the commands.
+//!
+//! This module treats frames as opaque bytes, and does not depend on Raft or the znode tree.
+#![expect(
+    clippy::disallowed_types,
+    reason = "this module implements the transport on real \
+    sockets"
+)]
 
 pub(crate) mod dialing;
 pub(crate) mod discovery;
@@ -64,10 +73,10 @@ use crate::{
     node::{Message, Peer},
 };
 
-/// Carries frames between members over TCP.
+/// A transport that carries frames between members over TCP.
 ///
-/// Dropping it is abrupt, like a crash: what waits is lost, and every connection and the listener
-/// are closed.
+/// Dropping it has the effect of a crash: queued frames are lost, and the listener and all
+/// connections are closed.
 #[derive(Debug)]
 pub struct TcpTransport {
     network: Arc<Mutex<Network>>,
@@ -76,14 +85,15 @@ pub struct TcpTransport {
 }
 
 impl TcpTransport {
-    /// Listens on `listen` as member `id` of `cluster`, and puts what arrives into `inbox`.
+    /// Listens on `listen` as member `id` of `cluster`, and delivers incoming frames to `inbox`.
     ///
-    /// Port 0 draws a free one: see [`local_addr`](Self::local_addr).
+    /// Port 0 selects a free port, which [`local_addr`](Self::local_addr) returns.
     ///
     /// # Errors
     ///
-    /// [`TcpError::Listen`] when the address cannot be used, [`TcpError::Thread`] when the system
-    /// has no thread left.
+    /// Returns [`TcpError::Listen`] if the address cannot be bound, and [`TcpError::Thread`] if the
+    /// transport's thread cannot be started.
+    #[doc(alias = "listen")]
     pub fn bind(
         id: NodeId,
         cluster: ClusterId,
@@ -93,11 +103,12 @@ impl TcpTransport {
         Self::bind_with(id, cluster, listen, inbox, TcpOptions::default())
     }
 
-    /// As [`bind`](Self::bind), with other bounds.
+    /// Listens like [`bind`](Self::bind), with the given options.
     ///
     /// # Errors
     ///
-    /// Those of [`bind`](Self::bind), and [`TcpError::OutOfRange`] for an option.
+    /// Fails like [`bind`](Self::bind). Also returns [`TcpError::OutOfRange`],
+    /// [`TcpError::NoMemberSecret`] or [`TcpError::SharedClientSecret`] for invalid options.
     pub fn bind_with(
         id: NodeId,
         cluster: ClusterId,
@@ -121,29 +132,30 @@ impl TcpTransport {
         Ok(Self { network, thread: Some(thread) })
     }
 
-    /// Where it listens.
+    /// Returns the address on which the transport listens.
     pub fn local_addr(&self) -> SocketAddr {
         self.network.lock().local_addr()
     }
 
-    /// A handle that stays when a host takes the transport.
+    /// Returns a handle that remains usable after the transport is moved into a host.
     pub fn handle(&self) -> TcpHandle {
         TcpHandle { network: Arc::clone(&self.network) }
     }
 
-    /// Dials `peer` at `address`: see [`TcpHandle::connect`].
+    /// Dials `peer` at `address`. See [`TcpHandle::connect`].
     ///
     /// # Errors
     ///
-    /// Those of [`TcpHandle::connect`].
+    /// Fails like [`TcpHandle::connect`].
     pub fn connect(&self, peer: NodeId, address: impl ToString) -> Result<(), TcpError> {
         self.handle().connect(peer, address)
     }
 }
 
-/// Reads a list of members and their addresses, as people type it on a command line or in a file:
-/// an id and `host:port` for each, in any order. Commas, semicolons, spaces or lines are between
-/// them.
+/// Parses a list of members and their addresses, as given on a command line or in a file.
+///
+/// Each entry has the form `id=host:port`. Entries may be in any order, and are separated by
+/// commas, semicolons or whitespace.
 ///
 /// ```
 /// let peers = quorate::tcp::parse_peers("1=10.0.0.1:7000,2=db-2:7000")?;
@@ -153,11 +165,11 @@ impl TcpTransport {
 ///
 /// # Errors
 ///
-/// [`TcpError::Peers`] with the first part that is anything else, or whose id stands there twice;
-/// with all of it if it names nobody.
+/// Returns [`TcpError::Peers`] with the first entry that is malformed or repeats an id, or with the
+/// whole text if it has no entries.
 pub fn parse_peers(text: &str) -> Result<BTreeMap<NodeId, String>, TcpError> {
     let wrong = |part: &str| TcpError::Peers { peers: part.to_owned() };
-    // Spaces around `=` separate nothing.
+    // Spaces around `=` are not separators.
     let joined = text.split('=').map(str::trim).collect::<Vec<_>>().join("=");
     let parts = joined.split(|it: char| ",;".contains(it) || it.is_whitespace());
     let mut peers = BTreeMap::new();
@@ -171,8 +183,8 @@ pub fn parse_peers(text: &str) -> Result<BTreeMap<NodeId, String>, TcpError> {
     if peers.is_empty() { Err(wrong(text)) } else { Ok(peers) }
 }
 
-/// Whether it is of the form `host:port`. A host with colons is an address of IPv6: else the port
-/// is missing, or there is more than one.
+/// Returns whether `text` has the form `host:port`. A host with colons must be an IPv6 address.
+/// Otherwise the port is missing, or there is more than one.
 pub(crate) fn is_address(text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else {
         return false;
@@ -226,13 +238,13 @@ impl Drop for TcpTransport {
     fn drop(&mut self) {
         self.network.lock().close();
         if let Some(thread) = self.thread.take() {
-            // It waits for nothing but this.
+            // The thread exits as soon as it sees that the network is closed.
             let _ = thread.join();
         }
     }
 }
 
-/// The transport as a host of a [`Member`](crate::Member) has it.
+/// A transport that the successive hosts of a [`Member`](crate::Member) share.
 #[derive(Debug)]
 pub(crate) struct SharedTransport(Arc<Mutex<Network>>);
 
@@ -256,23 +268,26 @@ impl Transport for SharedTransport {
     }
 }
 
-/// Changes and shows the peers of a [`TcpTransport`] that a host has taken; cheap to clone.
+/// A handle for changing and inspecting the peers of a [`TcpTransport`]. It is cheap to clone.
 #[derive(Clone, Debug)]
 pub struct TcpHandle {
     network: Arc<Mutex<Network>>,
 }
 
 impl TcpHandle {
-    /// Dials `peer` at `address` (`host:port`) until told otherwise.
+    /// Dials `peer` at `address` (`host:port`), and keeps reconnecting to it.
     ///
-    /// A host name is resolved anew at each attempt. If it does not lead to the peer, the attempt
-    /// also tries the IP address at which the name last did. For a peer that is known already this
-    /// changes its address: the old connection is closed, and the new address dialed at once.
+    /// A host name is resolved again for each attempt. If it does not lead to the peer, the attempt
+    /// also tries the IP address at which the peer was last reached.
+    ///
+    /// If the peer is already known, this changes its address: the old connection is closed, and
+    /// the new address is dialed immediately.
     ///
     /// # Errors
     ///
-    /// [`TcpError::Address`], [`TcpError::Itself`], [`TcpError::TooManyPeers`], or
-    /// [`TcpError::Closed`] when the transport was dropped.
+    /// Returns [`TcpError::Address`], [`TcpError::Itself`] or [`TcpError::TooManyPeers`] if the
+    /// peer cannot be added, and [`TcpError::Closed`] if the transport was dropped.
+    #[doc(alias = "add_peer")]
     pub fn connect(&self, peer: NodeId, address: impl ToString) -> Result<(), TcpError> {
         let address = checked_address(address)?;
         self.network.lock().connect(peer, address)
@@ -287,42 +302,43 @@ impl TcpHandle {
         self.network.lock().relocate(peer, address)
     }
 
-    /// Forgets `peer`: what waits for it is dropped. What it sends still arrives.
+    /// Stops dialing `peer`, and drops the frames queued for it. Its frames are still received.
+    #[doc(alias = "remove_peer")]
     pub fn disconnect(&self, peer: NodeId) {
         self.network.lock().disconnect(peer);
     }
 
-    /// Where the transport listens.
+    /// Returns the address on which the transport listens.
     pub fn local_addr(&self) -> SocketAddr {
         self.network.lock().local_addr()
     }
 
-    /// What the transport did so far.
+    /// Returns the connection states and counters of the transport.
     pub fn status(&self) -> TcpStatus {
         self.network.lock().status()
     }
 
-    /// Takes questions, and hears what becomes of its own.
+    /// Sets the handler for incoming discovery requests and for the results of outgoing ones.
     pub(crate) fn receive(&self, discovery_handler: DiscoveryHandler) {
         self.network.lock().receive(Arc::new(discovery_handler));
     }
 
-    /// Asks whoever answers at this address.
+    /// Sends a discovery request to `address`.
     pub(crate) fn probe(&self, address: String, probe_request: Vec<u8>) {
         self.network.lock().probe(address, probe_request.into());
     }
 
-    /// The member has another id from now on, under which nobody has known it.
+    /// Changes the member's id to one that no peer has seen before.
     pub(crate) fn set_id(&self, id: NodeId) {
         self.network.lock().set_id(id);
     }
 
-    /// This loop serves the sockets from now on.
+    /// Moves the sockets to another event loop.
     pub(crate) fn move_to(&self, sockets: &LoopHandle) -> io::Result<()> {
         LoopService::move_to(&self.network, sockets)
     }
 
-    /// Carries the frames of one host after the other, and stays open.
+    /// Returns a transport for one host. Dropping it leaves the connections open for the next host.
     pub(crate) fn shared_transport(&self) -> SharedTransport {
         SharedTransport(Arc::clone(&self.network))
     }

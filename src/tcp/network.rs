@@ -1,7 +1,7 @@
-//! All connections of one member, and its turns on a loop.
+//! All connections of one member, as a service of an event loop.
 //!
-//! Whoever sends writes to the socket himself; the loop writes only what a socket did not take, and
-//! reads. So a frame leaves, and one that has arrived is delivered, without a switch of threads.
+//! The sending thread writes to the socket directly. The event loop reads, and writes only the
+//! bytes that a socket did not accept. Frames are thus sent and delivered without a thread switch.
 
 use std::{
     collections::BTreeMap,
@@ -36,21 +36,20 @@ use crate::{
     node::Message,
 };
 
-/// Who this member is, and where its sockets are.
+/// The identity and options of this member, and its event loop registration.
 #[derive(Debug)]
 pub(super) struct LocalContext {
     pub(super) id: NodeId,
-    /// The same, as the log shows it.
+    /// A copy of `id` for log records.
     logged_id: Arc<AtomicU64>,
     pub(super) cluster: ClusterId,
     pub(super) options: TcpOptions,
-    /// Takes what arrives.
     pub(super) inbox: Inbox,
     pub(super) clock: Clock,
     #[cfg_attr(not(feature = "tls-no-provider"), expect(dead_code, reason = "certificates end"))]
     wall_clock: SystemClock,
     pub(super) registration: Registration,
-    /// Who answers those that do not know who is here.
+    /// The handler for discovery requests.
     pub(super) discovery_handler: Option<Arc<DiscoveryHandler>>,
 }
 
@@ -59,12 +58,12 @@ pub(super) struct Network {
     local: LocalContext,
     local_addr: SocketAddr,
     peers: BTreeMap<NodeId, Peer>,
-    /// Questions that are under way, by address.
+    /// The discovery requests in flight, by address.
     probe_requests: BTreeMap<String, Peer>,
-    /// `None` once it is closed.
+    /// `None` after the transport is closed.
     inbound: Option<Inbound>,
     clients: RemoteConnections,
-    /// How often it has moved to another loop.
+    /// The number of moves to another event loop.
     moves: u64,
     #[cfg(feature = "tls-no-provider")]
     renewal: Option<crate::tls::Renewal>,
@@ -124,7 +123,7 @@ impl Network {
         self.local_addr
     }
 
-    /// Dials a peer from now on, or dials it elsewhere.
+    /// Starts dialing a peer, or changes its address.
     pub(super) fn connect(&mut self, id: NodeId, address: String) -> Result<(), TcpError> {
         if self.inbound.is_none() {
             return Err(TcpError::Closed);
@@ -154,19 +153,19 @@ impl Network {
         Ok(())
     }
 
-    /// This member has another id from now on; nobody has known it yet.
+    /// Changes the member's id to one that no peer has seen before.
     pub(super) fn set_id(&mut self, id: NodeId) {
         self.local.id = id;
         self.local.logged_id.store(id.as_u64(), Ordering::Relaxed);
         self.peers.clear();
     }
 
-    /// Takes questions, and answers to its own, from now on.
+    /// Sets the handler for incoming discovery requests and for the results of outgoing ones.
     pub(super) fn receive(&mut self, discovery_handler: Arc<DiscoveryHandler>) {
         self.local.discovery_handler = Some(discovery_handler);
     }
 
-    /// Asks whoever answers at an address; the reception hears what became of it.
+    /// Sends a discovery request to `address`. The discovery handler receives the result.
     pub(super) fn probe(&mut self, address: String, probe_request: Bytes) {
         let first = self.local.options.peers_max + 1;
         let is_free =
@@ -181,7 +180,7 @@ impl Network {
         self.local.registration.service_waker().wake();
     }
 
-    /// Goes on with the questions; returns when that is to happen again though there is no news.
+    /// Advances the discovery requests. Returns the time at which they next need a turn.
     fn advance_probes(&mut self, now: Duration) -> Duration {
         let mut next = Duration::MAX;
         let mut ended = Vec::new();
@@ -198,7 +197,6 @@ impl Network {
         next
     }
 
-    /// Forgets a peer.
     pub(super) fn disconnect(&mut self, peer: NodeId) {
         self.peers.remove(&peer);
     }
@@ -211,14 +209,14 @@ impl Network {
         }
     }
 
-    /// Writes what the sockets take.
+    /// Writes as many queued frames as the sockets accept.
     pub(super) fn flush(&mut self) {
         let mut all_stand = true;
         for peer in self.peers.values_mut() {
             all_stand &= peer.flush(&self.local);
         }
         if !all_stand {
-            // The loop does not know yet when to dial again.
+            // The event loop has to schedule the reconnection.
             self.local.registration.service_waker().wake();
         }
     }
@@ -297,10 +295,10 @@ impl Network {
     }
 }
 
-/// Questions that are under way at a time.
+/// The maximum number of discovery requests in flight.
 const PROBES_MAX: usize = 64;
 
-/// The network on the loop that serves it at present.
+/// The network's service on one event loop. It ends when the network moves to another loop.
 #[derive(Debug)]
 pub(super) struct LoopService {
     network: Arc<Mutex<Network>>,
@@ -312,7 +310,7 @@ impl LoopService {
         Self { network: Arc::clone(network), moves: network.lock().moves }
     }
 
-    /// Puts the network on another loop; the last one lets go of it.
+    /// Moves the network to another event loop, and makes the previous loop release it.
     pub(super) fn move_to(network: &Arc<Mutex<Network>>, to: &LoopHandle) -> io::Result<()> {
         let made = to.register(|registration| {
             network.lock().move_to(registration)?;

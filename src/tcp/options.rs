@@ -1,4 +1,4 @@
-//! The bounds of the transport, all finite and all with a default, and why it is refused.
+//! The options and errors of the TCP transport. Every limit is finite and has a default.
 
 use std::{io, net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -8,48 +8,53 @@ use thiserror::Error;
 use super::{hello::Hello, secret::ClusterSecret};
 use crate::{id::NodeId, wire::FRAME_BYTES_MAX};
 
-/// The bounds and deadlines of a [`TcpTransport`](super::TcpTransport), and where it logs.
+/// The limits, timeouts, authentication and logger of a [`TcpTransport`](super::TcpTransport).
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct TcpOptions {
-    /// Bytes of one frame, in and out: what any member may send, so that no setting can keep two
-    /// members apart. Less only in tests.
+    /// The maximum size of a frame in either direction. It covers the largest frame that any member
+    /// can send, so that no configuration can disconnect two members. Only tests lower it.
     pub(crate) frame_bytes_max: usize,
-    /// Bytes that wait for one peer; what comes on top is dropped. A frame for which nothing else
-    /// waits is taken whatever its size. Default: 64 MiB.
+    /// The maximum number of bytes queued for one peer. Further frames are dropped. An empty queue
+    /// accepts a frame of any size. Default: 64 MiB.
     pub queue_bytes_max: usize,
-    /// Frames that wait for one peer. Default: 65,536.
+    /// The maximum number of frames queued for one peer. Default: 65,536.
     pub queue_count_max: usize,
-    /// Peers that are dialed. Default: 64.
+    /// The maximum number of peers to dial. Default: 64.
     pub peers_max: usize,
-    /// Connections from members. Default: 128.
+    /// The maximum number of incoming connections from members. Default: 128.
     pub connections_max: usize,
     /// Connections from remote clients ([`Client::connect`]); 0 refuses all of them. At most three
     /// quarters of the process's limit of open files are used for them. Default: 16,384.
     ///
     /// [`Client::connect`]: crate::client::Client::connect
     pub clients_max: usize,
-    /// Clients outside the cluster with one of these identities may do everything, also change the
-    /// members. Default: nobody.
+    /// The identities of remote clients that bypass ACLs and may change the membership. Default:
+    /// none.
+    #[doc(alias = "admin")]
     pub superusers: Vec<crate::Identity>,
     /// Concurrent handshakes of clients and of connections that have not sent a hello yet. Members
     /// have a separate limit. At most an eighth of the process's limit of open files is used for
     /// them. Default: 4,096.
     pub handshakes_max: usize,
-    /// How long a connection may take to be made. Default: 2 s.
+    /// The timeout for establishing a TCP connection. Default: 2 s.
     pub connect_timeout: Duration,
-    /// How long a hello and its answer may take. Default: 2 s.
+    /// The timeout for the handshake. Default: 2 s.
     pub handshake_timeout: Duration,
-    /// How often the dialing side asks whether the other is alive. Default: 1 s.
+    /// The interval between liveness probes on an outgoing connection. Default: 1 s.
+    #[doc(alias = "keepalive")]
+    #[doc(alias = "ping")]
     pub probe_interval: Duration,
-    /// After how long a connection without a sign of life is closed. Default: 10 s.
+    /// The time after which a connection that receives nothing is closed. Default: 10 s.
+    #[doc(alias = "idle_timeout")]
     pub silence_max: Duration,
-    /// The first pause between attempts to connect; it doubles. Default: 20 ms.
+    /// The initial delay between connection attempts. It doubles after each failure. Default: 20
+    /// ms.
     pub backoff_min: Duration,
-    /// The longest such pause, before jitter. Default: 1 s.
+    /// The maximum delay between connection attempts, before jitter. Default: 1 s.
     pub backoff_max: Duration,
-    /// What every connection between members proves to know. It keeps out who does not have it,
-    /// and hides nothing. Default: none.
+    /// The shared secret that authenticates connections between members. It does not encrypt them.
+    /// Default: none.
     pub secret: Option<ClusterSecret>,
     /// Further secrets that are accepted from members and clients, for rotating `secret` without
     /// downtime. Outgoing connections always use `secret`, which must be set. Default: none.
@@ -57,15 +62,19 @@ pub struct TcpOptions {
     /// Secrets that are accepted from remote clients only, so that a client cannot act as a member.
     /// They require `secret`, and must differ from the secrets of members. Default: none.
     pub client_secrets: Vec<ClusterSecret>,
-    /// With these every connection between members is sealed, and only members have one. Default:
-    /// none, and everything crosses the network in the clear.
+    /// The certificates that encrypt connections between members and authenticate both sides.
+    /// Default: none, so all traffic is unencrypted.
+    #[doc(alias = "tls")]
+    #[doc(alias = "mtls")]
     #[cfg(feature = "tls-no-provider")]
     pub certificates: Option<crate::tls::MemberCertificates>,
-    /// While a running cluster changes over to a secret or to certificates: members that have none
-    /// yet are taken, too, and are spoken to as they understand it. Default: no.
+    /// Whether to communicate with members that have no secret or certificates yet. Enable this
+    /// only while migrating a running cluster to a secret or to TLS. Default: `false`.
+    #[doc(alias = "unauthenticated")]
+    #[doc(alias = "insecure")]
     pub accept_unproven: bool,
-    /// Where to log. Each record says which member it is of. Default: nowhere, or to `tracing` with
-    /// the feature of that name.
+    /// The logger. Each record includes the member's id. Default: records are discarded, or go to
+    /// `tracing` if that feature is enabled.
     pub logger: Logger,
 }
 
@@ -98,24 +107,24 @@ impl Default for TcpOptions {
 }
 
 impl TcpOptions {
-    /// Says it when strangers could reach this address and members prove nothing, or when this
-    /// member cannot prove that it is one.
+    /// Warns if the port is unauthenticated and not on a loopback address, or if this member's
+    /// certificate lacks the required DNS name.
     pub(super) fn warn(&self, address: SocketAddr) {
         #[cfg(feature = "tls-no-provider")]
         if let Some(certificates) = &self.certificates {
             if let Some(name) = certificates.missing_name() {
                 slog::warn!(
                     self.logger,
-                    "the others will refuse this member: give it a \
-                    certificate with the DNS name {}",
+                    "peers will refuse this member: its certificate must contain the DNS name {}",
                     name
                 );
             }
             return;
         }
         if self.secret.is_none() && !address.ip().is_loopback() {
-            slog::warn!(self.logger, "whoever reaches this port can pose as a member: set a secret \
-                or certificates, or keep it inside a private network"; "address" => %address);
+            slog::warn!(self.logger, "the member port is unauthenticated, so any process that \
+                reaches it can pose as a member: set a secret or certificates, or keep it on a \
+                private network"; "address" => %address);
         }
     }
 
@@ -175,65 +184,66 @@ impl TcpOptions {
     }
 }
 
-/// Why the transport refuses to start, or to dial a peer.
+/// An error from starting the transport or configuring its peers.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum TcpError {
-    /// The listening address cannot be used.
-    #[error("the listening address cannot be used: {source}")]
+    /// The listen address cannot be resolved or bound.
+    #[error("failed to listen on the member port: {source}")]
     Listen {
-        /// What the system says.
+        /// The underlying error. If binding failed, its message includes the address.
         source: io::Error,
     },
     /// A thread could not be started.
-    #[error("a thread of the transport could not be started: {source}")]
+    #[error("failed to start the transport thread: {source}")]
     Thread {
-        /// What the system says.
+        /// The underlying error.
         source: io::Error,
     },
     /// An option is outside its range.
     #[error("{setting} must be from {min} to {max}, not {value}")]
     OutOfRange {
-        /// The option.
+        /// The name of the option.
         setting: &'static str,
-        /// Its value.
+        /// The configured value.
         value: u64,
-        /// The least allowed.
+        /// The minimum value.
         min: u64,
-        /// The most allowed.
+        /// The maximum value.
         max: u64,
     },
     /// An address is not of the form `host:port`.
-    #[error("`{address}` is not of the form host:port")]
+    #[error("address `{address}` is not of the form host:port")]
     Address {
         /// The address.
         address: String,
     },
-    /// A list of members is not of the form `1=host:port,2=host:port`, each id once.
+    /// A member list is not of the form `1=host:port,2=host:port`, or repeats an id.
     #[error(
-        "`{peers}` is no member: a list has the form 1=host:port,2=host:port, with another id, 1 \
-         or more, for each"
+        "`{peers}` is no member entry: the list must have the form 1=host:port,2=host:port, \
+         with distinct ids of 1 or more"
     )]
     Peers {
-        /// The part of the list that is wrong.
+        /// The invalid part of the list.
         peers: String,
     },
-    /// A secret is so short that it can be guessed.
+    /// A secret is too short to resist guessing.
     #[error(
-        "a secret has {min} bytes at least, not {actual}: draw one with `openssl rand -hex 32`"
+        "secret must be at least {min} bytes long, but has {actual}: generate one with `openssl \
+         rand -hex 32`"
     )]
     ShortSecret {
-        /// Its length.
+        /// The length of the secret in bytes.
         actual: usize,
-        /// The least that is allowed.
+        /// The minimum length in bytes.
         min: usize,
     },
-    /// The file with the secret cannot be read.
-    #[error("the secret in {} cannot be read: {source}", path.display())]
+    /// The secret file cannot be read.
+    #[error("failed to read the secret file {}: {source}", path.display())]
     SecretFile {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What the system says.
+        /// The underlying error.
         source: io::Error,
     },
     /// Client secrets or further accepted secrets are set, but the members' own secret is not.
@@ -248,14 +258,14 @@ pub enum TcpError {
          generate one with `openssl rand -hex 32`"
     )]
     SharedClientSecret,
-    /// A member does not dial itself.
-    #[error("node {id} must not be its own peer")]
+    /// The peer has this member's own id.
+    #[error("member {id} must not be its own peer")]
     Itself {
-        /// The member.
+        /// The id of this member.
         id: NodeId,
     },
-    /// As many peers as allowed are dialed already.
-    #[error("at most {max} peers are dialed")]
+    /// The limit [`TcpOptions::peers_max`] is reached.
+    #[error("cannot add a peer: the limit of {max} (`TcpOptions::peers_max`) is reached")]
     TooManyPeers {
         /// The limit.
         max: usize,

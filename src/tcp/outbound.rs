@@ -1,7 +1,7 @@
-//! Frames on their way to one peer: a bounded queue, and the connection that is dialed for it.
+//! The outgoing connection to one peer, and its bounded queue of frames.
 //!
-//! Invariant: what waits for a peer, and what is being written to it, stays within the options'
-//! bounds; a peer that is slow or away costs its own queue, and nobody else's.
+//! Invariant: the frames that are queued for a peer or being written to it stay within the limits
+//! of the options. A slow or unreachable peer affects only its own queue.
 
 use std::{
     collections::VecDeque,
@@ -27,34 +27,34 @@ use super::{
 };
 use crate::{id::NodeId, net::Stream};
 
-/// Somebody who is dialed.
+/// A peer that this member dials.
 #[derive(Debug)]
 pub(super) struct Peer {
-    /// Of its socket, whichever that is.
+    /// The number under which its current socket is registered.
     number: usize,
     queue: VecDeque<Bytes>,
     state: State,
     fallback: Fallback,
-    /// When the present attempt to connect began, and how many have failed before it.
+    /// The start time of the current attempt. `attempt` counts the failures before it.
     began: Duration,
     attempt: u32,
-    /// Since when there has been no connection, and whether the log says so.
+    /// The time since which there has been no connection, and whether that was logged.
     away: Option<(Duration, bool)>,
-    /// Whether this attempt does without certificates, as the peer may have none yet.
+    /// Whether this attempt omits TLS, because the peer may have no certificates yet.
     in_clear: bool,
-    /// `queued_*` include what is being written.
+    /// The `queued_*` fields include the batch that is being written.
     status: PeerStatus,
-    /// Who has answered that the last hello was not for it.
+    /// The member that refused the last hello as addressed to another id.
     answerer: Option<NodeId>,
-    /// What came back, if this is a question.
+    /// The response, if this is a discovery request.
     answer: Option<Bytes>,
 }
 
 #[derive(Debug)]
 enum State {
-    /// To be dialed at once.
+    /// Ready to be dialed.
     Due,
-    /// Frames are dropped until the next attempt: they would be stale.
+    /// Backing off. Frames are dropped until the next attempt, because they would be stale.
     Pausing {
         until: Duration,
     },
@@ -67,9 +67,9 @@ enum State {
 struct Connection {
     stream: Stream,
     batch: FrameBatch,
-    /// What the peer says on this connection: signs of life, and small frames.
+    /// The bytes received from the peer: probe responses and small frames.
     returned: BytesMut,
-    /// When it was last asked whether it lives, and when it last said so.
+    /// The time of the last liveness probe. `sign` is the time of the last received byte.
     probed: Duration,
     sign: Duration,
     /// Whether the peer's address has changed since `sign`. The peer may have restarted elsewhere
@@ -102,7 +102,7 @@ impl Peer {
         &self.status
     }
 
-    /// What became of a question, once that is known.
+    /// Takes the result of a discovery request, once there is one.
     pub(super) fn take_answer(
         &mut self,
         local: &LocalContext,
@@ -112,13 +112,14 @@ impl Peer {
             let local_ip = self.state.stream().and_then(|it| it.local_ip());
             return Some(Ok(Answer { bytes: bytes.into(), local_ip }));
         }
-        // Whoever takes both may have to be asked in both ways.
+        // With `accept_unproven`, try both with and without TLS.
         let tries = 1 + u64::from(local.options.accept_unproven);
         let gives_up = self.status.failures >= tries;
         let is_late = matches!(self.state, State::Connected(_))
             && now.saturating_sub(self.began) >= ANSWER_WAIT;
         (gives_up || is_late).then(|| {
-            let why = self.status.last_failure.take().unwrap_or("it does not answer".into());
+            let why =
+                self.status.last_failure.take().unwrap_or("the discovery request timed out".into());
             Err(ProbeError { why, member: self.answerer })
         })
     }
@@ -171,14 +172,14 @@ impl Peer {
         (self.state, self.attempt) = (State::Due, 0);
     }
 
-    /// Takes what the loop says of its socket.
+    /// Handles a readiness event for the socket.
     pub(super) fn notice(&mut self, event: &Event) {
         if let Some(stream) = self.state.stream() {
             stream.notice(event);
         }
     }
 
-    /// Another loop tells of its socket from now on.
+    /// Moves the socket to another event loop.
     pub(super) fn move_to(
         &mut self,
         local: &LocalContext,
@@ -191,7 +192,7 @@ impl Peer {
         })
     }
 
-    /// Sends what is queued, as far as the connection takes it; returns whether it stands.
+    /// Writes as many queued frames as the socket accepts. Returns `false` if the write failed.
     pub(super) fn flush(&mut self, local: &LocalContext) -> bool {
         let State::Connected(connection) = &mut self.state else {
             return true;
@@ -207,7 +208,7 @@ impl Peer {
         true
     }
 
-    /// Goes on as far as it can. Returns when it is to go on though there is no news.
+    /// Advances as far as possible. Returns the time at which a turn is due even without an event.
     pub(super) fn turn(&mut self, local: &LocalContext, now: Duration) -> Duration {
         loop {
             match self.step(local, now) {
@@ -254,7 +255,7 @@ impl Peer {
                 let (peer, answer) = (self.status.peer, &mut self.answer);
                 connection.read(now, |frame| match peer {
                     ANY_NODE => *answer = Some(frame),
-                    // A host without room for it asks again.
+                    // If the inbox is full, the host repeats its request.
                     _ => drop(local.inbox.deliver(peer, frame)),
                 })?;
                 let next = connection.probe(options, now)?;
@@ -311,11 +312,11 @@ impl Peer {
         Ok(())
     }
 
-    /// The attempt or the connection is over: the next one follows after a pause.
+    /// Records a failed attempt or a closed connection, and starts the backoff.
     fn fail(&mut self, fault: &DialFault, local: &LocalContext, now: Duration) {
         let options = &local.options;
         let status = &mut self.status;
-        // A peer that has no certificates yet closes a connection that begins with them.
+        // A peer that has no certificates yet closes a connection that starts with TLS.
         self.in_clear = options.accept_unproven && !status.connected && !self.in_clear;
         status.connected = false;
         status.failures += 1;
@@ -323,7 +324,7 @@ impl Peer {
         status.dropped_unreachable += status.queued_frames as u64;
         (status.queued_frames, status.queued_bytes) = (0, 0);
         self.queue = VecDeque::new();
-        // A connection that lived was a good one, whoever ended it.
+        // A long-lived connection resets the backoff, regardless of which side closed it.
         if now.saturating_sub(self.began) > options.backoff_max + options.connect_timeout {
             self.attempt = 0;
         }
@@ -334,7 +335,7 @@ impl Peer {
         let (since, told) = self.away.get_or_insert((now, false));
         if !*told && status.peer != ANY_NODE && now.saturating_sub(*since) >= MISSED {
             *told = true;
-            warn!(options.logger, "a peer cannot be reached: start it, or correct its address";
+            warn!(options.logger, "peer is unreachable: start it, or correct its address";
                 "peer" => status.peer.as_u64(), "address" => &status.address, "why" => %fault);
         }
         self.attempt = self.attempt.saturating_add(1);
@@ -354,7 +355,7 @@ impl State {
 }
 
 impl Connection {
-    /// Writes as much as the stream takes.
+    /// Writes as much as the stream accepts.
     fn write(&mut self, queue: &mut VecDeque<Bytes>, status: &mut PeerStatus) -> io::Result<()> {
         loop {
             while !self.batch.is_full() && !self.batch.is_begun() {
@@ -375,7 +376,7 @@ impl Connection {
         }
     }
 
-    /// Takes what the peer says.
+    /// Reads probe responses and returned frames.
     fn read(&mut self, now: Duration, mut deliver: impl FnMut(Bytes)) -> io::Result<()> {
         for _ in 0..READS_PER_TURN {
             if !self.stream.is_readable() {
@@ -397,7 +398,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Asks whether the peer lives when it is time; returns when that is again.
+    /// Queues a liveness probe if one is due. Returns the time of the next probe or timeout.
     fn probe(&mut self, options: &TcpOptions, now: Duration) -> Result<Duration, DialFault> {
         let mut silence_max = options.silence_max;
         if self.is_suspect {
@@ -407,19 +408,19 @@ impl Connection {
         if now >= silent_at {
             return Err(DialFault::Silent);
         }
-        // A little early if the thread is awake anyway: that saves waking it.
+        // Probe slightly early if the thread is awake anyway, which saves a wakeup.
         let earliest = self.probed.saturating_add(options.probe_interval / 8 * 7);
         if now >= earliest && !self.batch.is_begun() {
             self.batch.push(Bytes::new());
             self.probed = now;
         }
         let next = self.probed.saturating_add(options.probe_interval);
-        // What is being written goes first.
+        // A partly written batch delays the probe.
         Ok(if now >= next { silent_at } else { next.min(silent_at) })
     }
 }
 
-/// The next whole frame that came back. Whatever else comes is a sign of life.
+/// Returns the next complete returned frame. All other bytes are probe responses.
 fn next_answer(returned: &mut BytesMut) -> Option<Bytes> {
     let start = returned.iter().position(|it| *it == ANSWER).unwrap_or(returned.len());
     returned.advance(start);
@@ -433,7 +434,7 @@ fn next_answer(returned: &mut BytesMut) -> Option<Bytes> {
     Some(returned.split_to(length).freeze())
 }
 
-/// From half to all of a pause that doubles up to its limit; two members never keep in step.
+/// Returns an exponential backoff with 50% jitter, so that members do not retry in lockstep.
 fn backoff(options: &TcpOptions, id: NodeId, peer: NodeId, attempt: u32) -> Duration {
     let doubled = options.backoff_min.saturating_mul(1 << attempt.min(20));
     let whole = doubled.min(options.backoff_max);
@@ -445,11 +446,11 @@ fn backoff(options: &TcpOptions, id: NodeId, peer: NodeId, attempt: u32) -> Dura
     whole / 2 + whole / 2 * draw / 1_024
 }
 
-/// How long a peer may be away before that needs a person: a restart takes less.
+/// The time after which an unreachable peer is logged as a warning. A restart takes less.
 const MISSED: Duration = Duration::from_secs(30);
-/// More than the longest answer fills.
+/// Enough reads for the largest response.
 const READS_PER_TURN: usize = 1 + PROBE_BYTES_MAX / ANSWER_BYTES_MAX;
-/// How long a question may take once somebody listens.
+/// The timeout of a discovery request whose connection is established.
 const ANSWER_WAIT: Duration = Duration::from_secs(4);
 
 #[cfg(test)]

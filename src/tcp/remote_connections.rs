@@ -1,7 +1,7 @@
-//! The connections of clients outside the cluster, between this member's sockets and its node.
+//! The connections of remote clients, between this member's sockets and its node.
 //!
-//! Invariants: who takes no answers is asked for no more requests; a quiet connection costs no
-//! buffer; one that says nothing for long is closed.
+//! Invariants: no requests are read from a client that does not read its responses. An idle
+//! connection holds no large buffer. A connection that stays silent is closed.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -31,16 +31,16 @@ use crate::{
 
 #[derive(Debug, Default)]
 pub(super) struct RemoteConnections {
-    /// By the number of the socket.
+    /// By socket number.
     connections: HashMap<usize, RemoteConnection, FixedState>,
-    /// Those that may have something to do.
+    /// The connections that may have work to do.
     touched: Vec<usize>,
-    /// Where the node that answers at present is met.
+    /// The queue to the current node.
     remote_queue: Option<Arc<RemoteQueue>>,
     remote_queues: u64,
     responses: Vec<(u64, ServerMessage)>,
     connection_events: Vec<(u64, ConnectionEvent)>,
-    /// For whatever comes, from whom ever.
+    /// The read buffer that all connections share.
     buffer: Vec<u8>,
     next_check: Duration,
 }
@@ -50,12 +50,12 @@ struct RemoteConnection {
     stream: Stream,
     address: SocketAddr,
     who: Vec<Identity>,
-    /// What has come of a frame that is not whole.
+    /// The received part of an incomplete frame.
     rest: BytesMut,
     outgoing: VecDeque<ServerMessage>,
-    /// Of the events among them.
+    /// The size of the events in `outgoing`.
     event_bytes: usize,
-    /// What is being written, and how much of it has left.
+    /// The bytes being written, of which `written` have been sent.
     out: Vec<u8>,
     written: usize,
     in_flight: usize,
@@ -63,13 +63,13 @@ struct RemoteConnection {
     touched: bool,
 }
 
-/// A connection that has said a right hello.
+/// A remote client whose handshake was accepted.
 #[derive(Debug)]
 pub(super) struct AcceptedClient {
     pub(super) number: usize,
     pub(super) stream: Stream,
     pub(super) address: SocketAddr,
-    /// What it is told first.
+    /// The first bytes to send to the client.
     pub(super) welcome: Vec<u8>,
 }
 
@@ -78,7 +78,7 @@ impl RemoteConnections {
         self.connections.len()
     }
 
-    /// Takes what the loop says of a socket, if it is one of these.
+    /// Handles a readiness event. Returns `false` if the socket is not that of a remote client.
     pub(super) fn notice(&mut self, number: usize, event: &Event) -> bool {
         let Some(connection) = self.connections.get_mut(&number) else { return false };
         connection.stream.notice(event);
@@ -86,7 +86,7 @@ impl RemoteConnections {
         true
     }
 
-    /// Another loop tells of their sockets from now on.
+    /// Moves the sockets to another event loop.
     pub(super) fn move_to(
         &mut self,
         local: &LocalContext,
@@ -132,8 +132,8 @@ impl RemoteConnections {
         self.connection_events.push((number as u64, ConnectionEvent::Connected(all(who, local))));
     }
 
-    /// Reads, asks and answers, a bounded part of what there is. Returns whether there is more, and
-    /// when something is due though there is no news.
+    /// Reads requests and writes responses, a bounded amount. Returns whether work remains, and the
+    /// time at which a turn is due even without an event.
     pub(super) fn turn(
         &mut self,
         local: &LocalContext,
@@ -192,12 +192,12 @@ impl RemoteConnections {
             connection.touch(number, &mut self.touched);
         }
         if remote_queue.is_over() {
-            // Another member answers, or the next node of this one.
+            // The clients reconnect to another member, or to the next node of this one.
             self.remote_queue = None;
             self.connection_events.clear();
             for number in self.connections.keys().copied().collect::<Vec<_>>() {
                 if let Some(connection) = self.connections.get_mut(&number) {
-                    // What is told last still leaves, if there is room for it.
+                    // Send the final responses if the socket accepts them.
                     let _ = connection.write();
                 }
                 self.close(number, "the node has ended", local);
@@ -205,11 +205,16 @@ impl RemoteConnections {
         }
     }
 
-    /// Closes those that say nothing, or take nothing.
+    /// Closes the connections that are silent or do not read their responses.
     fn check_timeouts(&mut self, local: &LocalContext, now: Duration) {
         let idle = |it: &RemoteConnection| {
             let is_silent = now.saturating_sub(it.last_received) >= SILENCE_MAX;
-            let why = if is_silent { "it says nothing" } else { "it takes no answers" };
+            let why = if is_silent {
+                "idle timeout"
+            } else {
+                "the client is not reading its \
+                responses"
+            };
             (is_silent || it.outgoing.len() > OUTGOING_MAX).then_some(why)
         };
         let idle: Vec<_> =
@@ -221,11 +226,11 @@ impl RemoteConnections {
         let Some(mut connection) = self.connections.remove(&number) else { return };
         connection.stream.deregister(&local.registration);
         self.connection_events.push((number as u64, ConnectionEvent::Disconnected));
-        debug!(local.options.logger, "the connection of a client has ended";
+        debug!(local.options.logger, "client connection closed";
             "address" => %connection.address, "why" => why);
     }
 
-    /// Hands over what was asked.
+    /// Passes the connection events to the node.
     fn hand_over(&mut self, local: &LocalContext) {
         if self.connection_events.is_empty() {
             return;
@@ -247,18 +252,23 @@ impl RemoteConnection {
         }
     }
 
-    /// Whether it may ask for more: not while much waits to be answered, or to be sent.
+    /// Returns whether more requests may be read, which is the backpressure on the client.
     fn takes_more(&self) -> bool {
         self.in_flight < IN_FLIGHT_MAX && self.outgoing.len() < IN_FLIGHT_MAX
     }
 
-    /// A watch goes on elsewhere, or here on the next connection, from what has arrived.
+    /// Fails if too much event data is queued. The client resumes its watches on a new connection.
     fn check_events(&self) -> io::Result<()> {
         let fits = self.event_bytes <= EVENT_BYTES_MAX;
-        fits.then_some(()).ok_or_else(|| io::Error::other("it takes no events"))
+        fits.then_some(()).ok_or_else(|| {
+            io::Error::other(
+                "the client is not reading its watch \
+            events",
+            )
+        })
     }
 
-    /// Reads one block, and takes what is whole.
+    /// Reads one block, and decodes the complete frames.
     fn read(
         &mut self,
         number: usize,
@@ -280,8 +290,8 @@ impl RemoteConnection {
         while let Some(frame) = self.next_frame(local.options.frame_bytes_max)? {
             for ask in ClientMessage::all(frame) {
                 let ask = ask.map_err(|it| {
-                    warn!(local.options.logger, "a client sends what no client of this release or \
-                        an earlier one does: its connection is closed";
+                    warn!(local.options.logger, "closing a client connection: its message is \
+                        malformed or from a newer release";
                         "address" => %self.address, "why" => %it);
                     io::Error::new(io::ErrorKind::InvalidData, it)
                 })?;
@@ -300,7 +310,7 @@ impl RemoteConnection {
             }
         }
         if self.rest.is_empty() {
-            // Of ten thousand, most say nothing for a while.
+            // Free the buffer, because most of thousands of clients are idle.
             self.rest = BytesMut::new();
         }
         Ok(())
@@ -317,7 +327,7 @@ impl RemoteConnection {
         Ok(Some(frame.slice(PREFIX_BYTES..)))
     }
 
-    /// Writes what waits, as far as the socket takes it.
+    /// Writes as many queued messages as the socket accepts.
     fn write(&mut self) -> io::Result<()> {
         loop {
             if self.written == self.out.len() {
@@ -335,7 +345,7 @@ impl RemoteConnection {
         }
     }
 
-    /// Puts the next words into one frame.
+    /// Encodes the next queued messages into one frame.
     fn fill(&mut self) {
         self.written = 0;
         if self.out.capacity() > OUT_BYTES_KEPT {
@@ -356,7 +366,7 @@ impl RemoteConnection {
     }
 }
 
-/// Who speaks on a connection, as far as that is proven.
+/// Returns the identities that the connection itself establishes: IP address and certificate.
 fn identities(stream: &Stream, address: SocketAddr) -> Vec<Identity> {
     #[cfg_attr(
         not(feature = "tls-no-provider"),
@@ -372,7 +382,7 @@ fn identities(stream: &Stream, address: SocketAddr) -> Vec<Identity> {
     all
 }
 
-/// With the right to do everything, if one of them has it.
+/// Adds the superuser identity if one of `who` is a superuser.
 fn all(mut who: Vec<Identity>, local: &LocalContext) -> Identities {
     if who.iter().any(|it| local.options.superusers.contains(it)) {
         who.push(Identity::Super);
@@ -391,17 +401,17 @@ fn is_answered(what: &ClientPayload) -> bool {
     }
 }
 
-/// What is read at once.
+/// The size of one read.
 const READ_BYTES: usize = 64 << 10;
-/// What is written at once, and what of its room is kept for a quiet connection.
+/// The size of one write, and the buffer capacity that an idle connection keeps.
 const OUT_BYTES: usize = 64 << 10;
 const OUT_BYTES_KEPT: usize = 1 << 10;
-/// Requests of one client that are not answered, before no more are read.
+/// The number of a client's unanswered requests at which reading pauses.
 const IN_FLIGHT_MAX: usize = 1_024;
-/// Answers and events that wait for one client, before it is given up.
+/// The number of queued responses and events above which a client is disconnected.
 const OUTGOING_MAX: usize = 65_536;
-/// Data in events that wait for one client: they keep old values in memory.
+/// The limit of event data queued for one client. Events keep old values in memory.
 const EVENT_BYTES_MAX: usize = 32 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A client that lives says so every few seconds.
+/// A live client sends a message every few seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(20);

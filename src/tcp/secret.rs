@@ -1,6 +1,6 @@
-//! Proof that both sides of a connection know one secret, which never leaves them.
+//! Mutual authentication with a shared secret, which is never transmitted.
 //!
-//! A pure codec, and the sums. It knows no socket.
+//! This module encodes the messages and computes the HMACs. It performs no socket I/O.
 //!
 //! ```text
 //! hello      with flag 2: the dialing side can prove that it knows the secret
@@ -8,7 +8,7 @@
 //! proof      0 4 magic "QRTP"  4 2 version  6 2 zeros   8 32 nonce
 //!           40 32 HMAC-SHA-256 of "quorate dials", hello, challenge, bytes 0..40
 //!           72 4 CRC32C of bytes 0..72
-//! welcome    and, if it lets the dialing side go on, behind it
+//! welcome    if the connection is accepted, followed by
 //!            0 32 HMAC-SHA-256 of "quorate answers", hello, challenge, proof, welcome
 //! ```
 
@@ -23,16 +23,20 @@ use super::{
 };
 
 /// A shared secret that authenticates the members of a cluster, or its remote clients.
+#[doc(alias = "password")]
+#[doc(alias = "psk")]
 #[derive(Clone)]
 pub struct ClusterSecret(Vec<u8>);
 
 impl ClusterSecret {
-    /// Takes the secret, 16 bytes at least. Draw it at random (`openssl rand -hex 32`): whoever
-    /// hears a connection, or poses as a member, can try out words.
+    /// Creates a secret from at least 16 bytes.
+    ///
+    /// Generate it randomly (`openssl rand -hex 32`). An attacker who records a handshake or
+    /// impersonates a member can run an offline dictionary attack.
     ///
     /// # Errors
     ///
-    /// [`TcpError::ShortSecret`].
+    /// Returns [`TcpError::ShortSecret`] if the secret is shorter than 16 bytes.
     pub fn new(secret: impl AsRef<[u8]>) -> Result<Self, TcpError> {
         match secret.as_ref() {
             secret if secret.len() < SECRET_BYTES_MIN => {
@@ -42,11 +46,12 @@ impl ClusterSecret {
         }
     }
 
-    /// Takes what a file holds, without the line ends behind it.
+    /// Reads a secret from a file, ignoring trailing whitespace.
     ///
     /// # Errors
     ///
-    /// [`TcpError::SecretFile`], and those of [`new`](Self::new).
+    /// Returns [`TcpError::SecretFile`] if the file cannot be read. Also fails like
+    /// [`new`](Self::new).
     pub fn from_file(path: impl AsRef<std::path::Path>) -> Result<Self, TcpError> {
         let path = path.as_ref();
         #[expect(clippy::disallowed_methods, reason = "it is read once, before there is a node")]
@@ -82,7 +87,7 @@ impl ClusterSecret {
         Ok(proof)
     }
 
-    /// Whether somebody who knows the secret has answered this challenge.
+    /// Verifies that `proof` answers `challenge` with this secret.
     pub(super) fn check(
         &self,
         hello: &[u8; HELLO_BYTES],
@@ -96,13 +101,13 @@ impl ClusterSecret {
         if is_right { Ok(()) } else { Err(TcpRefusal::Unproven) }
     }
 
-    /// The sum behind a welcome.
+    /// Returns the HMAC that follows a welcome.
     pub(super) fn seal(&self, transcript: &Transcript, welcome: &[u8; WELCOME_BYTES]) -> Vec<u8> {
         let sum = self.sum(&transcript.with(welcome));
         sum.map(|it| it.finalize().into_bytes().to_vec()).unwrap_or_default()
     }
 
-    /// Whether somebody who knows the secret says welcome.
+    /// Verifies the HMAC that follows a welcome.
     pub(super) fn is_sealed(&self, transcript: &Transcript, welcome: &[u8], sum: &[u8]) -> bool {
         self.sum(&transcript.with(welcome)).is_some_and(|it| it.verify_slice(sum).is_ok())
     }
@@ -114,7 +119,7 @@ impl fmt::Debug for ClusterSecret {
     }
 }
 
-/// What was said before a welcome.
+/// The handshake messages that precede the welcome.
 #[derive(Clone, Debug)]
 pub(super) struct Transcript {
     pub(super) hello: [u8; HELLO_BYTES],
@@ -128,7 +133,7 @@ impl Transcript {
     }
 }
 
-/// A question that nobody was asked before.
+/// Generates a challenge with a fresh nonce.
 pub(super) fn challenge() -> io::Result<[u8; CHALLENGE_BYTES]> {
     let mut challenge = [0; CHALLENGE_BYTES];
     challenge[..HEAD_BYTES].copy_from_slice(&head(CHALLENGE_MAGIC)?);
@@ -136,7 +141,7 @@ pub(super) fn challenge() -> io::Result<[u8; CHALLENGE_BYTES]> {
     Ok(challenge)
 }
 
-/// Magic and version, and a nonce.
+/// Returns the magic, the version and a fresh nonce.
 fn head(magic: &[u8; 4]) -> io::Result<[u8; HEAD_BYTES]> {
     let mut head = [0; HEAD_BYTES];
     head[..4].copy_from_slice(magic);
@@ -145,7 +150,7 @@ fn head(magic: &[u8; 4]) -> io::Result<[u8; HEAD_BYTES]> {
     Ok(head)
 }
 
-/// Reads all that a connection may begin with, for whoever tries any bytes there.
+/// Decodes arbitrary bytes as handshake messages, for fuzzing.
 #[cfg(all(any(test, fuzzing, feature = "sim"), feature = "tls"))]
 pub(crate) fn read_handshake(data: &[u8]) {
     use super::hello::{Hello, Welcome};
@@ -156,11 +161,11 @@ pub(crate) fn read_handshake(data: &[u8]) {
     let secret = ClusterSecret(vec![7; SECRET_BYTES_MIN]);
     if let Some((challenge, rest)) = rest.split_first_chunk() {
         let proof = rest.first_chunk().map(|proof| secret.check(hello, challenge, proof));
-        assert!(!matches!(proof, Some(Ok(()))), "whoever does not know the secret proves it");
+        assert!(!matches!(proof, Some(Ok(()))), "a proof without the secret was accepted");
     }
 }
 
-/// What members say, with a proof of another secret.
+/// Returns a fuzzing seed: a handshake whose proof uses a different secret.
 #[cfg(all(any(test, fuzzing, feature = "sim"), feature = "tls"))]
 pub(crate) fn handshake_seeds() -> Option<Vec<u8>> {
     let secret = ClusterSecret(vec![8; SECRET_BYTES_MIN]);
@@ -208,7 +213,7 @@ mod tests {
                 && !other.is_sealed(&transcript, &welcome, &sum)
         );
         assert!(!ours.is_sealed(&transcript, &[4; WELCOME_BYTES], &sum));
-        // What one side has said is no answer of the other one.
+        // The initiator's HMAC must not be valid as the responder's.
         assert!(!ours.is_sealed(&transcript, &welcome, &proof[HEAD_BYTES..HEAD_BYTES + SUM_BYTES]));
     }
 

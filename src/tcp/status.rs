@@ -1,4 +1,4 @@
-//! What the transport did so far, for people and for dashboards.
+//! Connection states and counters of the TCP transport.
 
 use std::collections::BTreeMap;
 
@@ -7,53 +7,56 @@ use super::hello::TcpRefusal;
 use crate::driver::Traffic;
 use crate::{id::NodeId, node::Peer};
 
-/// A look at a [`TcpTransport`](super::TcpTransport).
+/// A snapshot of the state of a [`TcpTransport`](super::TcpTransport).
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct TcpStatus {
-    /// Those that are dialed, by id.
+    /// The outgoing connections, ordered by peer id.
     pub peers: Vec<PeerStatus>,
-    /// Those that dial.
+    /// The incoming connections.
     pub inbound: InboundStatus,
-    /// When this member's certificate ends, if it came from a file. The log warns a month before.
+    /// The expiry time of this member's certificate, if it was loaded from a file. Warnings are
+    /// logged from a month before.
+    #[doc(alias = "expiry")]
+    #[doc(alias = "not_after")]
     #[cfg(feature = "tls-no-provider")]
     pub certificate_ends: Option<std::time::SystemTime>,
 }
 
-/// One peer that is dialed.
+/// The state of the outgoing connection to one peer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct PeerStatus {
-    /// The peer.
+    /// The id of the peer.
     pub peer: NodeId,
-    /// Where it is dialed, as `host:port`.
+    /// The address that is dialed, as `host:port`.
     pub address: String,
-    /// Whether frames reach it at present, as far as is known.
+    /// Whether the connection is currently established.
     pub connected: bool,
-    /// How often a connection was made.
+    /// The number of connections that were established.
     pub connections: u64,
-    /// How often one failed or ended.
+    /// The number of failed attempts and closed connections.
     pub failures: u64,
-    /// Why the last one did.
+    /// The reason for the last failure.
     pub last_failure: Option<String>,
-    /// Frames that wait for it.
+    /// The number of queued frames.
     pub queued_frames: usize,
-    /// Their bytes.
+    /// The total size of the queued frames.
     pub queued_bytes: usize,
-    /// Frames that were handed to the system.
+    /// The number of frames written to the socket.
     pub sent_frames: u64,
-    /// Their bytes.
+    /// The total size of the sent frames.
     pub sent_bytes: u64,
-    /// Frames that were dropped because too much waited.
+    /// The number of frames dropped because the queue was full.
     pub dropped_full: u64,
-    /// Frames that were dropped because there was no connection.
+    /// The number of frames dropped because there was no connection.
     pub dropped_unreachable: u64,
-    /// Frames that were dropped because they are empty or above the limit: a wrong set-up.
+    /// The number of frames dropped for being empty or too large, which indicates misconfiguration.
     pub dropped_oversize: u64,
 }
 
 impl TcpStatus {
-    /// Where the others are, for the member's own status.
+    /// Returns the address and reachability of each peer, for the member's status.
     pub(super) fn reached(self) -> BTreeMap<NodeId, Peer> {
         let peers = self.peers.into_iter();
         peers.map(|it| (it.peer, Peer::new(it.address, it.connected))).collect()
@@ -80,35 +83,36 @@ impl PeerStatus {
     }
 }
 
-/// The connections that others made.
+/// The state of the incoming connections.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct InboundStatus {
-    /// Members that are connected.
+    /// The connected members.
     pub members: Vec<NodeId>,
-    /// Clients outside the cluster that are.
+    /// The number of connected remote clients.
     pub clients: usize,
-    /// Connections that were accepted, whatever became of them.
+    /// The number of accepted connections, including those that were then refused.
     pub accepted: u64,
-    /// Connections that the system would not hand over, or had no thread for.
+    /// The number of failures to accept a connection, for example for lack of file descriptors.
     pub accept_failures: u64,
-    /// Connections that were closed before their first frame, by reason.
+    /// The number of connections closed before their first frame, by reason.
     pub refused: BTreeMap<TcpRefusal, u64>,
-    /// Members' connections that were closed for what they sent.
+    /// The number of member connections closed because of malformed data.
     pub damaged: u64,
-    /// Members' connections that were closed because nothing came any more.
+    /// The number of member connections closed after
+    /// [`silence_max`](super::TcpOptions::silence_max).
     pub silent: u64,
-    /// Frames that came.
+    /// The number of received frames.
     pub received_frames: u64,
-    /// Their bytes.
+    /// The total size of the received frames.
     pub received_bytes: u64,
-    /// Frames that the host had no room for.
+    /// The number of frames dropped because the inbox was full.
     pub undelivered_frames: u64,
 }
 
 #[cfg(feature = "metrics")]
 impl TcpStatus {
-    /// The same, as a host publishes it.
+    /// Converts the status to the form that a host publishes as metrics.
     pub(super) fn traffic(&self) -> Traffic {
         let mut traffic = Traffic::default();
         for peer in &self.peers {
@@ -119,7 +123,7 @@ impl TcpStatus {
                 peer.dropped_full + peer.dropped_unreachable + peer.dropped_oversize;
         }
         traffic.received_bytes = self.inbound.received_bytes;
-        // Those that have not happened are there, too: a series that begins with 1 shows no growth.
+        // Include zero counts, because a series that starts at 1 shows no increase.
         traffic.refused = REFUSALS.iter().map(|refusal| (word(*refusal), 0)).collect();
         traffic.refused.extend(self.inbound.refused.iter().map(|(it, count)| (word(*it), *count)));
         traffic

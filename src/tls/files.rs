@@ -125,5 +125,9 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let found =
         CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     let found = found.map_err(|error| wrong(error.to_string()))?;
-    if found.is_empty() { Err(wrong("there is no PEM in it".to_owned())) } else { Ok(found) }
+    if found.is_empty() {
+        Err(wrong("no PEM certificate section found".to_owned()))
+    } else {
+        Ok(found)
+    }
 }

@@ -189,7 +189,7 @@ impl MemberCertificates {
 #[non_exhaustive]
 pub enum TlsError {
     /// A file cannot be read, or does not contain the expected kind of PEM data.
-    #[error("{} holds no {what}: {why}", path.display())]
+    #[error("failed to load a {what} from {}: {why}", path.display())]
     File {
         /// The path of the file.
         path: PathBuf,
@@ -224,7 +224,8 @@ pub enum TlsError {
     NoProvider,
     /// The cluster name cannot be used in a certificate's DNS name.
     #[error(
-        "a certificate cannot name the cluster `{cluster}`: use letters, digits, `-` and `.` alone"
+        "cluster name `{cluster}` cannot be used in a certificate: it must contain only \
+         letters, digits, `-` and `.`"
     )]
     Name {
         /// The name of the cluster.

@@ -35,9 +35,10 @@ impl Renewal {
     ) -> Duration {
         let logger = &self.logger;
         match self.look.as_mut().and_then(|look| look.poll(service_waker)) {
-            Some(Ok(true)) => info!(logger, "new certificates are in use"),
+            Some(Ok(true)) => info!(logger, "reloaded the certificates"),
             Some(Err(error)) => {
-                warn!(logger, "the old certificates stay in use: mend the new files";
+                warn!(logger, "failed to reload the certificates, keeping the old ones: fix the \
+                    files";
                     "why" => %error);
             }
             Some(Ok(false)) | None => {}
@@ -53,7 +54,7 @@ impl Renewal {
             let left = left.unwrap_or_default();
             if left < SOON {
                 self.warns_at = now.saturating_add(DAY);
-                warn!(logger, "the certificate ends soon: put a new one into its file";
+                warn!(logger, "the certificate expires soon: replace its file with a renewed one";
                     "days" => left.as_secs() / DAY.as_secs());
             }
         }

@@ -38,7 +38,7 @@ fn new_files_are_taken_up_and_bad_ones_leave_the_old_certificate_in_use() {
     assert_eq!(year(&certificates), 2040);
     std::fs::write(key, "-----BEGIN PRIVATE").expect("written");
     let refused = certificates.reload().expect_err("no key").to_string();
-    assert!(refused.contains("one.key holds no private key"), "{refused}");
+    assert!(refused.contains("load a private key") && refused.contains("one.key"), "{refused}");
     assert_eq!(year(&certificates), 2040, "what was read before stays in use");
 }
 

@@ -1,11 +1,10 @@
-//! Between the thread that runs a member's loop and the one that writes its log.
+//! The queue between a member's run loop thread and its disk thread.
 //!
-//! To hand a write over and back takes two switches between threads. So the loop's thread does a
-//! lone write on a quick disk itself. It leaves the loop here meanwhile, and the other thread
-//! stands by: if the write stalls, the two exchange their parts (docs/design/run-loop.md, "Lone
-//! writes").
+//! Handing a write over and back costs two thread switches, so the loop's thread performs a lone
+//! write on a fast disk itself. It parks the loop here meanwhile, and the other thread stands by.
+//! If the write stalls, the threads swap roles (docs/design/run-loop.md, "Lone writes").
 //!
-//! Invariant: the loop is left here only while the other thread stands by, or is woken for it.
+//! Invariant: the loop is parked here only while the other thread stands by or is being woken.
 
 use std::{
     collections::VecDeque,
@@ -19,30 +18,30 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use super::{Job, JobResult, Worker};
 use crate::{client::mailbox::Mailbox, driver::run_loop::RunLoop, node::DiskUse};
 
-/// Jobs for a log, and their ends.
+/// The jobs for a log, and their results.
 #[derive(Debug)]
 pub(in crate::driver) struct Queue {
     state: Mutex<State>,
     changed: Condvar,
-    /// How often the thread that stands by looks. A write that it sees twice has stalled.
+    /// The polling interval of the standby thread. A write that it sees twice has stalled.
     check_interval: Duration,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// Bounded by the writes that a node has out, and by the chores that a log hands out.
+    /// Bounded by the node's writes in flight and the log's outstanding chores.
     jobs: Vec<Job>,
-    /// Whether `jobs` is one small write of a member that has nothing else to do.
+    /// Whether `jobs` is a single small write of an otherwise idle member.
     is_lone: bool,
     ends: VecDeque<JobResult>,
     disk_use: DiskUse,
-    /// Unless a thread is doing jobs, or has panicked over them.
+    /// `None` while a thread is running jobs, or after it has panicked in one.
     worker: Option<Worker>,
-    /// The loop, while no thread runs it.
+    /// The run loop, while it is parked.
     run_loop: Option<Box<RunLoop>>,
-    /// Lone writes are left to the loop's thread.
+    /// Whether lone writes are left to the loop's thread.
     stands_by: bool,
-    /// How many of them it has begun.
+    /// The number of lone writes that the loop's thread has started.
     begun: u64,
     closed: bool,
 }
@@ -57,7 +56,7 @@ impl Queue {
         self.state.lock().publish_results(worker, VecDeque::new());
     }
 
-    /// What ends when the log is closed; to be asked before anybody works.
+    /// Returns a channel that disconnects when the log is closed. Call this before any job runs.
     pub(in crate::driver) fn log_closed(&self) -> Receiver<()> {
         let (open, closed) = crossbeam_channel::bounded(0);
         if let Some(worker) = &mut self.state.lock().worker {
@@ -77,7 +76,7 @@ impl Queue {
         }
     }
 
-    /// No more jobs come.
+    /// Signals that no more jobs will be submitted.
     pub(super) fn close(&self) {
         let mut state = self.state.lock();
         (state.closed, state.stands_by) = (true, false);
@@ -92,13 +91,13 @@ impl Queue {
         self.state.lock().disk_use
     }
 
-    /// Whether a write waits for [`write_lone`](Self::write_lone).
+    /// Returns whether a write is waiting for [`write_lone`](Self::write_lone).
     pub(in crate::driver) fn has_lone_write(&self) -> bool {
         self.state.lock().has_lone_write()
     }
 
-    /// Does the lone write that waits. Gives the loop back, unless the other thread has taken it:
-    /// then this one is to [`work`](Self::work).
+    /// Performs the pending lone write, and returns the loop. Returns `None` if the other thread
+    /// has taken the loop, in which case this thread must call [`work`](Self::work).
     pub(in crate::driver) fn write_lone(&self, run_loop: Box<RunLoop>) -> Option<Box<RunLoop>> {
         let mut state = self.state.lock();
         if !state.has_lone_write() {
@@ -111,8 +110,8 @@ impl Queue {
         state.run_loop.take()
     }
 
-    /// Leaves the loop to the other thread if that has nothing to do: then this one is to
-    /// [`work`](Self::work).
+    /// Passes the loop to the other thread if that is idle. Returns `None` in that case, and this
+    /// thread must call [`work`](Self::work).
     pub(in crate::driver) fn hand_back(&self, run_loop: Box<RunLoop>) -> Option<Box<RunLoop>> {
         let mut state = self.state.lock();
         if state.worker.is_none() {
@@ -124,8 +123,8 @@ impl Queue {
         None
     }
 
-    /// Does what comes, until the host is gone, or until this thread is to run the loop. `mailbox`
-    /// is nudged when there is news for the host.
+    /// Runs jobs until the host is dropped, or until this thread has to take over the loop, which
+    /// it then returns. Requests a turn through `mailbox` when there are results.
     pub(in crate::driver) fn work(&self, mailbox: &Mailbox) -> Option<Box<RunLoop>> {
         let mut state = self.state.lock();
         loop {
@@ -138,7 +137,7 @@ impl Queue {
                 self.changed.notify_one();
                 return Some(run_loop);
             }
-            // What was given before the end is still done: it may say why.
+            // Jobs submitted before the close still run, because they may record its cause.
             if state.jobs.is_empty() && state.closed {
                 let worker = state.worker.take();
                 drop(state);
@@ -151,7 +150,7 @@ impl Queue {
         }
     }
 
-    /// As long as lone writes follow each other, and none stalls.
+    /// Waits for as long as lone writes keep coming and none stalls.
     fn stand_by(&self, state: &mut MutexGuard<'_, State>) {
         while state.stands_by {
             let begun = state.begun;
@@ -160,7 +159,7 @@ impl Queue {
         }
     }
 
-    /// Or the loop, or the time to try again what lacked something.
+    /// Waits for jobs, for the parked loop, or for the time to retry a write.
     fn await_jobs(&self, state: &mut MutexGuard<'_, State>) {
         let rests = |it: &mut State| it.jobs.is_empty() && it.run_loop.is_none() && !it.closed;
         match state.worker.as_ref().is_some_and(Worker::is_waiting) {
@@ -169,8 +168,7 @@ impl Queue {
         }
     }
 
-    /// Does the jobs that wait. Returns whether they were done so quickly that the loop could have
-    /// waited for them.
+    /// Runs the queued jobs. Returns whether they were fast enough for the loop to have waited.
     #[expect(clippy::disallowed_methods, reason = "threads wait for real disks here")]
     fn run(&self, state: &mut MutexGuard<'_, State>) -> bool {
         let (jobs, began) = (mem::take(&mut state.jobs), Instant::now());
@@ -188,7 +186,7 @@ impl State {
         self.stands_by && !self.jobs.is_empty()
     }
 
-    /// Takes the worker back, with what it has done.
+    /// Stores the worker and its results.
     fn publish_results(&mut self, worker: Worker, mut ends: VecDeque<JobResult>) {
         self.ends.append(&mut ends);
         self.disk_use = worker.disk_use;
@@ -196,8 +194,7 @@ impl State {
     }
 }
 
-/// The thread that writes, as a simulator plays it: what waits is done at one moment, and told at a
-/// later one.
+/// A simulated disk thread, which runs jobs at one time and reports their results at a later one.
 #[cfg(feature = "sim")]
 #[derive(Debug)]
 pub(crate) struct Writer {
@@ -213,7 +210,7 @@ impl Writer {
         Some(Self { queue, worker, ends: VecDeque::new() })
     }
 
-    /// Does what waits; says whether there was anything.
+    /// Runs the queued jobs. Returns whether there were any.
     pub(crate) fn work(&mut self) -> bool {
         let jobs = mem::take(&mut self.queue.state.lock().jobs);
         let any = !jobs.is_empty() || self.worker.is_waiting();
@@ -221,12 +218,12 @@ impl Writer {
         any
     }
 
-    /// How long it rests before it tries again what lacked something.
+    /// Returns the delay before a write that failed transiently is retried.
     pub(crate) fn rests(&self) -> Duration {
         if self.worker.is_waiting() { RETRY_INTERVAL } else { Duration::ZERO }
     }
 
-    /// The host can know of it from here on.
+    /// Makes the results visible to the host.
     pub(crate) fn publish_results(&mut self) {
         let mut state = self.queue.state.lock();
         state.ends.append(&mut self.ends);
@@ -234,10 +231,10 @@ impl Writer {
     }
 }
 
-/// How often a write is tried again that lacked something.
+/// The interval between retries of a write that failed transiently.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// A write that stalls holds the loop up for two looks at most.
+/// A stalled write blocks the loop for at most two check intervals.
 const CHECKS_PER_TICK: u32 = 10;
 const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(5);
-/// So many writes of a quick disk fit between two looks: by default, one takes 1 ms at most.
+/// A disk is fast if this many writes fit in a check interval: by default, 1 ms per write.
 const QUICK_WRITES_PER_CHECK: u32 = 5;

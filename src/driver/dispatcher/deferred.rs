@@ -64,7 +64,7 @@ impl Dispatcher {
         }
     }
 
-    /// A watch cannot be armed, and is gone.
+    /// Removes a watch that could not be armed, and reports the error to its owner.
     pub(crate) fn unarmed(&mut self, watch: WatchId, error: SubmitError) {
         match self.routes.watch_ended(watch) {
             Some(Watching::Arming(promise, _)) => promise.fill(Err(error.into())),

@@ -41,7 +41,7 @@ impl Dispatcher {
         }
     }
 
-    /// A watch stands, and is handed out.
+    /// Completes `promise` with a `Watcher` for an armed watch.
     pub(in crate::driver) fn watcher(
         &mut self,
         id: WatchId,
@@ -61,7 +61,7 @@ impl Dispatcher {
         };
         let taken = u32::try_from(changes.events.len()).unwrap_or(u32::MAX);
         match *watching {
-            // Its reader gives credit back.
+            // The reader of the stream returns the credit.
             Watching::Handle(ref stream) => stream.push(changes),
             Watching::Recipe(id) => {
                 endpoint.credit(watch, taken);
@@ -83,7 +83,7 @@ impl Dispatcher {
                 let Changes { zxid, events } = changes;
                 self.remote_server.send(client, number, ServerPayload::Events { zxid, events });
             }
-            // Nothing is told before it stands.
+            // No events are delivered before the watch is armed.
             Watching::Arming(..) => {}
         }
     }

@@ -1,4 +1,4 @@
-//! What comes out of the node goes to the transport, to the disk, and to those who wait for it.
+//! Passes the node's output to the transport, the disk and the waiting handles.
 
 use super::Host;
 use crate::{
@@ -18,20 +18,20 @@ impl Host {
         more
     }
 
-    /// What was sent and answered leaves: in one go, before this thread does something long.
+    /// Flushes messages and wakes handles in one batch, before this thread does anything slow.
     fn hand_over(&mut self) {
         self.transport.flush();
         self.dispatcher.wake(&mut self.node);
     }
 
-    /// A recipe that is answered at once may ask again: so often in one turn, and then others have
-    /// theirs.
+    /// Drains the node for a bounded number of rounds, because a recipe that gets an immediate
+    /// response may send another request.
     fn drain_node(&mut self, now: Now) -> bool {
         for _ in 0..ROUNDS_PER_TURN {
             while let Some(ready) = self.ready() {
                 self.send(ready.messages);
                 if let Some((write, token)) = ready.write {
-                    // Followers write at the same time.
+                    // Flush first, so that followers write in parallel.
                     self.hand_over();
                     self.disk.give(Job::Write(write, token));
                     self.settle_disk();
@@ -54,7 +54,8 @@ impl Host {
         true
     }
 
-    /// A disk on another thread, and the other members, go to work before the node applies.
+    /// Gets the next `Ready`. With a disk thread, its write and messages start before the node
+    /// applies.
     fn ready(&mut self) -> Option<Ready> {
         let is_offloaded = self.disk.is_offloaded();
         let mut ahead = |Ready { messages, write, .. }| {
@@ -70,7 +71,7 @@ impl Host {
         })
     }
 
-    /// Takes what the disk has done. Returns whether the node has to be drained.
+    /// Handles completed disk jobs. Returns whether the node has to be drained.
     pub(super) fn settle_disk(&mut self) -> bool {
         let mut settled = false;
         for end in self.disk.ended() {
@@ -100,5 +101,5 @@ impl Host {
     }
 }
 
-/// Times that recipes are answered in one turn.
+/// The maximum number of rounds of responses to recipes per turn.
 const ROUNDS_PER_TURN: usize = 64;

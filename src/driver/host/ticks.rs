@@ -1,7 +1,7 @@
-//! When the node is ticked (docs/design/run-loop.md, "Idle members").
+//! The scheduling of ticks (docs/design/run-loop.md, "Idle members").
 //!
-//! Invariants: ticks that were missed are never made up for; those that were deferred are taken
-//! before any input that came after they were due.
+//! Invariants: missed ticks are never replayed. Deferred ticks run before any input that arrived
+//! after they were due.
 
 use std::{mem, time::Duration};
 
@@ -9,7 +9,7 @@ use super::Host;
 use crate::{request::Endpoint, time::Now};
 
 impl Host {
-    /// When to wake up, for a caller that turns the host as soon as anything arrives: at the
+    /// Returns the wakeup time for a caller that also turns the host on any input. This is the
     /// `next_tick` of the last turn, or later if the member is idle.
     pub(crate) fn sleep_until(&mut self, next_tick: Duration) -> Duration {
         let is_awaited = self.dispatcher.waits_for_a_tick();
@@ -42,7 +42,7 @@ impl Host {
         if self.node.tick(now).is_err() {
             return;
         }
-        // A tick that comes late moves the next one.
+        // A late tick delays the next one.
         self.next_tick = match self.tick_after(1) {
             due if due > now.mono => due,
             _ => now.mono.saturating_add(self.tick_interval),
@@ -54,13 +54,13 @@ impl Host {
         }
     }
 
-    /// When the tick is due that comes so many after the next one.
+    /// Returns the time of the tick that is `ticks` intervals after the next one.
     fn tick_after(&self, ticks: u32) -> Duration {
         self.next_tick.saturating_add(self.tick_interval.saturating_mul(ticks))
     }
 }
 
-/// Ticks in a row that an idle host sleeps through, however rare heartbeats are.
+/// The most consecutive ticks that an idle host sleeps through, however rare heartbeats are.
 const DEFERRED_MAX: u32 = 2;
-/// The transport is asked so often how it reaches the others.
+/// The interval at which the transport is asked for the reachability of peers.
 const PEERS_INTERVAL: Duration = Duration::from_secs(1);

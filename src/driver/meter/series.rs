@@ -1,4 +1,4 @@
-//! Names, labels and units of the numbers, and their way to the exporter of the application.
+//! The names, labels and units of the metrics, and their publication to the application's exporter.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,9 +11,9 @@ use metrics::{Histogram, Key, Label, Level, Metadata, Unit, with_recorder};
 #[derive(Debug)]
 pub(super) struct Series {
     member: Label,
-    /// What each counter came to when it was last published.
+    /// The total of each counter at its last publication.
     published: BTreeMap<Key, u64>,
-    /// The gauges that have a value, and those that had one the last time.
+    /// The gauges of the current publication. `gauges_before` has those of the previous one.
     gauges: BTreeSet<Key>,
     gauges_before: BTreeSet<Key>,
 }
@@ -85,8 +85,8 @@ impl Series {
         with_recorder(|recorder| recorder.register_counter(&key, &METADATA).increment(value));
     }
 
-    /// Adds what has come to the total since the last time. So the counter only grows, also when a
-    /// member is opened again in the same process.
+    /// Adds the increase of `total` since the last call. The counter thus stays monotonic even if a
+    /// member is reopened in the same process.
     pub(super) fn counter(
         &mut self,
         name: &'static str,
@@ -99,7 +99,7 @@ impl Series {
         counter.increment(total.saturating_sub(before));
     }
 
-    /// What has come to the total by now is not to be published.
+    /// Sets the baseline of a counter, so that only later increases are published.
     pub(super) fn begin(
         &mut self,
         name: &'static str,
@@ -116,7 +116,7 @@ impl Series {
     }
 }
 
-/// Tells the exporter what there is: docs/observing.md has the same names.
+/// Describes the metrics to the exporter. docs/observing.md lists the same names.
 pub(super) fn describe() {
     with_recorder(|recorder| {
         for (name, unit, what) in GAUGES {
@@ -138,38 +138,38 @@ const GAUGES: [(&str, Unit, &str); 16] = [
     ("quorate_role", Unit::Count, "1 for the role that the member has, 0 for the others"),
     ("quorate_term", Unit::Count, "the latest term that the member has seen"),
     ("quorate_has_leader", Unit::Count, "1 while a leader is known"),
-    ("quorate_waiting", Unit::Count, "1 while the member waits for something to take part"),
-    ("quorate_members_behind", Unit::Count, "members that do not keep up with this leader"),
+    ("quorate_waiting", Unit::Count, "1 while the member is waiting to take part in the cluster"),
+    ("quorate_members_behind", Unit::Count, "members that lag behind this leader"),
     ("quorate_lag_entries", Unit::Count, "entries that a peer has not acknowledged to its leader"),
-    ("quorate_znodes", Unit::Count, "znodes of the tree"),
-    ("quorate_tree_bytes", Unit::Bytes, "paths and data of all znodes"),
-    ("quorate_sessions", Unit::Count, "sessions of the cluster"),
+    ("quorate_znodes", Unit::Count, "number of znodes"),
+    ("quorate_tree_bytes", Unit::Bytes, "size of the paths and data of all znodes"),
+    ("quorate_sessions", Unit::Count, "number of sessions in the cluster"),
     ("quorate_watches", Unit::Count, "watches at this member"),
-    ("quorate_pending_requests", Unit::Count, "requests that wait for their answer"),
-    ("quorate_log_bytes", Unit::Bytes, "segments of the log on the disk"),
-    ("quorate_snapshot_bytes", Unit::Bytes, "snapshots on the disk"),
-    ("quorate_disk_free_bytes", Unit::Bytes, "what the disk has left"),
-    ("quorate_disk_full", Unit::Count, "1 while the member refuses what makes the tree grow"),
-    ("quorate_peer_connected", Unit::Count, "1 while frames reach the peer"),
+    ("quorate_pending_requests", Unit::Count, "requests in flight"),
+    ("quorate_log_bytes", Unit::Bytes, "size of the log segments on disk"),
+    ("quorate_snapshot_bytes", Unit::Bytes, "size of the snapshots on disk"),
+    ("quorate_disk_free_bytes", Unit::Bytes, "free disk space"),
+    ("quorate_disk_full", Unit::Count, "1 while writes that grow the tree are refused"),
+    ("quorate_peer_connected", Unit::Count, "1 while the peer is connected"),
 ];
 
 const COUNTERS: [(&str, Unit, &str); 10] = [
-    ("quorate_elections_total", Unit::Count, "terms whose leader the member has heard of"),
+    ("quorate_elections_total", Unit::Count, "terms in which the member has seen a leader"),
     ("quorate_requests_total", Unit::Count, "requests that were answered"),
-    ("quorate_refusals_total", Unit::Count, "requests that were not taken"),
-    ("quorate_watch_events_total", Unit::Count, "events that watches were told"),
+    ("quorate_refusals_total", Unit::Count, "requests that were refused on submission"),
+    ("quorate_watch_events_total", Unit::Count, "events delivered to watches"),
     ("quorate_refused_frames_total", Unit::Count, "frames of peers that were refused"),
     ("quorate_connection_failures_total", Unit::Count, "connections that failed or ended"),
     ("quorate_refused_connections_total", Unit::Count, "connections that were refused"),
     ("quorate_dropped_frames_total", Unit::Count, "frames that did not reach the peer"),
-    ("quorate_sent_bytes_total", Unit::Bytes, "frames that were sent to the peer"),
-    ("quorate_received_bytes_total", Unit::Bytes, "frames that came from peers"),
+    ("quorate_sent_bytes_total", Unit::Bytes, "bytes of frames sent to the peer"),
+    ("quorate_received_bytes_total", Unit::Bytes, "bytes of frames received from peers"),
 ];
 
 const HISTOGRAMS: [(&str, Unit, &str); 3] = [
-    ("quorate_fsync_seconds", Unit::Seconds, "a write to the log, with its fsync"),
-    ("quorate_commit_seconds", Unit::Seconds, "from a leader's write until a majority has it"),
-    ("quorate_apply_seconds", Unit::Seconds, "to apply entries and to make their answers"),
+    ("quorate_fsync_seconds", Unit::Seconds, "duration of a log write and its fsync"),
+    ("quorate_commit_seconds", Unit::Seconds, "time from a leader's write to its commit"),
+    ("quorate_apply_seconds", Unit::Seconds, "time to apply entries and build responses"),
 ];
 
 static METADATA: Metadata<'static> = Metadata::new("quorate", Level::INFO, Some(module_path!()));

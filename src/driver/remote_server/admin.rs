@@ -1,4 +1,4 @@
-//! What clients outside the cluster learn of the member itself, in pieces that they ask for.
+//! Admin requests of remote clients, whose responses are sent in chunks on demand.
 
 use super::RemoteServer;
 use crate::{
@@ -10,7 +10,8 @@ use crate::{
 };
 
 impl RemoteServer {
-    /// All data is in an image, whoever may read it: it is for who may do everything.
+    /// Handles an admin request. An image contains all data regardless of ACLs, so it requires a
+    /// superuser.
     pub(super) fn admin_request(
         &mut self,
         id: RemoteId,
@@ -29,7 +30,7 @@ impl RemoteServer {
         }
     }
 
-    /// Tells the next piece; returns whether there was something to tell from.
+    /// Sends the next chunk. Returns `false` if request `number` has no chunked response.
     pub(super) fn send_chunk(&mut self, id: RemoteId, number: u64) -> bool {
         let Some(client) = self.client(id) else { return false };
         let Some(chunks) = client.chunks.get_mut(&number) else { return false };

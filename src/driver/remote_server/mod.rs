@@ -40,14 +40,14 @@ use crate::{
 pub(super) struct RemoteServer {
     remote_queues: BTreeMap<u64, OpenQueue>,
     clients: HashMap<RemoteId, RemoteClient, FixedState>,
-    /// Since when nobody leads, if the clients do not know it yet.
+    /// The last time at which there was a leader, or at which clients were notified of its absence.
     led_at: Duration,
 }
 
 #[derive(Debug)]
 struct OpenQueue {
     remote_queue: Arc<RemoteQueue>,
-    /// What was not handed over yet.
+    /// The messages that were not yet passed to the queue.
     outgoing: Vec<(u64, ServerMessage)>,
 }
 
@@ -55,11 +55,12 @@ struct OpenQueue {
 pub(super) struct RemoteClient {
     pub(super) who: Identities,
     sessions: BTreeMap<SessionId, RemoteSession>,
-    /// By the client's numbers.
+    /// By the client's request number.
     watches: HashMap<u64, WatchId, FixedState>,
-    /// Watches of which not all was told that is there, with the credit that they get then.
+    /// The watches whose initial content is still being sent, with the credit that they get
+    /// afterwards.
     contents: HashMap<u64, (Contents, u32), FixedState>,
-    /// Answers to inquiries that are not told to their ends.
+    /// The responses to admin requests that are still being sent.
     pub(super) chunks: HashMap<u64, Chunks, FixedState>,
 }
 
@@ -67,7 +68,7 @@ pub(super) struct RemoteClient {
 struct RemoteSession {
     epoch: u64,
     ttl: Duration,
-    /// Keep-alives that are not committed, with what each is worth.
+    /// The uncommitted keep-alives, each with the deadline that it will guarantee.
     renewals: VecDeque<Renewal>,
 }
 
@@ -79,7 +80,7 @@ struct Renewal {
 }
 
 impl RemoteServer {
-    /// Takes what has happened at the connections of a desk.
+    /// Handles the connection events of a remote queue.
     pub(super) fn connection_events(
         &mut self,
         remote_queue: &Arc<RemoteQueue>,
@@ -112,7 +113,7 @@ impl RemoteServer {
         }
     }
 
-    /// Without a leader nothing takes effect here, and another member may know one.
+    /// Notifies the clients if this member has had no leader for a while, so that they try another.
     pub(super) fn tick(&mut self, endpoint: &dyn Endpoint, now: Duration) {
         if endpoint.has_leader() && endpoint.refusal().is_none() {
             self.led_at = now;
@@ -124,12 +125,13 @@ impl RemoteServer {
         }
     }
 
-    /// Hands over what there is to tell.
+    /// Passes the outgoing messages to the transport.
     pub(super) fn hand_over(&mut self) {
         self.remote_queues.values_mut().for_each(|it| it.remote_queue.deliver(&mut it.outgoing));
     }
 
-    /// The node has ended: another one, or another member, answers what is asked now.
+    /// Closes all queues, because the node has stopped. Clients retry on the next node or
+    /// elsewhere.
     pub(super) fn end(&mut self) {
         self.clients.clear();
         for mut it in mem::take(&mut self.remote_queues).into_values() {
@@ -144,7 +146,7 @@ impl RemoteServer {
         }
     }
 
-    /// Hands on the answer to a request.
+    /// Sends the response to a request.
     pub(super) fn answer(&mut self, id: RemoteId, number: u64, output: Output) {
         let link_event = match output {
             Output::Reply { zxid, result, .. } => ServerPayload::Reply { zxid, result },
@@ -161,12 +163,12 @@ impl RemoteServer {
         self.send(id, number, link_event);
     }
 
-    /// Whether a client is still connected.
+    /// Returns whether a client is still connected.
     pub(super) fn has(&self, id: RemoteId) -> bool {
         self.clients.contains_key(&id)
     }
 
-    /// A client has attached a session here.
+    /// Records that a client has attached a session.
     pub(super) fn attached(&mut self, id: RemoteId, attachment: &Attachment) {
         let &Attachment { session, epoch, ttl, .. } = attachment;
         let its = RemoteSession { epoch, ttl, renewals: VecDeque::new() };
@@ -175,7 +177,7 @@ impl RemoteServer {
         }
     }
 
-    /// Keep-alives were committed: a session, or a lease of it, cannot end before `until`.
+    /// Confirms committed keep-alives: the session or lease cannot expire before `until`.
     pub(super) fn renewed(
         &mut self,
         id: RemoteId,
@@ -203,7 +205,7 @@ impl RemoteServer {
         }
     }
 
-    /// A watch is over.
+    /// Forgets a watch that has ended.
     pub(super) fn watch_ended(&mut self, id: RemoteId, number: u64) {
         if let Some(client) = self.clients.get_mut(&id) {
             client.watches.remove(&number);
@@ -248,7 +250,7 @@ impl RemoteServer {
                 let watch = client.watches.remove(&number);
                 return watch.into_iter().for_each(|watch| routes.unwatch(watch, endpoint));
             }
-            // Whoever has the sockets has taken it.
+            // The transport handles logins.
             ClientPayload::Login { .. } => return,
         };
         match taken {
@@ -289,7 +291,7 @@ impl RemoteServer {
         let Some(client) = self.clients.get_mut(&id) else { return };
         let (credit, filter): (u32, Filter) = (watch.credit, watch.filter.clone());
         let armed = client.caller(&watch.caller).and_then(|caller| {
-            // What is there comes first, in pieces; the watch keeps its place meanwhile.
+            // The initial content is sent first, in chunks. Zero credit holds the events back.
             let credit = if content { 0 } else { credit };
             endpoint.arm(Watch { caller, credit, ..watch }, content)
         });
@@ -312,7 +314,7 @@ impl RemoteServer {
         }
     }
 
-    /// Tells the next piece of what is there; the watch goes on behind the last one.
+    /// Sends the next chunk of a watch's initial content. Events start after the last chunk.
     fn send_contents(&mut self, id: RemoteId, number: u64, endpoint: &mut dyn Endpoint) {
         let Some(client) = self.clients.get_mut(&id) else { return };
         let Some((contents, credit)) = client.contents.get_mut(&number) else { return };
@@ -337,7 +339,7 @@ impl RemoteServer {
         self.send(id, number, ServerPayload::Content { zxid, nodes, last });
     }
 
-    /// The connection is gone; the sessions live on, without keep-alives.
+    /// Removes a disconnected client. Its sessions stay open, but get no more keep-alives.
     fn gone(&mut self, id: RemoteId, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
         let Some(client) = self.clients.remove(&id) else { return };
         for session in client.sessions.into_keys() {
@@ -350,7 +352,7 @@ impl RemoteServer {
 }
 
 impl RemoteClient {
-    /// Submits a request in the client's name. Keep-alives are not answered under a ticket.
+    /// Submits a request with the client's identities. Keep-alives have no ticket.
     fn request(
         &mut self,
         number: u64,
@@ -413,7 +415,7 @@ impl RemoteClient {
         self.sessions.get(&session).is_some_and(|it| it.epoch == epoch)
     }
 
-    /// Whom a client may ask for.
+    /// Restricts `caller` to the client's own identities and sessions.
     fn caller(&self, caller: &Caller) -> Result<Caller, SubmitError> {
         match caller {
             Caller::Plain(_) => Ok(Caller::Plain(self.who.clone())),
@@ -423,7 +425,7 @@ impl RemoteClient {
     }
 }
 
-/// What is the outcome of an operation, too, goes the same way.
+/// Encodes a read result, as a `Reply` if it is also a possible outcome of an operation.
 fn found_at(zxid: Zxid, found: ReadOutcome) -> ServerPayload {
     let outcome = match found {
         ReadOutcome::Node { data, stat } => Outcome::Node { data, stat },
@@ -463,10 +465,10 @@ impl Owner {
     }
 }
 
-/// How long a member looks for a leader before its clients do.
+/// The time without a leader after which clients are notified.
 const LEADERLESS_MAX: Duration = Duration::from_secs(2);
-/// Keep-alives of one session that are not committed.
+/// The maximum number of uncommitted keep-alives tracked per session.
 const RENEWALS_MAX: usize = 64;
-/// What is told at once of what is there to begin with.
+/// The size limits of one chunk of initial content.
 const CONTENT_NODES: usize = 2_048;
 const CONTENT_BYTES: usize = 256 << 10;

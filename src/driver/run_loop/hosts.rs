@@ -1,4 +1,4 @@
-//! Hosts that follow each other on one loop, for the same handles and sockets.
+//! Successive hosts on one run loop, which share handles and sockets.
 
 use std::{fmt, io, sync::Arc};
 
@@ -12,36 +12,36 @@ use crate::{
     node::{Ended, Node},
 };
 
-/// The hosts of a member, one after the other.
+/// A handle for supplying the successive hosts of a member.
 #[derive(Clone, Debug)]
 pub(crate) struct HostSequence {
     spawner: Spawner,
     next: Arc<Mutex<Next>>,
 }
 
-/// The loop's side of them.
+/// The run loop's side of a [`HostSequence`].
 pub(super) struct SequenceState {
     placeholder: PlaceholderEndpoint,
     next: Arc<Mutex<Next>>,
     shared: Arc<Shared>,
 }
 
-/// What is to follow, and what was.
+/// The next host, and the fate of the previous one.
 #[derive(Debug, Default)]
 struct Next {
     running_host: Option<RunningHost>,
     ended: Option<Ended>,
-    /// Why no other one follows.
+    /// The reason for which no further host will follow.
     over: Option<String>,
     observer: Option<NodeObserver>,
 }
 
-/// Is shown the node after each turn, and nothing when that has gone.
+/// A callback that receives the node after each turn, and `None` once the node is gone.
 #[expect(clippy::type_complexity, reason = "this is its name")]
 struct NodeObserver(Box<dyn FnMut(Option<&Node>) + Send>);
 
 impl HostSequence {
-    /// Runs this one next.
+    /// Sets the host that runs next.
     pub(crate) fn put(&self, host: Host) -> io::Result<()> {
         let running_host = self.spawner.attach_host(host)?;
         self.next.lock().running_host = Some(running_host);
@@ -49,23 +49,23 @@ impl HostSequence {
         Ok(())
     }
 
-    /// The loop shows its node after each turn, and nothing when that has gone: so nobody has to
-    /// wake up to see that nothing has changed. `observe` must not block.
+    /// Sets a callback that receives the node after each turn, and `None` once the node is gone, so
+    /// that no thread has to poll. `observe` must not block.
     pub(crate) fn set_observer(&self, observe: impl FnMut(Option<&Node>) + Send + 'static) {
         self.next.lock().observer = Some(NodeObserver(Box::new(observe)));
     }
 
-    /// On which the member's sockets are served.
+    /// Returns the event loop that serves the member's sockets.
     pub(crate) fn sockets(&self) -> &LoopHandle {
         &self.spawner.sockets
     }
 
-    /// Why the last one has ended, once.
+    /// Takes the cause for which the last host ended.
     pub(crate) fn take_ended(&self) -> Option<Ended> {
         self.next.lock().ended.take()
     }
 
-    /// No other one follows: whoever asks for something is told why.
+    /// Ends the sequence. Requests then fail with `why`.
     pub(crate) fn close(&self, why: String) {
         self.next.lock().over = Some(why);
         self.spawner.mailbox.request_turn();
@@ -73,7 +73,7 @@ impl HostSequence {
 }
 
 impl RunLoop {
-    /// It runs each host that comes, until the member is stopped.
+    /// Makes the loop run each supplied host in turn, until the member is stopped.
     pub(in crate::driver) fn attach_host_sequence(
         &mut self,
         placeholder: PlaceholderEndpoint,
@@ -92,7 +92,8 @@ impl RunLoop {
         }
     }
 
-    /// Drops the host that is over, and serves until another one comes. Returns whether one has.
+    /// Drops the stopped host, and serves sockets until the next one arrives. Returns `false` if
+    /// none will.
     pub(super) fn await_host(&mut self) -> bool {
         let log_closed = self.running_host.as_mut().and_then(|it| it.log_closed.take());
         let gauges = self.running_host.as_mut().map(|it| it.host.take_gauges());
@@ -101,7 +102,7 @@ impl RunLoop {
             return false;
         };
         if let Some(closed) = log_closed {
-            // The next one may have the same directory.
+            // The next host may open the same directory.
             let _ = closed.recv_timeout(DISK_TIMEOUT);
         }
         next.lock().ended.clone_from(&self.loop_status.lock().ended);

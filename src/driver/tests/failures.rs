@@ -1,4 +1,4 @@
-//! What a host does when its disk fails, fills up or rots, and when it is asked for too much.
+//! Hosts under disk failure, a full disk, corruption and overload.
 
 use std::path::Path as FsPath;
 

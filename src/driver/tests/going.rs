@@ -1,4 +1,4 @@
-//! Answers that come in time whatever is away, and an end that leaves nobody waiting.
+//! Requests time out during outages, and shutdown completes all pending requests.
 
 use super::*;
 use crate::node::Unknown;

@@ -1,4 +1,4 @@
-//! Handles that are held wrong, or at a bad moment.
+//! Misuse of handles, and their use at awkward times.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},

@@ -1,4 +1,4 @@
-//! Hosts that are turned as a driver turns them: when something arrives, and when they ask for it.
+//! Idle hosts, turned as a driver does: on input and at their requested wakeup time.
 
 use std::{
     pin::pin,

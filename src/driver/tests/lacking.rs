@@ -1,4 +1,4 @@
-//! A member whose disk is full, or whose process has no descriptors left, lives and goes on.
+//! A member keeps running when it is out of disk space or file descriptors.
 
 use super::{
     failures::{DIR, ended, make, on_disks, open},

@@ -1,4 +1,4 @@
-//! Handles with identities: what they may do and see, and that nothing shows a secret.
+//! ACL checks for handles with identities, and the redaction of secrets.
 
 use super::*;
 use crate::{

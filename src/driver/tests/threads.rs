@@ -1,4 +1,4 @@
-//! What running drivers do when the disk of one of them stalls, or its thread panics.
+//! Running drivers under disk stalls and thread panics.
 
 use std::{
     fmt, io,

@@ -1,4 +1,4 @@
-//! Whom the transport refuses or lets go: strangers, and who sends damage, too much, or nothing.
+//! Refused and closed connections: unknown peers, corrupt data, oversized frames and silence.
 
 use super::*;
 use crate::tcp::hello::Hello;
@@ -183,7 +183,7 @@ fn silent_connections_end_on_both_sides() {
     stream.write_all(&welcome.encode()).expect("the buffer takes it");
     until("it is connected", || b.peer(3).connected);
     until("it is given up", || {
-        b.peer(3).last_failure.is_some_and(|why| why.contains("no sign of life"))
+        b.peer(3).last_failure.is_some_and(|why| why.contains("liveness probes"))
     });
     // An idle connection between members that live stays.
     let a = member(1, quick());

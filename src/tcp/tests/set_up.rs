@@ -1,4 +1,4 @@
-//! How a transport is set up: its options, the list of members, and the host that it is made for.
+//! Transport setup: options, member lists, and mismatches with the host.
 
 use super::*;
 use crate::{

@@ -1,4 +1,4 @@
-//! Who may speak: members with a secret, with certificates, and while a cluster changes over.
+//! Authentication with secrets and certificates, and the migration to them.
 
 use super::*;
 use crate::net::log_capture::LogCapture;
@@ -54,7 +54,7 @@ fn members_prove_that_they_know_the_secret_to_each_other() {
     assert!(why.contains("secret"), "{why}");
     // Who listens has to prove it, too.
     let why = assert_refused(secret(ours), quick(), None);
-    assert!(why.contains("does not prove"), "{why}");
+    assert!(why.contains("authenticate"), "{why}");
 }
 
 #[test]
@@ -183,7 +183,7 @@ mod certificates {
         let why = assert_refused(client, member("one"), None);
         assert!(why.contains("certificate"), "{why}");
         let why = assert_refused(quick(), member("one"), Some(TcpRefusal::Clear));
-        assert!(why.contains("in the clear"), "{why}");
+        assert!(why.contains("unencrypted"), "{why}");
         assert_refused(member("one"), quick(), None);
     }
 
