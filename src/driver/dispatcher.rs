@@ -133,9 +133,9 @@ impl Dispatcher {
             }
             Call::Open { secret, ttl, identities, promise } => {
                 let is_own = secret.is_some();
-                let generator =
+                let secret =
                     secret.map_or_else(|| self.entropy.random_bytes().map(Secret::from_bytes), Ok);
-                let secret = match generator {
+                let secret = match secret {
                     Ok(secret) => secret,
                     Err(error) => return promise.fill(Err(error)),
                 };
@@ -163,11 +163,11 @@ impl Dispatcher {
                 }
             }
             Call::Lock { session, layout, path, data, cell, promise } => {
-                let prefix = |generator| layout.lock_prefix(generator);
+                let prefix = |random| layout.lock_prefix(random);
                 self.contend(path, prefix, data, session, cell, Grant::Lock(promise));
             }
             Call::Campaign { session, layout, path, proposal, cell, promise } => {
-                let prefix = |generator| layout.election_prefix(generator);
+                let prefix = |random| layout.election_prefix(random);
                 self.contend(path, prefix, proposal, session, cell, Grant::Leader(promise));
             }
             Call::Release { cell, promise } => self.recipes.release(cell.id, promise, self.now),
@@ -379,9 +379,9 @@ impl Dispatcher {
             Ok(_) if !self.routes.sessions.is_of_handle(session.cell()) => {
                 grant.refuse(over(session.cell()));
             }
-            Ok(generator) => {
+            Ok(random) => {
                 let contender = Contender::new(path);
-                self.recipes.contend(contender, prefix(generator), data, session, cell, grant);
+                self.recipes.contend(contender, prefix(random), data, session, cell, grant);
             }
         }
     }

@@ -454,7 +454,7 @@ impl Client {
 
     /// Delivers the refusals whose earlier requests have all been answered.
     fn deliver_late(&mut self, number: u64, events: &mut Vec<GatewayEvent>) {
-        while self.late.front().is_some_and(|(requested, _)| *asked == self.answered + 1) {
+        while self.late.front().is_some_and(|(requested, _)| *requested == self.answered + 1) {
             self.answered += 1;
             let refusal = self.late.pop_front();
             events.extend(refusal.map(|(_, answer)| GatewayEvent::Guest(number, answer)));

@@ -52,7 +52,7 @@ struct Connection {
 enum Phase {
     PeerConnection(Box<PeerConnection>),
     /// A discovery connection.
-    Asks(Box<InboundProbe>),
+    Discovery(Box<InboundProbe>),
 }
 
 /// An incoming connection from a member.
@@ -186,7 +186,7 @@ impl Inbound {
         let phase = if hello.to == ANY_NODE {
             self.make_room_for_request();
             let until = now.saturating_add(options.handshake_timeout);
-            Phase::Asks(Box::new(InboundProbe::new(address.ip(), welcome, until)))
+            Phase::Discovery(Box::new(InboundProbe::new(address.ip(), welcome, until)))
         } else {
             if let Some(older) = self.members.insert(from, number) {
                 self.connections.remove(&older);
@@ -209,7 +209,8 @@ impl Inbound {
         if self.connections.len() - self.members.len() < REQUESTS_MAX {
             return;
         }
-        let oldest = self.connections.iter().find(|(_, it)| matches!(it.phase, Phase::Asks(_)));
+        let oldest =
+            self.connections.iter().find(|(_, it)| matches!(it.phase, Phase::Discovery(_)));
         if let Some((&oldest, _)) = oldest {
             self.connections.remove(&oldest);
         }
@@ -249,7 +250,7 @@ impl Connection {
                     peer_connection.last_received.saturating_add(local.options.silence_max);
                 if now >= silent_at { Err(End::Silent) } else { Ok(silent_at) }
             }
-            Phase::Asks(probing) => {
+            Phase::Discovery(probing) => {
                 let discovery_handler = local.discovery_handler.as_ref().ok_or(End::Closed)?;
                 let stepped = probing.step(&mut self.stream, discovery_handler).map_err(End::Io)?;
                 stepped.map_err(End::Fault)?;

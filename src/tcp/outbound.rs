@@ -116,7 +116,7 @@ impl Peer {
         let tries = 1 + u64::from(local.options.accept_unproven);
         let gives_up = self.status.failures >= tries;
         let is_late = matches!(self.state, State::Connected(_))
-            && now.saturating_sub(self.began) >= ANSWER_WAIT;
+            && now.saturating_sub(self.began) >= DISCOVERY_TIMEOUT;
         (gives_up || is_late).then(|| {
             let why =
                 self.status.last_failure.take().unwrap_or("the discovery request timed out".into());
@@ -333,7 +333,10 @@ impl Peer {
             "address" => &status.address, "why" => %fault, "attempt" => self.attempt,
             "pause_ms" => pause.as_millis() as u64);
         let (since, told) = self.away.get_or_insert((now, false));
-        if !*told && status.peer != ANY_NODE && now.saturating_sub(*since) >= MISSED {
+        if !*told
+            && status.peer != ANY_NODE
+            && now.saturating_sub(*since) >= UNREACHABLE_WARNING_DELAY
+        {
             *told = true;
             warn!(options.logger, "peer is unreachable: start it, or correct its address";
                 "peer" => status.peer.as_u64(), "address" => &status.address, "why" => %fault);
@@ -447,11 +450,11 @@ fn backoff(options: &TcpOptions, id: NodeId, peer: NodeId, attempt: u32) -> Dura
 }
 
 /// The time after which an unreachable peer is logged as a warning. A restart takes less.
-const MISSED: Duration = Duration::from_secs(30);
+const UNREACHABLE_WARNING_DELAY: Duration = Duration::from_secs(30);
 /// Enough reads for the largest response.
 const READS_PER_TURN: usize = 1 + PROBE_BYTES_MAX / ANSWER_BYTES_MAX;
 /// The timeout of a discovery request whose connection is established.
-const ANSWER_WAIT: Duration = Duration::from_secs(4);
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[cfg(test)]
 mod tests {

@@ -172,10 +172,10 @@ impl RemoteConnections {
     fn take_responses(&mut self, local: &LocalContext, addresses: impl Fn() -> Vec<String>) {
         let Some(remote_queue) = self.remote_queue.clone() else { return };
         remote_queue.take(&mut self.responses);
-        for (number, mut tell) in self.responses.drain(..) {
+        for (number, mut message) in self.responses.drain(..) {
             let Some(number) = usize::try_from(number).ok() else { continue };
             let Some(connection) = self.connections.get_mut(&number) else { continue };
-            match &mut tell.what {
+            match &mut message.what {
                 ServerPayload::State(state) => state.addresses = addresses(),
                 ServerPayload::Reply { .. }
                 | ServerPayload::Found { .. }
@@ -187,8 +187,8 @@ impl RemoteConnections {
                 }
                 _ => {}
             }
-            connection.event_bytes += tell.event_bytes();
-            connection.outgoing.push_back(tell);
+            connection.event_bytes += message.event_bytes();
+            connection.outgoing.push_back(message);
             connection.touch(number, &mut self.touched);
         }
         if remote_queue.is_over() {
@@ -288,14 +288,14 @@ impl RemoteConnection {
         }
         self.last_received = now;
         while let Some(frame) = self.next_frame(local.options.frame_bytes_max)? {
-            for ask in ClientMessage::all(frame) {
-                let ask = ask.map_err(|it| {
+            for message in ClientMessage::all(frame) {
+                let message = message.map_err(|it| {
                     warn!(local.options.logger, "closing a client connection: its message is \
                         malformed or from a newer release";
                         "address" => %self.address, "why" => %it);
                     io::Error::new(io::ErrorKind::InvalidData, it)
                 })?;
-                if let ClientPayload::Login { user, password } = &ask.what {
+                if let ClientPayload::Login { user, password } = &message.what {
                     self.who
                         .extend(DigestId::of_password(user, password).ok().map(Identity::Digest));
                     self.who.truncate(Identities::MAX - 1);
@@ -305,8 +305,9 @@ impl RemoteConnection {
                     ));
                     continue;
                 }
-                self.in_flight += usize::from(is_answered(&ask.what));
-                connection_events.push((number as u64, ConnectionEvent::Message(Box::new(ask))));
+                self.in_flight += usize::from(is_answered(&message.what));
+                connection_events
+                    .push((number as u64, ConnectionEvent::Message(Box::new(message))));
             }
         }
         if self.rest.is_empty() {
@@ -357,9 +358,9 @@ impl RemoteConnection {
         }
         self.out.extend_from_slice(&[0; PREFIX_BYTES]);
         while self.out.len() < OUT_BYTES {
-            let Some(tell) = self.outgoing.pop_front() else { break };
-            self.event_bytes -= tell.event_bytes();
-            tell.put(&mut self.out);
+            let Some(message) = self.outgoing.pop_front() else { break };
+            self.event_bytes -= message.event_bytes();
+            message.put(&mut self.out);
         }
         let prefix = prefix_of(self.out.len() - PREFIX_BYTES);
         self.out[..PREFIX_BYTES].copy_from_slice(&prefix);

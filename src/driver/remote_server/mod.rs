@@ -148,7 +148,7 @@ impl RemoteServer {
 
     /// Sends the response to a request.
     pub(super) fn answer(&mut self, id: RemoteId, number: u64, output: Output) {
-        let link_event = match output {
+        let payload = match output {
             Output::Reply { zxid, result, .. } => ServerPayload::Reply { zxid, result },
             Output::Read { zxid, result: Ok(found), .. } => found_at(zxid, found),
             Output::Read { zxid, result: Err(error), .. } => {
@@ -160,7 +160,7 @@ impl RemoteServer {
             }
             _ => return,
         };
-        self.send(id, number, link_event);
+        self.send(id, number, payload);
     }
 
     /// Returns whether a client is still connected.
