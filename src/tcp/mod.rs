@@ -118,7 +118,7 @@ impl TcpTransport {
     ) -> Result<Self, TcpError> {
         options.check()?;
         let refused = |source| TcpError::Listen { source };
-        let listener = TcpListener::bind(listen).map_err(refused)?;
+        let listener = bind_listener(listen).map_err(refused)?;
         listener.set_nonblocking(true).map_err(refused)?;
         let listener = mio::net::TcpListener::from_std(listener);
         let mut made = None;
@@ -194,6 +194,22 @@ pub(crate) fn is_address(text: &str) -> bool {
     let is_name =
         !host.is_empty() && host.chars().all(|it| it.is_alphanumeric() || "-_.".contains(it));
     port.parse::<u16>().is_ok() && (is_name || is_v6(bare))
+}
+
+/// Binds a listener, and adds the addresses to an error that they have caused.
+///
+/// Other errors are returned unchanged, because only their OS error code identifies them.
+fn bind_listener(listen: impl ToSocketAddrs) -> io::Result<TcpListener> {
+    let addresses: Vec<SocketAddr> = listen.to_socket_addrs()?.collect();
+    TcpListener::bind(addresses.as_slice()).map_err(|error| match error.kind() {
+        kind @ (io::ErrorKind::AddrInUse
+        | io::ErrorKind::AddrNotAvailable
+        | io::ErrorKind::PermissionDenied) => {
+            let tried: Vec<String> = addresses.iter().map(SocketAddr::to_string).collect();
+            io::Error::new(kind, format!("cannot bind {}: {error}", tried.join(" or ")))
+        }
+        _ => error,
+    })
 }
 
 fn checked_address(address: impl ToString) -> Result<String, TcpError> {

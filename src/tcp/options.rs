@@ -191,7 +191,7 @@ pub enum TcpError {
     /// The listen address cannot be resolved or bound.
     #[error("failed to listen on the member port: {source}")]
     Listen {
-        /// The underlying error. If binding failed, its message includes the address.
+        /// The underlying error. It names the address if that is in use, not local or privileged.
         source: io::Error,
     },
     /// A thread could not be started.
