@@ -34,6 +34,7 @@ impl FrameReader {
         }
         let count = stream.read(&mut self.block[self.filled..])?;
         self.filled += count;
+        debug_assert!(self.filled <= self.block.len(), "a read stays within the block");
         Ok(count)
     }
 

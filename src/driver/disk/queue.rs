@@ -103,6 +103,7 @@ impl Queue {
         if !state.has_lone_write() {
             return Some(run_loop);
         }
+        debug_assert!(state.run_loop.is_none(), "a queue serves only one run loop");
         state.run_loop = Some(run_loop);
         state.begun += 1;
         let was_quick = self.run(&mut state);
