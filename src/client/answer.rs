@@ -1,4 +1,4 @@
-//! What a read has found, as whoever asked for it wants it.
+//! The result of a read, and its conversion to the type that the caller expects.
 
 use std::task::Waker;
 
@@ -14,13 +14,13 @@ use crate::{
     request::ReadOutcome,
 };
 
-/// What a read found.
+/// The result of a read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Answer {
     /// The zxid at which the tree was read.
     pub zxid: Zxid,
-    /// What was found.
+    /// The value that was read.
     pub outcome: ReadOutcome,
 }
 
@@ -39,7 +39,7 @@ pub(crate) enum ReadPromise {
 }
 
 impl ReadPromise {
-    /// Fills it, and wakes who waits for it later, with the others.
+    /// Fills the promise, and adds its waker to `wakers` to be woken in a batch.
     pub(crate) fn fill_quietly(self, answer: Result<Answer, Error>, wakers: &mut Vec<Waker>) {
         use ReadOutcome as Found;
         match self {
@@ -103,14 +103,13 @@ impl ReadPromise {
         }
     }
 
-    /// Says why there is no answer.
     pub(crate) fn refuse(self, error: Error) {
         let mut wakers = Vec::new();
         self.fill_quietly(Err(error), &mut wakers);
         wakers.into_iter().for_each(wake);
     }
 
-    /// Says that the node is gone.
+    /// Fails the read because the node has stopped.
     pub(crate) fn close(self, gone: &NodeGone) {
         self.refuse(gone.error(false));
     }

@@ -1,12 +1,12 @@
-//! The calls that a client and a session have alike.
+//! Methods that clients and sessions have in common.
 //!
-//! They differ in who asks: a [`Client`](super::Client) with its identities, a
-//! [`Session`](super::Session) in its order and with those of its attachment. Each has `txn`,
-//! `caller` and `ask`, and the rest is written once.
+//! They differ only in the caller: a [`Client`](super::Client) uses its own identities, and a
+//! [`Session`](super::Session) uses those of its attachment and orders its requests. Each type
+//! provides the few methods that the macro builds on.
 
 macro_rules! calls {
     () => {
-        /// Makes a node.
+        /// Creates a znode.
         pub fn create(
             &self,
             path: &Path,
@@ -17,9 +17,11 @@ macro_rules! calls {
             self.txn(Txn::new(Op::Create { path, data, mode, acl: None }))
         }
 
-        /// Makes a node whose name is `prefix`, as [`Path::sequential_prefix`] gives it, followed
-        /// by the parent's next number; a `mode` that is not sequential is taken as the one that
-        /// is. The answer has the [path](Written::path).
+        /// Creates a znode whose name is `prefix` (see [`Path::sequential_prefix`]) followed by the
+        /// parent's next sequence number.
+        ///
+        /// A non-sequential `mode` is treated as its sequential counterpart. [`Written::path`]
+        /// returns the created path.
         pub fn create_sequential(
             &self,
             prefix: PathPrefix,
@@ -30,7 +32,8 @@ macro_rules! calls {
             self.txn(Txn::new(Op::Create { path, data, mode, acl: None }))
         }
 
-        /// Replaces a node's data; if given, only at this version.
+        /// Replaces a znode's data. If `version` is given, the znode must have that version.
+        #[doc(alias("setData", "set_data", "compare_and_swap"))]
         pub fn set(
             &self,
             path: &Path,
@@ -41,54 +44,59 @@ macro_rules! calls {
             self.txn(Txn::new(Op::Set { path, data, version }))
         }
 
-        /// Removes a node without children; if given, only at this version.
+        /// Deletes a znode that has no children. If `version` is given, the znode must have that
+        /// version.
         pub fn delete(&self, path: &Path, version: Option<u64>) -> Completion<Written> {
             self.txn(Txn::new(Op::Delete { path: path.clone(), version }))
         }
 
-        /// Removes a node and everything below it, at once; bounded, see
-        /// [`Op::DeleteTree`].
+        /// Atomically deletes a znode and all its descendants. See [`Op::DeleteTree`] for the size
+        /// limit.
+        #[doc(alias("deleteall", "rmr", "deletingChildrenIfNeeded"))]
         pub fn delete_tree(&self, path: &Path) -> Completion<Written> {
             self.txn(Txn::new(Op::DeleteTree { path: path.clone() }))
         }
 
-        /// Replaces a node's access control list; if given, only at this version of the list.
+        /// Replaces a znode's ACL. If `version` is given, the ACL must have that version.
         pub fn set_acl(&self, path: &Path, acl: Acl, version: Option<u64>) -> Completion<Written> {
             self.txn(Txn::new(Op::SetAcl { path: path.clone(), acl, version }))
         }
 
-        /// Bounds a node and everything below it, or takes the bounds away.
+        /// Sets the quota of a znode and its descendants, or removes it if `quota` is `None`.
         pub fn set_quota(&self, path: &Path, quota: Option<Quota>) -> Completion<Written> {
             self.txn(Txn::new(Op::SetQuota { path: path.clone(), quota }))
         }
 
-        /// Looks at the tree.
+        /// Performs a read operation at the given consistency level.
         pub fn read(&self, op: ReadOp, consistency: Consistency) -> Completion<Answer> {
             self.read_as(op, consistency, ReadPromise::Any)
         }
 
-        /// A node's data and stat.
+        /// Returns a znode's data and stat.
+        #[doc(alias("getData", "get_data"))]
         pub fn get(&self, path: &Path, consistency: Consistency) -> Completion<(Bytes, Stat)> {
             self.read_as(ReadOp::Get(path.clone()), consistency, ReadPromise::Get)
         }
 
-        /// A node's stat, or `None` if there is no such node.
+        /// Returns a znode's stat, or `None` if it does not exist.
+        #[doc(alias = "checkExists")]
         pub fn exists(&self, path: &Path, consistency: Consistency) -> Completion<Option<Stat>> {
             self.read_as(ReadOp::Exists(path.clone()), consistency, ReadPromise::Exists)
         }
 
-        /// A page of a node's children, all at one zxid.
+        /// Returns one page of a znode's children, read at a single zxid.
+        #[doc(alias("getChildren", "get_children", "ls", "range"))]
         pub fn list(&self, list: List, consistency: Consistency) -> Completion<Page> {
             self.read_as(ReadOp::List(list), consistency, ReadPromise::List)
         }
 
-        /// A node's access control list and its stat. Who may not replace the list sees no hashes
-        /// in it.
+        /// Returns a znode's ACL and stat. Password hashes are redacted unless the caller may
+        /// change the ACL.
         pub fn get_acl(&self, path: &Path, consistency: Consistency) -> Completion<(Acl, Stat)> {
             self.read_as(ReadOp::GetAcl(path.clone()), consistency, ReadPromise::Acl)
         }
 
-        /// The quota that is set on a node, and what it counts; `None` if none is set on this one.
+        /// Returns the quota that is set on this znode and its usage, or `None` if it has none.
         pub fn quota(
             &self,
             path: &Path,
@@ -97,9 +105,12 @@ macro_rules! calls {
             self.read_as(ReadOp::Quota(path.clone()), consistency, ReadPromise::Quota)
         }
 
-        /// A page of the ephemeral nodes of a lease, or of a session's own
-        /// ([`SessionId::lease`](crate::SessionId::lease)), without those that may not be read; go
-        /// on after [`Owned::resume`].
+        /// Returns one page of a lease's ephemeral znodes, omitting those that the caller may not
+        /// read.
+        ///
+        /// Use [`SessionId::lease`](crate::SessionId::lease) for a session's own znodes, and
+        /// [`Owned::resume`] to get the next page.
+        #[doc(alias = "getEphemerals")]
         pub fn owned(
             &self,
             lease: LeaseId,
@@ -110,8 +121,9 @@ macro_rules! calls {
             self.read_as(op, consistency, ReadPromise::Owned)
         }
 
-        /// How many nodes lie below a node, itself not counted, and whether there are more than
+        /// Returns the number of a znode's descendants, and whether there are more than
         /// [`ReadOp::DESCENDANTS_MAX`].
+        #[doc(alias = "getAllChildrenNumber")]
         pub fn descendants(
             &self,
             path: &Path,
@@ -128,19 +140,21 @@ macro_rules! calls {
         /// [`watch_with`](Self::watch_with) and [`Detail`](crate::Detail).
         ///
         /// Only changes of readable znodes are reported: see [`Watch`](crate::node::Watch).
+        #[doc(alias("addWatch", "subscribe"))]
         pub fn watch(&self, filter: Filter, from: Option<Zxid>) -> Completion<Watcher> {
             self.watch_with(Watch { from, ..Watch::of(filter, WATCH_BUFFER) })
         }
 
-        /// As [`watch`](Self::watch), with everything that a watch can be asked for; its caller is
-        /// whoever calls this. Its credit is how many events lie in the handle at most; it is
-        /// given back as they are taken.
+        /// Like [`watch`](Self::watch), but with all options of a [`Watch`].
+        ///
+        /// The watch's caller is replaced by this handle. Its credit is the maximum number of
+        /// buffered events, and is replenished as they are consumed.
         pub fn watch_with(&self, watch: Watch) -> Completion<Watcher> {
             let watch = Watch { caller: self.caller(), ..watch };
             self.request(|promise| Call::Watch { watch, promise })
         }
 
-        /// The node's tree, and what it was at every zxid that is retained.
+        /// Returns the node's tree together with its state at every retained zxid.
         ///
         /// ```no_run
         /// # fn example(client: quorate::client::Client, seen: quorate::Zxid)
@@ -150,6 +164,7 @@ macro_rules! calls {
         /// # Ok(())
         /// # }
         /// ```
+        #[doc(alias("history", "revision"))]
         pub fn past(&self) -> Completion<Past> {
             let caller = self.caller();
             self.request(|promise| Call::Local(LocalCall::Past(caller, promise)))
@@ -169,5 +184,5 @@ macro_rules! calls {
 
 pub(super) use calls;
 
-/// Events that a watch's buffer holds.
+/// The default capacity of a watch's buffer, in events.
 pub(super) const WATCH_BUFFER: u32 = 1024;

@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-/// The monotonic clock of the handles: the same as the one of the node's ticks.
+/// The monotonic clock that the handles use. The node's ticks use the same clock.
 #[derive(Clone)]
 pub struct Clock {
     read: Arc<dyn Fn() -> Duration + Send + Sync>,
@@ -10,10 +10,10 @@ pub struct Clock {
     pub(super) paused_since: Arc<dyn Fn(Duration) -> Duration + Send + Sync>,
 }
 
-/// Times that the clock did not count, as far as they have been noticed.
+/// The detected pauses of the machine, which the clock did not count.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pauses {
-    /// Newest first. The last one stands for all before it, too.
+    /// Newest first. The last entry also includes all older pauses.
     last: [Pause; PAUSES_MAX],
 }
 
@@ -42,11 +42,12 @@ impl Pauses {
     }
 }
 
-/// Pauses that are told apart. A lease hardly lives through as many.
+/// The number of pauses that are tracked separately. A lease rarely spans more.
 const PAUSES_MAX: usize = 8;
 
 impl Clock {
-    /// The clock that this function reads; it must never go back, and may only run fast.
+    /// Creates a clock from a function. The time must never go backwards, and may run fast but not
+    /// slow.
     ///
     /// ```
     /// use std::time::Duration;

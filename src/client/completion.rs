@@ -1,8 +1,7 @@
-//! An answer that is under way: wait for it, or await it.
+//! The pending result of a request, which can be awaited or waited for.
 //!
-//! One allocation for each request, and no system call when nobody waits. A thread that waits is
-//! woken like a task: by a waker, so that a host can fill many answers first and wake for them
-//! then.
+//! A request costs one allocation, and no system call unless a thread is waiting. Blocked threads
+//! are woken through a waker, like tasks, so a host can fill many results before waking any.
 
 use std::{
     fmt,
@@ -36,16 +35,17 @@ use crate::client::{Error, NodeGone, parker::Parker};
 /// ```no_run
 /// # fn example(client: quorate::client::Client) -> Result<(), Box<dyn std::error::Error>> {
 /// let first = client.set(&"/a".parse()?, "1", None);
-/// let second = client.set(&"/b".parse()?, "2", None); // both are under way
+/// let second = client.set(&"/b".parse()?, "2", None); // both are in flight
 /// first.wait()?; // or `first.await?` on any runtime
 /// second.wait()?;
 /// # Ok(())
 /// # }
 /// ```
-#[must_use = "the answer says whether the request did what it asked"]
+#[doc(alias = "Future")]
+#[must_use = "the request may have failed; check its result"]
 pub struct Completion<T> {
     state: Inner<T>,
-    /// Whoever waits keeps the answer from coming.
+    /// Set in a simulation, where blocking would deadlock.
     simulated: bool,
     _task: Option<CancelOnDrop>,
 }
@@ -69,7 +69,7 @@ impl<T> Completion<T> {
         Self { state: Inner::Ready(Some(result)), simulated: false, _task: None }
     }
 
-    /// A completion and the promise that fills it.
+    /// Returns a completion and the promise that fills it.
     pub(crate) fn pair() -> (Self, Promise<T>) {
         let slot = Arc::new(Slot { state: Mutex::new(State::Waiting(None)) });
         let promise = Promise { slot: Some(Arc::clone(&slot)), submitted: false };
@@ -86,36 +86,37 @@ impl<T> Completion<T> {
         Self { _task: Some(CancelOnDrop(cancel)), ..self }
     }
 
-    /// Blocks until the answer is there. It always comes: a node that ends answers everything.
+    /// Blocks until the result is available. A node that stops completes all pending requests.
     ///
     /// # Errors
     ///
-    /// Why the request did not do what it asked; see [`Error::outcome_unknown`].
+    /// Returns the request's error. Use [`Error::outcome_unknown`] to check whether the request may
+    /// have been applied.
     ///
     /// # Panics
     ///
-    /// In a simulation (`sim`), unless the answer is there: everything happens in one thread, so it
-    /// would never come. Use [`try_take`](Self::try_take) there.
+    /// Panics in a simulation (`sim`) if the result is not ready, because blocking its only thread
+    /// would deadlock. Use [`try_take`](Self::try_take) there.
     pub fn wait(mut self) -> Result<T, Error> {
         self.take_within(None).unwrap_or(Err(Error::Taken))
     }
 
-    /// Blocks until the answer is there, at most for `timeout`; `None` when it is not, and the
-    /// request goes on.
+    /// Blocks for at most `timeout` until the result is available. Returns `None` on timeout,
+    /// without cancelling the request.
     ///
     /// # Panics
     ///
-    /// In a simulation, unless the answer is there: see [`wait`](Self::wait).
+    /// Panics in a simulation if the result is not ready; see [`wait`](Self::wait).
     pub fn wait_timeout(&mut self, timeout: Duration) -> Option<Result<T, Error>> {
         self.take_within(Some(timeout))
     }
 
-    /// The answer, if it is there; `None` also when it was taken before.
+    /// Returns the result without blocking, or `None` if it is not ready or was already taken.
     pub fn try_take(&mut self) -> Option<Result<T, Error>> {
         self.take_within(Some(Duration::ZERO))
     }
 
-    /// Whether the answer is there, or was taken.
+    /// Returns `true` if the result is ready or was already taken.
     pub fn is_done(&self) -> bool {
         match &self.state {
             Inner::Ready(_) => true,
@@ -165,14 +166,14 @@ impl<T> fmt::Debug for Completion<T> {
     }
 }
 
-/// The other end of a [`Completion`]; dropped unfilled, it says that the node has ended.
+/// The sending side of a [`Completion`]. Dropping it unfilled reports that the node has stopped.
 pub(crate) struct Promise<T> {
     slot: Option<Arc<Slot<T>>>,
     submitted: bool,
 }
 
 impl<T> Promise<T> {
-    /// From here on nobody knows what becomes of the request, until it is answered.
+    /// Marks the request as submitted: its outcome is unknown until the response arrives.
     pub(crate) fn submitted(&mut self) {
         self.submitted = true;
     }
@@ -181,20 +182,20 @@ impl<T> Promise<T> {
         self.fill_adopting(result, None);
     }
 
-    /// Says that the node is gone.
+    /// Fails the request because the node has stopped.
     pub(crate) fn close(self, gone: &NodeGone) {
         let error = gone.error(self.submitted);
         self.fill(Err(error));
     }
 
-    /// Fills it; whoever looks at the answer, or drops it, adopts the generation.
+    /// Fills the promise. Reading or dropping the result adopts the generation.
     pub(crate) fn fill_adopting(mut self, result: Result<T, Error>, adopt: Option<Adopt>) {
         if let Some(waker) = self.slot.take().and_then(|slot| slot.fill(result, adopt)) {
             wake(waker);
         }
     }
 
-    /// Fills it, and wakes who waits for it later, with the others.
+    /// Fills the promise, and adds its waker to `wakers` to be woken in a batch.
     pub(crate) fn fill_quietly(mut self, result: Result<T, Error>, wakers: &mut Vec<Waker>) {
         wakers.extend(self.slot.take().and_then(|slot| slot.fill(result, None)));
     }
@@ -222,8 +223,7 @@ impl<T> fmt::Debug for Promise<T> {
 pub(crate) fn refuse_to_wait(simulated: bool) {
     assert!(
         !simulated,
-        "whoever waits in a simulation waits for ever, for everything happens in its one thread: \
-         look with `try_take`, or poll, again and again"
+        "a blocking wait would deadlock the simulation's only thread; poll, or look with `try_take`"
     );
 }
 
@@ -232,15 +232,14 @@ pub(crate) fn wake(waker: Waker) {
     guarded(|| waker.wake());
 }
 
-/// Calls code of the application, its runtime's wakers for instance: when it panics, the panic hook
-/// has told of it, and the node goes on.
+/// Calls application code, such as a waker. A panic is reported by the panic hook and does not stop
+/// the node.
 pub(crate) fn guarded(call: impl FnOnce()) {
     let _ = catch_unwind(AssertUnwindSafe(call));
 }
 
-/// Moves a session's handle on to this generation when it is dropped (docs/design/sessions.md,
-/// "Sequence numbers"): the application has seen the refusal, so what it submits from now on knows
-/// of it.
+/// Advances a session's handle to this generation when dropped, which records that the application
+/// has seen a rejection (docs/design/sessions.md, "Sequence numbers").
 #[derive(Debug)]
 pub(crate) struct Adopt {
     pub(crate) handle: Arc<AtomicU64>,
@@ -272,7 +271,7 @@ impl<T> Slot<T> {
         }
     }
 
-    /// Blocks until it is filled, at most for `timeout`.
+    /// Blocks for at most `timeout` until the result is filled.
     fn park(&self, timeout: Option<Duration>, simulated: bool) {
         let mut state = self.state.lock();
         let State::Waiting(waker) = &mut *state else {

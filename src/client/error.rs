@@ -14,7 +14,7 @@ use crate::{
 
 /// The error of a call through any handle.
 ///
-/// [`is_transient`](Self::is_transient) tells whether the cause can pass by itself, and
+/// [`is_transient`](Self::is_transient) reports whether the cause is temporary, and
 /// [`outcome_unknown`](Self::outcome_unknown) whether the request may have been applied.
 ///
 /// ```
@@ -37,19 +37,19 @@ pub enum Error {
     /// had not been read. This keeps the applied writes a prefix of the submitted ones.
     #[error("not sent: an earlier write was refused and its result has not been read")]
     Withheld,
-    /// Not sent: the session is over.
-    #[error("session {session} is over: {cause}")]
+    /// The request was not sent, because the session has ended or is no longer attached here.
+    #[error("session {session} has ended: {cause}")]
     SessionOver {
         /// The session.
         session: SessionId,
-        /// Why.
+        /// The reason why it ended.
         cause: Detach,
     },
-    /// The watch is over.
-    #[error("the watch is over: {0}")]
+    /// The watch has ended.
+    #[error("the watch has ended: {0}")]
     WatchEnded(WatchEnd),
-    /// The place in the queue was lost before its turn came.
-    #[error("the place in the queue was lost")]
+    /// The contender lost its position in the queue before it acquired the lock or leadership.
+    #[error("the position in the queue of the lock or election was lost")]
     PlaceLost,
     /// The lock was lost, or a shutdown began, before the work under it completed. The effects of
     /// the work so far remain.
@@ -77,42 +77,42 @@ pub enum Error {
     /// The [`Service`](crate::service::Service) was closed.
     #[error("the service was closed")]
     ServiceClosed,
-    /// The host's inbox is full: it has too much to do.
-    #[error("the inbox is full: it takes {max} requests")]
+    /// The host is overloaded, and its inbox is full.
+    #[error("the inbox is full ({max} requests); retry later")]
     Full {
-        /// How many it takes.
+        /// The capacity of the inbox, in requests.
         max: usize,
     },
-    /// The system gave no random bytes for a secret or a recipe's id.
-    #[error("the system gives no random bytes: {why}")]
+    /// The operating system could not provide random bytes for a secret or a recipe's id.
+    #[error("cannot get random bytes from the operating system: {why}")]
     NoRandomness {
-        /// What it said.
+        /// The error from the operating system.
         why: String,
     },
-    /// The node was stopped, or has ended: ask at another one. What was not submitted did nothing.
-    #[error("the node is gone: {why}")]
+    /// The node has stopped. Use another member. A request that was not submitted had no effect.
+    #[error("the client is closed: {why}")]
     Closed {
-        /// Why.
+        /// The reason why it stopped.
         why: String,
-        /// Whether the request had been submitted before.
+        /// Whether the request had already been submitted, in which case its outcome is unknown.
         submitted: bool,
     },
-    /// The answer was taken before.
-    #[error("the answer was taken before")]
+    /// The result of the completion was already taken.
+    #[error("the result was already taken")]
     Taken,
 }
 
-/// Why nothing more comes from a node.
+/// The reason why a node sends no more responses.
 #[derive(Clone, Debug)]
 pub(crate) enum NodeGone {
-    /// Its member has ended, and why.
+    /// The member has stopped, for this reason.
     Closed(String),
-    /// The next node of the same member takes what is asked for again.
+    /// A new node of the same member replaces it, and accepts retries.
     Replaced,
 }
 
 impl NodeGone {
-    /// What a request is told.
+    /// Returns the error for an unanswered request.
     pub(crate) fn error(&self, submitted: bool) -> Error {
         match self {
             Self::Closed(why) => Error::Closed { why: why.clone(), submitted },
@@ -129,11 +129,12 @@ impl From<crate::path::PathError> for Error {
 }
 
 impl Error {
-    /// Whether the request did nothing and may simply be asked again with the same handle, perhaps
-    /// after a while. A node that is gone answers `false`: ask at another one.
+    /// Returns `true` if the request had no effect and can be retried with the same handle,
+    /// possibly after a delay. Returns `false` if the node has stopped; use another member then.
     ///
-    /// False when the [outcome is unknown](Self::outcome_unknown): a repeat might do the same thing
-    /// twice. Look first what became of it, or guard the repeat by a version.
+    /// Also returns `false` if the [outcome is unknown](Self::outcome_unknown), because a retry
+    /// could apply the request twice. Check its effect first, or make the retry conditional on a
+    /// version.
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Submit(error) => error.is_retryable(),
@@ -174,7 +175,7 @@ impl Error {
             )
     }
 
-    /// How long to wait before the same request is taken, where that is known.
+    /// Returns how long to wait before retrying, if known.
     pub fn retry_after(&self) -> Option<Duration> {
         match self {
             Self::Submit(error) => error.retry_after(),
@@ -182,7 +183,7 @@ impl Error {
         }
     }
 
-    /// Whether the request may have taken effect, now or later.
+    /// Returns `true` if the request may have been applied, or may still be.
     pub fn outcome_unknown(&self) -> bool {
         match self {
             Self::Request(error) => error.outcome_unknown(),
@@ -193,7 +194,7 @@ impl Error {
         }
     }
 
-    /// The refusal of the replicated state machine, if it is one.
+    /// Returns the error from the replicated state machine, if it rejected the request.
     ///
     /// ```
     /// use quorate::{OpError, client::Error, node::RequestError};
@@ -236,19 +237,19 @@ impl Error {
         Self::Closed { why: "the node was stopped".into(), submitted }
     }
 
-    /// The outcome of a request of which nothing was heard in time.
+    /// Returns the error of a request that timed out.
     pub(crate) fn timed_out() -> Self {
         Self::Request(RequestError::Unknown(Unknown::TimedOut))
     }
 
-    /// The outcome of a request that was under way when its session ended.
+    /// Returns the error of a request that was in flight when its session ended.
     pub(crate) fn session_ended() -> Self {
         Self::Request(RequestError::Unknown(Unknown::SessionEnded))
     }
 }
 
 impl From<SubmitError> for Failure {
-    /// What a refusal is to a recipe: one that would come again is the cluster's.
+    /// Converts a rejection for a recipe. An exceeded limit is permanent, like a cluster error.
     fn from(error: SubmitError) -> Self {
         match error {
             SubmitError::Limit { limit, value, max } => {
@@ -260,7 +261,6 @@ impl From<SubmitError> for Failure {
 }
 
 impl From<RequestError> for Failure {
-    /// What a failed request is to a recipe that asked for it.
     fn from(error: RequestError) -> Self {
         match error {
             RequestError::Op(error) => Self::Op(error),

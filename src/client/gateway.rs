@@ -1,8 +1,7 @@
-//! Many clients elsewhere over one ordered stream: for adapters of other protocols.
+//! An interface for protocol adapters that multiplexes many clients over one ordered stream.
 //!
-//! A gateway is the member's own run loop at a distance: what its clients ask goes there in
-//! batches, and all that the member has to tell them comes back in the member's order, changes of
-//! the tree among it. So an adapter on another thread knows of each answer what came before it.
+//! Requests go to the member's run loop in batches. Responses and tree changes come back in the
+//! member's order, so an adapter on another thread knows which changes precede each response.
 
 use std::{fmt, sync::Arc};
 
@@ -10,25 +9,25 @@ use crate::client::{
     Client, GatewayEvent, GatewayRequest, call::Call, state::gateway::GatewayCell,
 };
 
-/// A handle that speaks for many clients at once: for adapters of other protocols.
+/// A handle through which a protocol adapter submits the requests of many clients.
 ///
-/// What its clients ask goes to the member in batches, and all that the member has to tell them
-/// comes back as one stream in the member's order, changes of the tree among it.
+/// Requests go to the member in batches. Responses and tree changes come back as one stream, in the
+/// member's order.
 ///
-/// A client is a number that the adapter gives. It opens or attaches one session, and from then on
-/// its requests are one FIFO: answers come in the order of the requests, and a read sees exactly
-/// the client's writes before it. What the member has no room for waits until it has: bound what
-/// each client may ask for at once.
+/// The adapter identifies each client by a number. A client opens or attaches one session, and its
+/// requests are then processed in FIFO order: responses arrive in request order, and a read sees
+/// exactly the client's earlier writes. Requests are queued while the member has no capacity, so
+/// the adapter must limit each client's requests in flight.
 ///
-/// Dropping it leaves the sessions of its clients to themselves.
+/// Dropping the gateway neither closes nor renews its clients' sessions.
 pub struct Gateway {
     client: Client,
     cell: Arc<GatewayCell>,
 }
 
 impl Client {
-    /// A gateway to this node. `wake` is called, from the node's thread, when there is something
-    /// to [`take`](Gateway::take) after there was nothing.
+    /// Creates a gateway to this node. `wake` is called on the node's thread when events become
+    /// available to [`take`](Gateway::take) after there were none.
     pub fn gateway(&self, wake: impl Fn() + Send + Sync + 'static) -> Gateway {
         let cell = GatewayCell::new(self.next_id(), Box::new(wake));
         let (client, cell) = (self.clone(), Arc::new(cell));
@@ -38,19 +37,19 @@ impl Client {
 }
 
 impl Gateway {
-    /// Hands over what clients ask, in this order.
+    /// Submits requests in order, each with the number of its client.
     pub fn send(&self, requests: Vec<(u64, GatewayRequest)>) {
         if !requests.is_empty() {
             self.client.call(Call::Gateway { gateway: Arc::clone(&self.cell), requests });
         }
     }
 
-    /// Swaps what was told since the last call for `empty`, whose buffer is used again.
+    /// Swaps the events since the last call with `empty`, whose allocation is reused.
     pub fn take(&self, empty: &mut Vec<GatewayEvent>) {
         self.cell.take(empty);
     }
 
-    /// A handle of the same node.
+    /// Returns a client of the same node.
     pub fn client(&self) -> &Client {
         &self.client
     }

@@ -1,4 +1,4 @@
-//! A lease that a session was granted beside its own.
+//! The handle of a session's additional lease.
 
 use std::{
     fmt,
@@ -22,11 +22,12 @@ use crate::{
     request::{Consistency, ReadOp},
 };
 
-/// A lease, kept alive as long as any clone of this handle lives; it keeps its session open, too.
+/// A lease, which is kept alive while any clone of this handle exists. It also keeps its session
+/// open.
 ///
-/// Ephemeral nodes that are made with it end with it, all at once: when it is
-/// [revoked](Self::revoke), when no keep-alive has reached the cluster for its time to live, or
-/// with its session. Dropping the last handle stops the keep-alives, and the lease ends by itself.
+/// Its ephemeral znodes are deleted atomically when the lease ends: when it is
+/// [revoked](Self::revoke), when no keep-alive reaches the cluster within its TTL, or when its
+/// session ends. Dropping the last handle stops the keep-alives, so the lease expires.
 ///
 /// ```no_run
 /// # fn example(session: quorate::client::Session) -> Result<(), Box<dyn std::error::Error>> {
@@ -34,7 +35,7 @@ use crate::{
 /// let lease = session.grant_lease(Duration::from_secs(5)).wait()?;
 /// lease.create(&"/jobs/17/worker".parse()?, "me").wait()?;
 /// println!("{:?} of {:?} are left", lease.remaining().wait()?.remaining, lease.ttl());
-/// lease.revoke().wait()?; // the node is gone, and the session lives on
+/// lease.revoke().wait()?; // deletes the znode; the session stays open
 /// # Ok(())
 /// # }
 /// ```
@@ -43,19 +44,20 @@ pub struct Lease {
     cell: Arc<LeaseCell>,
 }
 
-/// Where a [`Lease`] stands, by the clock of its client; and a session, and what is held by one: a
-/// lock, a leadership, a registration.
+/// The state of a [`Lease`], session, lock, leadership or registration, according to the client's
+/// clock.
+#[doc(alias("ConnectionState", "KeeperState"))]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum LeaseState {
-    /// It lives, and its nodes with it.
+    /// The lease is valid, and its znodes exist.
     Held {
-        /// Safe until this moment of the client's clock, with no packet needed.
+        /// The time on the client's clock until which it stays valid without a renewal.
         until: Duration,
     },
-    /// It may have ended: no renewal came in time. One may come yet.
+    /// The lease may have expired, because it was not renewed in time. A renewal may still arrive.
     Suspended,
-    /// It has ended, was revoked here, or its session is over here.
+    /// The lease has ended or was revoked through this client, or its session has ended here.
     Lost,
 }
 
@@ -64,35 +66,35 @@ impl Lease {
         Self { cell }
     }
 
-    /// The lease, as nodes name it as their [owner](crate::Stat::owner).
+    /// Returns the lease's id, which is the [owner](crate::Stat::owner) of its znodes.
     pub fn id(&self) -> LeaseId {
         self.cell.id
     }
 
-    /// How long it lives without a keep-alive: what was granted, not what was asked for.
+    /// Returns the granted TTL, which may differ from the requested one.
     pub fn ttl(&self) -> Duration {
         self.cell.ttl
     }
 
-    /// Its session.
+    /// Returns the session that holds the lease.
     pub fn session(&self) -> &Session {
         &self.cell.session
     }
 
-    /// The moment, on the clock of [`Client::now`](crate::client::Client::now), before which
-    /// neither the lease nor its session can end.
+    /// Returns the earliest time at which the lease or its session can expire, on the clock of
+    /// [`Client::now`](crate::client::Client::now).
     pub fn until(&self) -> Duration {
         let LeaseCell { expiry, session, .. } = &*self.cell;
         expiry.until(&session.client().shared.clock).min(session.until())
     }
 
-    /// Where it stands now; asks nobody.
+    /// Returns the current state, without contacting the cluster.
     pub fn state(&self) -> LeaseState {
         let session = self.cell.session.cell();
         if self.cell.is_over() || session.over().is_some() || session.is_closing() {
             return LeaseState::Lost;
         }
-        // The clock is read after everything else: it may only be late.
+        // Read the clock last, so that a delay can only make the result more conservative.
         let until = self.until();
         match self.cell.session.client().now() < until {
             true => LeaseState::Held { until },
@@ -100,17 +102,18 @@ impl Lease {
         }
     }
 
-    /// How it stands, each time that this changes. Lost once its last handle is dropped, too.
+    /// Returns a stream of the lease's state changes. Dropping the last handle of the lease also
+    /// yields [`LeaseState::Lost`].
     pub fn states(&self) -> States {
         States::new(self.cell.session.client(), Arc::downgrade(&self.cell))
     }
 
-    /// Makes a node that ends with the lease.
+    /// Creates an ephemeral znode that is deleted when the lease ends.
     pub fn create(&self, path: &Path, data: impl Into<Bytes>) -> Completion<Written> {
         self.cell.session.create(path, data, CreateMode::Leased(self.cell.id))
     }
 
-    /// Makes a node that ends with the lease, its name followed by the parent's next number.
+    /// Creates an ephemeral sequential znode that is deleted when the lease ends.
     pub fn create_sequential(
         &self,
         prefix: PathPrefix,
@@ -120,18 +123,20 @@ impl Lease {
         self.cell.session.create_sequential(prefix, data, mode)
     }
 
-    /// What is left of it on the cluster, after all writes that were submitted before.
+    /// Reads the lease's remaining time from the cluster, after the session's earlier writes.
+    #[doc(alias = "time_to_live")]
     pub fn remaining(&self) -> Completion<LeaseStat> {
         let (op, consistency) = (ReadOp::Lease(self.cell.id), Consistency::Linearizable);
         self.cell.session.read_as(op, consistency, ReadPromise::Lease)
     }
 
-    /// A page of its nodes in path order; see [`Session::owned`].
+    /// Returns one page of the lease's znodes in path order. See [`Session::owned`].
     pub fn owned(&self, after: Option<&Path>) -> Completion<Owned> {
         self.cell.session.owned(self.cell.id, after, Consistency::Linearizable)
     }
 
-    /// Ends it after everything submitted before; its nodes go.
+    /// Revokes the lease after all earlier requests, and deletes its znodes.
+    #[doc(alias = "lease_revoke")]
     pub fn revoke(self) -> Completion<Written> {
         self.cell.end();
         self.cell.session.txn(Txn::new(Op::Revoke { lease: self.cell.id }))
@@ -144,7 +149,7 @@ impl fmt::Debug for Lease {
     }
 }
 
-/// What the handles of one lease share; the host holds it weakly.
+/// The state that the handles of a lease share. The host has a weak reference.
 pub(crate) struct LeaseCell {
     pub(crate) id: LeaseId,
     pub(crate) ttl: Duration,

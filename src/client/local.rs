@@ -1,4 +1,4 @@
-//! What only a member in the same process can answer: it knows itself, and its tree can be shared.
+//! Calls that read or control the local member directly, without going through the log.
 
 use crate::{
     client::{Error, completion::Promise},
@@ -16,7 +16,7 @@ pub(crate) enum LocalCall {
     Past(Caller, Promise<Past>),
     Image(Promise<Image>),
     TransferLeader(NodeId, Promise<()>),
-    /// Ends this member, whose cluster has a successor.
+    /// Stops this member, whose cluster has a successor.
     #[cfg(feature = "tcp")]
     Succeed(NodeId, Promise<()>),
     #[cfg(feature = "tcp")]

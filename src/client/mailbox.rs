@@ -1,7 +1,7 @@
-//! Where a host finds what arrived for it: frames from other members, and calls from handles.
+//! The host's inbox of frames from other members and calls from handles.
 //!
-//! A host that is busy is never woken, and takes everything that has arrived in one go. Invariant:
-//! once it is closed nothing stays in it, so that no promise is leaked.
+//! A busy host is never woken, and takes all arrivals in one batch. Invariant: a closed mailbox is
+//! empty, so no promise is leaked.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -32,13 +32,13 @@ use crate::{
 pub(crate) struct Mailbox {
     state: Mutex<State>,
     arrived: Condvar,
-    /// On which the host's thread waits, if a driver has it.
+    /// The event loop that the host's thread waits on, if a driver runs it.
     event_loop: OnceLock<LoopHandle>,
     frames_max: usize,
     frame_bytes_max: usize,
     calls_max: usize,
     simulated: AtomicBool,
-    /// When the host's last turn began, or [`NO_TURN`].
+    /// The start time of the host's last turn, or [`NO_TURN`].
     now_us: AtomicU64,
 }
 
@@ -46,33 +46,33 @@ pub(crate) struct Mailbox {
 struct State {
     arrivals: Arrivals,
     frame_bytes: usize,
-    /// Somebody wants a turn, though there is nothing to take.
+    /// Whether a turn was requested even if the mailbox is empty.
     turn_requested: bool,
-    /// Somebody asks how the host is, which it can tell at any time.
+    /// Whether a status request is waiting. The host can answer it even while blocked.
     status_requested: bool,
-    /// A host takes what arrives.
+    /// Whether a host is attached.
     occupied: bool,
     stopped: bool,
-    /// Why nothing more is taken.
+    /// The reason why the mailbox was closed.
     closed: Option<String>,
-    /// Calls that were refused for want of room.
+    /// The number of calls that were rejected because the mailbox was full.
     #[cfg(feature = "metrics")]
     overflows: u64,
 }
 
-/// What has arrived, in order.
+/// The queued frames and calls, in order of arrival.
 #[derive(Debug, Default)]
 pub(crate) struct Arrivals {
     pub(crate) frames: VecDeque<(NodeId, Bytes)>,
-    /// With when each came, as far as the host has looked at its clock.
+    /// Each call with its arrival time, as of the host's last clock reading.
     pub(crate) calls: VecDeque<(Duration, Call)>,
 }
 
-/// What a host can answer although it can take nothing.
+/// The calls that a blocked host can still answer.
 #[derive(Debug, Default)]
 pub(crate) struct Answerable {
     pub(crate) status: Vec<LocalCall>,
-    /// What has waited for too long.
+    /// The calls that have timed out.
     pub(crate) late: Vec<(Call, Error, Option<Adopt>)>,
 }
 
@@ -90,7 +90,7 @@ impl Mailbox {
         }
     }
 
-    /// What arrives from now on came at this moment, or later.
+    /// Sets the arrival time that is recorded for later calls.
     pub(crate) fn begin_turn(&self, now: Duration) {
         if self.now_us.swap(as_micros(now), Ordering::Relaxed) == NO_TURN {
             self.state
@@ -102,7 +102,7 @@ impl Mailbox {
         }
     }
 
-    /// From now on nobody may wait for the host: it shares its thread with its handles.
+    /// Forbids blocking waits, because the host shares its thread with its handles.
     pub(crate) fn simulate(&self) {
         self.simulated.store(true, Ordering::Relaxed);
     }
@@ -111,12 +111,12 @@ impl Mailbox {
         self.simulated.load(Ordering::Relaxed)
     }
 
-    /// Takes frames until there is no room, and drops the others. Returns how many it took.
+    /// Queues frames until the mailbox is full, and drops the rest. Returns the number queued.
     pub(crate) fn deliver(&self, from: NodeId, frames: impl IntoIterator<Item = Bytes>) -> usize {
         let mut state = self.state.lock();
         let mut taken = 0;
         for bytes in frames {
-            // Alone, a frame is taken whatever its size, or the host would never get it.
+            // An empty queue accepts a frame of any size, or it could never be delivered.
             let waiting = state.arrivals.frames.len();
             let bytes_full = state.frame_bytes.saturating_add(bytes.len()) > self.frame_bytes_max;
             let full = waiting >= self.frames_max || (waiting > 0 && bytes_full);
@@ -134,10 +134,10 @@ impl Mailbox {
         taken
     }
 
-    /// Takes a call, or answers it with why not.
+    /// Queues a call, or fails it with the reason for the rejection.
     ///
-    /// Once a write of a session was refused, none is taken behind it until the application has
-    /// seen that (docs/design/sessions.md, "Sequence numbers").
+    /// After a session's write is rejected, its later writes are too, until the application has
+    /// seen the rejection (docs/design/sessions.md, "Sequence numbers").
     pub(crate) fn call(&self, call: Call) {
         let mut state = self.state.lock();
         let (error, adopt) = if let Some(why) = &state.closed {
@@ -151,7 +151,7 @@ impl Mailbox {
             {
                 state.overflows += 1;
             }
-            // Under the lock: what comes next must know of it.
+            // Recorded under the lock, so that the next call sees it.
             (Error::Full { max }, call.session().map(|it| it.overflow()))
         } else {
             state.status_requested |= matches!(call, Call::Local(LocalCall::Status(_)));
@@ -165,30 +165,30 @@ impl Mailbox {
         call.refuse_adopting(error, adopt);
     }
 
-    /// How many calls were refused since the last look, because too many waited.
+    /// Returns and resets the number of calls that were rejected because the mailbox was full.
     #[cfg(feature = "metrics")]
     pub(crate) fn take_overflows(&self) -> u64 {
         mem::take(&mut self.state.lock().overflows)
     }
 
-    /// Makes it a host's, or returns `false` if it has one.
+    /// Attaches a host. Returns `false` if one is already attached.
     pub(crate) fn occupy(&self) -> bool {
         !mem::replace(&mut self.state.lock().occupied, true)
     }
 
-    /// Ends the host's next wait.
+    /// Wakes the host, or makes its next wait return immediately.
     pub(crate) fn request_turn(&self) {
         self.state.lock().turn_requested = true;
         self.wake();
     }
 
-    /// Whether nothing has arrived.
+    /// Returns whether nothing has arrived.
     #[cfg(feature = "sim")]
     pub(crate) fn is_quiet(&self) -> bool {
         self.state.lock().is_quiet()
     }
 
-    /// The host is to stop; ends its next wait.
+    /// Requests the host to stop, and wakes it.
     pub(crate) fn stop(&self) {
         let mut state = self.state.lock();
         (state.stopped, state.turn_requested) = (true, true);
@@ -196,14 +196,14 @@ impl Mailbox {
         self.wake();
     }
 
-    /// Whether no other host follows.
+    /// Returns whether the mailbox is stopped permanently, so that no other host will attach.
     pub(crate) fn is_stopped(&self) -> bool {
         self.state.lock().stopped
     }
 
-    /// The host's thread waits on this loop from now on, and serves sockets there.
+    /// Sets the event loop on which the host's thread waits and serves its sockets.
     pub(crate) fn set_event_loop(&self, event_loop: LoopHandle) {
-        // An inbox has one host, and that one driver.
+        // An inbox has one host, and a host has one driver.
         let _ = self.event_loop.set(event_loop);
     }
 
@@ -212,15 +212,14 @@ impl Mailbox {
         self.event_loop.get()
     }
 
-    /// Whoever runs the host looks at everything now. Returns whether the host is to stop.
+    /// Acknowledges a wake-up of the run loop. Returns whether the host must stop.
     pub(crate) fn poll_stopped(&self) -> bool {
         let mut state = self.state.lock();
         state.turn_requested = false;
         state.stopped
     }
 
-    /// Whether the host has something to do. One that can take nothing is only nudged, or asked for
-    /// its status.
+    /// Returns whether the host has work. For a blocked host, only turn and status requests count.
     pub(crate) fn has_work(&self, takes_nothing: bool) -> bool {
         let state = self.state.lock();
         match takes_nothing {
@@ -236,24 +235,24 @@ impl Mailbox {
         }
     }
 
-    /// Waits until something has arrived, at most for `timeout`.
+    /// Blocks for at most `timeout` until something arrives.
     pub(crate) fn wait(&self, timeout: Duration) {
         let mut state = self.state.lock();
         if !timeout.is_zero() {
-            // Again and again: who is woken may be told of what was taken already.
+            // Wait in a loop, because a wake-up may be for arrivals that were already taken.
             self.arrived.wait_while_for(&mut state, |state| state.is_quiet(), timeout);
         }
         state.turn_requested = false;
     }
 
-    /// Swaps what has arrived for `empty`, whose buffers are used again.
+    /// Swaps the arrivals with `empty`, whose allocations are reused.
     pub(crate) fn take(&self, empty: &mut Arrivals) {
         let mut state = self.state.lock();
         (state.frame_bytes, state.status_requested) = (0, false);
         mem::swap(&mut state.arrivals, empty);
     }
 
-    /// As [`Arrivals::pick`].
+    /// See [`Arrivals::pick`].
     pub(crate) fn pick(
         &self,
         late: Duration,
@@ -265,7 +264,7 @@ impl Mailbox {
         state.arrivals.pick(late, why, holes)
     }
 
-    /// Nobody takes what others have sent: they send it again.
+    /// Drops the queued frames. The peers retransmit them.
     #[cfg(feature = "tcp")]
     pub(crate) fn drop_frames(&self) {
         let mut state = self.state.lock();
@@ -273,12 +272,12 @@ impl Mailbox {
         state.arrivals.frames = VecDeque::new();
     }
 
-    /// Whether a handle has given something back that was not taken yet.
+    /// Returns whether a queued call releases something.
     pub(crate) fn gives_back(&self) -> bool {
         self.state.lock().arrivals.calls.iter().any(|(_, call)| call.gives_back())
     }
 
-    /// Answers what is in it. Another host may have it then, unless that is closed for good.
+    /// Fails the queued calls. Another host may then attach, unless the mailbox is closed for good.
     pub(crate) fn detach_host(&self, gone: &NodeGone) {
         let mut state = self.state.lock();
         state.occupied = false;
@@ -291,7 +290,7 @@ impl Mailbox {
     }
 }
 
-/// No clock shows this.
+/// A sentinel that no clock returns.
 const NO_TURN: u64 = u64::MAX;
 
 impl State {
@@ -302,11 +301,11 @@ impl State {
 }
 
 impl Arrivals {
-    /// Takes out what a host can answer although it can take nothing: who asks for its status, and,
-    /// with this reason, whoever has asked for something before `late`.
+    /// Removes the calls that a blocked host can answer: status requests, and calls that arrived
+    /// before `late`, which fail with the given reason.
     ///
-    /// A write of a session that is given up would leave a hole, so what the session has asked for
-    /// behind it is withheld (docs/design/sessions.md, "Sequence numbers"). `holes` has such
+    /// A session's write that times out would leave a gap in its sequence, so the session's later
+    /// writes are withheld (docs/design/sessions.md, "Sequence numbers"). `holes` lists those
     /// sessions.
     pub(crate) fn pick(
         &mut self,
@@ -352,9 +351,9 @@ mod tests {
 
     use super::*;
 
-    /// A frame is queued under the lock and told of after it, so a host that has found it without
-    /// waiting may hear of it in its next wait. That wait ended early with nothing, which looked
-    /// like a timeout to whoever takes frames, and cost a host an empty turn.
+    /// A frame is queued under the lock and signalled afterwards, so a host that found it without
+    /// waiting can still receive the signal later. That stale wake-up must not end the next wait:
+    /// it would look like a timeout to the consumer, and cost the host an empty turn.
     #[test]
     fn a_late_wakeup_for_a_taken_frame_does_not_end_the_next_wait() {
         let mailbox = Mailbox::new(1, 1, 1);

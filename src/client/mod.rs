@@ -1,15 +1,17 @@
-//! Handles of a running node: cheap to clone, usable from any thread, with no thread of their own.
+//! Client handles. They are cheap to clone, can be used from any thread, and have no thread of
+//! their own.
 //!
-//! Each call returns a [`Completion`] at once. Wait for it ([`Completion::wait`]), or await it on
-//! any runtime. Everything that waits ends: when the node stops or ends, with [`Error::Closed`].
+//! Calls return a [`Completion`] immediately. Block on it with [`Completion::wait`], or await it on
+//! any runtime. When the node stops, pending calls fail with [`Error::Closed`].
 //!
-//! A [`Client`] writes outside any session: such a write has no identity for a retry, and after a
-//! failure nobody may know its outcome. A [`Session`] writes exactly once and in order, and owns
-//! ephemeral nodes, locks and leaderships.
+//! A [`Client`] writes without a session. Such writes are not deduplicated, so their outcome may be
+//! unknown after a failure. A [`Session`] applies writes exactly once and in order, and owns
+//! ephemeral znodes, locks and leaderships.
 //!
-//! What a handle may do and see is what its identities may, which the application hands in and this
-//! library does not check: [`Client::with_identities`]. A session has those of the client that
-//! opened or attached it. A client without any is the world.
+//! ACLs are checked against a handle's identities. The application authenticates them and passes
+//! them to [`Client::with_identities`]; this library does not verify them. A session has the
+//! identities of the client that opened or attached it. A client without identities has only the
+//! permissions granted to everyone (`world`).
 
 pub(crate) mod answer;
 pub(crate) mod call;
@@ -91,7 +93,8 @@ pub use state::{
 pub use states::States;
 pub use watcher::{Observation, Watcher};
 
-/// A handle of one node; see the [module](self).
+/// A handle for reading and writing znodes, opening sessions and administering the cluster. See the
+/// [module documentation](self).
 ///
 /// ```no_run
 /// # fn example(client: quorate::client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -99,20 +102,21 @@ pub use watcher::{Observation, Watcher};
 /// let path = "/config".parse()?;
 /// client.create(&path, "v1", CreateMode::Persistent).wait()?;
 /// let (data, stat) = client.get(&path, Consistency::Linearizable).wait()?;
-/// client.set(&path, "v2", Some(stat.version)).wait()?; // only if nobody was faster
+/// client.set(&path, "v2", Some(stat.version)).wait()?; // only if unchanged since the read
 /// # drop(data);
 /// # Ok(())
 /// # }
 /// ```
+#[doc(alias("ZooKeeper", "CuratorFramework", "KV"))]
 #[derive(Clone)]
 pub struct Client {
     shared: Arc<Shared>,
     who: Identities,
-    /// Of a client outside the cluster, which ends when nobody has a handle.
+    /// Set for a remote client, which stops when its last handle is dropped.
     _count: Option<HandleCount>,
 }
 
-/// Counts as a handle as long as it lives.
+/// A reference count of a remote client's handles.
 struct HandleCount(Arc<Shared>);
 
 impl HandleCount {
@@ -146,34 +150,36 @@ impl Client {
         Self { shared, who, _count }
     }
 
-    /// The same node, for somebody with these identities; they replace those of this handle.
+    /// Returns a handle to the same node that has `identities` instead of this handle's.
     ///
-    /// The application has verified them: whoever has such a handle has their rights, and so have
-    /// the sessions that it opens or attaches. Identities limit which znodes this client can read
-    /// and change; members, status and image are for every handle.
+    /// The application must have authenticated them: the new handle gets their permissions, as do
+    /// the sessions that it opens or attaches. Identities restrict only access to znodes. Any
+    /// handle can change the membership, read the status and take an image.
     ///
     /// ```no_run
     /// # fn example(client: quorate::client::Client) -> Result<(), Box<dyn std::error::Error>> {
     /// use quorate::{Acl, CreateMode, DigestId, Identities, Identity};
-    /// let ann = Identity::Digest(DigestId::new("ann", "what stands for the password")?);
+    /// let ann = Identity::Digest(DigestId::new("ann", "password hash")?);
     /// let ann = client.with_identities(Identities::new([ann])?);
     /// let path = "/ann".parse()?;
     /// ann.create(&path, "", CreateMode::Persistent).wait()?;
-    /// ann.set_acl(&path, Acl::creator(), None).wait()?; // nobody else, from here on
+    /// ann.set_acl(&path, Acl::creator(), None).wait()?; // only ann has access now
     /// # Ok(())
     /// # }
     /// ```
+    #[doc(alias("addAuthInfo", "add_auth"))]
     #[must_use]
     pub fn with_identities(&self, identities: Identities) -> Self {
         Self { who: identities, ..self.clone() }
     }
 
-    /// Who the handle speaks for.
+    /// Returns the identities that are used for this handle's ACL checks.
     pub fn identities(&self) -> &Identities {
         &self.who
     }
 
-    /// Submits a transaction outside any session; an ephemeral node needs a [`Session`].
+    /// Submits a transaction without a session. Creating an ephemeral znode requires a [`Session`].
+    #[doc(alias("multi", "transaction"))]
     pub fn txn(&self, txn: Txn) -> Completion<Written> {
         let identities = self.who.clone();
         self.request(|promise| Call::Txn { identities, txn, promise })
@@ -181,7 +187,8 @@ impl Client {
 
     calls!();
 
-    /// Follows the leader of an election in any layout. Returns at once.
+    /// Observes the leader of the election at `path`, in any layout. Returns immediately.
+    #[doc(alias = "getLeader")]
     pub fn observe(&self, path: &Path) -> Observation {
         let cell = Arc::new(Stream::new());
         let (id, who) = (self.next_id(), self.who.clone());
@@ -189,29 +196,32 @@ impl Client {
         Observation::new(id, cell, Arc::clone(&self.shared.mailbox))
     }
 
-    /// Opens a session that lives for `ttl` without renewal; the handle renews it. A `ttl` outside
-    /// of 2 s to 1 h, or what the cluster's [`Limits`](crate::Limits::session_ttl_min) say, is
-    /// moved to that bound: [`Session::ttl`] tells.
+    /// Opens a session that expires after `ttl` without a keep-alive. The handle sends the
+    /// keep-alives.
+    ///
+    /// `ttl` is clamped to the cluster's [`Limits`](crate::Limits::session_ttl_min), 2 s to 1 h by
+    /// default. [`Session::ttl`] returns the granted value.
     pub fn open_session(&self, ttl: Duration) -> Completion<Session> {
         let identities = self.who.clone();
         self.request(|promise| Call::Open { secret: None, ttl, identities, promise })
     }
 
-    /// Opens a session with a secret of one's own, which nobody else may guess: 16 random bytes.
+    /// Opens a session with the given secret, which must be 16 unpredictable random bytes.
     ///
-    /// When the outcome is unknown, the same call with the same secret at the same node gives the
-    /// session that was opened, or opens it. One that is given up ends by itself. A handle with
-    /// other identities than those that the session has is refused
-    /// ([`OpError::OtherIdentities`](crate::OpError::OtherIdentities)): it may
-    /// [`attach`](Self::attach) it.
+    /// If the outcome is unknown, retry with the same secret on the same node: that returns the
+    /// session if it was opened, and opens it otherwise. An abandoned session expires. A retry with
+    /// different identities fails with
+    /// [`OpError::OtherIdentities`](crate::OpError::OtherIdentities); use [`attach`](Self::attach)
+    /// in that case.
     pub fn open_session_with(&self, secret: Secret, ttl: Duration) -> Completion<Session> {
         let identities = self.who.clone();
         self.request(|promise| Call::Open { secret: Some(secret), ttl, identities, promise })
     }
 
-    /// Attaches a session that was left by [`Session::leave`], or that another process opened. The
-    /// epoch must be greater than that of every earlier attachment; whoever has it elsewhere loses
-    /// it there. From here on the session has this handle's identities.
+    /// Attaches a session that was detached with [`Session::leave`], or opened by another process.
+    ///
+    /// The key's epoch must be greater than that of every earlier attachment. Any existing
+    /// attachment ends, and the session takes this handle's identities.
     ///
     /// ```no_run
     /// # fn example(here: quorate::client::Session, there: quorate::client::Client)
@@ -223,15 +233,17 @@ impl Client {
     /// # Ok(())
     /// # }
     /// ```
+    #[doc(alias = "resume_session")]
     pub fn attach(&self, key: SessionKey) -> Completion<Session> {
         let identities = self.who.clone();
         self.request(|promise| Call::Attach { key, identities, promise })
     }
 
-    /// The node's tree, frozen, at most one turn old, as these identities may see it. It has all
-    /// that handles of the node were told before: answers, and events of watches. While somebody
-    /// asks, each turn publishes one, and the answer is there at once; the first to ask waits for a
-    /// turn.
+    /// Returns an immutable view of the node's tree, subject to this handle's permissions.
+    ///
+    /// The view is at most one turn old, and reflects every response and watch event that was
+    /// already delivered to the node's handles. The first call waits for a turn. While views are in
+    /// use, each turn publishes one and calls complete immediately.
     pub fn view(&self) -> Completion<View> {
         if let Some(view) = self.published_view() {
             return Completion::ready(Ok(view.seen_by(self.who.clone())));
@@ -240,32 +252,37 @@ impl Client {
         self.request(|promise| Call::Local(LocalCall::View(caller, promise)))
     }
 
-    /// The whole state as the node has applied it, frozen, to be compared with other members' or
-    /// kept as a backup. Outside the cluster only a superuser may ask for it.
+    /// Returns a snapshot of the node's whole applied state, for a backup or for comparison with
+    /// other members. A remote client must be a superuser.
+    #[doc(alias("snapshot", "backup"))]
     pub fn image(&self) -> Completion<Image> {
         self.request(|promise| Call::Local(LocalCall::Image(promise)))
     }
 
-    /// What the node knows of itself and its cluster; outside it, the member that is asked.
+    /// Returns the status of the node and its cluster. A remote client gets the status of the
+    /// member that it is connected to.
+    #[doc(alias("member_list", "mntr"))]
     pub fn status(&self) -> Completion<Status> {
         self.request(|promise| Call::Local(LocalCall::Status(promise)))
     }
 
-    /// Adds a learner, with an id that was never used.
+    /// Adds a learner, whose id must never have been used.
     ///
-    /// Any member may be asked for a change of the membership; it brings it to the leader. If that
-    /// refuses it, nothing has changed, and
-    /// [`RequestError::Membership`](crate::node::RequestError::Membership) says why.
+    /// Any member accepts membership changes and forwards them to the leader. If the leader rejects
+    /// a change, the membership is unchanged and
+    /// [`RequestError::Membership`](crate::node::RequestError::Membership) gives the reason.
     ///
-    /// No change takes away the last majority: with fewer voters heard within an election timeout
-    /// than a majority of those afterwards, each is refused as
-    /// [`RequestError::NoMajorityLeft`](crate::node::RequestError::NoMajorityLeft), which names the
-    /// silent ones.
+    /// A change is also rejected if the voters that responded within an election timeout would not
+    /// form a quorum afterwards.
+    /// [`RequestError::NoMajorityLeft`](crate::node::RequestError::NoMajorityLeft) then lists the
+    /// unresponsive voters.
+    #[doc(alias("member_add", "reconfig"))]
     pub fn add_learner(&self, id: NodeId) -> Completion<()> {
         self.change(Request::AddLearner(id))
     }
 
-    /// Makes a learner that has caught up a voter.
+    /// Promotes a learner that has caught up to voter.
+    #[doc(alias = "member_promote")]
     pub fn promote(&self, id: NodeId) -> Completion<()> {
         self.change(Request::Promote(id))
     }
@@ -277,43 +294,49 @@ impl Client {
         self.change(Request::Demote(id))
     }
 
-    /// Removes a member for ever. The leader stays: hand its leadership to another one first.
+    /// Permanently removes a member. To remove the leader, transfer the leadership first.
     ///
-    /// Let it run until another member does not name it any more ([`status`](Self::status)): of
-    /// two, the one that stays may need the word of the one that goes to know that it is alone.
+    /// Keep the removed member running until the [`status`](Self::status) of another member no
+    /// longer lists it. In a two-member cluster, the remaining member may need a message from it to
+    /// learn that it is now the only one.
+    #[doc(alias = "member_remove")]
     pub fn remove(&self, id: NodeId) -> Completion<()> {
         self.change(Request::Remove(id))
     }
 
-    /// Removes a member as [`remove`](Self::remove) does, although the voters that are heard are no
-    /// majority afterwards. **The cluster stands still until enough of the silent ones return.** If
-    /// they never do, it is lost.
+    /// Like [`remove`](Self::remove), but proceeds even if the responsive voters do not form a
+    /// quorum afterwards.
+    ///
+    /// **The cluster is unavailable until enough of the unresponsive voters return.** If they never
+    /// do, it has lost its quorum permanently.
     pub fn force_remove(&self, id: NodeId) -> Completion<()> {
         self.change(Request::ForceRemove(id))
     }
 
-    /// Replaces the cluster's limits: those that [`Limits`] calls *replicated*; the others are each
-    /// member's own. [`Status::limits`] has those in force, to begin with. What is beyond a new
-    /// limit stays, and nothing may be added to it.
+    /// Replaces the cluster's *replicated* [`Limits`]. The other limits are local to each member.
+    ///
+    /// [`Status::limits`] has the current values to start from. State that exceeds a new limit is
+    /// kept, but cannot grow.
     pub fn set_limits(&self, limits: Limits) -> Completion<()> {
         self.change(Request::SetLimits(limits))
     }
 
-    /// Ends an upgrade: what the new release changes in the replicated state is in force from now
-    /// on, without the wait of
-    /// [`ConfigBuilder::upgrade_delay`](crate::ConfigBuilder::upgrade_delay). Refused as long as a
-    /// member runs an earlier release; after it none can go back to one.
+    /// Activates the rules of the new release without waiting for
+    /// [`ConfigBuilder::upgrade_delay`](crate::ConfigBuilder::upgrade_delay).
+    ///
+    /// Fails while any member runs an earlier release. Afterwards, no member can be downgraded.
     pub fn finish_upgrade(&self) -> Completion<()> {
         self.change(Request::FinishUpgrade)
     }
 
-    /// Starts to hand the leadership to another voter; whether it comes there, the
-    /// [status](Self::status) tells.
+    /// Starts to transfer the leadership to another voter. Check the [status](Self::status) to see
+    /// whether the transfer succeeded.
+    #[doc(alias = "move_leader")]
     pub fn transfer_leader(&self, to: NodeId) -> Completion<()> {
         self.request(|promise| Call::Local(LocalCall::TransferLeader(to, promise)))
     }
 
-    /// Ends this member: another cluster has taken the place of its own.
+    /// Stops this member, because a successor has replaced its cluster.
     #[cfg(feature = "tcp")]
     pub(crate) fn succeed(&self, id: NodeId) -> Completion<()> {
         self.request(|promise| Call::Local(LocalCall::Succeed(id, promise)))
@@ -334,18 +357,18 @@ impl Client {
         self.call(Call::Local(LocalCall::SetConflict(conflict)));
     }
 
-    /// The clock by which sessions and guards are measured: it goes on while the machine sleeps,
-    /// where the platform can tell.
+    /// Returns the current time on the clock that measures sessions and guards. The clock advances
+    /// while the machine is suspended, if the platform supports that.
     pub fn now(&self) -> Duration {
         self.shared.clock.now()
     }
 
-    /// The newest view that the host has published, which sees everything.
+    /// Returns the host's latest published view, which bypasses ACLs.
     pub(crate) fn published_view(&self) -> Option<View> {
         self.shared.published.view()
     }
 
-    /// Makes a call that is answered.
+    /// Sends a call, and returns the completion for its result.
     pub(crate) fn request<T>(&self, call: impl FnOnce(Promise<T>) -> Call) -> Completion<T> {
         let (completion, promise) = self.promise();
         self.call(call(promise));
@@ -373,7 +396,6 @@ impl Client {
         self.shared.mailbox.call(call);
     }
 
-    /// Whether it is a client outside the cluster.
     #[cfg(feature = "sim")]
     pub(crate) fn is_remote(&self) -> bool {
         self.shared.is_remote()

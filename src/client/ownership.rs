@@ -1,4 +1,4 @@
-//! A place in a queue while it is first.
+//! The state of a contender at the head of its queue.
 
 use std::sync::Arc;
 
@@ -21,8 +21,7 @@ use crate::{
     request::RequestError,
 };
 
-/// What there is to know of a lock or a leadership that was won; it keeps neither that nor the
-/// session.
+/// The state of an acquired lock or leadership. It keeps neither that nor its session alive.
 #[derive(Clone, Debug)]
 pub(crate) struct Ownership {
     place: Arc<PlaceCell>,
@@ -57,8 +56,7 @@ impl Ownership {
 
     pub(super) fn state(&self) -> State {
         let token = self.token;
-        // A session that is closed, or left to be attached elsewhere, may be over there before this
-        // member hears of it.
+        // A closed or detached session may end elsewhere before this member learns of it.
         if self.session.over().is_some() || self.session.is_closing() {
             return State::Lost;
         }
@@ -67,7 +65,7 @@ impl Ownership {
             PlacePhase::Left => return State::Idle,
             _ => return State::Lost,
         }
-        // The clock is read after everything else: it may only be late.
+        // Read the clock last, so that a delay can only make the result more conservative.
         let until = self.session.until(&self.client);
         let sure = Mutant::HeldPastLease.active();
         match self.client.now() < until || sure {
@@ -76,7 +74,7 @@ impl Ownership {
         }
     }
 
-    /// The same, as a lease has it.
+    /// Returns the state as a [`LeaseState`].
     pub(crate) fn lease_state(&self) -> LeaseState {
         match self.state() {
             State::Held { until, .. } => LeaseState::Held { until },

@@ -1,10 +1,10 @@
-//! A thread that waits as a task does: woken by a waker.
+//! Blocking of a thread until a waker is called.
 
 use std::{sync::Arc, task::Wake, time::Duration};
 
 use parking_lot::{Condvar, Mutex};
 
-/// What wakes a thread that waits.
+/// A waker that unblocks a thread.
 #[derive(Debug, Default)]
 pub(super) struct Parker {
     woken: Mutex<bool>,
@@ -12,7 +12,7 @@ pub(super) struct Parker {
 }
 
 impl Parker {
-    /// Blocks until it was woken since the last call, at most for `timeout`.
+    /// Blocks for at most `timeout`, unless woken since the last call.
     pub(super) fn wait(&self, timeout: Option<Duration>) {
         let mut woken = self.woken.lock();
         let asleep = |woken: &mut bool| !*woken;

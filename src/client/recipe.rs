@@ -25,19 +25,19 @@ use crate::{
     recipes::State,
 };
 
-/// A wait for a lock or for the leadership. Dropping it gives up the place in the queue.
+/// A pending acquisition of a lock or leadership. Dropping it leaves the queue.
 ///
 /// ```no_run
 /// # fn example(session: quorate::client::Session) -> Result<(), Box<dyn std::error::Error>> {
 /// use std::time::Duration;
 /// match session.lock(&"/locks/a".parse()?).wait_timeout(Duration::from_secs(5))? {
 ///     Some(guard) => println!("held with token {}", guard.token()),
-///     None => println!("somebody else holds it; we no longer wait"),
+///     None => println!("timed out: another client holds the lock"),
 /// }
 /// # Ok(())
 /// # }
 /// ```
-#[must_use = "dropping it gives up the place in the queue"]
+#[must_use = "dropping it leaves the queue"]
 pub struct Acquire<T> {
     completion: Completion<T>,
     place: Option<QueuePlace>,
@@ -48,15 +48,16 @@ impl<T> Acquire<T> {
         Self { completion, place: Some(place) }
     }
 
-    /// Blocks until the turn has come, and the lock or the leadership is held.
+    /// Blocks until the lock or leadership is acquired.
     ///
     /// # Errors
     ///
-    /// When the place was lost, the session or the node has ended, or the cluster refused it.
+    /// Fails if the position in the queue is lost, the session ends, the node stops, or the cluster
+    /// rejects a request.
     ///
     /// # Panics
     ///
-    /// In a simulation, as [`Completion::wait`].
+    /// Panics in a simulation, as [`Completion::wait`] does.
     pub fn wait(mut self) -> Result<T, Error> {
         let result = std::mem::replace(&mut self.completion, Completion::ready(Err(Error::Taken)));
         let result = result.wait();
@@ -64,8 +65,8 @@ impl<T> Acquire<T> {
         result
     }
 
-    /// Blocks until the turn has come, at most for `timeout`; then it gives up, and the place in
-    /// the queue is removed.
+    /// Blocks for at most `timeout` until the lock or leadership is acquired. On timeout, leaves
+    /// the queue and returns `None`.
     ///
     /// # Errors
     ///
@@ -74,6 +75,7 @@ impl<T> Acquire<T> {
     /// # Panics
     ///
     /// As [`wait`](Self::wait).
+    #[doc(alias = "try_lock")]
     pub fn wait_timeout(mut self, timeout: Duration) -> Result<Option<T>, Error> {
         match self.completion.wait_timeout(timeout) {
             Some(result) => {
@@ -84,15 +86,15 @@ impl<T> Acquire<T> {
         }
     }
 
-    /// What it waited for, if the turn has come; `None` also when it was taken before.
+    /// Returns the result without blocking, or `None` if it is not ready or was already taken.
     pub fn try_take(&mut self) -> Option<Result<T, Error>> {
         let result = self.completion.try_take()?;
         self.keep();
         Some(result)
     }
 
-    /// How many were before it when the host last looked, or `None` before the first look and
-    /// once the turn has come.
+    /// Returns the last known number of contenders ahead of this one, or `None` before the queue
+    /// was first read and after the acquisition.
     pub fn ahead(&self) -> Option<usize> {
         match self.place.as_ref()?.cell.phase.lock().clone() {
             PlacePhase::Waiting(ahead) => ahead,
@@ -100,7 +102,7 @@ impl<T> Acquire<T> {
         }
     }
 
-    /// From here on the guard gives the place up.
+    /// Makes the guard responsible for leaving the queue.
     fn keep(&mut self) {
         if let Some(mut place) = self.place.take() {
             place.given_up = true;
@@ -126,13 +128,12 @@ impl<T> fmt::Debug for Acquire<T> {
     }
 }
 
-/// A lock that was acquired. Dropping it releases the lock, without blocking.
+/// A held lock. Dropping it releases the lock, without blocking.
 ///
-/// Before each step that only the holder may take, ask [`state`](Self::state), or put the step
-/// into a transaction of [`txn`](Self::txn), which the cluster refuses once the lock is another's.
-/// A system outside of the cluster is fenced by the token: hand it
-/// [`token`](Self::token)`.as_u64()` with each request, and let it refuse a smaller one than it has
-/// seen.
+/// Check [`state`](Self::state) before each step that requires the lock, or perform the step with
+/// [`txn`](Self::txn), which the cluster rejects once the lock is lost. To fence an external
+/// system, send [`token`](Self::token)`.as_u64()` with each request, and have the system reject
+/// tokens lower than the highest that it has seen.
 ///
 /// ```no_run
 /// # fn example(session: quorate::client::Session) -> Result<(), Box<dyn std::error::Error>> {
@@ -146,6 +147,7 @@ impl<T> fmt::Debug for Acquire<T> {
 /// # Ok(())
 /// # }
 /// ```
+#[doc(alias("Mutex", "InterProcessMutex"))]
 #[derive(Debug)]
 #[must_use = "dropping it releases the lock"]
 pub struct LockGuard {
@@ -162,6 +164,7 @@ pub struct LockGuard {
 /// # Ok(())
 /// # }
 /// ```
+#[doc(alias("LeaderLatch", "Election"))]
 #[derive(Debug)]
 #[must_use = "dropping it resigns"]
 pub struct LeaderGuard {
@@ -173,33 +176,38 @@ impl LockGuard {
         Self { held }
     }
 
-    /// Whether the lock is still held, by the clock of [`Client::now`]: decided here, with no
-    /// packet. Never [`State::Held`] when another can hold it, as long as this handle and its
-    /// clones alone decide over the session. What somebody else does with its secret, or who
-    /// deletes the lock's own node, shows only once this member has applied it: against that
-    /// [`fence`](Self::fence) each step.
+    /// Returns whether the lock is still held, according to the clock of [`Client::now`] and
+    /// without contacting the cluster.
+    ///
+    /// Never returns [`State::Held`] while another contender can hold the lock, provided that only
+    /// this session's handles control the session. If another client uses the session's secret or
+    /// deletes the lock's znode, that shows only after this member has applied the change. Use
+    /// [`fence`](Self::fence) in each step to protect against this.
     ///
     /// [`Client::now`]: crate::client::Client::now
     pub fn state(&self) -> State {
         self.held.ownership.state()
     }
 
-    /// The fencing token: grows with each holder. Hand it to whatever the lock protects.
+    /// Returns the fencing token, which increases with each holder. Pass it to the resource that
+    /// the lock protects.
+    #[doc(alias = "fencing_token")]
     pub fn token(&self) -> Zxid {
         self.held.ownership.token()
     }
 
-    /// A guard for transactions: it holds as long as the lock is this holder's.
+    /// Returns a transaction guard that succeeds only while this lock is held.
+    #[doc(alias = "is_owner")]
     pub fn fence(&self) -> Guard {
         self.held.ownership.fence()
     }
 
-    /// Submits a transaction that changes nothing once the lock is another's.
+    /// Submits a transaction that is applied only if this lock is still held.
     pub fn txn(&self, txn: Txn) -> Completion<Written> {
         self.held.ownership.txn(txn)
     }
 
-    /// How the lock stands, each time that this changes.
+    /// Returns a stream of the lock's state changes.
     pub fn states(&self) -> States {
         self.held.ownership.states()
     }
@@ -211,6 +219,7 @@ impl LockGuard {
     /// Releases the lock, and waits for at most the request timeout until its znode is deleted. The
     /// release continues after a timeout. If an ACL denies it, the lock stays taken until the
     /// permission is granted or the session ends.
+    #[doc(alias = "unlock")]
     pub fn release(self) -> Completion<()> {
         self.held.give_up()
     }
@@ -221,33 +230,37 @@ impl LeaderGuard {
         Self { held }
     }
 
-    /// Whether it still leads, by the clock of [`Client::now`]: decided here, with no packet.
-    /// Never [`State::Held`] when another can lead, as long as this handle and its clones alone
-    /// decide over the session. What somebody else does with its secret, or who deletes the
-    /// leader's own node, shows only once this member has applied it: against that
-    /// [`fence`](Self::fence) each step.
+    /// Returns whether the leadership is still held, according to the clock of [`Client::now`] and
+    /// without contacting the cluster.
+    ///
+    /// Never returns [`State::Held`] while another candidate can lead, provided that only this
+    /// session's handles control the session. If another client uses the session's secret or
+    /// deletes the leader's znode, that shows only after this member has applied the change. Use
+    /// [`fence`](Self::fence) in each step to protect against this.
     ///
     /// [`Client::now`]: crate::client::Client::now
+    #[doc(alias("hasLeadership", "is_leader"))]
     pub fn state(&self) -> State {
         self.held.ownership.state()
     }
 
-    /// The fencing token: grows with each leader.
+    /// Returns the fencing token, which increases with each leader.
+    #[doc(alias = "fencing_token")]
     pub fn token(&self) -> Zxid {
         self.held.ownership.token()
     }
 
-    /// A guard for transactions: it holds as long as this is the leader.
+    /// Returns a transaction guard that succeeds only while this leadership is held.
     pub fn fence(&self) -> Guard {
         self.held.ownership.fence()
     }
 
-    /// Submits a transaction that changes nothing once another leads.
+    /// Submits a transaction that is applied only if this leadership is still held.
     pub fn txn(&self, txn: Txn) -> Completion<Written> {
         self.held.ownership.txn(txn)
     }
 
-    /// How the leadership stands, each time that this changes.
+    /// Returns a stream of the leadership's state changes.
     pub fn states(&self) -> States {
         self.held.ownership.states()
     }
@@ -256,7 +269,7 @@ impl LeaderGuard {
         self.held
     }
 
-    /// Replaces the proposal that observers see; changes nothing once another leads.
+    /// Replaces the proposal that observers see, if this leadership is still held.
     pub fn proclaim(&self, proposal: impl Into<Bytes>) -> Completion<Written> {
         self.held.ownership.txn(Txn::new(Op::Set {
             path: self.held.ownership.path().clone(),
@@ -271,7 +284,7 @@ impl LeaderGuard {
     }
 }
 
-/// A place in a queue that has become first.
+/// A contender that has reached the head of its queue.
 #[derive(Debug)]
 pub(crate) struct Held {
     place: QueuePlace,
@@ -303,7 +316,7 @@ impl Held {
     }
 }
 
-/// A place in a queue; given up when it is dropped.
+/// A position in a queue. Dropping it leaves the queue.
 pub(crate) struct QueuePlace {
     cell: Arc<PlaceCell>,
     session: Session,

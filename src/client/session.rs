@@ -1,4 +1,4 @@
-//! A session: a lease with a client on it.
+//! The session handle.
 
 use std::{
     fmt,
@@ -30,21 +30,22 @@ use crate::{
     request::{Caller, Consistency, Detach, Read, ReadOp, Watch},
 };
 
-/// A session, kept alive as long as any clone of this handle, or any guard made with it, lives.
+/// A session, which is kept alive while any clone of this handle or any of its guards exists.
 ///
-/// Writes take effect exactly once and in the order in which they were submitted, even while
-/// leaders change. After one that the node or its inbox refused, later ones are withheld until the
-/// application has looked at its answer, so what took effect is a prefix of what was submitted. One
-/// whose outcome is unknown, because no answer came in time, keeps its place and is sent on: it
-/// takes effect once, or not at all if the session ends first, and later ones after it. A read of
-/// the session waits for the writes before it, so it tells what became of them.
+/// Writes are applied exactly once and in submission order, even across leader changes. If the node
+/// or its inbox rejects a write, later writes fail with [`Error::Withheld`] until the application
+/// has read that result. The applied writes are therefore a prefix of the submitted ones.
 ///
-/// When a session has expired ([`over`](Self::over)), its ephemeral nodes, locks and leaderships
-/// are gone, and so is everything that was made on the strength of them: open another one, register
-/// and contend anew. Nothing carries over.
+/// A write that times out keeps its position and is retried. It is applied once, before any later
+/// write, unless the session ends first. A read waits for the session's earlier writes, so it shows
+/// their outcome.
 ///
-/// Dropping the last handle closes the session, and its ephemeral nodes go; it never blocks. To
-/// let the session live on and attach it elsewhere, use [`leave`](Self::leave).
+/// When a session expires (see [`over`](Self::over)), its ephemeral znodes, locks and leaderships
+/// are lost, along with anything that depended on them. Open a new session, then register and
+/// acquire them again.
+///
+/// Dropping the last handle closes the session and deletes its ephemeral znodes, without blocking.
+/// To keep the session and attach it elsewhere, use [`leave`](Self::leave).
 ///
 /// ```no_run
 /// # fn example(client: quorate::client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -69,35 +70,39 @@ impl Session {
 
     /// Submits a transaction.
     ///
-    /// What it reads, it reads after all writes that this session has submitted before; so do the
-    /// other calls that read, and they see what the session may.
+    /// Its reads, like all reads of this session, observe the session's earlier writes and are
+    /// subject to the session's permissions.
+    #[doc(alias("multi", "transaction"))]
     pub fn txn(&self, txn: Txn) -> Completion<Written> {
         self.client().txn_of(&self.handle.cell, txn, Timeout::Request)
     }
 
     calls!();
 
-    /// Grants the session a lease beside its own, which lives for `ttl` without renewal; the handle
-    /// renews it. The lease says what was granted, within the bounds of the cluster.
+    /// Grants the session an additional lease that expires after `ttl` without a keep-alive. The
+    /// handle sends the keep-alives.
+    ///
+    /// `ttl` is clamped to the cluster's limits; [`Lease::ttl`] returns the granted value.
+    #[doc(alias = "lease_grant")]
     pub fn grant_lease(&self, ttl: Duration) -> Completion<Lease> {
         let session = self.clone();
         let generation = session.cell().generation.load(Ordering::Acquire);
         self.client().request(|promise| Call::Grant { session, generation, ttl, promise })
     }
 
-    /// A handle of a lease that the session was granted before it was attached here. Nothing is
-    /// promised before its first renewal: see [`Lease::state`].
+    /// Returns a handle to a lease that was granted before the session was attached here. The lease
+    /// is not known to be held until its first renewal; see [`Lease::state`].
     pub fn lease(&self, lease: LeaseId) -> Completion<Lease> {
         let session = self.clone();
         self.client().request(|promise| Call::KeepLease { session, lease, promise })
     }
 
-    /// The node's tree, frozen, at most one turn old, as the session may see it; see
-    /// [`Client::view`]. It does not wait for what the session has submitted.
+    /// Returns an immutable view of the node's tree, at most one turn old and subject to the
+    /// session's permissions. Does not wait for the session's pending writes. See [`Client::view`].
     pub fn view(&self) -> Completion<View> {
         let (id, epoch) = (self.id(), self.handle.cell.epoch.load(Ordering::Acquire));
         let published = self.client().published_view();
-        // One that is older than the session cannot tell who it is.
+        // A view that predates the attachment does not have its identities.
         match published.and_then(|view| view.seen_by_session(id, epoch).ok()) {
             Some(view) => Completion::ready(Ok(view)),
             None => {
@@ -109,6 +114,7 @@ impl Session {
 
     /// Waits, without a timeout, for the fair lock at `path` in Curator's layout. The lock is not
     /// reentrant, even within one session. See [`lock_with`](Self::lock_with).
+    #[doc(alias("mutex", "InterProcessMutex", "acquire"))]
     pub fn lock(&self, path: &Path) -> Acquire<LockGuard> {
         self.lock_with(Layout::Curator, path, Bytes::new())
     }
@@ -136,6 +142,7 @@ impl Session {
 
     /// Waits, without a timeout, to become the leader at `path` in Curator's `LeaderLatch` layout.
     /// An election must not share its path with a lock. See [`campaign_with`](Self::campaign_with).
+    #[doc(alias("election", "LeaderLatch", "LeaderSelector"))]
     pub fn campaign(&self, path: &Path, proposal: impl Into<Bytes>) -> Acquire<LeaderGuard> {
         self.campaign_with(Layout::Curator, path, proposal)
     }
@@ -161,15 +168,16 @@ impl Session {
         })
     }
 
-    /// Ends the session after everything submitted before; its ephemeral nodes go.
+    /// Closes the session after all earlier requests, and deletes its ephemeral znodes.
     pub fn close(self) -> Completion<()> {
         let session = Arc::clone(&self.handle.cell);
         session.begin_closing();
         self.client().request(|promise| Call::Close { session, promise: Some(promise) })
     }
 
-    /// Stops keeping the session alive, and leaves it to be attached elsewhere before its time to
-    /// live is over.
+    /// Stops sending keep-alives without closing the session. Attach it elsewhere with the returned
+    /// key before its TTL runs out.
+    #[doc(alias = "detach")]
     pub fn leave(self) -> SessionKey {
         let cell = &self.handle.cell;
         cell.begin_closing();
@@ -177,18 +185,20 @@ impl Session {
         self.key()
     }
 
-    /// How long it lives without a keep-alive: what was granted, which is what was asked for within
-    /// the bounds of the cluster.
+    /// Returns the granted TTL, which is the requested one clamped to the cluster's limits.
+    #[doc(alias("getSessionTimeout", "session_timeout"))]
     pub fn ttl(&self) -> Duration {
         self.handle.cell.ttl
     }
 
-    /// The session.
+    /// Returns the session's id.
+    #[doc(alias = "getSessionId")]
     pub fn id(&self) -> SessionId {
         self.handle.cell.id
     }
 
-    /// What it takes to attach it elsewhere.
+    /// Returns the key that is needed to attach the session elsewhere.
+    #[doc(alias = "getSessionPasswd")]
     pub fn key(&self) -> SessionKey {
         let cell = &self.handle.cell;
         SessionKey {
@@ -198,29 +208,31 @@ impl Session {
         }
     }
 
-    /// The moment, on the clock of [`Client::now`], before which the session cannot end. Moves on
-    /// with each renewal that the cluster acknowledged.
+    /// Returns the earliest time at which the session can expire, on the clock of [`Client::now`].
+    /// It advances with each acknowledged keep-alive.
     pub fn until(&self) -> Duration {
         self.handle.cell.until(self.client())
     }
 
-    /// Where it stands now; asks nobody.
+    /// Returns the current state, without contacting the cluster.
     pub fn state(&self) -> LeaseState {
         self.handle.cell.state(self.client())
     }
 
-    /// How it stands, each time that this changes.
+    /// Returns a stream of the session's state changes.
+    #[doc(alias = "ConnectionStateListener")]
     pub fn states(&self) -> States {
         States::new(self.client(), Arc::clone(self.cell()))
     }
 
-    /// Why the session is over, once that is known.
+    /// Returns the reason why the session ended, or `None` if it is not known to have ended.
+    #[doc(alias = "expired")]
     pub fn over(&self) -> Option<Detach> {
         self.handle.cell.over()
     }
 
-    /// The client that it was made with. What is asked of that one is outside the session, with the
-    /// same identities.
+    /// Returns the client that opened or attached the session. Its requests have the same
+    /// identities, but are not part of the session.
     pub fn client(&self) -> &Client {
         &self.handle.client
     }
@@ -240,7 +252,7 @@ impl Session {
         }
     }
 
-    /// Takes a place in a queue; the call that asks for it is made of its parts.
+    /// Joins the queue of a lock or election, with a call that the caller builds.
     fn acquire<T>(
         &self,
         call: impl FnOnce(Self, Arc<PlaceCell>, Promise<T>) -> Call,
@@ -274,17 +286,17 @@ impl Drop for SessionHandle {
 }
 
 impl SessionCell {
-    /// The moment, on the clock of this client, before which it cannot end.
+    /// Returns the earliest time at which the session can expire, on `client`'s clock.
     pub(crate) fn until(&self, client: &Client) -> Duration {
         self.expiry.until(&client.shared.clock)
     }
 
-    /// Where it stands, by the clock of this client.
+    /// Returns the session's state according to `client`'s clock.
     pub(crate) fn state(&self, client: &Client) -> LeaseState {
         if self.over().is_some() || self.is_closing() {
             return LeaseState::Lost;
         }
-        // The clock is read after everything else: it may only be late.
+        // Read the clock last, so that a delay can only make the result more conservative.
         let until = self.until(client);
         match client.now() < until {
             true => LeaseState::Held { until },

@@ -22,7 +22,7 @@ use crate::{
     namespace::View,
 };
 
-/// What the handles of a node share with its host.
+/// The state that the handles of a node share with its host.
 pub(crate) struct Shared {
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) clock: Clock,
@@ -35,7 +35,7 @@ pub(crate) struct Shared {
     /// The time after which a request fails. Set by the host.
     pub(crate) request_timeout: Mutex<Duration>,
     pub(super) next_id: AtomicU64,
-    /// Handles of a client outside the cluster; `None` if they are those of a member.
+    /// The number of handles of a remote client, or `None` for a member.
     pub(super) handles: Option<AtomicUsize>,
 }
 
@@ -55,7 +55,7 @@ impl Shared {
         }
     }
 
-    /// Of a client outside the cluster: it ends when nobody has a handle.
+    /// Creates the state of a remote client, which stops when its last handle is dropped.
     #[cfg(any(feature = "sim", feature = "tcp"))]
     pub(crate) fn remote(mailbox: Arc<Mailbox>, clock: Clock) -> Self {
         Self { handles: Some(AtomicUsize::new(0)), ..Self::new(mailbox, clock) }
@@ -66,13 +66,13 @@ impl Shared {
         self.handles.is_some()
     }
 
-    /// Whether anybody has a handle.
+    /// Returns whether any handle exists.
     #[cfg(any(feature = "sim", feature = "tcp"))]
     pub(crate) fn has_handles(&self) -> bool {
         self.handles.as_ref().is_none_or(|it| it.load(Ordering::Acquire) > 0)
     }
 
-    /// The member has ended: nothing waits any more.
+    /// Fails all pending waits, because the member has stopped.
     pub(crate) fn end(self: &Arc<Self>, why: &str) {
         let gone = NodeGone::Closed(why.to_owned());
         self.mailbox.detach_host(&gone);
@@ -85,7 +85,7 @@ impl Shared {
     }
 }
 
-/// The newest view, while somebody reads it: sharing the tree makes each write dearer.
+/// The latest view. It is published only while in use, because sharing the tree slows writes down.
 #[derive(Default)]
 pub(crate) struct Published {
     view: Mutex<Option<View>>,
@@ -100,17 +100,17 @@ impl Published {
         self.view.lock().clone()
     }
 
-    /// Whether somebody has read since the last call.
+    /// Returns whether the view was read since the last call.
     pub(crate) fn take_wanted(&self) -> bool {
         self.wanted.swap(false, Ordering::Relaxed)
     }
 
-    /// Whether there is a view, and the tree has changed since.
+    /// Returns whether a view is published and is older than `zxid`.
     pub(crate) fn is_older(&self, zxid: Zxid) -> bool {
         self.view.lock().as_ref().is_some_and(|view| view.zxid() < zxid)
     }
 
-    /// Replaces the view, and gives back the old one to be dropped outside the lock.
+    /// Replaces the view, and returns the old one to be dropped outside the lock.
     pub(crate) fn publish(&self, view: Option<View>) -> Option<View> {
         std::mem::replace(&mut *self.view.lock(), view)
     }

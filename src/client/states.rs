@@ -1,4 +1,4 @@
-//! The states of what is held, as a stream.
+//! Streams of state changes for sessions, leases, locks and leaderships.
 
 use std::{
     fmt,
@@ -32,15 +32,15 @@ pub(crate) trait Observable: Send + Sync {
 /// let lock = session.lock(&"/locks/a".parse()?).wait()?;
 /// for state in lock.states() {
 ///     match state {
-///         LeaseState::Held { .. } => println!("go on"),
-///         LeaseState::Suspended => println!("stop: another may hold it"),
-///         _ => println!("it is over"),
+///         LeaseState::Held { .. } => println!("held"),
+///         LeaseState::Suspended => println!("suspended: another client may hold the lock"),
+///         _ => println!("lost"),
 ///     }
 /// }
 /// # Ok(())
 /// # }
 /// ```
-#[must_use = "it tells nothing until it is asked"]
+#[must_use = "streams do nothing unless polled"]
 pub struct States {
     client: Client,
     source: Box<dyn Observable>,
@@ -54,12 +54,12 @@ impl States {
         Self { client: client.clone(), source: Box::new(source), reported: None, subscription }
     }
 
-    /// Blocks until the next state, at most for `timeout`. `None` when none came in time, and after
-    /// the last.
+    /// Blocks for at most `timeout` until the next state. Returns `None` on timeout, and after the
+    /// last state.
     ///
     /// # Panics
     ///
-    /// In a simulation (`sim`), if it would block: give it no time there.
+    /// Panics in a simulation (`sim`) if it would block. Use a zero timeout there.
     pub fn next_timeout(&mut self, timeout: Duration) -> Option<LeaseState> {
         let client = self.client.clone();
         client.block_on(Some(timeout), self.next_async()).flatten()
@@ -70,7 +70,7 @@ impl States {
         poll_fn(|cx| self.poll_next(cx))
     }
 
-    /// The next state, for a `Stream` of any library; `None` after the last.
+    /// Polls for the next state. Returns `Ready(None)` after the last.
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<LeaseState>> {
         if self.reported == Some(discriminant(&LeaseState::Lost)) {
             return Poll::Ready(None);
@@ -81,7 +81,7 @@ impl States {
         self.changed_state().map_or(Poll::Pending, |state| Poll::Ready(Some(state)))
     }
 
-    /// Ends when it is lost, for good.
+    /// Waits until the state is [`LeaseState::Lost`], which is final.
     ///
     /// ```no_run
     /// # async fn example(lock: quorate::client::LockGuard) {
@@ -114,7 +114,7 @@ super::streams::impl_stream!(States, LeaseState, poll_next);
 impl Iterator for States {
     type Item = LeaseState;
 
-    /// Blocks until the next state; `None` after the last.
+    /// Blocks until the next state. Returns `None` after the last.
     fn next(&mut self) -> Option<Self::Item> {
         let client = self.client.clone();
         client.block_on(None, self.next_async()).flatten()

@@ -1,4 +1,4 @@
-//! Streams of changes: a watch, and who leads an election.
+//! Streams of watch events and of an election's leaders.
 
 use std::{
     fmt,
@@ -15,12 +15,13 @@ use crate::{
     request::WatchId,
 };
 
-/// A watch: every change from the moment of [`view`](Self::view) on, in order, none left out.
+/// A watch, which yields every change after its [`view`](Self::view), in order and without gaps.
 ///
-/// Take them with an iterator, [`next_timeout`](Self::next_timeout) or
-/// [`next_async`](Self::next_async). A slow reader costs nothing but its own delay: the node
-/// hands out no more than the buffer holds and keeps the place. When the history that it would
-/// need is gone, the stream ends with [`Error::WatchEnded`]: read again, and watch from there.
+/// Read the changes as an iterator, or with [`next_timeout`](Self::next_timeout) or
+/// [`next_async`](Self::next_async). A slow reader delays only itself: the node sends no more
+/// events than the buffer holds, and resumes from its history. If that history has been compacted,
+/// the stream ends with [`Error::WatchEnded`]. Read the tree again and start a new watch from
+/// there.
 ///
 /// ```no_run
 /// # fn example(client: quorate::client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -34,13 +35,14 @@ use crate::{
 /// # Ok(())
 /// # }
 /// ```
+#[doc(alias("WatchStream", "PersistentWatcher"))]
 pub struct Watcher {
     id: WatchId,
     view: View,
     cell: Arc<Stream<Changes>>,
     mailbox: Arc<Mailbox>,
     buffer: u32,
-    /// Events that were taken since credit was last given back.
+    /// The number of events consumed since credit was last returned.
     taken: u32,
 }
 
@@ -55,12 +57,12 @@ impl Watcher {
         Self { id, view, cell, mailbox, buffer, taken: 0 }
     }
 
-    /// Blocks until the next change, at most for `timeout`. `None` when none came in time, and
-    /// after the end.
+    /// Blocks for at most `timeout` until the next change. Returns `None` on timeout, and after the
+    /// watch has ended.
     ///
     /// # Panics
     ///
-    /// In a simulation (`sim`), if it would block: give it no time there.
+    /// Panics in a simulation (`sim`) if it would block. Use a zero timeout there.
     pub fn next_timeout(&mut self, timeout: Duration) -> Option<Result<Changes, Error>> {
         let next = self.cell.take_within(Some(timeout), self.mailbox.is_simulated());
         self.took(next)
@@ -71,7 +73,7 @@ impl Watcher {
         std::future::poll_fn(|cx| self.poll_next(cx))
     }
 
-    /// The next change, for a `Stream` of any library; `None` after the end.
+    /// Polls for the next change. Returns `Ready(None)` after the watch has ended.
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Changes, Error>>> {
         match self.cell.poll_take(cx) {
             Poll::Ready(next) => Poll::Ready(self.took(next)),
@@ -79,19 +81,23 @@ impl Watcher {
         }
     }
 
-    /// Asks how far the watch has come: [`Changes`] without events say so, behind all that there is
-    /// to tell.
+    /// Requests a progress notification: a [`Changes`] without events, delivered after all pending
+    /// events.
+    #[doc(alias = "request_progress")]
     pub fn ask_progress(&self) {
         self.mailbox.call(Call::Progress(self.id));
     }
 
-    /// The tree when the watch was armed, as whoever watches may see it. A watch from now on tells
-    /// of what comes after it; one that resumes is first told of what led there.
+    /// Returns the tree at the time that the watch was registered, subject to the caller's
+    /// permissions.
+    ///
+    /// A new watch yields only later changes. A resumed watch first yields the changes that led up
+    /// to this view.
     pub fn view(&self) -> &View {
         &self.view
     }
 
-    /// Gives credit back, in portions of half the buffer.
+    /// Returns credit to the node in batches of half the buffer.
     fn took(&mut self, next: Option<Result<Changes, Error>>) -> Option<Result<Changes, Error>> {
         if let Some(Ok(changes)) = &next {
             let events = u32::try_from(changes.events.len().max(1)).unwrap_or(u32::MAX);
@@ -108,7 +114,7 @@ impl Watcher {
 impl Iterator for Watcher {
     type Item = Result<Changes, Error>;
 
-    /// Blocks until the next change; `None` after the end.
+    /// Blocks until the next change. Returns `None` after the watch has ended.
     fn next(&mut self) -> Option<Self::Item> {
         let next = self.cell.take_within(None, self.mailbox.is_simulated());
         self.took(next)
@@ -127,7 +133,8 @@ impl fmt::Debug for Watcher {
     }
 }
 
-/// Who leads an election: always the latest, never an older one after a newer one.
+/// A stream of an election's leaders. It yields only the latest leader, and never an older one
+/// after a newer one.
 ///
 /// ```no_run
 /// # fn example(client: quorate::client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -149,12 +156,12 @@ impl Observation {
         Self { id, cell, mailbox }
     }
 
-    /// Blocks until the next leadership, at most for `timeout`. `None` when none came in time, and
-    /// after the end.
+    /// Blocks for at most `timeout` until the next leadership. Returns `None` on timeout, and after
+    /// the stream has ended.
     ///
     /// # Panics
     ///
-    /// In a simulation (`sim`), if it would block: give it no time there.
+    /// Panics in a simulation (`sim`) if it would block. Use a zero timeout there.
     pub fn next_timeout(&mut self, timeout: Duration) -> Option<Result<Leadership, Error>> {
         self.cell.take_within(Some(timeout), self.mailbox.is_simulated())
     }
@@ -175,7 +182,7 @@ super::streams::impl_stream!(Observation, Result<Leadership, Error>, poll_next);
 impl Iterator for Observation {
     type Item = Result<Leadership, Error>;
 
-    /// Blocks until the next leadership; `None` after the end.
+    /// Blocks until the next leadership. Returns `None` after the stream has ended.
     fn next(&mut self) -> Option<Self::Item> {
         self.cell.take_within(None, self.mailbox.is_simulated())
     }

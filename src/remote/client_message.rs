@@ -1,4 +1,4 @@
-//! What a client asks a member for.
+//! Messages from a client to a member.
 
 use std::{num::NonZeroU32, time::Duration};
 
@@ -17,37 +17,37 @@ use crate::{
     time::as_micros,
 };
 
-/// One thing that a client asks for, under a number of its own.
+/// A request from a client, with a number that the client chose.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct ClientMessage {
-    /// What the answer is told under; it stands for a watch, too. Of a keep-alive: which one it is.
+    /// The number that the response carries. It also identifies a watch or a keep-alive.
     pub(crate) number: u64,
     pub(crate) what: ClientPayload,
 }
 
-/// What is asked for. Who asks is not said: the member knows whose connection it is.
+/// The content of a request. It has no caller, because the connection determines the identities.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum ClientPayload {
     Request(Request),
     Read(Read),
     Watch {
         watch: Watch,
-        /// Before the first event, all that is there is told.
+        /// Whether to send the existing znodes before the first event.
         content: bool,
     },
-    /// The watch may tell of so many events more.
+    /// Allows the watch to deliver this many more events.
     Credit(u32),
-    /// The watch is to say how far it has come.
+    /// Requests a progress notification from the watch.
     Progress,
     Unwatch,
-    /// Who the client is, as ZooKeeper's `digest` scheme has it. Not answered.
+    /// Authenticates with ZooKeeper's `digest` scheme. Has no response.
     Login {
         user: String,
         password: String,
     },
-    /// More of what is there to begin with, or of the answer to an inquiry.
+    /// Requests the next chunk of a watch's initial content or of an administrative response.
     More,
-    /// What the member itself knows.
+    /// An administrative request.
     Admin(AdminRequest),
 }
 
@@ -57,7 +57,7 @@ impl ClientMessage {
         put_delimited(out, &proto::AskRecord { number: self.number, kind });
     }
 
-    /// What is in a frame.
+    /// Decodes the messages in a frame.
     pub(crate) fn all(frame: Bytes) -> Records<Self> {
         Records { rest: frame, read: Self::take }
     }
@@ -225,7 +225,7 @@ fn read_to_record(read: &Read) -> proto::ReadAsk {
         ReadOp::Descendants { path, max } => {
             Record::Descendants(proto::DescendantsAsk { path: text(path.as_str()), max })
         }
-        // A client does not send the former: see `Link`.
+        // Clients never send `View`: see `Link`.
         ReadOp::View | ReadOp::Barrier => Record::Barrier(true),
     };
     proto::ReadAsk { session: session_number(&read.caller), consistency, zxid, op: Some(op) }

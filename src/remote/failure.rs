@@ -1,4 +1,4 @@
-//! Why a request was not taken, or came to nothing, on its way to a client.
+//! The wire encoding of rejections and request failures.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -53,7 +53,7 @@ mod refused {
     pub(super) const OTHER: u32 = 16;
 }
 
-/// Refusals of the state machine go as replies, and not this way.
+/// Encodes a request failure. Errors of the state machine are sent as replies instead.
 pub(super) fn failed_to_record(error: &RequestError) -> FailureRecord {
     let record = |code| FailureRecord { code, ..FailureRecord::default() };
     match error {
@@ -192,7 +192,7 @@ pub(super) fn refused_from_record(record: &FailureRecord) -> Option<SubmitError>
     })
 }
 
-/// Limits are named by what the application finds in its own configuration.
+/// Returns the static name of a limit, as it appears in the application's configuration.
 fn known(name: &[u8]) -> &'static str {
     let known = LIMITS.iter().find(|it| it.as_bytes() == name);
     known.copied().unwrap_or("a limit of the member")

@@ -18,12 +18,12 @@ pub(crate) use self::{
     server_message::{MemberState, ServerMessage, ServerPayload, ZnodeEntry},
 };
 
-/// Why bytes are none of the protocol.
+/// An error in decoding a protocol message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
-#[error("the other side sends no valid {0}")]
+#[error("received an invalid {0}")]
 pub(crate) struct ProtocolError(&'static str);
 
-/// Records that came together, one after the other.
+/// An iterator over the records of one frame.
 pub(crate) struct Records<T> {
     rest: Bytes,
     read: fn(&mut Bytes) -> Result<T, ProtocolError>,

@@ -1,4 +1,4 @@
-//! What a member tells a client.
+//! Messages from a member to a client.
 
 use std::time::Duration;
 
@@ -22,29 +22,29 @@ use crate::{
     time::as_micros,
 };
 
-/// One thing that a member tells.
+/// A response or notification from a member.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct ServerMessage {
-    /// What it answers; of a watch or a keep-alive: which one. 0 if it was not asked for.
+    /// The number of the request, watch or keep-alive, or 0 for an unsolicited message.
     pub(crate) number: u64,
     pub(crate) what: ServerPayload,
 }
 
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum ServerPayload {
-    /// The answer to a transaction, a close, a change of the members, and to a look at the tree.
+    /// The response to a transaction, a session close, a membership change or a read.
     Reply {
         zxid: Zxid,
         result: Result<Option<Outcome>, RequestError>,
     },
-    /// What a read has found that no transaction can give.
+    /// A read result that has no equivalent among the outcomes of a transaction.
     Found {
         zxid: Zxid,
         outcome: ReadOutcome,
     },
-    /// A session, attached to this member. How long it lives the client knows itself.
+    /// The session is attached to this member. The client computes the expiry itself.
     Attached(Attachment),
-    /// Not taken: nothing happened, and nothing will.
+    /// The request was rejected, and has no effect now or later.
     Refused(SubmitError),
     /// A keep-alive was committed, or a later one of the same session or lease.
     Renewed,
@@ -62,7 +62,7 @@ pub(crate) enum ServerPayload {
         events: Vec<Event>,
     },
     Progress(Zxid),
-    /// Of the answer to an inquiry.
+    /// A chunk of an administrative response.
     Chunk {
         data: Bytes,
         last: bool,
@@ -72,7 +72,7 @@ pub(crate) enum ServerPayload {
         zxid: Zxid,
         lineage: Lineage,
     },
-    /// Some of what is there, before the first event.
+    /// A chunk of a watch's initial content, which precedes its first event.
     Content {
         zxid: Zxid,
         nodes: Vec<ZnodeEntry>,
@@ -81,22 +81,22 @@ pub(crate) enum ServerPayload {
     State(MemberState),
 }
 
-/// A znode where it stands.
+/// A znode with its path.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ZnodeEntry {
     pub(crate) path: Path,
     pub(crate) content: Content,
 }
 
-/// How a member stands.
+/// The state that a member reports to its clients.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct MemberState {
     pub(crate) zxid: Zxid,
     pub(crate) lineage: Lineage,
-    /// Whether it hears a leader.
+    /// Whether the member is in contact with a leader.
     pub(crate) led: bool,
     pub(crate) version: u32,
-    /// Where other members are.
+    /// The addresses of the other members.
     pub(crate) addresses: Vec<String>,
     /// The id of the cluster. Members before release 0.3 do not report it.
     pub(crate) cluster: Option<ClusterId>,
@@ -107,7 +107,7 @@ pub(crate) struct MemberState {
 }
 
 impl ServerMessage {
-    /// Data that comes without being asked for each time.
+    /// Returns the size of the event data, which is sent without a request for each message.
     pub(crate) fn event_bytes(&self) -> usize {
         let ServerPayload::Events { events, .. } = &self.what else { return 0 };
         let contents = events.iter().flat_map(|it| [&it.before, &it.after]).flatten();
@@ -119,7 +119,7 @@ impl ServerMessage {
         put_delimited(out, &proto::TellRecord { number: self.number, kind });
     }
 
-    /// What is in a frame.
+    /// Decodes the messages in a frame.
     pub(crate) fn all(frame: Bytes) -> Records<Self> {
         Records { rest: frame, read: Self::take }
     }
@@ -231,7 +231,7 @@ impl ServerPayload {
             }),
             Record::Refused(it) => Self::Refused(refused_from_record(&it)?),
             Record::Renewed(_) => Self::Renewed,
-            // A copy: it outlives the frame.
+            // Copy the bytes, because they outlive the frame.
             Record::Piece(it) => {
                 Self::Chunk { data: Bytes::copy_from_slice(&it.data), last: it.last }
             }
@@ -316,7 +316,7 @@ fn reply(zxid: Zxid, result: &Result<Option<Outcome>, RequestError>) -> tell_rec
     }
 }
 
-/// The others go as replies: see `ReadOutcome::into_outcome`.
+/// Encodes a read result. The other kinds are sent as replies: see `ReadOutcome::into_outcome`.
 fn found_to_record(outcome: &ReadOutcome) -> found_record::Kind {
     use found_record::Kind as Record;
     match outcome {
@@ -408,7 +408,7 @@ fn content_to_record(content: &Content) -> proto::NodeOutcome {
 }
 
 fn content_from_record(record: proto::NodeOutcome) -> Option<Content> {
-    // A copy: what is kept of a frame would keep all of it.
+    // Copy the data, because a slice would keep the whole frame allocated.
     let data = Bytes::copy_from_slice(&record.data);
     Some(Content { data, stat: stat_from_record(&record.stat?)? })
 }

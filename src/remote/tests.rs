@@ -1,4 +1,4 @@
-//! Each word of the protocol comes back as it was, and nothing else is one.
+//! Tests that every protocol message round-trips, and that invalid input is rejected.
 
 use std::{collections::BTreeSet, num::NonZeroU32, time::Duration};
 

@@ -1,4 +1,4 @@
-//! A client outside the cluster: the handles of a member, over a connection to any of them.
+//! `Client::connect`, and the thread and socket of a remote client.
 
 use std::{
     fmt, io,
@@ -30,7 +30,8 @@ use crate::{
     },
 };
 
-/// How a client outside the cluster finds its members; see [`Client::connect`].
+/// A builder for a remote client. See [`Client::connect`].
+#[doc(alias("ConnectOptions", "CuratorFrameworkFactory"))]
 #[derive(Clone, Debug)]
 pub struct Connect {
     addresses: Vec<String>,
@@ -40,13 +41,14 @@ pub struct Connect {
 }
 
 impl Client {
-    /// A client of a cluster that this process is no member of, with the same handles and promises:
-    /// sessions, locks, watches, and a [`Service`](crate::service::Service) on top.
+    /// Returns a builder for a remote client, which uses a cluster without being a member. It has
+    /// the same handles and guarantees as a member's client: sessions, locks, watches and
+    /// [`Service`](crate::service::Service).
     ///
-    /// One address (`host:port`) of a member is enough: the others are learned from it. The client
-    /// is connected to one member at a time, and goes on with another one when that is gone, cut
-    /// off or stopped; sessions, watches and what is under way go with it. What only a member has
-    /// (views of the whole tree, the past) is refused, with what to use instead.
+    /// One member's address (`host:port`) is enough; the client discovers the others. It connects
+    /// to one member at a time, and fails over if that member is unreachable, partitioned or
+    /// stopped. Sessions, watches and requests in flight move with it. Operations that need the
+    /// local tree (views and history) fail with an error that names the alternative.
     ///
     /// The client stays in the cluster that it contacts first, even if another cluster later takes
     /// over an address. Use [`Connect::cluster`] to check the first one too.
@@ -67,6 +69,7 @@ impl Client {
     /// # Ok(())
     /// # }
     /// ```
+    #[doc(alias("connectString", "endpoints", "newClient"))]
     pub fn connect(addresses: impl IntoIterator<Item = impl ToString>) -> Connect {
         let addresses = addresses.into_iter().map(|it| it.to_string()).collect();
         Connect { addresses, cluster: None, login: None, options: TcpOptions::default() }
@@ -93,16 +96,17 @@ impl Connect {
         self
     }
 
-    /// A user and the password, as lists of rights know them from ZooKeeper's `digest` scheme. The
-    /// members read both: have certificates, too.
+    /// Authenticates as a user of ZooKeeper's `digest` ACL scheme. The user name and password are
+    /// sent to the members as they are, so use TLS as well.
+    #[doc(alias("digest", "login"))]
     #[must_use]
     pub fn user(mut self, user: impl Into<String>, password: impl Into<String>) -> Self {
         self.login = Some((user.into(), password.into()));
         self
     }
 
-    /// A certificate of this client, and the name of the cluster whose members it trusts. The
-    /// subject of the certificate is the client's identity there.
+    /// Enables TLS with this client's certificate and the name of the cluster whose members it
+    /// trusts. The certificate's subject is the client's identity in ACLs.
     #[cfg(feature = "tls-no-provider")]
     #[must_use]
     pub fn tls(mut self, certificates: crate::tls::MemberCertificates) -> Self {
@@ -110,19 +114,20 @@ impl Connect {
         self
     }
 
-    /// Where to log. Default: nowhere, or to `tracing` with the feature of that name.
+    /// Sets the logger. By default, logs are discarded, or go to `tracing` if that feature is
+    /// enabled.
     #[must_use]
     pub fn logger(mut self, logger: Logger) -> Self {
         self.options.logger = logger;
         self
     }
 
-    /// Starts the client. It does not wait for a connection: requests do.
+    /// Starts the client without waiting for a connection. Requests wait for one.
     ///
     /// # Errors
     ///
-    /// [`TcpError::Address`] for an address that is none, or if there is none at all;
-    /// [`TcpError::Thread`] when the system has no thread or descriptor left.
+    /// Returns [`TcpError::Address`] if an address is invalid or none was given, and
+    /// [`TcpError::Thread`] if a thread or file descriptor cannot be allocated.
     pub fn start(self) -> Result<Client, TcpError> {
         let wrong = |address: &str| TcpError::Address { address: address.to_owned() };
         if let Some(address) = self.addresses.iter().find(|it| !is_address(it)) {
@@ -160,7 +165,7 @@ impl Connect {
     }
 }
 
-/// The client's thread: it serves the handles and the socket.
+/// Runs the client's thread, which serves the handles and the socket.
 fn run(mut host: RemoteHost, host_context: &HostContext, mut sockets: EventLoop, shared: &Shared) {
     let (clock, mailbox) = (host_context.clock, Arc::clone(&host_context.shared.mailbox));
     while host.is_wanted() {
@@ -179,10 +184,10 @@ fn run(mut host: RemoteHost, host_context: &HostContext, mut sockets: EventLoop,
         let noticed = || shared.noticed.swap(false, Ordering::AcqRel);
         sockets.serve_until(left, || noticed() || mailbox.has_work(false));
     }
-    host.end("the client has no handle any more");
+    host.end("all handles were dropped");
 }
 
-/// The connection, and what the loop has said of it.
+/// The connection, and its state as reported by the event loop.
 struct Shared {
     connector: Mutex<Connector>,
     noticed: AtomicBool,
@@ -213,20 +218,20 @@ impl Service for LoopService {
     }
 }
 
-/// The way to whichever member is asked at present.
+/// The connection to the current member, and the failover to the next.
 struct Connector {
     options: TcpOptions,
     registration: Registration,
     given: Vec<String>,
-    /// Those that are to be tried next, the first one last.
+    /// The addresses to try next, in reverse order.
     left: Vec<String>,
     state: State,
-    /// Who is dialed, or was last.
+    /// The address of the current or last connection attempt.
     address: String,
-    /// Whom was tried since the last connection, and what each said.
+    /// The addresses that were tried since the last connection, each with its error.
     faults: Vec<(String, String)>,
     rounds: u32,
-    /// Takes up new files.
+    /// Reloads changed certificate files.
     #[cfg(feature = "tls-no-provider")]
     renewal: Option<crate::tls::Renewal>,
 }
@@ -265,8 +270,8 @@ impl Connector {
         }
     }
 
-    /// Goes on as far as it can, and hands over what comes. Returns when it is to go on though
-    /// there is no news.
+    /// Advances the connection and passes received frames to the host. Returns the time of the next
+    /// turn if no event occurs.
     fn turn(&mut self, host: &mut RemoteHost, now: Duration) -> Duration {
         if let Some(why) = host.leaves() {
             self.fail(&why.to_owned(), host, now);
@@ -341,18 +346,18 @@ impl Connector {
         }
     }
 
-    /// Sends what there is to ask.
+    /// Sends the queued requests.
     fn send(&mut self, host: &mut RemoteHost, now: Duration) {
         if let State::Connected(connected) = &mut self.state {
             if let Err(error) = connected.write(host) {
                 self.fail(&error, host, now);
-                // The next turn goes on.
+                // Continue in the next turn.
                 self.registration.service_waker().wake();
             }
         }
     }
 
-    /// This member cannot be asked, or not any more: the next one is.
+    /// Abandons the current member and moves on to the next.
     fn fail(&mut self, why: &dyn fmt::Display, host: &mut RemoteHost, now: Duration) {
         let was_connected = matches!(self.state, State::Connected(_));
         debug!(self.options.logger, "no connection to a member"; "address" => &self.address,
@@ -362,13 +367,13 @@ impl Connector {
         let transcript = |(address, why): &(String, String)| format!("{address}: {why}");
         let tried = self.faults.iter().map(transcript).collect::<Vec<_>>().join("; ");
         let pause = if was_connected {
-            // All clients of a member that has ended look for another one at once.
+            // When a member stops, all its clients reconnect at the same time.
             self.left.clear();
             SPREAD
         } else if self.left.is_empty() {
             self.rounds = self.rounds.saturating_add(1);
             if self.rounds.is_power_of_two() {
-                warn!(self.options.logger, "no member answers: start one, or correct the addresses";
+                warn!(self.options.logger, "no member is reachable; start one or check addresses";
                     "tried" => &tried);
             }
             let doubled = self.options.backoff_min.saturating_mul(1 << self.rounds.min(16));
@@ -425,7 +430,7 @@ impl Connected {
     }
 }
 
-/// All that are known, in any order: load is spread over the members.
+/// Returns all known addresses in random order, to spread the load over the members.
 fn shuffled(given: &[String], learned: &[String]) -> Vec<String> {
     let mut all: Vec<String> = given.to_vec();
     all.extend(learned.iter().filter(|it| !given.contains(it)).cloned());
@@ -435,7 +440,7 @@ fn shuffled(given: &[String], learned: &[String]) -> Vec<String> {
     all
 }
 
-/// From 0 to 1.
+/// Returns a random number from 0 to 1.
 fn random_part() -> f64 {
     let drawn =
         random_bytes().map_or(1 << 31, |it| u32::from_le_bytes([it[0], it[1], it[2], it[3]]));
@@ -450,10 +455,10 @@ fn random_bytes() -> Result<[u8; 16], String> {
 
 /// The only socket of the loop.
 const SOCKET: usize = 1;
-/// What one frame has at least, if there is so much to ask.
+/// The size up to which queued requests are batched into one frame.
 const FRAME_BYTES: usize = 64 << 10;
-/// As members have it, unless they are set up otherwise.
+/// The same as the members' default.
 const MAX_DRIFT_PPM: u32 = 10_000;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the clients of a member that has ended wait at most before they look for another one.
+/// The maximum random delay before a client reconnects after losing its member.
 const SPREAD: Duration = Duration::from_millis(300);

@@ -1,7 +1,7 @@
-//! The run loop of a client outside the cluster: a link in the place of a node.
+//! The run loop of a remote client, which has a link in place of a node.
 //!
-//! It owns no socket: whoever has the connection to a member hands over what comes, and sends what
-//! is to leave.
+//! It owns no socket. The owner of the connection passes in received frames and sends outgoing
+//! ones.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -30,7 +30,7 @@ pub(crate) struct RemoteHost {
     shared: Arc<Shared>,
     dispatcher: Dispatcher,
     arrivals: Arrivals,
-    /// What was asked of the member itself, by the link's numbers.
+    /// The pending administrative requests, by ticket.
     admin_requests: HashMap<Ticket, LocalCall, FixedState>,
     /// Filled when the sessions have no request in flight.
     flushes: Vec<Promise<()>>,
@@ -39,17 +39,17 @@ pub(crate) struct RemoteHost {
     ticked: Duration,
 }
 
-/// What a turn has led to.
+/// The result of a turn.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RemoteTurn {
-    /// There is more to do than one turn takes.
+    /// Whether work remains for another turn.
     pub(crate) more: bool,
-    /// When the next turn is due, though nothing has happened.
+    /// The time of the next turn if no event occurs.
     pub(crate) next: Duration,
 }
 
 impl RemoteHost {
-    /// For the handles of this seat.
+    /// Creates a host for the handles of the given context.
     pub(crate) fn new(
         options: LinkOptions,
         host_context: &HostContext,
@@ -71,7 +71,7 @@ impl RemoteHost {
         }
     }
 
-    /// Each member is told this user and password first.
+    /// Sets the user and password that are sent first on each connection.
     pub(crate) fn log_in(&mut self, user: String, password: String) {
         self.link.log_in(user, password);
     }
@@ -81,45 +81,46 @@ impl RemoteHost {
         self.link.expect_cluster(cluster);
     }
 
-    /// A connection to a member stands.
+    /// Reports that a connection was established.
     pub(crate) fn connected(&mut self) {
         self.link.connected();
     }
 
-    /// There is none. If no member could be asked, `why` says whom was tried, and what each said.
+    /// Reports that there is no connection. If no member was reachable, `why` lists each address
+    /// with its error.
     pub(crate) fn disconnected(&mut self, why: Option<String>) {
         self.link.disconnected();
         self.link.tried(why);
     }
 
-    /// Takes what the member has sent.
+    /// Processes a frame from the member.
     pub(crate) fn receive(&mut self, frame: Bytes) -> Result<(), ProtocolError> {
         self.link.receive(frame)
     }
 
-    /// What is to be sent next, about so many bytes of it.
+    /// Returns the next frame to send, of roughly `bytes_max` bytes at most.
     pub(crate) fn send(&mut self, bytes_max: usize) -> Option<Bytes> {
         self.link.send(bytes_max)
     }
 
-    /// Why another member is to be asked, if one is.
+    /// Returns the reason to fail over to another member, if there is one.
     pub(crate) fn leaves(&self) -> Option<&str> {
         self.link.leaves()
     }
 
-    /// Where members are, as far as one has said.
+    /// Returns the addresses that a member has reported.
     pub(crate) fn addresses(&self) -> &[String] {
         self.link.addresses()
     }
 
-    /// What comes from now on comes at this moment.
+    /// Sets the current time for the input that follows.
     pub(crate) fn begin_turn(&mut self, now: Duration) {
         self.shared.mailbox.begin_turn(now);
         self.dispatcher.begin_turn(now);
         self.link.begin_turn(now);
     }
 
-    /// Takes what handles ask, and answers them.
+    /// Processes the handles' calls and delivers responses.
     pub(crate) fn turn(&mut self, now: Duration) -> RemoteTurn {
         self.begin_turn(now);
         if now >= self.next_tick {
@@ -129,7 +130,7 @@ impl RemoteHost {
                 .give_up(now.saturating_sub(self.request_timeout + self.request_timeout / 20));
             self.ticked = now;
         }
-        // A number that a refusal has freed must be known as free before the next write gets one.
+        // Process rejections first: the next write must reuse a sequence number that they free.
         let more = self.answer(now);
         self.shared.mailbox.take(&mut self.arrivals);
         for (_, call) in self.arrivals.calls.drain(..) {
@@ -147,7 +148,7 @@ impl RemoteHost {
             }
         }
         let more = self.answer(now) || more;
-        // Thousands of quiet clients may share a machine.
+        // Avoid needless wake-ups: thousands of idle clients may share a machine.
         let rest = if self.dispatcher.waits_for_a_tick() { TICK } else { self.link.rest() };
         self.next_tick = self.ticked.saturating_add(rest);
         self.dispatcher.wake(&mut self.link);
@@ -160,13 +161,13 @@ impl RemoteHost {
         RemoteTurn { more, next: self.shared.timers.next_deadline(self.next_tick).max(now) }
     }
 
-    /// Whether anybody has a handle, or waits for something.
+    /// Returns whether any handle or pending request exists.
     pub(crate) fn is_wanted(&self) -> bool {
         let mailbox = &self.shared.mailbox;
         self.shared.has_handles() || mailbox.has_work(false) || self.link.is_waited_for()
     }
 
-    /// Answers everything, and takes nothing more.
+    /// Fails all pending calls, and accepts no more.
     pub(crate) fn end(&mut self, why: &str) {
         let gone = NodeGone::Closed(why.to_owned());
         self.admin_requests.drain().for_each(|(_, call)| call.refuse(gone.error(true)));
@@ -174,7 +175,7 @@ impl RemoteHost {
         self.shared.end(why);
     }
 
-    /// Returns whether there is more than one turn takes.
+    /// Delivers the link's events. Returns whether work remains for another turn.
     fn answer(&mut self, now: Duration) -> bool {
         for _ in 0..ROUNDS_PER_TURN {
             while let Some(link_event) = self.link.next_event() {
@@ -215,7 +216,7 @@ impl RemoteHost {
 }
 
 impl LocalCall {
-    /// What another member can be asked in its place.
+    /// Returns the equivalent request to a remote member, if there is one.
     fn admin(&self) -> Option<AdminRequest> {
         match self {
             Self::Status(_) => Some(AdminRequest::Status),
@@ -224,10 +225,12 @@ impl LocalCall {
         }
     }
 
-    /// Another member has answered.
+    /// Completes the call with a remote member's response.
     fn learn(self, learned: Result<Vec<Bytes>, Error>) {
-        let odd =
-            || Error::Closed { why: "a member answers something else".into(), submitted: false };
+        let odd = || Error::Closed {
+            why: "a member sent an unexpected response".into(),
+            submitted: false,
+        };
         match (self, learned) {
             (Self::Status(promise), Ok(chunks)) => {
                 promise.fill(Status::from_pieces(chunks).ok_or_else(odd));
@@ -240,19 +243,19 @@ impl LocalCall {
         }
     }
 
-    /// Says what a client outside the cluster has instead.
+    /// Rejects the call, naming the alternative for remote clients.
     fn refuse_elsewhere(self) {
         let not_here = |what, instead| SubmitError::NotHere { what, instead };
         let error = match &self {
             Self::View(..) => NO_VIEW,
-            Self::Past(..) => not_here("past", "ask a member"),
-            _ => not_here("member of its own", "ask a member"),
+            Self::Past(..) => not_here("access to the history", "call this in a member's process"),
+            _ => not_here("local member", "call this in a member's process"),
         };
         self.refuse(Error::Submit(error));
     }
 }
 
-/// How often recipes are told that time passes.
+/// The tick interval of recipes.
 const TICK: Duration = Duration::from_millis(100);
-/// Times that recipes are answered in one turn.
+/// The maximum number of request and response rounds for recipes in one turn.
 const ROUNDS_PER_TURN: usize = 64;

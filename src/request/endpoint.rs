@@ -1,4 +1,4 @@
-//! The seam between clients and whoever answers them.
+//! The interface between the client handles and the member or link that serves them.
 
 use std::time::Duration;
 
@@ -8,56 +8,56 @@ use crate::{
     request::{AdminRequest, Chunks, Read, Request, SubmitError, Ticket, Watch, WatchId},
 };
 
-/// Whoever answers the requests of clients: all that a [`driver`](crate::driver) asks of a member.
+/// The server of client requests: everything that a [`driver`](crate::driver) needs from a member.
 ///
-/// Answers, events and the ends of attachments come back as [`Output`](super::Output)s, in the
-/// order in which the endpoint has applied them.
+/// Responses, events and detachments are returned as [`Output`](super::Output)s, in apply order.
 pub(crate) trait Endpoint {
-    /// Takes a command for the cluster.
+    /// Submits a command to the cluster.
     fn submit(&mut self, request: Request) -> Result<Ticket, SubmitError>;
 
     /// Exempts the session write that was just submitted from the request timeout.
     fn disable_timeout(&mut self, session: SessionId, ticket: Ticket);
 
-    /// Takes a read.
+    /// Submits a read.
     fn read(&mut self, read: Read) -> Result<Ticket, SubmitError>;
 
-    /// Arms a watch.
+    /// Registers a watch.
     fn watch(&mut self, watch: Watch) -> Result<WatchId, SubmitError>;
 
-    /// Arms a watch, and gives the tree at the same moment, if it can be had here. If not, whoever
-    /// watches is told when the watch stands, and what was there then if `content` is wanted.
+    /// Registers a watch, and returns the tree at that moment if it is available locally.
+    /// Otherwise, a later event confirms the registration and, if `content` is set, has the initial
+    /// znodes.
     fn arm(&mut self, watch: Watch, content: bool) -> Result<(WatchId, Option<View>), SubmitError>;
 
-    /// What a client outside the cluster wants to know of the member, if this is one.
+    /// Answers a remote client's administrative request, if this is a member.
     fn admin_request(&self, what: AdminRequest) -> Option<Chunks>;
 
     /// Requests the content of a watch again. Returns `false` if the caller must arm a new watch
     /// instead.
     fn reload(&mut self, watch: WatchId) -> bool;
 
-    /// Lets a watch hand out `events` more.
+    /// Allows a watch to deliver `events` more events.
     fn credit(&mut self, watch: WatchId, events: u32);
 
-    /// Asks a watch to say how far it has come.
+    /// Requests a progress notification from a watch.
     fn progress(&mut self, watch: WatchId);
 
-    /// Ends a watch; nothing of it comes out any more.
+    /// Cancels a watch, which produces no further output.
     fn unwatch(&mut self, watch: WatchId);
 
-    /// Nobody here has the session any more, which lives on.
+    /// Stops serving a session without closing it.
     fn leave_session(&mut self, session: SessionId);
 
-    /// The secret of an opening was drawn, and may be another one if it is asked for again.
+    /// Marks the secret of an open request as generated, so that a retry may use a new one.
     fn may_draw_again(&mut self, ticket: Ticket);
 
-    /// The secret under which a session was opened, if that is not the one that was asked for.
+    /// Returns the secret that a session was opened with, if it differs from the requested one.
     fn session_secret(&self, session: SessionId) -> Option<Secret>;
 
-    /// The last transaction that was applied.
+    /// Returns the zxid of the last applied transaction.
     fn zxid(&self) -> Zxid;
 
-    /// Of which history that is.
+    /// Returns the lineage of that zxid.
     fn lineage(&self) -> Lineage;
 
     /// Returns the lineages that this one continues, if this is a member.
@@ -75,25 +75,26 @@ pub(crate) trait Endpoint {
         None
     }
 
-    /// The epoch of a session's attachment in force, as far as it is known.
+    /// Returns the epoch of a session's current attachment, if known.
     fn session_epoch(&self, session: SessionId) -> Option<u64>;
 
-    /// Whether a leader is known, or is about to be, for there is nobody else: without one nothing
-    /// that is submitted takes effect.
+    /// Returns whether a leader is known, or this is the only voter and about to lead. No request
+    /// takes effect without a leader.
     fn has_leader(&self) -> bool;
 
-    /// Whether another member may have room on its disk.
+    /// Returns whether another member may have free disk space.
     fn others_have_room(&self) -> bool;
 
-    /// Whether half of what may wait does: who can wait himself is to leave the rest to others.
+    /// Returns whether the pending requests have reached half their limit. Callers that can queue
+    /// their own requests should leave the remaining capacity to others.
     fn is_crowded(&self) -> bool;
 
-    /// How long a lease beside a session's own lives without renewal.
+    /// Returns the TTL of a session's additional lease.
     fn lease_ttl(&self, lease: LeaseId) -> Option<Duration>;
 
-    /// As which moment it counts when something is asked for now, by the clock of the clients.
+    /// Returns the time that is recorded for a request submitted now, on the clients' clock.
     fn now(&self) -> Duration;
 
-    /// The earliest end of a lease that was asked for at `asked`, by the clock of the clients.
+    /// Returns the earliest expiry of a lease that was requested at `asked`, on the clients' clock.
     fn earliest_end(&self, asked: Duration, ttl: Duration) -> Duration;
 }

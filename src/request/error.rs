@@ -17,7 +17,7 @@ use crate::{
 #[non_exhaustive]
 pub enum SubmitError {
     /// The session is not attached to this node with the given epoch.
-    #[error("session {session} is not attached here{}", under(*epoch))]
+    #[error("session {session} is not attached to this member{}", under(*epoch))]
     NotAttached {
         /// The session.
         session: SessionId,
@@ -33,7 +33,7 @@ pub enum SubmitError {
         lease: LeaseId,
     },
     /// The command does not have the session's next sequence number.
-    #[error("sequence number {expected} is next, not {actual}")]
+    #[error("expected sequence number {expected}, got {actual}")]
     OutOfSequence {
         /// The expected sequence number.
         expected: u64,
@@ -41,7 +41,7 @@ pub enum SubmitError {
         actual: u64,
     },
     /// The request exceeds a limit of the cluster.
-    #[error("{limit} is limited to {max}, not {value}")]
+    #[error("limit exceeded: {limit} limited to {max}, got {value}")]
     Limit {
         /// The name of the limit.
         limit: LimitName,
@@ -60,7 +60,7 @@ pub enum SubmitError {
         path: String,
     },
     /// The node is overloaded. Retry later.
-    #[error("the node is overloaded: {what} is at its limit of {max}")]
+    #[error("the member is overloaded: {what} is at its limit of {max}")]
     Overloaded {
         /// The name of the limit in `Config`.
         what: &'static str,
@@ -83,20 +83,20 @@ pub enum SubmitError {
     /// This node's disk is nearly full. Deletes and session closes are still accepted, but requests
     /// that grow the tree are not. While a write to the log is waiting for space, no request is.
     #[error(
-        "the disk of this node is full or nearly full: free space there; deletes and closes pass \
-         as long as the log has room"
+        "the disk of this member is full or nearly full; free some space (deletes and session \
+         closes are accepted while the log has room)"
     )]
     DiskFull,
     /// A disk write on this node has stalled, and no requests are accepted until it completes. Use
     /// another node in the meantime.
-    #[error("the disk of this node hangs: it has been at one write for {waited:?}")]
+    #[error("the disk of this member hangs: a write has been in progress for {waited:?}")]
     DiskHangs {
-        /// How long the write has been in progress.
+        /// The time for which the write has been in progress.
         waited: Duration,
     },
     /// This node's state has diverged from that of a majority of the voters. It resumes after
     /// copying another member's state. Use another node in the meantime.
-    #[error("the state of this node differs from that of most voters, and is being replaced")]
+    #[error("this member's state differs from that of most voters, and is being replaced")]
     Quarantined,
     /// This node is the only voter, and a configured peer has another history under the same
     /// cluster name. Its status gives the remedy.
@@ -116,7 +116,7 @@ pub enum SubmitError {
     Membership(MembershipError),
     /// This node has not yet applied the transaction that the watch starts from. Read at that zxid
     /// with [`Consistency::AtLeast`](crate::node::Consistency::AtLeast), then retry the watch.
-    #[error("a watch from {from} has to wait: this node has applied {applied}")]
+    #[error("cannot watch from zxid {from} yet: this member has only applied {applied}")]
     Behind {
         /// The requested start of the watch.
         from: Zxid,
@@ -125,7 +125,7 @@ pub enum SubmitError {
     },
     /// The watch starts before the retained history, or in a different [`Lineage`](crate::Lineage).
     /// Read the tree again and watch from there.
-    #[error("events after {from} are not kept here; the oldest zxid to resume from is {resume_at}")]
+    #[error("events after {from} were compacted; the oldest zxid to resume from is {resume_at}")]
     Compacted {
         /// The requested start of the watch.
         from: Zxid,
@@ -137,7 +137,7 @@ pub enum SubmitError {
     Limits(#[from] ConfigError),
     /// The request requires a later release than the one whose rules are active in the cluster.
     #[error(
-        "this needs the rules of release {needed}, which are not in force yet{}",
+        "the request needs the rules of release {needed}, which are not active yet{}",
         waits_for(held_back_by)
     )]
     NeedsRelease {
@@ -149,7 +149,7 @@ pub enum SubmitError {
     },
     /// The operation is available only to clients in the member's own process, not to remote
     /// clients.
-    #[error("a client outside the cluster has no {what}: {instead}")]
+    #[error("a remote client has no {what}: {instead}")]
     NotHere {
         /// The unavailable operation.
         what: &'static str,
@@ -157,13 +157,13 @@ pub enum SubmitError {
         instead: &'static str,
     },
     /// A member rejected a remote client's request as invalid.
-    #[error("the member refuses: {why}")]
+    #[error("the member rejected the request: {why}")]
     Refused {
         /// The member's error message.
         why: String,
     },
     /// A remote client could not reach any member before the timeout.
-    #[error("no member serves this client: {tried}")]
+    #[error("no member is available: {tried}")]
     Unreachable {
         /// The addresses that were tried, with the error for each.
         tried: String,
@@ -172,7 +172,7 @@ pub enum SubmitError {
     #[error(transparent)]
     Misuse(#[from] Misuse),
     /// The node has stopped. Its status gives the reason and the remedy.
-    #[error("the node has ended: {0}")]
+    #[error("the node has stopped: {0}")]
     Ended(String),
 }
 
@@ -228,7 +228,7 @@ pub(crate) fn listed<'a>(members: impl IntoIterator<Item = &'a NodeId>) -> Strin
 fn under(epoch: u64) -> String {
     match epoch {
         0 => String::new(),
-        epoch => format!(" under epoch {epoch}"),
+        epoch => format!(" with epoch {epoch}"),
     }
 }
 
@@ -237,24 +237,24 @@ fn under(epoch: u64) -> String {
 #[non_exhaustive]
 pub enum MembershipError {
     /// Another change is in progress. Only one is allowed at a time.
-    #[error("another change is under way")]
+    #[error("another membership change is in progress")]
     UnderWay,
     /// The id belonged to a removed member, and ids cannot be reused.
-    #[error("node {0} was removed; ids are never used again")]
+    #[error("member {0} was removed, and ids cannot be reused")]
     IdReused(NodeId),
     /// The node is already a member.
-    #[error("node {0} is a member already")]
+    #[error("id {0} is already a member")]
     AlreadyMember(NodeId),
     /// The node is not a learner: it is a voter, or not a member.
-    #[error("node {0} is not a learner")]
+    #[error("member {0} is not a learner")]
     NotALearner(NodeId),
     /// The node is not a member.
-    #[error("node {0} is not a member")]
+    #[error("id {0} is not a member")]
     NotAMember(NodeId),
     /// The learner cannot be promoted until it has caught up.
     #[error(
         "learner {node} is {behind} entries behind: promote it when it has caught up; if it does \
-         not, see whether all members know its address"
+         not, check that all members know its address"
     )]
     NotCaughtUp {
         /// The learner.
@@ -263,16 +263,16 @@ pub enum MembershipError {
         behind: u64,
     },
     /// The leader cannot be removed or demoted. Transfer leadership first.
-    #[error("the leader does not remove itself: transfer the leadership first")]
+    #[error("the leader cannot be removed or demoted; transfer the leadership first")]
     RemovesLeader,
     /// The last voter cannot be removed or demoted.
-    #[error("the last voter cannot be removed")]
+    #[error("the last voter cannot be removed or demoted")]
     LastVoter,
     /// The cluster already has the maximum number of members.
-    #[error("a cluster has at most {0} members")]
+    #[error("a cluster must not have more than {0} members")]
     TooMany(u64),
     /// The node is not a voter: it is a learner, or not a member.
-    #[error("node {0} is not a voter")]
+    #[error("member {0} is not a voter")]
     NotAVoter(NodeId),
 }
 
@@ -320,7 +320,7 @@ pub enum RequestError {
     #[error(transparent)]
     Op(#[from] OpError),
     /// The outcome is unknown: the request may have taken effect, or may still do so.
-    #[error("the outcome is unknown: {0}")]
+    #[error("{0}")]
     Unknown(Unknown),
     /// The membership change was rejected, and the membership is unchanged.
     #[error("the membership did not change: {0}")]
@@ -332,8 +332,8 @@ pub enum RequestError {
     /// or remove them first. [`Client::force_remove`](crate::client::Client::force_remove) removes
     /// a member without this check.
     #[error(
-        "the membership did not change: {} is silent or far behind, and the other voters would be \
-         no majority; start it, let it catch up, or remove it first",
+        "the membership did not change: there would be no quorum without {} (unresponsive or far \
+         behind); start such voters, let them catch up, or remove them first",
         listed(silent)
     )]
     NoMajorityLeft {
@@ -346,10 +346,10 @@ pub enum RequestError {
     /// If the node's configuration differs from that of its peers,
     /// [`Status::waiting`](crate::node::Status::waiting) shows what it is waiting for. The
     /// transport's status shows whether the peers are reachable.
-    #[error("no leader was found in time: the status says what the node waits for")]
+    #[error("request timed out with no leader, and was not applied; check the member's status")]
     NoLeader,
     /// A read timed out.
-    #[error("the read was not answered in time")]
+    #[error("read timed out")]
     TimedOut,
 }
 
@@ -380,19 +380,19 @@ impl RequestError {
 #[non_exhaustive]
 pub enum Unknown {
     /// The request timed out.
-    #[error("nothing was heard of it in time")]
+    #[error("request timed out; it may still be applied")]
     TimedOut,
     /// This node installed a snapshot that may include the request.
-    #[error("it may lie inside a snapshot that this node installed")]
+    #[error("the member installed a snapshot before responding; the request may have been applied")]
     SnapshotInstalled,
     /// The session ended before the reply arrived.
-    #[error("the session ended before the reply came")]
+    #[error("the session ended before the response arrived; the request may have been applied")]
     SessionEnded,
     /// The node stopped before the reply arrived.
-    #[error("the node ended before the reply came")]
+    #[error("the node stopped before the response arrived; the request may still be applied")]
     NodeEnded,
     /// The remote client lost its connection before the reply arrived.
-    #[error("the connection broke before the reply came")]
+    #[error("connection lost before the response arrived; the request may still be applied")]
     ConnectionLost,
 }
 
@@ -402,16 +402,16 @@ pub enum Unknown {
 pub enum Misuse {
     /// The node [is blocked](crate::node::Node::is_blocked) on a write. Persist the write and
     /// return its token first.
-    #[error("a write is out: persist it and hand its token back first")]
+    #[error("a write is outstanding: it must be persisted and its token returned first")]
     WriteOut,
     /// The node has output that must be drained first. While a write is waiting to be taken, the
     /// node accepts only requests, and it can be ticked only when fully drained.
-    #[error("drain `ready` first")]
+    #[error("`ready` must be drained first")]
     NotDrained,
     /// The token belongs to another node, boot or write. Tokens must be returned oldest first.
-    #[error("the token does not belong to the oldest write that is out")]
+    #[error("the token does not belong to the oldest outstanding write")]
     ForeignToken,
     /// A write token was dropped. The state of the disk is unknown, so the node has stopped.
-    #[error("a token was dropped: nobody knows what is on the disk, and the node has ended")]
+    #[error("a write token was dropped: the state of the disk is unknown, so the node has stopped")]
     TokenDropped,
 }

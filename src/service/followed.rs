@@ -95,7 +95,7 @@ impl Service {
     /// # Ok(())
     /// # }
     /// ```
-    #[doc(alias = "watch")]
+    #[doc(alias = "watch", alias = "NodeCache", alias = "CuratorCache")]
     pub fn follow(&self, path: impl AsRef<str>) -> Completion<Followed<Option<Bytes>>> {
         with_path(path, |path| Followed::value(self.client(), path).loaded())
     }
@@ -140,7 +140,7 @@ impl Service {
     /// }
     /// # }
     /// ```
-    #[doc(alias = "discovery")]
+    #[doc(alias = "discovery", alias = "PathChildrenCache", alias = "ServiceCache")]
     pub fn living(&self, parent: impl AsRef<str>) -> Completion<Followed<Vec<Bytes>>> {
         let scope = Scope::EphemeralChildren;
         let select = |znodes: &Znodes| znodes.values().cloned().collect();

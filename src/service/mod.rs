@@ -142,6 +142,7 @@ impl Service {
     /// # Ok(())
     /// # }
     /// ```
+    #[doc(alias = "election", alias = "campaign", alias = "LeaderSelector")]
     pub fn lead<F, J>(&self, path: impl AsRef<str>, job: F) -> WhileHeld<F, J>
     where
         F: FnMut(Term) -> J,
@@ -206,6 +207,7 @@ impl Service {
     /// # Ok(())
     /// # }
     /// ```
+    #[doc(alias = "mutex", alias = "InterProcessMutex")]
     pub fn with_lock<F, J>(&self, path: impl AsRef<str>, work: F) -> WhileHeld<F, J>
     where
         F: FnOnce(Term) -> J,
@@ -253,6 +255,7 @@ impl Service {
     /// # Ok(())
     /// # }
     /// ```
+    #[doc(alias = "ephemeral", alias = "PersistentNode", alias = "registerService")]
     pub fn register(
         &self,
         parent: impl AsRef<str>,

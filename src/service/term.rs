@@ -69,6 +69,7 @@ impl Term {
     ///
     /// Send `token().as_u64()` with each request to another system, and have that system refuse a
     /// token smaller than one it has seen.
+    #[doc(alias = "fencing_token")]
     pub fn token(&self) -> Zxid {
         self.0.ownership.token()
     }
@@ -76,6 +77,7 @@ impl Term {
     /// Returns whether the job may continue. If so, no other instance holds the lock now.
     ///
     /// This only reads the local clock, and never waits.
+    #[doc(alias = "hasLeadership", alias = "is_leader")]
     pub fn is_held(&self) -> bool {
         matches!(self.state(), LeaseState::Held { .. })
     }

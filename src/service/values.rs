@@ -35,6 +35,7 @@ impl Service {
     /// service.delete("/config/color").wait()
     /// # }
     /// ```
+    #[doc(alias = "set", alias = "setData")]
     pub fn put(&self, path: impl AsRef<str>, data: impl Into<Bytes>) -> Completion<()> {
         let data = data.into();
         with_path(path, |path| self.inner.write(Origin::Service, Plan::Put { path, data }))
@@ -49,6 +50,7 @@ impl Service {
     /// # Errors
     ///
     /// Fails if `path` is invalid, an ACL denies the read, or the timeout passes.
+    #[doc(alias = "getData")]
     pub fn get(&self, path: impl AsRef<str>) -> Completion<Option<Bytes>> {
         with_path(path, |path| {
             let flushed = self.inner.flush();

@@ -15,30 +15,30 @@ use crate::{
     request::{Attachment, Consistency, Detach, ReadOp, ReadOutcome},
 };
 
-/// What a client of a gateway asks for. Each but [`KeepAlive`](Self::KeepAlive) and
-/// [`Leave`](Self::Leave) is answered once.
+/// A request from a client of a gateway. Each gets one response, except
+/// [`KeepAlive`](Self::KeepAlive) and [`Leave`](Self::Leave).
 #[derive(Clone, PartialEq, Debug)]
 #[non_exhaustive]
 pub enum GatewayRequest {
     /// Opens a session. Answered by [`GatewayAnswer::Session`].
     Open {
-        /// Proves later that the session is the client's own.
+        /// The secret that later proves ownership of the session.
         secret: Secret,
-        /// How long the session lives without a keep-alive.
+        /// The time after which the session expires without a keep-alive.
         ttl: Duration,
-        /// Who the client is, as the adapter has verified it.
+        /// The client's identities, as authenticated by the adapter.
         identities: Identities,
-        /// The client has seen this: a node that has not is refused as
-        /// [`Behind`](crate::node::SubmitError::Behind).
+        /// The last zxid that the client has seen. A node that has not applied it rejects the
+        /// request with [`Behind`](crate::node::SubmitError::Behind).
         seen: Zxid,
     },
-    /// Attaches a session under the epoch that is next. Answered by [`GatewayAnswer::Session`].
+    /// Attaches a session with the next epoch. Answered by [`GatewayAnswer::Session`].
     Attach {
         /// The session.
         session: SessionId,
         /// Its secret.
         secret: Secret,
-        /// Who the client is, as the adapter has verified it.
+        /// The client's identities, as authenticated by the adapter.
         identities: Identities,
         /// As in [`GatewayRequest::Open`].
         seen: Zxid,
@@ -49,54 +49,55 @@ pub enum GatewayRequest {
     Close,
     /// A read of the client's session. Answered by [`GatewayAnswer::Read`].
     Read(ReadOp, Consistency),
-    /// Says that the client lives.
+    /// Renews the client's session.
     KeepAlive,
-    /// The client is gone; its session lives on, without keep-alives.
+    /// Reports that the client has disconnected. Its session stays open, without keep-alives.
     Leave,
 }
 
-/// What a client of a gateway is answered.
+/// A response to a client of a gateway.
 #[derive(Clone, PartialEq, Debug)]
 #[non_exhaustive]
 pub enum GatewayAnswer {
-    /// The session, attached to this node, or why not.
+    /// The result of opening or attaching a session.
     Session(Result<Attachment, Error>),
-    /// Of a transaction or a close.
+    /// The response to a transaction or a session close.
     Reply {
-        /// What the node has applied with it.
+        /// The node's applied zxid after the request.
         zxid: Zxid,
-        /// What it did.
+        /// The outcome of the request.
         result: Result<Outcome, Error>,
     },
-    /// Of a read.
+    /// The response to a read.
     Read {
         /// The zxid at which the tree was read.
         zxid: Zxid,
-        /// What was found.
+        /// The result of the read.
         result: Result<ReadOutcome, Error>,
     },
-    /// A keep-alive was committed: the session cannot end before this moment of the node's clock.
-    /// If none comes for long though the client lives, the member is cut off, and the session may
-    /// end elsewhere.
+    /// A keep-alive was committed, and the session cannot expire before this time on the node's
+    /// clock. If keep-alives go unanswered for long, the member is partitioned and the session may
+    /// expire.
     Renewed(Duration),
-    /// The client's attachment is over.
+    /// The client's attachment has ended.
     Over(Detach),
 }
 
-/// What a gateway is told, in the node's order.
+/// An event from a gateway, in the node's order.
 #[derive(Clone, PartialEq, Debug)]
 #[non_exhaustive]
 pub enum GatewayEvent {
-    /// Something for the client of this number.
+    /// A response for the client with this number.
     Guest(u64, GatewayAnswer),
-    /// What one transaction changed, whoever made it: before any answer that shows it.
+    /// The changes of one transaction by any client. They precede every response that reflects
+    /// them.
     Changes(Changes),
-    /// The gateway is over, and with it all that its clients waited for: the member has ended,
-    /// changes were lost, or what was told was not taken.
+    /// The gateway has ended, along with all pending requests: the member stopped, changes were
+    /// lost, or the adapter did not take its events.
     Gone(Error),
 }
 
-/// What a gateway and its host share.
+/// The state that a gateway and its host share.
 pub(crate) struct GatewayCell {
     pub(crate) id: u64,
     outgoing: Mutex<Vec<GatewayEvent>>,
@@ -114,7 +115,7 @@ impl GatewayCell {
         mem::swap(&mut *self.outgoing.lock(), empty);
     }
 
-    /// Hands over what there is to tell; `false` if so much waits there that nobody takes it.
+    /// Queues events for the adapter. Returns `false` if too many are already waiting.
     pub(crate) fn deliver(&self, batch: &mut Vec<GatewayEvent>) -> bool {
         if batch.is_empty() {
             return true;
@@ -135,7 +136,7 @@ impl GatewayCell {
         true
     }
 
-    /// The gateway is over; said once, behind all that was told.
+    /// Ends the gateway. The error is reported once, after all earlier events.
     pub(crate) fn end(&self, why: Error) {
         if !self.over.swap(true, Ordering::AcqRel) {
             self.outgoing.lock().push(GatewayEvent::Gone(why));
@@ -154,5 +155,5 @@ impl fmt::Debug for GatewayCell {
     }
 }
 
-/// Answers and changes that wait to be taken. Answers are bounded by what was asked.
+/// The maximum number of queued responses and changes. Responses are also bounded by the requests.
 const EVENTS_MAX: usize = 1 << 20;

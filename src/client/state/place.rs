@@ -10,12 +10,12 @@ use crate::{
     request::RequestError,
 };
 
-/// What the host and the handle of one place share.
+/// The state that the host and the handle of one contender share.
 #[derive(Debug)]
 pub(crate) struct PlaceCell {
     pub(crate) id: u64,
     pub(in crate::client) phase: Mutex<PlacePhase>,
-    /// The handle has given it up: whatever the host says yet, it is held no more.
+    /// Whether the handle has left the queue. If so, it is not held, whatever the host reports.
     given_up: AtomicBool,
     /// Notified when the phase changes.
     pub(in crate::client) changed: Notify,
@@ -55,7 +55,7 @@ impl PlaceCell {
 }
 
 impl PlacePhase {
-    /// Why a wait has ended without success.
+    /// Returns the error for a failed wait.
     pub(crate) fn error(&self) -> Error {
         match self {
             Self::Failed(error) => Error::Request(RequestError::Op(error.clone())),

@@ -1,7 +1,6 @@
-//! Where a member and the sockets of clients elsewhere meet.
+//! The queue between a member and the sockets of its remote clients.
 //!
-//! What the clients ask goes to the member's run loop in batches, and what it has to tell them
-//! comes back in its order.
+//! Requests go to the member's run loop in batches, and responses come back in the member's order.
 
 use std::{
     fmt, mem,
@@ -16,18 +15,18 @@ use crate::{
     remote::{ClientMessage, ServerMessage},
 };
 
-/// What happens at the connection of a client.
+/// An event on a client's connection.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum ConnectionEvent {
-    /// It is new, and this is who speaks there.
+    /// The connection was established with these identities.
     Connected(Identities),
-    /// It has proven more of who speaks there.
+    /// The client has authenticated further identities.
     Authenticated(Identities),
     Message(Box<ClientMessage>),
     Disconnected,
 }
 
-/// What the sockets and the host share.
+/// The state that the sockets and the host share.
 pub(crate) struct RemoteQueue {
     pub(crate) id: u64,
     outgoing: Mutex<Vec<(u64, ServerMessage)>>,
@@ -36,18 +35,18 @@ pub(crate) struct RemoteQueue {
 }
 
 impl RemoteQueue {
-    /// `wake` is called, from the member's thread, when there is something to take.
+    /// Creates a queue. `wake` is called on the member's thread when messages become available.
     pub(crate) fn new(id: u64, wake: impl Fn() + Send + Sync + 'static) -> Self {
         let wake = Mutex::new(Box::new(wake) as Box<_>);
         Self { id, outgoing: Mutex::default(), over: AtomicBool::new(false), wake }
     }
 
-    /// Somebody else takes what there is from now on.
+    /// Replaces the waker, for a new consumer.
     pub(crate) fn set_waker(&self, wake: impl Fn() + Send + Sync + 'static) {
         *self.wake.lock() = Box::new(wake);
     }
 
-    /// Hands over what there is to tell, by connection.
+    /// Queues messages, each with the number of its connection.
     pub(crate) fn deliver(&self, batch: &mut Vec<(u64, ServerMessage)>) {
         if !batch.is_empty() {
             self.outgoing.lock().append(batch);
@@ -55,12 +54,12 @@ impl RemoteQueue {
         }
     }
 
-    /// Swaps what was told for `empty`, whose buffer is used again.
+    /// Swaps the queued messages with `empty`, whose allocation is reused.
     pub(crate) fn take(&self, empty: &mut Vec<(u64, ServerMessage)>) {
         mem::swap(&mut *self.outgoing.lock(), empty);
     }
 
-    /// The node has ended: its clients are to ask elsewhere.
+    /// Reports that the node has stopped, so its clients must use another member.
     pub(crate) fn end(&self) {
         self.over.store(true, Ordering::Release);
         guarded(&*self.wake.lock());

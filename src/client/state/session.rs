@@ -15,38 +15,38 @@ use crate::{
     request::Detach,
 };
 
-/// What it takes to attach a session elsewhere. Keep the secret as you would a password.
+/// The credentials for attaching a session elsewhere. Protect the secret like a password.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct SessionKey {
     /// The session.
     pub session: SessionId,
-    /// Proves that it is yours.
+    /// The secret that proves ownership of the session.
     pub secret: Secret,
-    /// The newest attachment; the next one needs a greater epoch.
+    /// The epoch of the latest attachment. The next attachment must have a greater one.
     pub epoch: u64,
 }
 
 impl SessionKey {
-    /// The key with these parts.
+    /// Creates a key from its parts.
     pub fn new(session: SessionId, secret: Secret, epoch: u64) -> Self {
         Self { session, secret, epoch }
     }
 }
 
-/// What the host and the handles of one session share.
+/// The state that the host and the handles of one session share.
 pub(crate) struct SessionCell {
     pub(crate) id: SessionId,
     pub(crate) secret: Secret,
     pub(crate) ttl: Duration,
     pub(crate) epoch: AtomicU64,
-    /// What the application has seen of the host's refusals; see there.
+    /// The generation of the last rejection by the host that the application has seen.
     pub(crate) generation: Arc<AtomicU64>,
     /// Writes that the inbox refused, and how many of these refusals the application has seen.
     overflows: AtomicU64,
     overflows_seen: Arc<AtomicU64>,
     pub(crate) expiry: Expiry,
-    /// 0, or why it is over.
+    /// The encoded reason why the session ended, or 0.
     over: AtomicU8,
     /// 1 once a handle has closed or left it.
     closing: AtomicU8,
@@ -68,27 +68,27 @@ impl SessionCell {
         }
     }
 
-    /// The inbox has refused a write: to be called under its lock.
+    /// Records that the inbox rejected a write. The caller must hold the inbox's lock.
     pub(crate) fn overflow(&self) -> Adopt {
         let generation = self.overflows.fetch_add(1, Ordering::AcqRel) + 1;
         Adopt { handle: Arc::clone(&self.overflows_seen), generation }
     }
 
-    /// Whether a write is withheld, for the application has not seen that the inbox refused an
-    /// earlier one.
+    /// Returns whether writes are withheld because the application has not seen an inbox overflow.
     pub(crate) fn has_unseen_overflow(&self) -> bool {
         self.overflows_seen.load(Ordering::Acquire) < self.overflows.load(Ordering::Acquire)
     }
 
-    /// Refusals that the application has looked at: it has to know that what it had asked for
-    /// behind one was withheld.
+    /// Returns the number of rejections that the application has seen, and so knows to have
+    /// withheld later writes.
     #[cfg(feature = "sim")]
     pub(crate) fn refusals_seen(&self) -> u64 {
         let overflows = self.overflows_seen.load(Ordering::Acquire);
         self.generation.load(Ordering::Acquire) + overflows
     }
 
-    /// Whether a handle has closed or left it: then another can have what it held.
+    /// Returns whether a handle has closed or left the session, so that its locks may have new
+    /// holders.
     pub(crate) fn is_closing(&self) -> bool {
         self.closing.load(Ordering::Acquire) != 0
     }
@@ -121,7 +121,7 @@ impl SessionCell {
         }
     }
 
-    /// What a write gets once the session is over.
+    /// Returns the error for a write if the session has ended.
     pub(crate) fn over_error(&self) -> Option<Error> {
         let session = self.id;
         self.over().map(|cause| Error::SessionOver { session, cause })

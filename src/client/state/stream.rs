@@ -19,18 +19,19 @@ use crate::{
 };
 
 /// The events of one transaction.
+#[doc(alias = "WatchResponse")]
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Changes {
-    /// The transaction; resume a later watch from here.
+    /// The zxid of the transaction. Pass it to a later watch to resume from here.
     pub zxid: Zxid,
-    /// What it did, as far as the watch looks. None, if the watch only says that it has told of
-    /// everything up to this transaction ([`Watch::progress_ticks`](crate::node::Watch)).
+    /// The events that match the watch. Empty in a progress notification, which confirms that all
+    /// events up to `zxid` were delivered ([`Watch::progress_ticks`](crate::node::Watch)).
     pub events: Vec<Event>,
 }
 
-/// What lies between a host and the reader of a stream. Its bound is the producer's: a watch has
-/// credit, an observation keeps the latest only.
+/// The buffer between a host and the reader of a stream. The producer bounds it: a watch has
+/// credit, and an observation keeps only the latest item.
 pub(crate) struct Stream<T> {
     state: Mutex<StreamState<T>>,
     changed: Condvar,
@@ -38,7 +39,7 @@ pub(crate) struct Stream<T> {
 
 struct StreamState<T> {
     items: VecDeque<T>,
-    /// Why no more follow; `None` after it was told.
+    /// The error that ended the stream, until the reader has taken it.
     end: Option<Error>,
     open: bool,
     waker: Option<Waker>,
@@ -61,7 +62,7 @@ impl<T> Stream<T> {
         self.change(|state| state.items.push_back(item));
     }
 
-    /// Replaces what was not taken yet.
+    /// Replaces any unread items.
     pub(crate) fn replace(&self, item: T) {
         self.change(|state| {
             state.items.clear();
@@ -78,7 +79,7 @@ impl<T> Stream<T> {
         });
     }
 
-    /// Nothing more follows, and nothing is wrong.
+    /// Ends the stream without an error.
     pub(crate) fn finish(&self) {
         self.change(|state| state.open = false);
     }

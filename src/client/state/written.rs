@@ -6,19 +6,19 @@ use crate::{
     path::Path,
 };
 
-/// What a write did.
+/// The result of a successful write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Written {
-    /// The cluster's zxid after it; a read elsewhere with
-    /// [`Consistency::AtLeast`](crate::request::Consistency::AtLeast) sees it.
+    /// The cluster's zxid after the write. A read on any member with
+    /// [`Consistency::AtLeast`](crate::request::Consistency::AtLeast) this zxid observes the write.
     pub zxid: Zxid,
-    /// What it did.
+    /// The outcome of the operation.
     pub outcome: Outcome,
 }
 
 impl Written {
-    /// The path of the node that was made.
+    /// Returns the path of the created znode, if any.
     pub fn path(&self) -> Option<&Path> {
         match &self.outcome {
             Outcome::Created { path, .. } => Some(path),
@@ -26,7 +26,7 @@ impl Written {
         }
     }
 
-    /// The stat of the node that was made or set, or whose list was.
+    /// Returns the stat of the znode that was created, or whose data or ACL was set.
     pub fn stat(&self) -> Option<&Stat> {
         match &self.outcome {
             Outcome::Created { stat, .. } | Outcome::Set { stat } | Outcome::AclSet { stat } => {

@@ -1,4 +1,4 @@
-//! A member answers the requests of its own process.
+//! The `Endpoint` implementation of a node, which serves the handles in its own process.
 
 use std::time::Duration;
 
@@ -115,7 +115,7 @@ impl Endpoint for Node {
 }
 
 impl Node {
-    /// Counts a request that was not taken.
+    /// Counts the request if it was rejected.
     #[cfg(feature = "metrics")]
     fn counted<T>(&mut self, taken: Result<T, SubmitError>) -> Result<T, SubmitError> {
         taken.inspect_err(|error| self.counts.refuse(error))

@@ -1,4 +1,4 @@
-//! What a client outside the cluster learns of a member: its status as bytes, and its image.
+//! The encoding of a member's status and image for remote clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,14 +34,14 @@ impl Node {
 }
 
 impl Status {
-    /// `None` if it is none.
+    /// Decodes the chunks of a response. Returns `None` if they are invalid.
     pub(crate) fn from_pieces(pieces: Vec<Bytes>) -> Option<Self> {
         from_record(proto::StatusRecord::decode(&pieces.concat()[..]).ok()?)
     }
 }
 
 impl Image {
-    /// `None` if it is none.
+    /// Decodes the chunks of a response. Returns `None` if they are invalid.
     pub(crate) fn from_pieces(mut pieces: Vec<Bytes>) -> Option<Self> {
         let chunks = pieces.split_off(1.min(pieces.len()));
         Self::received(pieces.first()?, chunks)
@@ -152,7 +152,7 @@ fn from_record(it: proto::StatusRecord) -> Option<Status> {
         belongs: it.belongs,
         waiting: (!it.waiting.is_empty()).then(|| Waiting::Told(words(&it.waiting))),
         strangers: nodes(&it.strangers),
-        // Who has ended serves nobody.
+        // A stopped member does not serve remote clients.
         ended: None,
         divergence: it.divergence.and_then(divergence_from_record),
         refused_frames: it.refused_frames,

@@ -1,4 +1,4 @@
-//! What is asked of one member and comes in pieces: its status, and its image.
+//! Requests for a member's status or image, whose responses arrive in chunks.
 
 use std::time::Duration;
 
@@ -13,14 +13,14 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct PendingAdminRequest {
     what: AdminRequest,
-    /// From the member that is asked at present.
+    /// The chunks received from the current member.
     chunks: Vec<Bytes>,
-    /// When it was asked, or the last piece came.
+    /// The time of the request or of the last chunk.
     last_received: Duration,
 }
 
 impl Link {
-    /// The answer is told under the number that this gives.
+    /// Submits a request, and returns the ticket that its response will carry.
     pub(crate) fn admin_request(&mut self, what: AdminRequest) -> Ticket {
         let number = self.next_number();
         let inquiring = PendingAdminRequest { what, chunks: Vec::new(), last_received: self.now };
@@ -31,7 +31,7 @@ impl Link {
         Ticket(number)
     }
 
-    /// Another member is asked from the beginning: it may know more.
+    /// Restarts the pending requests on a new member, whose responses may differ.
     pub(super) fn resend_admin_requests(&mut self) {
         for (&number, inquiring) in &mut self.admin_requests {
             inquiring.chunks.clear();
@@ -40,7 +40,7 @@ impl Link {
         }
     }
 
-    /// Whether somebody waits to hear how a member is: each can say that, whomever it hears.
+    /// Returns whether a status request is pending. A member can answer those without a leader.
     pub(super) fn awaits_status(&self) -> bool {
         self.admin_requests.values().any(|it| it.what == AdminRequest::Status)
     }

@@ -1,12 +1,10 @@
-//! A client's side of its connections to members: an endpoint that asks one of them, and the next
-//! one when that is gone.
+//! A client's endpoint, which sends requests to one member and fails over to the next.
 //!
-//! It owns no socket, no clock and no randomness. Whoever has the sockets says when a connection
-//! stands and when it has ended, hands over what a member tells, and sends what is to be asked.
+//! It owns no socket, clock or source of randomness. The owner of the socket reports connects and
+//! disconnects, passes in received frames, and sends outgoing ones.
 //!
-//! Invariant: what was submitted is answered once. A session's writes keep their numbers over all
-//! connections until they are answered; what outside a session may have left once does not leave
-//! again.
+//! Invariant: each submitted request is answered exactly once. A session's writes keep their
+//! sequence numbers across connections until answered. A write without a session is never resent.
 
 mod admin;
 mod affinity;
@@ -47,33 +45,31 @@ use crate::{
     time::as_micros,
 };
 
-/// How a link behaves.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LinkOptions {
-    /// By how much the clocks of the client and of the members may drift apart.
+    /// The maximum drift between the clocks of the client and the members.
     pub(crate) max_drift_ppm: u32,
-    /// How long a request waits for its answer.
     pub(crate) request_timeout: Duration,
 }
 
-/// A client's requests, sessions and watches, whichever member serves them at present.
+/// A client's requests, sessions and watches, independent of the member that serves them.
 pub(crate) struct Link {
     options: LinkOptions,
     draw: Box<dyn FnMut() -> Option<[u8; 16]> + Send>,
-    /// A user, and the password.
+    /// The user name and password.
     login: Option<(String, String)>,
     now: Duration,
-    /// The last number that was given to a request, a watch or a keep-alive.
+    /// The last number that was assigned to a request, a watch or a keep-alive.
     last: u64,
     connection: ConnectionState,
     pending: BTreeMap<u64, Pending>,
     pending_bytes: usize,
     sessions: BTreeMap<SessionId, LinkSession>,
-    /// Openings and attachments under way, by number.
+    /// Open and attach requests in flight, by number.
     attempts: BTreeMap<u64, Attempt>,
-    /// The newest epoch under which each session was to be attached.
+    /// The highest epoch with which an attachment of each session was attempted.
     tried: BTreeMap<SessionId, u64>,
-    /// Keep-alives under way, by number.
+    /// Keep-alives in flight, by number.
     renewals: BTreeMap<u64, Renewal>,
     watches: BTreeMap<u64, LinkWatch>,
     /// The watches of each session.
@@ -88,65 +84,63 @@ pub(crate) struct Link {
     member_version: u32,
     /// The shortest TTL of any session, updated at each tick.
     ttl_min: Duration,
-    /// What a member is asked about itself.
     admin_requests: BTreeMap<u64, PendingAdminRequest>,
     /// Watches that the member refused for now, and that are retried at the next tick.
     early: Vec<u64>,
-    /// The newest state that was shown: nothing older is shown after it.
+    /// The highest zxid that was reported to the application. Later reads are at least as new.
     seen: Zxid,
     affinity: Affinity,
     /// The reason why the connected member is unusable, if that is not just the lack of a leader.
     rejection: Option<String>,
-    /// What goes to the member next.
+    /// The messages to send to the member.
     out: VecDeque<ClientMessage>,
     link_events: VecDeque<LinkEvent>,
-    /// Where members are, as the last one has said.
+    /// The members' addresses, as reported by the last member.
     addresses: Vec<String>,
-    /// Whom was tried in vain, and what each said.
+    /// The addresses that failed, each with its error.
     tried_members: Option<String>,
 }
 
-/// How the connection stands.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ConnectionState {
-    /// There is none.
+    /// No connection exists.
     Down,
-    /// The member has not said how it stands.
+    /// The member has not reported its state yet.
     New { since: Duration },
-    /// The member hears no leader: it is only asked how it is.
+    /// The member has no leader, and receives only status requests.
     Leaderless { since: Duration },
-    /// Requests leave.
+    /// Requests are being sent.
     Up {
-        /// When the member was last known to hear a majority.
+        /// The last time that the member was known to be in contact with a quorum.
         led: Duration,
-        /// What it was asked to see whether it does, and when, if that is not answered.
+        /// The number and send time of the unanswered probe, if any.
         probe: Option<(u64, Duration)>,
     },
-    /// This member is of no use any more.
+    /// The member was abandoned for this reason.
     Left(&'static str),
 }
 
-/// What a link tells whoever asked.
+/// An event from a link to its host.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum LinkEvent {
-    /// As a member in the same process tells it.
+    /// The same output as from a local member.
     Output(Output),
-    /// Not taken: nothing happened, and nothing will. Of a session's write, its number is free.
+    /// The request was rejected and has no effect. A session write's sequence number is free again.
     Refused(Ticket, SubmitError),
-    /// Nor was this, which the session had submitted behind one that was refused.
+    /// The write was withheld, because an earlier write of its session was rejected.
     Withheld(Ticket),
-    /// A watch stands: it tells of all after this.
+    /// A watch was registered, and reports all changes after `zxid`.
     Armed { watch: WatchId, zxid: Zxid, lineage: Lineage },
-    /// All that was there then, before the first event of a watch.
+    /// The initial znodes of a watch, which precede its first event.
     Content { watch: WatchId, zxid: Zxid, nodes: Vec<ZnodeEntry> },
-    /// A watch cannot be armed.
+    /// A watch could not be registered.
     Unarmed(WatchId, SubmitError),
-    /// The answer to an inquiry.
+    /// The response to an administrative request.
     Learned(Ticket, Result<Vec<Bytes>, RequestError>),
 }
 
 impl Link {
-    /// A link that begins at this moment, without a connection. `draw` gives random bytes.
+    /// Creates a disconnected link. `draw` generates random bytes.
     pub(crate) fn new(
         options: LinkOptions,
         now: Duration,
@@ -184,7 +178,7 @@ impl Link {
         }
     }
 
-    /// Each member is told this user and password first.
+    /// Sets the user and password that are sent first on each connection.
     pub(crate) fn log_in(&mut self, user: String, password: String) {
         self.login = Some((user, password));
     }
@@ -194,18 +188,18 @@ impl Link {
         self.affinity = Affinity::Named(cluster);
     }
 
-    /// What comes from now on comes at this moment.
+    /// Sets the current time for the input that follows.
     pub(crate) fn begin_turn(&mut self, now: Duration) {
         self.now = self.now.max(now);
     }
 
-    /// A connection to a member stands. Nothing leaves before that says how it is.
+    /// Reports a new connection. Nothing is sent until the member has reported its state.
     pub(crate) fn connected(&mut self) {
         self.disconnected();
         self.connection = ConnectionState::New { since: self.now };
     }
 
-    /// The connection has ended, or is no longer wanted.
+    /// Reports that the connection was lost or closed.
     pub(crate) fn disconnected(&mut self) {
         if self.connection == ConnectionState::Down {
             return;
@@ -224,12 +218,12 @@ impl Link {
         self.mark_in_doubt();
     }
 
-    /// Whom was tried in vain since the last connection, and what each said.
+    /// Records the addresses that failed since the last connection, each with its error.
     pub(crate) fn tried(&mut self, members: Option<String>) {
         self.tried_members = members.or(self.tried_members.take());
     }
 
-    /// Why the connection is to be closed, and another member to be asked, if it is.
+    /// Returns the reason to close the connection and fail over, if there is one.
     pub(crate) fn leaves(&self) -> Option<&str> {
         match self.connection {
             ConnectionState::Left(why) if !Mutant::NeverLeaves.active() => {
@@ -239,12 +233,12 @@ impl Link {
         }
     }
 
-    /// Where members are, as far as one has said.
+    /// Returns the addresses that a member has reported.
     pub(crate) fn addresses(&self) -> &[String] {
         &self.addresses
     }
 
-    /// Takes what the member has sent.
+    /// Processes a frame from the member.
     pub(crate) fn receive(&mut self, frame: Bytes) -> Result<(), ProtocolError> {
         for tell in ServerMessage::all(frame) {
             self.handle_message(tell?);
@@ -252,7 +246,7 @@ impl Link {
         Ok(())
     }
 
-    /// What is to be sent next, about so many bytes of it. From here on it may reach the member.
+    /// Returns the next frame, of roughly `bytes_max` bytes at most. Its requests count as sent.
     pub(crate) fn send(&mut self, bytes_max: usize) -> Option<Bytes> {
         let mut frame = BytesMut::new();
         while frame.len() < bytes_max {
@@ -274,19 +268,18 @@ impl Link {
         (!frame.is_empty()).then(|| frame.freeze())
     }
 
-    /// What there is to tell, in order.
     pub(crate) fn next_event(&mut self) -> Option<LinkEvent> {
         self.link_events.pop_front()
     }
 
-    /// Gives up what has waited for too long, and a member that says nothing.
+    /// Times out overdue requests, and abandons an unresponsive member.
     pub(crate) fn tick(&mut self) {
         self.give_up();
         self.time_out_admin_requests();
         self.time_out_watches();
         self.start_reloads();
         let now = self.now;
-        // Who waits for nothing only shows that it lives.
+        // A client with no sessions, watches or requests probes only to stay connected.
         let is_used =
             !(self.watches.is_empty() && self.sessions.is_empty() && self.pending.is_empty());
         let quiet_max = if is_used { QUIET_MAX } else { UNUSED_QUIET_MAX };
@@ -298,12 +291,12 @@ impl Link {
                 self.connection = ConnectionState::Left(LEADERLESS);
             }
             ConnectionState::New { since } if now.saturating_sub(*since) >= SILENCE_MAX => {
-                self.connection = ConnectionState::Left("it does not say how it stands");
+                self.connection = ConnectionState::Left("it did not report its state");
             }
             ConnectionState::Up { probe: Some((_, requested_at)), .. }
                 if now.saturating_sub(*requested_at) >= SILENCE_MAX =>
             {
-                self.connection = ConnectionState::Left("it hears no majority");
+                self.connection = ConnectionState::Left("it cannot reach a quorum");
             }
             ConnectionState::Up { led, probe: None } if now.saturating_sub(*led) >= quiet_max => {
                 self.probe()
@@ -314,7 +307,7 @@ impl Link {
         self.maintain_sessions();
     }
 
-    /// How long it can do without a tick.
+    /// Returns the time until the next tick is needed.
     pub(crate) fn rest(&self) -> Duration {
         let is_idle = self.is_up()
             && self.pending.is_empty()
@@ -324,9 +317,8 @@ impl Link {
     }
 
     fn handle_message(&mut self, ServerMessage { number, what }: ServerMessage) {
-        // What a session has asked for behind something that this member has refused is asked
-        // again, in order, at the next one.
-        // Events still come before the answers that show them.
+        // After a rejection, a session's later requests are resent in order to the next member.
+        // Events must still precede the responses that reflect them.
         let is_event = matches!(what, ServerPayload::Events { .. } | ServerPayload::Progress(_));
         if matches!(self.connection, ConnectionState::Left(_))
             && !is_event
@@ -341,7 +333,7 @@ impl Link {
                     self.admin_requests.remove(&number);
                     self.link_events.push_back(LinkEvent::Learned(Ticket(number), Err(error)));
                 }
-                _ => self.leave("it answers something else"),
+                _ => self.leave("it sent an unexpected response"),
             };
         }
         match what {
@@ -402,7 +394,7 @@ impl Link {
         }
     }
 
-    /// A member answers again: it is asked for all that is not answered.
+    /// Resends all unanswered requests, once a member is usable again.
     fn resume(&mut self) {
         if let Some((user, password)) = self.login.clone() {
             self.out.push_back(ClientMessage {
@@ -420,8 +412,8 @@ impl Link {
         self.send_all();
     }
 
-    /// Asks what only a member can answer that hears a majority: another one may have been told
-    /// everything for long, and know nothing new.
+    /// Sends a read that needs a quorum. A member's reported state is not enough, as it may be
+    /// stale.
     fn probe(&mut self) {
         let number = self.next_number();
         if let ConnectionState::Up { probe, .. } = &mut self.connection {
@@ -433,7 +425,7 @@ impl Link {
         self.out.push_back(ClientMessage { number, what });
     }
 
-    /// Whether this answers the last probe.
+    /// Returns whether `number` is that of the last probe.
     fn is_probed(&mut self, number: u64) -> bool {
         let ConnectionState::Up { led, probe } = &mut self.connection else { return false };
         let requested_at = probe.take_if(|(probe, _)| *probe == number);
@@ -576,7 +568,7 @@ impl fmt::Debug for Link {
     }
 }
 
-/// A member decides who a client is, by its connection.
+/// Rejects explicit identities: the member derives them from the connection.
 fn check_caller(caller: &Caller) -> Result<(), SubmitError> {
     match caller {
         Caller::Plain(who) => check_identities(who),
@@ -585,21 +577,21 @@ fn check_caller(caller: &Caller) -> Result<(), SubmitError> {
 }
 
 fn check_identities(who: &Identities) -> Result<(), SubmitError> {
-    let (what, instead) = ("identities of its own", "its connection says who it is");
+    let (what, instead) = ("identities of its own", "they are determined by its connection");
     if who.as_slice().is_empty() { Ok(()) } else { Err(SubmitError::NotHere { what, instead }) }
 }
 
 const REST_MIN: Duration = Duration::from_millis(100);
 const REST_MAX: Duration = Duration::from_secs(1);
-/// Requests that may wait for their answers, and their bytes.
+/// The maximum number of pending requests, and their total size.
 const PENDING_MAX: usize = 8_192;
 const PENDING_BYTES_MAX: usize = 64 << 20;
-/// How often a member is asked whether it hears a majority, and how long it may take for that.
+/// The interval between quorum probes, and their timeout.
 const QUIET_MAX: Duration = Duration::from_secs(3);
 const UNUSED_QUIET_MAX: Duration = Duration::from_secs(10);
 const SILENCE_MAX: Duration = Duration::from_secs(3);
-const LEADERLESS: &str = "it hears no leader";
-/// What a client has instead of the tree itself.
+const LEADERLESS: &str = "it has no leader";
+/// The error for a remote client that requests a view.
 pub(crate) const NO_VIEW: SubmitError = SubmitError::NotHere {
     what: "view of the tree",
     instead: "read znodes, list their children, or follow them",

@@ -1,4 +1,4 @@
-//! What was asked for, until it is answered.
+//! The tracking, retrying and timing out of pending requests.
 
 use std::time::Duration;
 
@@ -19,23 +19,23 @@ use crate::{
     },
 };
 
-/// A request that is not answered.
+/// A request that has no response yet.
 #[derive(Debug)]
 pub(super) struct Pending {
     pub(super) what: Operation,
     requested_at: Duration,
     bytes: usize,
-    /// It may have reached a member.
+    /// Whether it may have reached a member.
     pub(super) sent: bool,
-    /// The member that is asked at present has it, or is about to.
+    /// Whether it was sent to the current member, or is queued for it.
     pub(super) in_flight: bool,
-    /// Whoever asked was told that the outcome is unknown. It keeps its place in its session.
+    /// Whether an unknown outcome was reported. The write keeps its position in its session.
     given_up: bool,
     /// Whether the request timeout applies.
     pub(super) times_out: bool,
-    /// It opens a session, under any secret.
+    /// Whether this opens a session and may use a new secret on retry.
     pub(super) draws_again: bool,
-    /// Members that had no room for it.
+    /// The number of members that rejected it for lack of capacity.
     refusals: u32,
 }
 
@@ -46,7 +46,7 @@ pub(super) enum Operation {
 }
 
 impl Operation {
-    /// The session and the number of a write of one.
+    /// Returns the session and sequence number, if this is a session's write.
     fn place(&self) -> Option<(SessionId, u64)> {
         match self {
             Self::Request(Request::SessionTxn { seq, .. } | Request::CloseSession { seq }) => {
@@ -76,7 +76,7 @@ impl Link {
                 return self.keep_lease_alive(*session, *epoch, *lease);
             }
             Request::SetLimits(_) => {
-                let (what, instead) = ("way to change the limits", "change them at a member");
+                let (what, instead) = ("way to change the limits", "change them through a member");
                 return Err(SubmitError::NotHere { what, instead });
             }
             Request::Demote(_) => {
@@ -118,10 +118,10 @@ impl Link {
     pub(super) fn take(&mut self, what: Operation, bytes: usize) -> Result<Ticket, SubmitError> {
         let overloaded = |what, max| SubmitError::Overloaded { what, max: max as u64 };
         if self.pending.len() >= PENDING_MAX {
-            return Err(overloaded("requests under way", PENDING_MAX));
+            return Err(overloaded("requests in flight", PENDING_MAX));
         }
         if self.pending_bytes > 0 && self.pending_bytes + bytes > PENDING_BYTES_MAX {
-            return Err(overloaded("bytes under way", PENDING_BYTES_MAX));
+            return Err(overloaded("bytes in flight", PENDING_BYTES_MAX));
         }
         let number = self.next_number();
         self.pending_bytes += bytes;
@@ -144,14 +144,14 @@ impl Link {
         Ok(Ticket(number))
     }
 
-    /// Sends a request, unless it has to wait: for a connection, or for its session.
+    /// Sends a request, unless it must wait for a connection or for its session.
     pub(super) fn send_request(&mut self, number: u64) {
         let may_ask = self.is_up() && !self.catches_up();
         let Some(pending) = self.pending.get(&number).filter(|it| may_ask && !it.in_flight) else {
             return;
         };
         if let Some(session) = pending.what.session() {
-            // Rule 7: nothing overtakes a close that waits.
+            // Rule 7: no request overtakes a waiting close.
             let may_ask = |it: &LinkSession| {
                 it.is_attached() && it.closed_by.is_none_or(|close| number <= close)
             };
@@ -162,7 +162,7 @@ impl Link {
         let what = match pending.what.clone() {
             Operation::Read(read) => ClientPayload::Read(self.fresh(read)),
             Operation::Request(Request::OpenSession { secret, ttl, identities }) => {
-                // Rule 1: a late copy of the last attempt must not be taken for this one.
+                // Rule 1: a delayed copy of the previous attempt must not be mistaken for this one.
                 let again = pending.sent && !Mutant::SecretKept.active();
                 let drawn = if again { self.generate_secret() } else { Some(secret) };
                 let Some(secret) = drawn else { return };
@@ -172,7 +172,7 @@ impl Link {
             Operation::Request(Request::Attach { session, secret, epoch, .. }) => {
                 return self.take_up(number, session, secret, epoch);
             }
-            // Rule 7: the replies that are kept go with the session.
+            // Rule 7: closing a session discards its retained replies.
             Operation::Request(Request::CloseSession { seq })
                 if self.first_of(seq.session) != Some(number) && !Mutant::ClosesFirst.active() =>
             {
@@ -197,14 +197,14 @@ impl Link {
         }
     }
 
-    /// It is to be asked for once more, when its session is attached again.
+    /// Marks a request to be resent when its session is attached again.
     pub(super) fn put_back(&mut self, number: u64) {
         if let Some(pending) = self.pending.get_mut(&number) {
             pending.in_flight = false;
         }
     }
 
-    /// Sends all that waited for something, in order.
+    /// Sends all waiting requests, in order.
     pub(super) fn send_all(&mut self) {
         self.pending
             .keys()
@@ -214,18 +214,18 @@ impl Link {
             .for_each(|it| self.send_request(it));
     }
 
-    /// Sends what a session has asked for and is not answered, in order.
+    /// Sends a session's unanswered requests, in order.
     pub(super) fn send_all_of(&mut self, session: SessionId) {
         let its = self.pending.iter().filter(|(_, it)| it.what.session() == Some(session));
         let its: Vec<u64> = its.map(|(&number, _)| number).collect();
         its.into_iter().for_each(|number| self.send_request(number));
     }
 
-    /// The connection has ended: what must not be done twice is not asked for again.
+    /// Handles a lost connection by failing the sent requests that are unsafe to retry.
     pub(super) fn mark_in_doubt(&mut self) {
         self.pending.values_mut().for_each(|it| it.in_flight = false);
         let plain = |it: &Pending| match &it.what {
-            // With the same secret it could move the session away that it has opened.
+            // A retry with the same secret could move the session that it has opened.
             Operation::Request(Request::OpenSession { .. }) => !it.draws_again,
             Operation::Request(Request::Attach { .. }) => false,
             Operation::Request(_) => it.what.place().is_none(),
@@ -237,7 +237,7 @@ impl Link {
         }
     }
 
-    /// Answers who has waited for too long.
+    /// Fails the requests that have timed out.
     pub(super) fn give_up(&mut self) {
         let (now, request_timeout) = (self.now, self.options.request_timeout);
         let late = self.pending.iter();
@@ -266,7 +266,7 @@ impl Link {
         }
     }
 
-    /// Answers a request, and forgets it.
+    /// Fails a request and removes it.
     fn fail(&mut self, number: u64, error: RequestError) {
         let Some(pending) = self.remove(number) else { return };
         let (ticket, zxid) = (Ticket(number), self.seen);
@@ -298,14 +298,14 @@ impl Link {
         match (&pending.what, result) {
             (Operation::Read(_), Ok(Some(outcome))) => {
                 let Some(outcome) = read_outcome(outcome) else {
-                    return self.leave("it answers something else");
+                    return self.leave("it sent an unexpected response");
                 };
                 self.saw(zxid);
                 self.remove(number);
                 self.emit(Output::Read { ticket, zxid, result: Ok(outcome) });
             }
             (Operation::Read(_), Err(RequestError::Op(OpError::SessionEnded { .. }))) => {
-                // What becomes of the session is told next, or with the next connection.
+                // The session's state is reported next, or on the next connection.
                 self.put_back(number);
             }
             (Operation::Request(Request::OpenSession { .. }), Err(error)) => {
@@ -323,11 +323,11 @@ impl Link {
                 self.remove(number);
                 self.emit(Output::Reply { ticket, zxid, result: Ok(outcome) });
             }
-            (Operation::Read(_), Ok(None)) => self.leave("it answers something else"),
+            (Operation::Read(_), Ok(None)) => self.leave("it sent an unexpected response"),
         }
     }
 
-    /// A member has answered a session's write.
+    /// Handles the response to a session's write.
     fn write_answered(
         &mut self,
         number: u64,
@@ -340,7 +340,7 @@ impl Link {
             Err(RequestError::Unknown(Unknown::TimedOut)) => {
                 return self.leave("a write timed out");
             }
-            // It has let go of the session, which may go on.
+            // The member has detached the session, which may still exist.
             Err(
                 RequestError::Unknown(Unknown::SessionEnded | Unknown::NodeEnded)
                 | RequestError::Op(OpError::Moved { .. } | OpError::SessionEnded { .. }),
@@ -388,18 +388,19 @@ impl Link {
             return self.attach_refused(number, &error);
         };
         match error {
-            // It knows better than this side, which learns it from the next one.
+            // The member's state of the session differs from ours. Attaching to the next resolves
+            // it.
             SubmitError::NotAttached { .. } | SubmitError::OutOfSequence { .. } => {
-                return self.leave("it has another view of the session");
+                return self.leave("its state of the session differs");
             }
             SubmitError::Misuse(_) | SubmitError::Ended(_) => {
-                return self.leave("its node has ended");
+                return self.leave("its node has stopped");
             }
             SubmitError::DiskFull | SubmitError::DiskHangs { .. } | SubmitError::Quarantined
                 if pending.refusals < REFUSALS_MAX =>
             {
                 pending.refusals += 1;
-                return self.leave("it takes nothing now");
+                return self.leave("it is not accepting requests");
             }
             _ => {}
         }
@@ -408,21 +409,22 @@ impl Link {
             return self.link_events.push_back(LinkEvent::Refused(Ticket(number), error));
         };
         if pending.given_up {
-            // It was said to take effect unless the session ends, and later ones behind it.
+            // The caller was promised that it applies, before later writes, unless the session
+            // ends.
             return self.session_over(session, Detach::Moved);
         }
         let closes = matches!(pending.what, Operation::Request(Request::CloseSession { .. }));
         self.remove(number);
         self.link_events.push_back(LinkEvent::Refused(Ticket(number), error));
         if closes {
-            // Nobody keeps it alive any more.
+            // The session is no longer being renewed.
             return self.session_over(session, Detach::Moved);
         }
         self.withhold(session, seq);
     }
 
-    /// Takes back what a session has submitted behind a refused write. Only its close remains, and
-    /// takes the number that is free.
+    /// Withholds a session's writes that follow a rejected one. Only a close is kept, and takes the
+    /// freed sequence number.
     fn withhold(&mut self, session: SessionId, free: u64) {
         let its = self.pending.iter_mut().filter(|(_, it)| it.what.session() == Some(session));
         let (mut behind, mut close) = (Vec::new(), None);
@@ -443,7 +445,7 @@ impl Link {
         close.into_iter().for_each(|close| self.send_request(close));
     }
 
-    /// A session is over: nobody knows what becomes of its writes.
+    /// Fails the requests of an ended session. The outcome of its writes is unknown.
     pub(super) fn end_requests_of(&mut self, session: SessionId, cause: Detach) {
         let its = self.pending.iter().filter(|(_, it)| it.what.session() == Some(session));
         for number in its.map(|(&number, _)| number).collect::<Vec<_>>() {
@@ -453,7 +455,7 @@ impl Link {
             let is_closed = cause != Detach::Moved;
             self.emit(match pending.what {
                 Operation::Read(_) => Output::Read { ticket, zxid, result: Err(ended.into()) },
-                // That is what it was to bring about.
+                // The close has achieved its purpose.
                 Operation::Request(Request::CloseSession { .. }) if is_closed => {
                     Output::Reply { ticket, zxid, result: Ok(Some(Outcome::Closed)) }
                 }
@@ -468,12 +470,12 @@ impl Link {
         }
     }
 
-    /// Whether it is a request outside any session.
+    /// Returns whether the request has no session.
     pub(super) fn is_plain(&self, number: u64) -> bool {
         self.pending.get(&number).is_some_and(|it| it.what.session().is_none())
     }
 
-    /// Whether something is to be answered yet.
+    /// Returns whether a caller is still waiting for a response.
     pub(crate) fn is_waited_for(&self) -> bool {
         // The caller of a request without a timeout keeps a handle for as long as it waits.
         !self.admin_requests.is_empty()
@@ -486,13 +488,13 @@ impl Link {
         !self.is_up() || self.pending.values().all(|it| it.given_up || it.what.session().is_none())
     }
 
-    /// The first write of a session that is not answered.
+    /// Returns a session's first unanswered write.
     fn first_of(&self, session: SessionId) -> Option<u64> {
         let mut its = self.pending.iter();
         its.find(|(_, it)| it.what.place().is_some_and(|it| it.0 == session)).map(|(&it, _)| it)
     }
 
-    /// No member shows an older state than the last one.
+    /// Raises a read's consistency so that it never returns an older state than was already seen.
     fn fresh(&self, read: Read) -> Read {
         let seen = self.seen;
         let consistency = match read.consistency {
@@ -508,7 +510,7 @@ impl Link {
     }
 }
 
-/// What a read found that was answered as an operation of a transaction is.
+/// Converts the result of a read that was answered like an operation of a transaction.
 fn read_outcome(outcome: Outcome) -> Option<ReadOutcome> {
     Some(match outcome {
         Outcome::Node { data, stat } => ReadOutcome::Node { data, stat },
@@ -519,7 +521,7 @@ fn read_outcome(outcome: Outcome) -> Option<ReadOutcome> {
     })
 }
 
-/// What every member refuses is refused here. Gives the bytes that it brings along.
+/// Rejects a transaction that every member would reject. Returns its size in bytes.
 fn check_txn(txn: &crate::op::Txn) -> Result<usize, SubmitError> {
     use crate::op::Op;
     for op in txn.ops() {
@@ -541,5 +543,5 @@ fn check_txn(txn: &crate::op::Txn) -> Result<usize, SubmitError> {
     }
 }
 
-/// Members that may refuse a request for want of room before whoever asked hears of it.
+/// The number of members that may reject a request for lack of capacity before it fails.
 const REFUSALS_MAX: u32 = 2;

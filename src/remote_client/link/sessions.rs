@@ -1,4 +1,4 @@
-//! Sessions over several connections: each is attached to the member that is asked at present.
+//! Sessions that are attached to the current member again on each new connection.
 
 use std::time::Duration;
 
@@ -18,29 +18,29 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct LinkSession {
     pub(super) secret: Secret,
-    /// The newest attachment that was answered.
+    /// The epoch of the last confirmed attachment.
     pub(super) epoch: u64,
     ttl: Duration,
-    /// To the member that is asked at present.
+    /// Whether the session is attached to the current member.
     attached: bool,
-    /// When the newest keep-alive that was answered had left, or the attachment.
+    /// The send time of the last acknowledged keep-alive or attach request.
     answered: Duration,
-    /// The request that is to close it.
+    /// The number of the pending close request.
     pub(super) closed_by: Option<u64>,
-    /// The times to live of its leases.
+    /// The TTLs of the session's leases.
     leases: Vec<(LeaseId, Duration)>,
 }
 
-/// An opening, or an attachment, that is under way.
+/// An open or attach request in flight.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Attempt {
-    /// `None` while it is being opened.
+    /// `None` for an open request.
     session: Option<SessionId>,
     secret: Secret,
     requested_at: Duration,
 }
 
-/// A keep-alive that is under way.
+/// A keep-alive in flight.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Renewal {
     session: SessionId,
@@ -53,8 +53,8 @@ impl LinkSession {
         self.attached
     }
 
-    /// What whoever has the session knows as its epoch: no attachment of this link comes after it,
-    /// so that the next one of somebody else does.
+    /// Returns the epoch that the handles see. It is the last that this link can use, so the next
+    /// holder's attachment supersedes all of this link's.
     fn reported_epoch(&self) -> u64 {
         self.epoch | ((1 << HOLDER_SHIFT) - 1)
     }
@@ -67,8 +67,7 @@ impl LinkSession {
         self.attached = false;
     }
 
-    /// How long a member may leave keep-alives unanswered (rule 3): then there is time to find
-    /// another one.
+    /// Returns how long keep-alives may go unanswered while leaving time to fail over (rule 3).
     fn silence_max(&self) -> Duration {
         (self.ttl / 2).max((self.ttl / 3 + RENEWAL_MAX).min(self.ttl * 3 / 4))
     }
@@ -90,7 +89,7 @@ impl Link {
         }
     }
 
-    /// Another member serves a session from now on.
+    /// Attaches a session to the new member.
     pub(super) fn attach_again(&mut self, session: SessionId) {
         let Some(its) = self.sessions.get(&session) else { return };
         let (secret, epoch) = (its.secret, its.epoch);
@@ -103,12 +102,12 @@ impl Link {
         self.attach(number, session, secret, next + rival);
     }
 
-    /// Takes up a session from somebody else, whose attachments all lie before `epoch`.
+    /// Takes over a session from another holder, whose attachments all precede `epoch`.
     pub(super) fn take_up(&mut self, number: u64, session: SessionId, secret: Secret, epoch: u64) {
         let next = match self.tried.get(&session) {
             Some(tried) => tried + 1,
             None => {
-                // Somebody else may do the same at this moment.
+                // Another client may be taking it over concurrently.
                 let drawn =
                     (self.draw)().map_or(0, |it| u32::from_be_bytes([0, it[0], it[1], it[2]]));
                 (holder(epoch) + 1 + u64::from(drawn)) << HOLDER_SHIFT
@@ -128,7 +127,7 @@ impl Link {
 
     pub(super) fn attached(&mut self, number: u64, attachment: Attachment) {
         let Some(Attempt { secret, requested_at, .. }) = self.attempts.remove(&number) else {
-            // Nobody waits for it any more, and nobody keeps it alive.
+            // The caller no longer waits, so the session is left to expire.
             return;
         };
         let Attachment { session, epoch, ttl, .. } = attachment;
@@ -158,17 +157,17 @@ impl Link {
         self.send_all_of(session);
     }
 
-    /// An opening or an attachment came to nothing.
+    /// Handles a failed open or attach request.
     pub(super) fn attach_failed(&mut self, number: u64, error: Option<RequestError>) {
         let Some(attempt) = self.attempts.remove(&number) else { return };
         let Some((session, error)) = attempt.session.zip(error) else {
-            return self.leave("it answers something else");
+            return self.leave("it sent an unexpected response");
         };
         let is_asked_for = self.pending.contains_key(&number);
         let tried = self.tried.get(&session).copied().unwrap_or(0);
         match error {
             RequestError::Op(OpError::Moved { epoch, .. }) if holder(epoch) == holder(tried) => {
-                // An attempt of this very link, whose answer was lost.
+                // An earlier attempt of this link succeeded, but its response was lost.
                 self.tried.insert(session, epoch.max(tried));
                 match is_asked_for {
                     true => {
@@ -188,7 +187,7 @@ impl Link {
                 self.session_over(session, Detach::Expired);
             }
             RequestError::Op(_) => self.session_over(session, Detach::Moved),
-            _ => self.leave("it attaches no session"),
+            _ => self.leave("it did not attach a session"),
         }
     }
 
@@ -196,12 +195,12 @@ impl Link {
         if self.attempts.remove(&number).is_some() {
             self.leave(match error {
                 SubmitError::DiskFull => "its disk is full",
-                _ => "it attaches no session",
+                _ => "it did not attach a session",
             });
         }
     }
 
-    /// The session's client lives, and has every reply up to `acked`.
+    /// Renews a session, and acknowledges its replies up to `acked`.
     pub(super) fn keep_alive(
         &mut self,
         session: SessionId,
@@ -221,7 +220,7 @@ impl Link {
         self.renew(session, Some(lease), keep, epoch)
     }
 
-    /// Rule 4: the answer names the number, and what it is worth is counted from here.
+    /// Sends a numbered keep-alive. The new deadline is counted from now (rule 4).
     fn renew(
         &mut self,
         session: SessionId,
@@ -258,14 +257,14 @@ impl Link {
         }
     }
 
-    /// A request is to close a session: nobody keeps it alive from here on.
+    /// Records a close request, which stops the session's keep-alives.
     pub(super) fn closes(&mut self, session: SessionId, request: u64) {
         if let Some(its) = self.sessions.get_mut(&session) {
             its.closed_by.get_or_insert(request);
         }
     }
 
-    /// A session has this lease, which lives for `ttl` without renewal.
+    /// Records a session's lease and its TTL.
     pub(super) fn learn_lease(&mut self, session: SessionId, lease: LeaseId, ttl: Duration) {
         if let Some(its) = self.sessions.get_mut(&session) {
             its.leases.retain(|(id, _)| *id != lease);
@@ -284,14 +283,14 @@ impl Link {
     pub(super) fn detached(&mut self, session: SessionId, epoch: u64, cause: Detach) {
         let is_newest = self.sessions.get(&session).is_some_and(|it| it.epoch <= epoch);
         match cause {
-            // It lives on, and the next member knows of it.
-            Detach::NodeEnded => self.leave("its node has ended"),
+            // The session still exists, and can be attached to the next member.
+            Detach::NodeEnded => self.leave("its node has stopped"),
             cause if is_newest => self.session_over(session, cause),
             _ => {}
         }
     }
 
-    /// A session has ended, or is somebody else's.
+    /// Handles a session that has ended or was taken over.
     pub(super) fn session_over(&mut self, session: SessionId, cause: Detach) {
         let Some(its) = self.sessions.remove(&session) else { return };
         self.tried.remove(&session);
@@ -303,7 +302,7 @@ impl Link {
         self.emit(Output::Detached { session, epoch: its.reported_epoch(), cause });
     }
 
-    /// Nobody here has the session any more: it lives on, to be attached elsewhere.
+    /// Forgets a session without closing it, so that it can be attached elsewhere.
     pub(super) fn forget_session(&mut self, session: SessionId) {
         self.sessions.remove(&session);
         self.tried.remove(&session);
@@ -311,7 +310,7 @@ impl Link {
         self.forget_watches_of(session);
     }
 
-    /// Leaves a member in time that keeps no session alive (rule 3).
+    /// Abandons a member that does not renew sessions, before they expire (rule 3).
     pub(super) fn maintain_sessions(&mut self) {
         self.ttl_min = self.sessions.values().map(LinkSession::ttl).min().unwrap_or(Duration::MAX);
         if !self.is_up() {
@@ -324,25 +323,24 @@ impl Link {
         };
         let late = |it: &Attempt| now.saturating_sub(it.requested_at) >= ATTACH_MAX;
         if self.sessions.values().any(silent) {
-            self.leave("it answers no keep-alive");
+            self.leave("a keep-alive timed out");
         } else if self.attempts.values().any(late) {
-            self.leave("it attaches no session");
+            self.leave("it did not attach a session");
         }
-        // What is left of those that a later one has answered for.
+        // Drop old keep-alives whose responses were superseded by later ones.
         let oldest = now.saturating_sub(RENEWALS_KEPT);
         self.renewals.retain(|_, it| it.sent >= oldest);
     }
 }
 
-/// Who has a session: the upper part of its epoch. The lower part counts how often a link has gone
-/// to another member, so that it never comes after somebody else's attachment (rule 6).
+/// Returns the upper part of an epoch, which identifies the holder. The lower part counts a link's
+/// failovers, so a failover never supersedes a later holder's attachment (rule 6).
 fn holder(epoch: u64) -> u64 {
     epoch >> HOLDER_SHIFT
 }
 
 const HOLDER_SHIFT: u32 = 20;
-/// How long the answer to a keep-alive may take, where the time to live allows for it: members
-/// collect them.
+/// The timeout of a keep-alive, if the TTL allows it. It is long because members batch keep-alives.
 const RENEWAL_MAX: Duration = Duration::from_millis(800);
 const ATTACH_MAX: Duration = Duration::from_secs(2);
 const RENEWALS_KEPT: Duration = Duration::from_secs(60);

@@ -1,4 +1,4 @@
-//! Watches over several connections: each resumes where it stood (rule 5).
+//! Watches that resume from their last position on each new connection (rule 5).
 
 use std::num::NonZeroU32;
 
@@ -14,23 +14,23 @@ use crate::{
 /// A watch of this client.
 #[derive(Debug)]
 pub(super) struct LinkWatch {
-    /// As it was asked for, but for its credit, which is what is left.
+    /// The original request, with the remaining credit.
     watch: Watch,
-    /// What the member may tell of that before it is given more.
+    /// The part of that credit that the member has been granted.
     granted: u32,
     /// The state of the content, if the watch belongs to a follower.
     content: Option<Load>,
     /// The newest zxid that the client had seen when it requested the content.
     content_floor: Zxid,
-    /// What has come of it so far.
+    /// The content received so far.
     nodes: Vec<ZnodeEntry>,
-    /// The member that is asked at present was asked for it.
+    /// Whether the watch was requested from the current member.
     requested_at: bool,
-    /// Whoever watches knows that it stands.
+    /// Whether the registration was reported to the application.
     known: bool,
-    /// All up to here was told, of this history.
+    /// The zxid and lineage up to which all events were delivered.
     cursor: Option<(Zxid, Lineage)>,
-    /// Whoever watches wants to know how far it has come.
+    /// Whether the application has requested a progress notification.
     wants_progress: bool,
 }
 
@@ -93,7 +93,7 @@ impl Link {
         Ok(WatchId(number))
     }
 
-    /// Asks the member for a watch, from where it stood.
+    /// Requests the watch from the member, resuming at its cursor.
     pub(super) fn arm(&mut self, number: u64) {
         let is_up = self.is_up();
         let Some(its) = self.watches.get_mut(&number).filter(|it| is_up && !it.requested_at) else {
@@ -108,7 +108,7 @@ impl Link {
         its.granted = its.window();
         its.content_floor = self.seen;
         let mut watch = Watch { credit: its.granted, ..its.watch.clone() };
-        // A quiet one would not be found in the history any more after a long time.
+        // Without progress notifications, an idle watch's cursor would fall out of the history.
         watch.progress_ticks = watch.progress_ticks.or(PROGRESS_TICKS);
         if let Some((zxid, lineage)) =
             its.cursor.filter(|_| !its.needs_content() && !Mutant::WatchedFromNow.active())
@@ -163,12 +163,12 @@ impl Link {
         }
     }
 
-    /// Whether a watch has to tell something before anything else is asked.
+    /// Returns whether a watch must catch up before any request is sent.
     pub(super) fn catches_up(&self) -> bool {
         !self.lagging.is_empty() && !Mutant::AnsweredBeforeWatch.active()
     }
 
-    /// A watch has told what it had to, or can tell no more now.
+    /// Records that a watch has caught up, or cannot make further progress now.
     fn caught_up(&mut self, number: u64) {
         if self.lagging.remove(&number) && !self.catches_up() {
             self.send_all();
@@ -273,12 +273,12 @@ impl Link {
                     self.leave("it has skipped events of a followed path");
                 }
             }
-            // Its session goes on, here or elsewhere, or its end is told by itself.
+            // Either the session is attached again, or its end is reported separately.
             WatchEnd::Detached => {
                 self.caught_up(number);
                 self.watches.get_mut(&number).into_iter().for_each(LinkWatch::disconnected);
             }
-            WatchEnd::NodeEnded => self.leave("its node has ended"),
+            WatchEnd::NodeEnded => self.leave("its node has stopped"),
             cause => {
                 self.remove_watch(number);
                 self.emit(Output::WatchEnded { watch: WatchId(number), cause });
@@ -293,16 +293,16 @@ impl Link {
             SubmitError::Behind { .. } => self.early.push(number),
             // Another member would limit the rate just as this one does.
             SubmitError::RateLimited { .. } if its.known => self.early.push(number),
-            SubmitError::NotAttached { .. } => self.leave("it has another view of the session"),
+            SubmitError::NotAttached { .. } => self.leave("its state of the session differs"),
             SubmitError::Compacted { resume_at, .. } if its.known => {
                 self.watch_ended(number, WatchEnd::Compacted { resume_at });
             }
             SubmitError::Quarantined | SubmitError::Misuse(_) | SubmitError::Ended(_) => {
-                self.leave("it takes no watch now");
+                self.leave("it rejected a watch");
             }
-            // This member has no room for it, and another one may have.
+            // This member has no capacity for the watch, but another one may.
             _ if its.known => {
-                self.leave("it takes no watch now");
+                self.leave("it rejected a watch");
             }
             error => {
                 self.remove_watch(number);
@@ -318,7 +318,7 @@ impl Link {
         }
     }
 
-    /// Lets the member tell more, a bounded part of what whoever watches would take.
+    /// Grants the member more credit, up to a bounded part of the application's.
     fn grant(&mut self, number: u64) {
         let Some(its) = self.watches.get_mut(&number).filter(|it| it.requested_at) else { return };
         let wanted = its.window();
@@ -347,7 +347,7 @@ impl Link {
         }
     }
 
-    /// Gives those that there were.
+    /// Removes the watches of a session, and returns their numbers.
     pub(super) fn forget_watches_of(&mut self, session: SessionId) -> Vec<u64> {
         let numbers = self.watches_of(session);
         for &number in &numbers {
@@ -372,8 +372,8 @@ impl Link {
     }
 }
 
-/// Events that may be on their way for one watch.
+/// The maximum number of events in flight for one watch.
 const GRANT: u32 = 1_024;
 const WATCHES_MAX: usize = 65_536;
-/// Ticks after which a quiet watch says how far it has come.
+/// The ticks after which an idle watch sends a progress notification.
 const PROGRESS_TICKS: Option<NonZeroU32> = NonZeroU32::new(100);
