@@ -1,4 +1,5 @@
-//! A client of ZooKeeper that sends anything, in any pieces, and may take nothing; and a good one.
+//! A ZooKeeper client that sends arbitrary, fragmented input and may never read, next to a
+//! well-behaved client.
 
 use std::{collections::VecDeque, net::IpAddr, sync::Arc, time::Duration};
 
@@ -19,7 +20,8 @@ use crate::{
     },
 };
 
-/// A packet for the codec; or, behind a byte from 128 on, what a client does.
+/// Treats the input as a packet for the codec or, if its first byte is at least 128, as a script of
+/// client actions.
 pub(super) fn zookeeper(data: &[u8]) {
     match data.split_first() {
         Some((CONVERSATION.., script)) => converse(script),
@@ -27,8 +29,8 @@ pub(super) fn zookeeper(data: &[u8]) {
     }
 }
 
-/// Whatever a client does, it is answered in its order with what a client can read, holds no more
-/// than its bounds, and harms no other client.
+/// Checks that any client gets well-formed responses in order, stays within its memory limits, and
+/// does not affect other clients.
 fn converse(script: &[u8]) {
     let mut server = Server::new();
     let mut input = Input::new(script);
@@ -66,13 +68,13 @@ fn converse(script: &[u8]) {
                 guest = Guest::new(server.connection());
             }
         }
-        assert!(guest.connection.pending() <= REQUESTS_MAX, "more wait than may");
+        assert!(guest.connection.pending() <= REQUESTS_MAX, "too many pending requests");
     }
     server.leave(&mut guest);
     server.serves_another();
 }
 
-/// Some request, with a few bytes changed.
+/// Returns a valid request with a few bytes changed.
 fn changed_request(input: &mut Input) -> Vec<u8> {
     let (mut requests, mut packet) = (requests(), Vec::new());
     let at = input.below(requests.len());
@@ -85,7 +87,7 @@ fn changed_request(input: &mut Input) -> Vec<u8> {
 }
 
 pub(super) fn seeds() -> Vec<Vec<u8>> {
-    // A handshake, one of each request in small pieces, time, and what was answered is taken.
+    // A handshake, one of each request in fragments, a delay, and a read of the responses.
     let script = |from: u8| {
         let asks = (from..from + 6).flat_map(|at| [2, at, 0, 7, 5, 200, 0, 6, 255]);
         [CONVERSATION, 4, 0, 0, 9, 5, 200, 0, 6, 255].into_iter().chain(asks).collect()
@@ -95,7 +97,7 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
     super::packets::seeds().into_iter().chain(scripts).chain([raw]).collect()
 }
 
-/// A node, and what its listener would keep.
+/// A node, with the state that its listener would keep.
 struct Server {
     host: Host,
     gateway: Gateway,
@@ -105,16 +107,16 @@ struct Server {
     next: u64,
 }
 
-/// A client's side.
+/// The client side of a connection.
 struct Guest {
     id: u64,
     connection: Connection,
-    /// Of the packets sent: their number, and what they ask for. The first is the handshake.
+    /// The xid and the opcode of each sent packet. The first is the handshake.
     sent: VecDeque<(i32, i32)>,
     numbers: i32,
     greeted: bool,
     received: Vec<u8>,
-    /// It has sent bytes that are no packets, or left some out: nobody knows what is answered.
+    /// Whether the client has sent malformed or incomplete packets, so responses are unpredictable.
     is_wild: bool,
 }
 
@@ -156,7 +158,7 @@ impl Server {
         (self.next, Connection::new(options, (self.next, peer), secret, self.now))
     }
 
-    /// Sends a packet, behind its length, under a number of its own.
+    /// Sends a length-prefixed packet with a new xid.
     fn send(&mut self, guest: &mut Guest, mut packet: Vec<u8>, input: &mut Input) {
         let first = guest.sent.is_empty() && !guest.greeted;
         if let Some((number, rest)) = packet.split_first_chunk_mut().filter(|_| !first) {
@@ -170,7 +172,7 @@ impl Server {
         self.feed(guest, &framed(&packet), input);
     }
 
-    /// In pieces; what is not wanted now is left where it is until the node has answered.
+    /// Feeds bytes in fragments. Bytes that are not accepted wait until the node has responded.
     fn feed(&mut self, guest: &mut Guest, bytes: &[u8], input: &mut Input) {
         let piece = 1 + usize::from(input.byte());
         for piece in bytes.chunks(piece) {
@@ -188,7 +190,7 @@ impl Server {
         }
     }
 
-    /// The node's turns, and a tick of the connection, for so long.
+    /// Runs the node and ticks the connection for `time`.
     fn run(&mut self, guest: &mut Guest, time: Duration) {
         let until = self.now + time;
         for _ in 0..TURNS_MAX {
@@ -215,7 +217,7 @@ impl Server {
                 Told::Guest(id, answer) if id == guest.id => {
                     guest.connection.answer(answer, &mut self.watches, self.now);
                 }
-                // Of a connection that is gone.
+                // This belongs to a closed connection.
                 Told::Guest(..) => {}
                 Told::Changes(changes) => {
                     for event in &changes.events {
@@ -230,7 +232,7 @@ impl Server {
         }
     }
 
-    /// The client takes so much of what is there, and looks at each packet that is whole.
+    /// Reads some of the available bytes, and checks each complete packet.
     fn take(&mut self, guest: &mut Guest, count: u8) {
         let mut left = if count == u8::MAX { usize::MAX } else { count.into() };
         while left > 0 && !guest.connection.output().is_empty() {
@@ -243,14 +245,14 @@ impl Server {
         guest.look();
     }
 
-    /// As a listener does when a socket is closed.
+    /// Closes the connection, as a listener does when the socket closes.
     fn leave(&mut self, guest: &mut Guest) {
         guest.connection.abort();
         self.run(guest, Duration::ZERO);
         self.watches.leave(guest.id);
     }
 
-    /// A good client is served.
+    /// Checks that a well-behaved client is served.
     fn serves_another(&mut self) {
         let (mut guest, mut packet) = (Guest::new(self.connection()), Vec::new());
         let mut input = Input::new(&[]);
@@ -269,7 +271,7 @@ impl Server {
                 return;
             }
         }
-        panic!("it waits for {:?}", guest.sent);
+        panic!("no response to {:?}", guest.sent);
     }
 }
 
@@ -279,7 +281,7 @@ impl Guest {
         Self { id, connection, sent, numbers: 0, greeted: false, received, is_wild: false }
     }
 
-    /// Each packet can be read, and answers come in the order of the requests.
+    /// Checks that each packet decodes, and that responses are in request order.
     fn look(&mut self) {
         while let Some((length, rest)) = self.received.split_first_chunk() {
             let length = usize::try_from(i32::from_be_bytes(*length));
@@ -321,19 +323,19 @@ impl Guest {
     }
 }
 
-/// The first byte of a script, at least.
+/// The lowest first byte that marks a script.
 const CONVERSATION: u8 = 128;
-/// Bytes of a header, and the number of an event.
+/// The size of a response header.
 const HEADER_BYTES: usize = 16;
 const EVENT: i32 = -1;
 const STEPS_MAX: usize = 60;
 const TURNS_MAX: usize = 60;
-/// Of the node.
+/// The tick interval of the node.
 const TICK: Duration = Duration::from_millis(50);
-/// Within which a node alone leads.
+/// The time within which a single node becomes the leader.
 const ELECTION: Duration = Duration::from_millis(250);
-/// Ticks that a good client waits.
+/// The timeout of a well-behaved client, in ticks.
 const PATIENCE: usize = 120;
-/// Few, so that both bounds are met.
+/// Small, so that both limits are reached.
 const PACKET_BYTES_MAX: usize = 300;
 const REQUESTS_MAX: usize = 5;

@@ -1,4 +1,4 @@
-//! How a connection between members begins, and whom a certificate names.
+//! Fuzzes the handshake between members, and the parsing of names in certificates.
 
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 
@@ -17,7 +17,8 @@ pub(super) const GREETING: Reader = Reader {
     dense: |bytes| vec![Reading::new(bytes, move || greeting(&vec![0x30; bytes]))],
 };
 
-/// Nobody who makes up bytes proves anything, and a name is not much longer than its certificate.
+/// Checks that arbitrary bytes never authenticate, and that a parsed name is not much longer than
+/// its certificate.
 pub(super) fn greeting(data: &[u8]) {
     crate::tcp::read_handshake(data);
     let subject = crate::tls::subject(&CertificateDer::from(data));

@@ -1,8 +1,8 @@
-//! The bytes of an input, as choices.
+//! Interpretation of fuzzer input as a sequence of choices.
 
 use bytes::Bytes;
 
-/// Reads choices off an input; what lies behind its end is zeros.
+/// A reader of choices from an input. It yields zeros after the end.
 #[derive(Debug)]
 pub(super) struct Input(Bytes);
 
@@ -22,7 +22,7 @@ impl Input {
         }
     }
 
-    /// One byte's worth of choice: below `end`, which is not 0.
+    /// Consumes one byte, and returns a number below `end`, which must not be 0.
     pub(super) fn below(&mut self, end: usize) -> usize {
         usize::from(self.byte()) % end
     }
@@ -31,7 +31,7 @@ impl Input {
         u16::from_le_bytes([self.byte(), self.byte()])
     }
 
-    /// A number at the edges of what is possible, near one of those given, or small.
+    /// Returns a boundary value, a number close to one in `near`, or a small number.
     pub(super) fn number(&mut self, near: &[u64]) -> u64 {
         let choice = self.byte();
         let by = u64::from(choice >> 4);

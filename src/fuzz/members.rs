@@ -1,5 +1,5 @@
-//! Nodes of one cluster, driven by hand: disks that hold what was persisted, and a network that
-//! loses what goes to or from one of them when it is cut off.
+//! A manually driven cluster of nodes, with in-memory disks and a network that can partition one
+//! member.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -26,12 +26,12 @@ pub(super) struct Members {
     pub(super) all: BTreeMap<NodeId, Member>,
     lives: BTreeMap<NodeId, Life>,
     network: VecDeque<(NodeId, NodeId, Bytes)>,
-    /// Hears nobody, and nobody hears it.
+    /// The member that is partitioned from all others.
     pub(super) cut_off: Option<NodeId>,
-    /// What is lost on the way to everybody.
+    /// Selects frames to drop on all links.
     pub(super) lose: Option<fn(&Frame) -> bool>,
     pub(super) now: Duration,
-    /// Every frame that was sent, if that is wanted.
+    /// All sent frames, if recording is enabled.
     pub(super) sent: Option<Vec<Bytes>>,
 }
 
@@ -42,8 +42,8 @@ pub(super) struct Member {
     pub(super) disk: Disk,
 }
 
-/// The disk from which a node started, and its inputs since, except requests: they make the same
-/// node again, at any time.
+/// The initial disk of a node and its inputs since, except requests. Replaying them reproduces the
+/// node.
 #[derive(Clone, Debug)]
 pub(super) struct Life {
     member: NodeId,
@@ -59,7 +59,7 @@ pub(super) enum Feed {
     Campaign,
 }
 
-/// What was persisted.
+/// The persisted state of a node.
 #[derive(Clone, Debug)]
 pub(super) struct Disk {
     store: u8,
@@ -114,7 +114,7 @@ impl Disk {
         }
     }
 
-    /// What the next opening finds.
+    /// Returns the state that the next boot recovers.
     pub(super) fn open(&mut self) -> Restored {
         self.boots += 1;
         let boot = Boot { counter: self.boots, nonce: self.boots + 1_000 };
@@ -130,7 +130,7 @@ impl Disk {
 }
 
 impl Member {
-    /// A process that begins from its disk, and what it says first.
+    /// Starts a member from its disk, and returns it with its first frames.
     fn start(member: NodeId, mut disk: Disk) -> (Self, Vec<(NodeId, Bytes)>) {
         let mut node = match Node::open(config(member), disk.open()) {
             Ok(node) => node,
@@ -140,7 +140,7 @@ impl Member {
         (Self { node, disk }, messages)
     }
 
-    /// Feeds and drains the node: whether it took the input, and what it says.
+    /// Feeds and drains the node. Returns whether it accepted the input, and the frames it sent.
     pub(super) fn feed(&mut self, input: &Feed) -> (bool, Vec<(NodeId, Bytes)>) {
         let taken = match input {
             Feed::Tick(mono) => {
@@ -167,12 +167,12 @@ impl Life {
 }
 
 impl Members {
-    /// Three founders, and no leader yet.
+    /// Creates three founders, without a leader yet.
     pub(super) fn founded() -> Self {
         Self::started([1, 2, 3].map(|member| (id(member.into()), Disk::new(member))))
     }
 
-    /// Processes that begin from these disks.
+    /// Starts members from these disks.
     pub(super) fn started(disks: impl IntoIterator<Item = (NodeId, Disk)>) -> Self {
         let mut this = Self {
             all: BTreeMap::new(),
@@ -187,7 +187,7 @@ impl Members {
         this
     }
 
-    /// One more member, which waits to be admitted.
+    /// Adds a member that waits to be admitted.
     pub(super) fn add(&mut self, member: u8) {
         self.start(id(member.into()), Disk::new(member));
     }
@@ -206,7 +206,7 @@ impl Members {
         self.send(member, messages);
     }
 
-    /// What became of a member since it started.
+    /// Returns a member's initial disk and its inputs since.
     pub(super) fn life(&self, member: NodeId) -> Life {
         self.lives[&member].clone()
     }
@@ -224,7 +224,7 @@ impl Members {
         self.send(member, fed.map(|(_, messages)| messages).unwrap_or_default());
     }
 
-    /// Lets all say what they were asked for.
+    /// Drains the output of all nodes.
     fn drain(&mut self) {
         for member in self.ids() {
             let messages = self.all.get_mut(&member).map(|it| drained(&mut it.node, &mut it.disk));
@@ -236,7 +236,7 @@ impl Members {
         self.all.keys().copied().collect()
     }
 
-    /// Ticks all, and delivers until nothing is under way.
+    /// Ticks all nodes, and delivers frames until none is in flight.
     pub(super) fn run(&mut self, ticks: usize) {
         for _ in 0..ticks {
             self.settle();
@@ -259,13 +259,13 @@ impl Members {
         panic!("{what}: not within {ticks} ticks: {told:#?}");
     }
 
-    /// A member campaigns without waiting for its time.
+    /// Makes a member campaign without waiting for its election timeout.
     pub(super) fn campaign(&mut self, member: NodeId) {
         self.feed(member, Feed::Campaign);
         self.settle();
     }
 
-    /// Delivers until nothing is under way.
+    /// Delivers frames until none is in flight.
     pub(super) fn settle(&mut self) {
         self.drain();
         let mut delivered = 0;
@@ -282,7 +282,7 @@ impl Members {
         }
     }
 
-    /// The leader of the latest term, if one is not cut off.
+    /// Returns the leader with the highest term that is not partitioned.
     pub(super) fn leader(&self) -> Option<NodeId> {
         let members = self.all.iter().filter(|(id, _)| self.cut_off != Some(**id));
         let leaders = members.filter(|(_, it)| it.node.is_leader());
@@ -293,7 +293,7 @@ impl Members {
         self.all.get_mut(&at)?.node.submit(request).ok()
     }
 
-    /// Asks for a node to be made, by a member that may not be heard.
+    /// Requests the creation of a znode through a member, which may be partitioned.
     pub(super) fn create(&mut self, at: NodeId, path: &str) {
         let (identities, txn) = (Identities::none(), create_txn(path));
         self.submit(at, Request::Txn { identities, txn });
@@ -312,7 +312,7 @@ impl Members {
     }
 }
 
-/// Everything that a node has to say, its writes persisted at once.
+/// Drains a node, persists its writes immediately, and returns its frames.
 pub(super) fn drained(node: &mut Node, disk: &mut Disk) -> Vec<(NodeId, Bytes)> {
     let mut messages = Vec::new();
     while let Some(ready) = node.ready() {
@@ -328,7 +328,8 @@ pub(super) fn drained(node: &mut Node, disk: &mut Disk) -> Vec<(NodeId, Bytes)> 
     messages.into_iter().map(|message| (message.to, message.bytes)).collect()
 }
 
-/// Founders are 1 to 3; snapshots are small and often, and elections soon.
+/// Returns a configuration with founders 1 to 3, small and frequent snapshots, and short election
+/// timeouts.
 pub(super) fn config(member: NodeId) -> Config {
     let builder = match member.as_u64() {
         1..=3 => Config::founding(cluster(), member, [1, 2, 3].map(id)),

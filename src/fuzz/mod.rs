@@ -1,9 +1,9 @@
-//! What the fuzz targets call: bytes in, and an assertion fails when something is wrong.
+//! The entry points of the fuzz targets. Each takes bytes, and panics if it finds a bug.
 //!
-//! Compiled for tests, which feed each target its corpus and mutated real inputs, and for
-//! cargo-fuzz, which sets `--cfg fuzzing`. Each target is total: no input may make it panic, hang,
-//! or take memory beyond the caps that the decoders declare. The feature `sim` has the decoders
-//! alone, for the test that counts what they allocate.
+//! This module is compiled for tests, which feed each target its corpus and mutated real inputs,
+//! and for cargo-fuzz, which sets `--cfg fuzzing`. No input may make a target panic, hang, or use
+//! more memory than the decoders' declared limits. The feature `sim` includes only the decoders,
+//! for the test that measures their allocations.
 
 #[cfg(feature = "tls")]
 mod greeting;
@@ -37,23 +37,23 @@ mod world;
 
 pub use readers::{READERS, Reader, Reading};
 
-/// One target.
+/// A fuzz target.
 #[cfg(any(test, fuzzing))]
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
-    /// The file in fuzz/fuzz_targets, and the folder in fuzz/corpus.
+    /// The name of the file in fuzz/fuzz_targets, and of the directory in fuzz/corpus.
     pub name: &'static str,
-    /// Runs it on one input.
+    /// Runs the target on one input.
     pub run: fn(&[u8]),
-    /// Inputs that a member makes itself.
+    /// Returns valid inputs, as a member produces them.
     pub seeds: fn() -> Vec<Vec<u8>>,
     /// The number of inputs that the test generates; a debug build uses a quarter of them.
     pub inputs: u32,
-    /// How long a random one of them may be.
+    /// The maximum length of a random input.
     pub random_max: usize,
 }
 
-/// The targets by name, each with inputs to start from.
+/// All targets, with their seed inputs.
 #[cfg(any(test, fuzzing))]
 pub const TARGETS: &[Target] = &[
     target("frame", parse::frame, parse::frame_seeds, (2_000, 100)),
@@ -69,7 +69,7 @@ pub const TARGETS: &[Target] = &[
     #[cfg(feature = "driver")]
     target("remote", remote::remote, remote::seeds, (4_000, 200)),
     target("model", crate::namespace::tests::model::run, model_seeds, (80, 4_000)),
-    // A whole cluster for each input is too slow for a fuzzer: this one is a test alone.
+    // A whole cluster per input is too slow for a fuzzer, so this target runs only as a test.
     #[cfg(all(test, feature = "sim"))]
     target("cluster", world::cluster, world::seeds, (12, 200)),
     #[cfg(feature = "zookeeper")]
@@ -86,7 +86,7 @@ const fn target(
     Target { name, run, seeds, inputs, random_max }
 }
 
-/// Bytes that choose commands, see `namespace::tests::model`.
+/// Returns inputs that select commands; see `namespace::tests::model`.
 #[cfg(any(test, fuzzing))]
 fn model_seeds() -> Vec<Vec<u8>> {
     let bytes = |seed: u8| (0..200_u8).map(move |at| at.wrapping_mul(seed).rotate_left(3) ^ seed);

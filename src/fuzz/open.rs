@@ -1,4 +1,4 @@
-//! Opening over what no disk gives back, unless it is not the node's own.
+//! Fuzzes startup from recovered state that a member's own disk would never return.
 
 use std::sync::OnceLock;
 
@@ -17,8 +17,8 @@ use crate::{
     wire::{EntryKind, HardState, LogEntry, SnapshotMeta},
 };
 
-/// Any hard state, members, applied index and entries: consensus and a node open over them and go
-/// on, or say what is wrong.
+/// Checks that consensus and a node either start and run, or return an error, for any hard state,
+/// membership, applied index and entries.
 pub(super) fn open(data: &[u8]) {
     let mut input = Input::new(data);
     match input.below(2) {
@@ -56,13 +56,13 @@ fn consensus(input: &mut Input) {
     let restored = RestoredLog { hard_state, snapshot, entries, may_vote };
     let last_term = restored.entries.last().map_or(term, |entry| entry.term);
     if let Ok(consensus) = Consensus::open(options(), restored) {
-        assert!(consensus.term() >= hard_state.term.max(last_term), "it forgets a term");
-        assert!(consensus.commit() >= hard_state.commit.max(index), "it forgets a commit");
+        assert!(consensus.term() >= hard_state.term.max(last_term), "the term decreased");
+        assert!(consensus.commit() >= hard_state.commit.max(index), "commit decreased");
         drive(consensus, input);
     }
 }
 
-/// Mostly one that follows.
+/// Generates an entry, which usually follows the previous one.
 fn entry(input: &mut Input, next: &mut u64, term: &mut u64) -> LogEntry {
     match input.below(16) {
         0 => *next = input.number(&[*next]),
@@ -88,7 +88,7 @@ fn entry(input: &mut Input, next: &mut u64, term: &mut u64) -> LogEntry {
     LogEntry::new(index, *term, kind, data)
 }
 
-/// What a node would do with it.
+/// Drives consensus as a node would.
 fn drive(mut consensus: Consensus, input: &mut Input) {
     for _ in 0..STEPS_MAX {
         let before = (consensus.term(), consensus.commit());
@@ -117,7 +117,7 @@ fn drive(mut consensus: Consensus, input: &mut Input) {
     }
 }
 
-/// A disk of a real member on which things were changed.
+/// Starts a node from a mutated disk of a real member.
 fn node(input: &mut Input) {
     let mut disk = real_disk();
     let sound = input.is_spent();
@@ -138,8 +138,8 @@ fn node(input: &mut Input) {
         let now = Now { mono: TICK * tick, wall_ms: u64::from(tick) };
         assert_eq!(node.tick(now), Ok(()), "it was drained");
         let status = node.status();
-        assert!(status.term >= hard_state.term, "it forgets a term: {status:?}");
-        assert!(status.commit >= hard_state.commit, "it forgets a commit: {status:?}");
+        assert!(status.term >= hard_state.term, "the term decreased: {status:?}");
+        assert!(status.commit >= hard_state.commit, "commit decreased: {status:?}");
         let ended = status.ended.map(|it| it.to_string()).unwrap_or_default();
         assert!(!ended.contains("panicked"), "{ended}");
     }
@@ -181,7 +181,7 @@ fn change(disk: &mut Disk, input: &mut Input) {
     }
 }
 
-/// Of a member that has taken a snapshot and has entries after it.
+/// Returns the disk of a member that has a snapshot, and entries after it.
 fn real_disk() -> Disk {
     static DISK: OnceLock<Disk> = OnceLock::new();
     let make = || {

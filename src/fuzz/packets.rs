@@ -1,4 +1,4 @@
-//! Packets of ZooKeeper's clients and servers: the codec, and what reading them allocates.
+//! Fuzzes the ZooKeeper codec, and measures its allocations.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -14,7 +14,7 @@ use crate::{
     },
 };
 
-/// What is read is written alike again, whichever packet the bytes are taken for.
+/// Checks that the input round-trips as every packet type that it decodes as.
 #[cfg(any(test, fuzzing))]
 pub(super) fn round_trips(data: &[u8]) {
     let mut again = Vec::new();
@@ -35,7 +35,7 @@ pub(super) fn round_trips(data: &[u8]) {
     let Some((&kind, packet)) = data.split_first() else {
         return;
     };
-    // One more is that of an event.
+    // The extra kind is that of a watch event.
     let op = OpCode::ALL.get(usize::from(kind) % (OpCode::ALL.len() + 1)).copied();
     if let Ok((header, response)) = Response::decode(op, packet) {
         again.clear();
@@ -44,7 +44,7 @@ pub(super) fn round_trips(data: &[u8]) {
     }
 }
 
-/// Packets of clients without their length; and of servers, behind a byte for their kind.
+/// Returns client packets without their length prefix, and server packets prefixed by their kind.
 #[cfg(any(test, fuzzing))]
 pub(super) fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = request_seeds();
@@ -67,7 +67,7 @@ fn request_seeds() -> Vec<Vec<u8>> {
     requests().into_iter().map(seed).collect()
 }
 
-/// Reads packets of clients.
+/// The decoder of client packets.
 pub(super) const REQUEST: Reader = Reader {
     name: "request",
     target: "zookeeper",
@@ -78,7 +78,7 @@ pub(super) const REQUEST: Reader = Reader {
     dense: dense_requests,
 };
 
-/// Reads what clients send, and keeps it: the node never answers.
+/// A connection that buffers client requests, because the node never responds.
 pub(super) const CONNECTION: Reader = Reader {
     name: "connection",
     target: "zookeeper",
@@ -98,8 +98,8 @@ fn dense_requests(bytes: usize) -> Vec<Reading> {
     packets(bytes).iter().map(|packet| request(packet)).collect()
 }
 
-/// Packets of about so many bytes, but no more than a packet may have: parts of a multi, lists of
-/// rights, and paths, as short as they can be.
+/// Returns packets of about `bytes` bytes, up to the packet limit, filled with minimal multi
+/// operations, ACL entries or paths.
 fn packets(bytes: usize) -> Vec<Vec<u8>> {
     let bytes = bytes.min(ConnectionOptions::default().packet_bytes_max);
     let many = |head: &[u8], each: &[u8], tail: &[u8]| {
@@ -124,12 +124,12 @@ fn packets(bytes: usize) -> Vec<Vec<u8>> {
     vec![multi, reads, acl, watches]
 }
 
-/// The header of a part of a multi.
+/// Returns the header of one operation of a multi.
 fn part(op: OpCode) -> Vec<u8> {
     [&op.number().to_be_bytes()[..], b"\0\xff\xff\xff\xff"].concat()
 }
 
-/// The packet, as often as there is room for a few.
+/// Feeds a connection several copies of the packet.
 fn connection(data: &[u8]) -> Reading {
     read_stream(&framed(data).repeat(3))
 }
@@ -145,7 +145,7 @@ fn dense_connections(bytes: usize) -> Vec<Reading> {
     streams.iter().map(|stream| read_stream(stream)).collect()
 }
 
-/// What comes after a session is opened, in pieces of a socket's buffer.
+/// Feeds the bytes that follow the handshake, in pieces the size of a socket buffer.
 fn read_stream(stream: &[u8]) -> Reading {
     let stream = stream.to_vec();
     Reading::new(stream.len(), move || {
@@ -160,7 +160,7 @@ fn read_stream(stream: &[u8]) -> Reading {
     })
 }
 
-/// A connection that has a session.
+/// Returns a connection that has a session.
 fn serving() -> (Connection, Watches) {
     let (options, peer) = (Arc::new(ConnectionOptions::default()), IpAddr::from([127, 0, 0, 1]));
     let secret = Secret::from_bytes([7; 16]);
@@ -178,14 +178,14 @@ fn serving() -> (Connection, Watches) {
     (connection, watches)
 }
 
-/// The first packet of a client.
+/// Returns the first packet of a client.
 pub(super) fn hello(session: i64, password: &[u8]) -> ConnectRequest<'_> {
     let (protocol_version, last_zxid_seen, timeout) = (0, 0, 9_000);
     let (password, read_only) = (Some(password), Some(false));
     ConnectRequest { protocol_version, last_zxid_seen, timeout, session, password, read_only }
 }
 
-/// Behind its length.
+/// Adds the length prefix to a packet.
 pub(super) fn framed(packet: &[u8]) -> Vec<u8> {
     let length = i32::try_from(packet.len()).unwrap_or(i32::MAX);
     [&length.to_be_bytes()[..], packet].concat()

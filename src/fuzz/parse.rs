@@ -1,4 +1,4 @@
-//! Bytes of a peer, of the log and of a snapshot, as they are read.
+//! Fuzzes the decoders of frames, log entries, snapshots and paths.
 
 use bytes::Bytes;
 
@@ -13,14 +13,14 @@ use crate::{
     wire::{FRAME_BYTES_MAX, Frame},
 };
 
-/// A frame from a peer: the kind, then the body; the header around them is sound.
+/// Decodes the input as a frame's kind and body, inside a valid header.
 pub(super) fn frame(data: &[u8]) {
     let (&kind, body) = data.split_first().unwrap_or((&0, &[]));
     if let Ok(frame) = Frame::decode(&sealed(&head(), kind.into(), body), FRAME_BYTES_MAX) {
         let again = Frame::decode(&frame.encode(), FRAME_BYTES_MAX);
-        assert_eq!(again.as_ref(), Ok(&frame), "what was taken is what would be sent");
+        assert_eq!(again.as_ref(), Ok(&frame), "the frame must round-trip");
     }
-    // And as it is.
+    // Also decode the raw input.
     let _ = Frame::decode(&Bytes::copy_from_slice(data), FRAME_BYTES_MAX);
 }
 
@@ -32,8 +32,8 @@ pub(super) fn frame_seeds() -> Vec<Vec<u8>> {
     bodies().map(seed).into()
 }
 
-/// An entry of the log, or its commands alone: what decodes is encoded alike again, and whatever it
-/// does to a state, the state goes through its snapshot.
+/// Decodes a log entry, or only its commands. They must round-trip, and so must the snapshot of the
+/// state after they are applied.
 pub(super) fn entry(data: &[u8]) {
     let mut namespace = populated();
     let mut batch = match Entry::decode(Bytes::copy_from_slice(data)) {
@@ -46,7 +46,7 @@ pub(super) fn entry(data: &[u8]) {
     while let Some(command) = batch.next_command() {
         if let Ok(command) = command {
             let mut again = Batch(command.encode());
-            assert_eq!(again.next_command(), Some(Ok(command.clone())), "encoded alike again");
+            assert_eq!(again.next_command(), Some(Ok(command.clone())), "must round-trip");
             namespace.apply(command);
             namespace.drain_changes();
         }
@@ -58,7 +58,7 @@ pub(super) fn entry_seeds() -> Vec<Vec<u8>> {
     entries()
 }
 
-/// A snapshot of the state, or edits of a real one; a state that it gives goes on like any other.
+/// Decodes a snapshot, or a mutation of a real one. A decoded state must remain usable.
 pub(super) fn snapshot(data: &[u8]) {
     for bytes in [data.to_vec(), edited(real_snapshot(), data)] {
         let mut decoder = Decoder::new(cluster());
@@ -75,7 +75,8 @@ pub(super) fn snapshot_seeds() -> Vec<Vec<u8>> {
     vec![real_snapshot().to_vec(), vec![0, 1, 2, 3, 4, 5, 6, 7]]
 }
 
-/// A path: taken if and only if ZooKeeper's `PathUtils` would take it, within our length.
+/// Checks that a path within our length limit is accepted if and only if ZooKeeper's `PathUtils`
+/// accepts it.
 pub(super) fn path(data: &[u8]) {
     let text = std::str::from_utf8(data);
     let taken = Path::from_bytes(data);
@@ -87,10 +88,10 @@ pub(super) fn path(data: &[u8]) {
     }
 }
 
-/// ZooKeeper's rules once more, one by one.
+/// An independent implementation of ZooKeeper's rules for paths.
 fn is_path(text: &str) -> bool {
     let control = |c| matches!(c, '\0'..='\u{1f}' | '\u{7f}'..='\u{9f}');
-    // Java sees surrogates in what lies above U+FFFF.
+    // Java represents characters above U+FFFF as surrogates.
     let strange = |c| matches!(c, '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..);
     let bad = |c: char| control(c) || strange(c);
     let name = |name: &str| !name.is_empty() && name != "." && name != ".." && !name.contains(bad);
@@ -108,7 +109,7 @@ pub(super) fn path_seeds() -> Vec<Vec<u8>> {
     plain.iter().chain(&wide).map(|text| text.as_bytes().to_vec()).collect()
 }
 
-/// The digest in it is checked by the decoder, against one that it makes from nothing.
+/// Round-trips a state through its snapshot. The decoder recomputes and verifies the digest.
 fn round_trip(namespace: &Namespace) {
     let bytes = snapshot_of(namespace);
     let mut decoder = Decoder::new(cluster());

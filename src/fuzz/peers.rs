@@ -1,4 +1,4 @@
-//! Messages of consensus and of everything else between members, made from real ones.
+//! Fuzzes Raft and other messages between members, by mutating real ones.
 
 use std::sync::OnceLock;
 
@@ -15,8 +15,8 @@ use crate::{
     wire::{Body, Frame, FrameError, RaftMessage},
 };
 
-/// Messages made from real ones, to a member in any role of a cluster of three that lives: nothing
-/// panics, no term or commit goes back, and what was refused has done nothing.
+/// Sends mutated messages to a member in any role of a running cluster of three. Nothing may panic,
+/// the term and commit index must not decrease, and a rejected message must have no effect.
 pub(super) fn peer_message(data: &[u8]) {
     let mut input = Input::new(data);
     let scene = scene(input.below(ROLES));
@@ -45,7 +45,7 @@ pub(super) fn peer_message(data: &[u8]) {
     }
 }
 
-/// A member that has refused everything finds its peers again, and what they have written.
+/// Checks that a member that rejected every message rejoins its peers and catches up.
 fn comes_back(scene: &Scene, target: Member) {
     let mut members = Members::started(scene.later.clone());
     members.now = scene.now + TICK * MESSAGES_MAX as u32;
@@ -58,7 +58,7 @@ fn comes_back(scene: &Scene, target: Member) {
 }
 
 pub(super) fn seeds() -> Vec<Vec<u8>> {
-    // In each role: messages as they were, and each kind of change.
+    // For each role: unchanged messages, and each kind of mutation.
     let plain = |role: u8| [vec![role], [1, 0, 0, 0, 1, 0, 9].repeat(12)].concat();
     let changed = |role: u8| {
         let messages = (0..24_u8).flat_map(|nth| {
@@ -69,10 +69,10 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
     (0..ROLES as u8).flat_map(|role| [plain(role), changed(role)]).collect()
 }
 
-/// One more message for a member with this status.
+/// Generates the next message for a member with this status.
 fn message(scene: &Scene, status: &Status, input: &mut Input) -> Feed {
     let mut frame = real_frames()[usize::from(input.short()) % real_frames().len()].clone();
-    // Mostly another member, else the member itself or nobody that is known.
+    // The sender is usually a peer, and otherwise the member itself or an unknown id.
     let (from, incarnation) = match input.below(16) {
         0 => (scene.member, status.incarnation),
         1 => (id(9), frame.incarnation),
@@ -96,7 +96,7 @@ fn message(scene: &Scene, status: &Status, input: &mut Input) -> Feed {
     Feed::Frame(from, samples::sealed(head, kind.into(), &body))
 }
 
-/// Moves a real message to where it may fit the term and the log of its receiver.
+/// Adjusts a real message so that it may match the term and the log of its receiver.
 fn fit(message: &mut RaftMessage, status: &Status, how: usize) {
     if how == 0 {
         return;
@@ -112,13 +112,13 @@ fn fit(message: &mut RaftMessage, status: &Status, how: usize) {
     }
 }
 
-/// Frames of a run, and one of each kind that is rare.
+/// Returns the frames of a real run, plus one of each rare kind.
 fn real_frames() -> &'static [Frame] {
     static FRAMES: OnceLock<Vec<Frame>> = OnceLock::new();
     FRAMES.get_or_init(|| thinned(recorded()))
 }
 
-/// Every frame of a founding, elections, writes, reads, a snapshot and a change of membership.
+/// Records the frames of a bootstrap, elections, writes, reads, a snapshot and a membership change.
 fn recorded() -> Vec<Frame> {
     let mut members = Members::founded();
     members.sent = Some(Vec::new());
@@ -148,7 +148,7 @@ fn recorded() -> Vec<Frame> {
     frames.unwrap_or_default()
 }
 
-/// Few of each kind, so that each is as likely as the others.
+/// Keeps a few frames of each kind, so that all kinds are equally likely.
 fn thinned(sent: Vec<Frame>) -> Vec<Frame> {
     let incarnation = sent.first().map(|frame| frame.incarnation);
     let rare = samples::bodies().into_iter().map(|body| frame_of(body, incarnation));

@@ -1,4 +1,4 @@
-//! What reads bytes that somebody else has written, alone: to count what it allocates.
+//! The decoders of untrusted input, isolated so that their allocations can be measured.
 
 use bytes::{Bytes, BytesMut};
 use prost::encoding::{WireType, encode_key, encode_varint};
@@ -18,31 +18,31 @@ use crate::{
     wire::{Body, FRAME_BYTES_MAX, Frame, Pin},
 };
 
-/// A part that reads foreign bytes.
+/// A decoder of untrusted input.
 #[derive(Clone, Copy, Debug)]
 pub struct Reader {
-    /// What it reads.
+    /// The name of the decoded format.
     pub name: &'static str,
-    /// The target that tries it.
+    /// The fuzz target that covers the decoder.
     pub target: &'static str,
-    /// How many times the bytes that it reads it may allocate,
+    /// The number of bytes that it may allocate per byte of input.
     pub times: usize,
-    /// and so many beside.
+    /// The number of bytes that it may allocate in addition.
     pub beside: usize,
-    /// Inputs to start from.
+    /// Returns seed inputs.
     pub seeds: fn() -> Vec<Vec<u8>>,
-    /// What is to be done with an input.
+    /// Prepares the decoding of an input.
     pub read: fn(&[u8]) -> Reading,
-    /// Of about so many bytes, with as many things in them as can be.
+    /// Prepares inputs of about the given size, with as many elements as possible.
     pub dense: fn(usize) -> Vec<Reading>,
 }
 
-/// Bytes that are there, and the reading of them.
+/// A prepared input, and the closure that decodes it.
 #[must_use = "nothing is read until `run` is called"]
 pub struct Reading {
-    /// How many bytes are read.
+    /// The size of the input.
     pub bytes: usize,
-    /// Reads them, and drops what was read.
+    /// Decodes the input, and drops the result.
     pub run: Box<dyn FnOnce()>,
 }
 
@@ -58,10 +58,10 @@ impl std::fmt::Debug for Reading {
     }
 }
 
-/// What the operations of one transaction take: each more than its few bytes.
+/// The memory allowed for the operations of one transaction, which are larger when decoded.
 pub(super) const OPS_BYTES: usize = 16 << 20;
 
-/// The parts that read foreign bytes.
+/// All decoders of untrusted input.
 pub const READERS: &[Reader] = &[
     Reader {
         name: "frame",
@@ -90,7 +90,7 @@ pub const READERS: &[Reader] = &[
         read: entry,
         dense: dense_entries,
     },
-    // What comes of it is the state itself, with its indexes.
+    // The result is the state itself, with its indexes.
     Reader {
         name: "snapshot",
         target: "snapshot",
@@ -123,7 +123,7 @@ fn frames() -> Vec<Vec<u8>> {
     bodies().map(|body| frame_of(body).encode().to_vec()).into()
 }
 
-/// A whole frame; its checksum is made to hold.
+/// Prepares a whole frame, with a corrected checksum.
 fn frame(data: &[u8]) -> Reading {
     let (head, body) = match data.split_at_checked(head().len()) {
         Some((head, body)) => (Bytes::copy_from_slice(head), body),
@@ -145,12 +145,12 @@ fn dense_frames(bytes: usize) -> Vec<Reading> {
     kinds.map(zeros).chain([hello]).map(read_frame).collect()
 }
 
-/// About so many, but one more than a list has room for before it grows to twice the size.
+/// Returns a number near `count` that is one more than a vector's capacity, so it has just doubled.
 fn just_grown(count: usize) -> usize {
     count.next_power_of_two() / 2 + 1
 }
 
-/// Entries of a message of consensus.
+/// Prepares the entries of a Raft message.
 fn message(data: &[u8]) -> Reading {
     let mut body = BytesMut::new();
     for (tag, number) in [(1, 3), (2, 1)] {
@@ -164,7 +164,7 @@ fn message(data: &[u8]) -> Reading {
 }
 
 fn dense_messages(bytes: usize) -> Vec<Reading> {
-    // Entries of nothing; of an index and a term alone; of one byte.
+    // Empty entries, entries with only an index and a term, and entries of one byte.
     let records: [&[u8]; 3] = [&[0], &[4, 16, 1, 24, 1], &[7, 16, 1, 24, 1, 34, 1, 9]];
     records.map(|record| message(&record.repeat(bytes / record.len()))).into()
 }
@@ -196,7 +196,7 @@ fn dense_entries(bytes: usize) -> Vec<Reading> {
     repeated.map(|it| entry(&Entry::encode(1, 2, &it))).into()
 }
 
-/// Edits of a real one.
+/// Prepares a mutation of a real snapshot.
 fn snapshot(data: &[u8]) -> Reading {
     read_snapshot(edited(real_snapshot(), data))
 }
@@ -246,7 +246,7 @@ fn seeded(number: u64) -> [u8; 16] {
     u128::from(number + 8).to_le_bytes()
 }
 
-/// Edits of a real store.
+/// Prepares a mutation of a real store.
 fn log(data: &[u8]) -> Reading {
     let (fs, _) = real_store();
     damage(&fs, data);

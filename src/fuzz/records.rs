@@ -1,10 +1,10 @@
-//! Changes of protobuf records that keep them records: any field of any message, at any depth.
+//! Structure-preserving mutations of protobuf records, in any field and at any depth.
 
 use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint};
 
 use super::input::Input;
 
-/// A field as it stands on the wire.
+/// A field in its wire format.
 #[derive(Clone, Debug)]
 enum Value {
     Number(u64),
@@ -13,8 +13,8 @@ enum Value {
     Bytes(Vec<u8>),
 }
 
-/// A record with one field changed, added, removed or repeated; `near` are numbers that mean
-/// something to whoever reads it.
+/// Returns `record` with one field changed, added, removed or repeated. `near` has numbers that are
+/// meaningful to the decoder.
 pub(super) fn mutated(record: &[u8], near: &[u64], input: &mut Input) -> Vec<u8> {
     deeper(record, near, input, 0)
 }
@@ -46,7 +46,7 @@ fn deeper(record: &[u8], near: &[u64], input: &mut Input, depth: usize) -> Vec<u
     encoded(&fields)
 }
 
-/// Bytes are a record, records behind their lengths, or anything.
+/// Mutates bytes as a record, as length-prefixed records, or as raw data.
 fn inside(bytes: &[u8], near: &[u64], input: &mut Input, depth: usize) -> Vec<u8> {
     match input.below(3) {
         0 => deeper(bytes, near, input, depth + 1),
@@ -148,5 +148,5 @@ fn split_record(bytes: &mut &[u8]) -> Option<Vec<u8>> {
 }
 
 const DEPTH_MAX: usize = 4;
-/// The highest number of a field that is worth trying.
+/// The highest field number worth trying.
 const TAGS: u32 = 14;

@@ -1,4 +1,4 @@
-//! What clients outside the cluster and members say to each other.
+//! Fuzzes the protocol between remote clients and members.
 
 use bytes::{Bytes, BytesMut};
 
@@ -21,12 +21,12 @@ pub(super) const REMOTE: Reader = Reader {
     dense: |bytes| vec![read(dense(bytes))],
 };
 
-/// As a member reads what a client sends.
+/// Decodes a client's frame as a member does.
 fn read(frame: Bytes) -> Reading {
     Reading::new(frame.len(), move || ClientMessage::all(frame).for_each(drop))
 }
 
-/// Every word of version 1.
+/// Returns every message of protocol version 1.
 pub(super) fn seeds() -> Vec<Vec<u8>> {
     let lines = include_str!("../remote/version_1.txt").lines();
     let hex = lines.filter_map(|it| it.split_once(' ')).map(|it| it.1.as_bytes());
@@ -34,7 +34,7 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
     hex.map(|it| it.chunks(2).map(|it| digit(it[0]) << 4 | digit(it[1])).collect()).collect()
 }
 
-/// A transaction of as many operations as there can be.
+/// Returns a transaction with as many operations as fit.
 fn dense(bytes: usize) -> Bytes {
     let ops =
         std::iter::repeat_n(Op::Get { path: Path::root() }, (bytes / 8).min(TXN_OPS_MAX as usize));
@@ -44,7 +44,7 @@ fn dense(bytes: usize) -> Bytes {
     frame.freeze()
 }
 
-/// Either side takes anything of the other one, and what was understood is said alike again.
+/// Checks that both sides tolerate any input, and that decoded messages round-trip.
 #[cfg(any(test, fuzzing))]
 pub(super) fn remote(data: &[u8]) {
     use crate::remote::ServerMessage;
@@ -72,7 +72,7 @@ pub(super) fn remote(data: &[u8]) {
     }
 }
 
-/// A client that waits for some of everything.
+/// Returns a client with pending requests of every kind.
 #[cfg(any(test, fuzzing))]
 fn busy() -> crate::remote_client::Link {
     use std::time::Duration;

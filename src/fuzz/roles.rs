@@ -1,4 +1,4 @@
-//! A member in each role of a cluster that lives, made once and then repeated for each input.
+//! A member in each role of a running cluster, recorded once and replayed for each input.
 
 use std::{array, collections::BTreeMap, sync::OnceLock, time::Duration};
 
@@ -9,20 +9,20 @@ use crate::{
     wire::{Body, Frame},
 };
 
-/// How a member came to its role, and how the others went on without it.
+/// The history that put a member in its role, and the state that its peers reached without it.
 #[derive(Debug)]
 pub(super) struct Scene {
     pub(super) member: NodeId,
     pub(super) life: Life,
-    /// When the member has its role.
+    /// The time at which the member has its role.
     pub(super) now: Duration,
-    /// As they are known to the member.
+    /// The peers' incarnations, as the member knows them.
     pub(super) peers: Vec<(NodeId, Incarnation)>,
     /// The peers' disks once they have written `/after` without the member.
     pub(super) later: BTreeMap<NodeId, Disk>,
 }
 
-/// The scene with this number, below [`ROLES`].
+/// Returns the scene for `role`, which must be below [`ROLES`].
 pub(super) fn scene(role: usize) -> &'static Scene {
     static SCENES: OnceLock<[OnceLock<Scene>; ROLES]> = OnceLock::new();
     let scenes = SCENES.get_or_init(|| array::from_fn(|_| OnceLock::new()));
@@ -44,7 +44,7 @@ impl Scene {
     }
 }
 
-/// The members that are left elect a leader, if they must, and write.
+/// Lets the remaining members elect a leader if necessary, and write.
 fn go_on(members: &mut Members) {
     members.run_until(400, "a leader of those that are left", |it| it.leader().is_some());
     for _ in 0..20 {
@@ -56,10 +56,10 @@ fn go_on(members: &mut Members) {
             }
         }
     }
-    panic!("a majority that nobody has touched cannot write");
+    panic!("an unaffected majority cannot write");
 }
 
-/// A cluster with a member in this role, and which one.
+/// Returns a cluster with a member in this role, and that member's id.
 fn in_role(role: usize) -> (Members, NodeId) {
     let mut members = Members::founded();
     members.run_until(400, "the first leader", |it| it.leader().is_some());
@@ -77,7 +77,7 @@ fn in_role(role: usize) -> (Members, NodeId) {
         return (members, id(4));
     }
     let follower = [1, 2, 3].map(id).into_iter().find(|it| *it != leader).unwrap_or(leader);
-    // The shorter its life, the sooner it is repeated.
+    // A shorter history is faster to replay.
     members.restart(follower);
     members.run(2);
     match role {

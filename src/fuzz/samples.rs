@@ -1,4 +1,4 @@
-//! What a member makes itself: frames, commands, a state, a store. Inputs are made from them.
+//! Valid frames, commands, states and stores, from which fuzz inputs are derived.
 
 use std::{
     path::Path as Directory,
@@ -32,8 +32,8 @@ pub(super) fn incarnation() -> Incarnation {
     Incarnation { store: StoreId::from_bytes([7; 16]), boot: Boot { counter: 1, nonce: 2 } }
 }
 
-/// A frame with this kind and body around which everything is sound: nothing else would come past
-/// the checksum.
+/// Returns a frame with this kind and body, and a valid header and checksum, so that it reaches the
+/// body's decoder.
 pub(super) fn sealed(head: &[u8], kind: u16, body: &[u8]) -> Bytes {
     let mut bytes = head[..HEADER_BYTES].to_vec();
     bytes[6..8].copy_from_slice(&kind.to_le_bytes());
@@ -44,7 +44,7 @@ pub(super) fn sealed(head: &[u8], kind: u16, body: &[u8]) -> Bytes {
     bytes.into()
 }
 
-/// The header of any frame.
+/// Returns a valid frame header.
 pub(super) fn head() -> Bytes {
     frame_of(Body::ReadIndex { context: [0; 16] }).encode().slice(..HEADER_BYTES)
 }
@@ -53,7 +53,7 @@ pub(super) fn frame_of(body: Body) -> Frame {
     Frame { cluster: cluster(), from: NODE, to: NODE, incarnation: incarnation(), body }
 }
 
-/// One body of each kind.
+/// Returns one body of each kind.
 pub(super) fn bodies() -> [Body; 20] {
     let bytes = create("/seed", 1).encode();
     let entry = LogEntry::new(9, 2, EntryKind::Normal, bytes.clone());
@@ -91,7 +91,7 @@ pub(super) fn bodies() -> [Body; 20] {
     ]
 }
 
-/// A greeting with these pins.
+/// Returns a hello with these pins.
 pub(super) fn hello(pins: Vec<Pin>) -> Hello {
     Hello {
         bootstrap: 3,
@@ -108,7 +108,7 @@ pub(super) fn hello(pins: Vec<Pin>) -> Hello {
     }
 }
 
-/// Entries of the log, with one command each, and with all.
+/// Returns log entries: one for each command, and one with all commands.
 pub(super) fn entries() -> Vec<Vec<u8>> {
     let session = SessionId::new(1);
     let set = |path: Path| Op::Set { path, data: Bytes::from_static(b"new"), version: Some(0) };
@@ -135,13 +135,13 @@ pub(super) fn entries() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// A state with a session, ephemeral and sequential nodes, and a history.
+/// Returns a state with a session, ephemeral and sequential znodes, and a history.
 pub(super) fn populated() -> Namespace {
     static STATE: OnceLock<Frozen> = OnceLock::new();
     Namespace::thaw(STATE.get_or_init(|| populate().freeze()).clone())
 }
 
-/// Makes that state, command by command.
+/// Builds that state by applying commands.
 fn populate() -> Namespace {
     let parameters = match Config::founding(cluster(), NODE, [NODE]).build() {
         Ok(config) => config.parameters(),
@@ -188,7 +188,7 @@ fn some_path() -> Option<Path> {
     Path::new("/a/x").ok()
 }
 
-/// The snapshot of the [`populated`] state.
+/// Returns the snapshot of the [`populated`] state.
 pub(super) fn real_snapshot() -> &'static [u8] {
     static BYTES: OnceLock<Vec<u8>> = OnceLock::new();
     BYTES.get_or_init(|| snapshot_of(&populated()))
@@ -201,7 +201,7 @@ pub(super) fn snapshot_of(namespace: &Namespace) -> Vec<u8> {
     chunks.concat()
 }
 
-/// Three bytes an edit: where, and what stands there then.
+/// Applies `edits` to a copy of `real`. Each has three bytes: a position and a new value.
 pub(super) fn edited(real: &[u8], edits: &[u8]) -> Vec<u8> {
     let mut bytes = real.to_vec();
     for edit in edits.chunks_exact(3) {
@@ -211,14 +211,14 @@ pub(super) fn edited(real: &[u8], edits: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// A store with 12 entries, on a disk of its own, and what was written to it.
+/// Returns a store with 12 entries on a new disk, and those entries.
 pub(super) fn real_store() -> (MemoryFs, &'static [LogEntry]) {
     static STORE: OnceLock<(MemoryFs, Vec<LogEntry>)> = OnceLock::new();
     let (fs, written) = STORE.get_or_init(|| stored(12, 90, 3));
     (fs.fork(), written)
 }
 
-/// A store with these many entries of so many bytes, and so many of them in a batch.
+/// Returns a store with `entries` entries of `bytes` bytes each, written in batches of `batch`.
 pub(super) fn stored(entries: u64, bytes: usize, batch: usize) -> (MemoryFs, Vec<LogEntry>) {
     let fs = MemoryFs::new();
     let entry = |index| LogEntry::new(index, 1, EntryKind::Normal, vec![index as u8; bytes].into());
@@ -236,7 +236,7 @@ pub(super) fn stored(entries: u64, bytes: usize, batch: usize) -> (MemoryFs, Vec
     (fs, written)
 }
 
-/// Opens the store, whose segments are small.
+/// Opens the store with small segments.
 pub(super) fn open(fs: &MemoryFs) -> Result<(Wal, Restored), WalError> {
     let mut options = WalOptions::default();
     (options.entropy, options.segment_bytes) = (Some([7; 32]), 4096);
@@ -244,7 +244,7 @@ pub(super) fn open(fs: &MemoryFs) -> Result<(Wal, Restored), WalError> {
     Wal::open_with(fs, Directory::new(DIRECTORY), cluster(), NODE, options)
 }
 
-/// Four bytes an edit: which file, where, and what stands there then.
+/// Applies `edits` to the files. Each has four bytes: a file, a position and a new value.
 pub(super) fn damage(fs: &MemoryFs, edits: &[u8]) {
     let names = fs.list(Directory::new(DIRECTORY)).unwrap_or_default();
     for edit in edits.chunks_exact(4) {

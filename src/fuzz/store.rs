@@ -1,4 +1,4 @@
-//! A store that somebody has written to.
+//! Fuzzes the recovery of a corrupted store.
 
 use std::{
     path::{Path as Directory, PathBuf},
@@ -15,16 +15,16 @@ use crate::{
     wire::{HardState, LogEntry},
 };
 
-/// Edits of a real store: it opens with a prefix of what was written, or says what is damaged.
+/// Checks that a mutated store either opens with a prefix of its entries, or reports the damage.
 pub(super) fn log(data: &[u8]) {
     let (fs, written) = real_store();
     damage(&fs, data);
     match open(&fs) {
         Ok((_, restored)) => {
             let same = written.starts_with(&restored.entries);
-            assert!(same, "entries that nobody wrote: {:?}", restored.entries);
+            assert!(same, "unexpected entries: {:?}", restored.entries);
             let short = restored.entries.len() < written.len();
-            assert!(!short || restored.tail_cut, "a cut that nobody is told of");
+            assert!(!short || restored.tail_cut, "unreported truncation");
         }
         Err(WalError::Io { .. }) => panic!("a sound disk gives no such error"),
         Err(_) => {}
@@ -35,8 +35,8 @@ pub(super) fn log_seeds() -> Vec<Vec<u8>> {
     vec![Vec::new(), vec![0, 0, 0, 1], vec![1, 0, 2, 9, 1, 4, 2, 9], vec![2, 100, 2, 255]]
 }
 
-/// A manifest and a hard state with checksums that hold, and anything else in them: a store opens
-/// with what was written to it, or says what is wrong; what it says once, it says again.
+/// Mutates the manifest and the hard state, keeping their checksums valid. The store must open with
+/// the written entries or return an error, and give the same result when opened again.
 pub(super) fn manifest(data: &[u8]) {
     static STORE: OnceLock<Voted> = OnceLock::new();
     let Voted { fs, written, last, segment, at } = STORE.get_or_init(Voted::new);
@@ -55,7 +55,7 @@ pub(super) fn manifest(data: &[u8]) {
             // The last batch may have become an entry.
             let kept = restored.entries.len().saturating_sub(usize::from(touched[0]));
             let same = written.starts_with(&restored.entries[..kept]);
-            assert!(same, "entries that nobody wrote: {:?}", restored.entries);
+            assert!(same, "unexpected entries: {:?}", restored.entries);
             assert!(touched != [false; 2] || restored.hard_state == Some(*last));
             drop(wal);
             match open(&fs) {
@@ -75,19 +75,19 @@ pub(super) fn manifest(data: &[u8]) {
 }
 
 pub(super) fn manifest_seeds() -> Vec<Vec<u8>> {
-    // A number of the manifest each, and of the batch and its record each.
+    // One seed for each number in the manifest, the batch and its record.
     let mut seeds: Vec<Vec<u8>> = (0..12).map(|place| vec![0, 4 + place, 1]).collect();
     seeds.extend((0..14).map(|place| vec![1, place, 3, 2, 0]));
     seeds.push(Vec::new());
     seeds
 }
 
-/// A store whose last batch, a sector, is a hard state alone.
+/// A store whose last batch is one sector with only a hard state.
 struct Voted {
     fs: MemoryFs,
     written: &'static [LogEntry],
     last: HardState,
-    /// Where the last batch is.
+    /// The segment that has the last batch.
     segment: PathBuf,
     at: usize,
 }
@@ -107,7 +107,7 @@ impl Voted {
     }
 }
 
-/// One of its numbers, or a byte.
+/// Mutates a number or a byte of the manifest.
 fn edit_manifest(fs: &MemoryFs, input: &mut Input) {
     let file = Directory::new(DIRECTORY).join("MANIFEST");
     let mut bytes = fs.contents(&file).unwrap_or_default();
@@ -124,7 +124,7 @@ fn edit_manifest(fs: &MemoryFs, input: &mut Input) {
     fs.put(&file, &bytes);
 }
 
-/// A number in the sector of the last batch, but its stamp.
+/// Mutates a number other than the stamp in the sector of the last batch.
 fn edit_batch(fs: &MemoryFs, segment: &Directory, at: usize, input: &mut Input) {
     let mut bytes = fs.contents(segment).unwrap_or_default();
     if let Some(sector) = bytes.get_mut(at..at + 512) {
@@ -152,7 +152,7 @@ fn set_number(bytes: &mut [u8], at: usize, input: &mut Input) {
     }
 }
 
-/// The segment with the last batch, and where it begins.
+/// Returns the segment that has the last batch, and the batch's offset.
 fn last_batch(fs: &MemoryFs) -> (PathBuf, usize) {
     let names = fs.list(Directory::new(DIRECTORY)).unwrap_or_default();
     let segments = names.iter().filter(|name| name.starts_with("wal-"));

@@ -1,12 +1,12 @@
-//! The simulator, with a schedule of faults that an input chooses.
+//! Fuzzes the simulator's fault schedule.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use super::input::Input;
 use crate::sim::{FaultEvent, FaultId, FaultKind, Faults, Plan, swarm::Swarm};
 
-/// Faults at moments that the input chooses, in a cluster under load: every check of the simulator
-/// holds, and after the faults everything works again.
+/// Injects the faults that the input selects into a cluster under load. Every check of the
+/// simulator must hold, and the cluster must recover afterwards.
 pub(super) fn cluster(data: &[u8]) {
     let mut input = Input::new(data);
     let (seed, nodes) = (u64::from(input.byte()), [3, 3, 3, 5, 1][input.below(5)]);

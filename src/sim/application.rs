@@ -1,14 +1,14 @@
-//! The seam between the simulator and what is tested on it.
+//! The interface between the simulator and the application under test.
 
 use std::time::Duration;
 
 use crate::{client::Client, id::NodeId, sim::Rng};
 
-/// The user's program on one member, as it runs in production, but without threads: it is asked
-/// again and again to do what it can do without waiting.
+/// The application under test on one member. It runs as in production, but is polled instead of
+/// having its own threads.
 ///
-/// It is dropped when its process dies, and made anew when that starts again. What outlives a
-/// process, such as files of its own, it shares with the test (`Rc<RefCell<..>>`).
+/// It is dropped when its process dies, and created again on restart. Share any state that outlives
+/// a process, such as the application's own files, with the test (`Rc<RefCell<..>>`).
 ///
 /// ```
 /// use quorate::{client::{Completion, Written}, sim::{Application, Instance}, CreateMode};
@@ -28,30 +28,30 @@ use crate::{client::Client, id::NodeId, sim::Rng};
 /// }
 /// ```
 pub trait Application {
-    /// Does what can be done now; called after each turn of its member that has told a handle
-    /// something, and every 10 ms.
+    /// Makes progress without blocking. It is called every 10 ms, and after each turn in which its
+    /// member delivered something to a handle.
     ///
-    /// Completions and acquisitions are looked at with `try_take`, or polled as futures.
+    /// Read completions and acquisitions with `try_take`, or poll them as futures.
     fn poll(&mut self, at: &mut Instance<'_>);
 }
 
-/// Where an application runs.
+/// The context in which an application is polled.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Instance<'a> {
-    /// A handle of the member that it runs on.
+    /// A client of the member that the application runs on.
     pub client: &'a Client,
-    /// The member.
+    /// The id of the member.
     pub node: NodeId,
-    /// How often the member was started, this time included.
+    /// The number of times that the member has started, including this one.
     pub life: u64,
-    /// Its own monotonic clock, which drifts and jumps, since the process was started.
+    /// The time since the process started, on its monotonic clock, which may drift and jump.
     pub now: Duration,
-    /// Chance: the only one that repeats.
+    /// The random number generator. Any other source of randomness makes runs irreproducible.
     pub rng: &'a mut Rng,
 }
 
-/// A member without a program.
+/// An application that does nothing.
 #[derive(Debug)]
 pub(super) struct Idle;
 

@@ -1,4 +1,4 @@
-//! Setting up a simulated cluster.
+//! Configuration of a simulated cluster.
 
 use std::{fmt, time::Duration};
 
@@ -8,8 +8,8 @@ use crate::{
     sim::{Application, Cluster, Faults, Plan, application::Idle},
 };
 
-/// Collects what a [`Cluster`] is made of.
-#[must_use = "a builder makes nothing until `build` is called"]
+/// A builder for a [`Cluster`].
+#[must_use = "a builder does nothing until `build` is called"]
 pub struct Builder {
     pub(super) plan: Plan,
     pub(super) nodes: u64,
@@ -22,9 +22,9 @@ pub struct Builder {
     pub(super) invariants: Vec<Invariant>,
 }
 
-/// What must hold after each step, or the name of the check that is broken, and why.
+/// A check that runs after each step. Its error has the name of the failed check and the reason.
 pub(super) struct Invariant {
-    #[expect(clippy::type_complexity, reason = "it is what the user gives, with its name")]
+    #[expect(clippy::type_complexity, reason = "wraps the user's closure and its name")]
     pub(super) holds: Box<dyn FnMut(&Cluster) -> Result<(), (String, String)>>,
 }
 
@@ -43,13 +43,13 @@ impl Builder {
         }
     }
 
-    /// Everything is drawn from this seed. Default: 0.
+    /// Sets the seed from which all randomness is derived. Default: 0.
     pub fn seed(mut self, seed: u64) -> Self {
         self.plan = Plan::new(seed);
         self
     }
 
-    /// The seed, and which of its faults happen: what [`search()`] hands out.
+    /// Sets the seed and the subset of its faults to inject, as provided by [`search()`].
     ///
     /// [`search()`]: crate::sim::search()
     pub fn plan(mut self, plan: &Plan) -> Self {
@@ -57,34 +57,36 @@ impl Builder {
         self
     }
 
-    /// How many members found the cluster, 1 to 9. Default: 3.
+    /// Sets the number of founders, clamped to between 1 and 9. Default: 3.
     pub fn nodes(mut self, nodes: u64) -> Self {
         self.nodes = nodes.clamp(1, 9);
         self
     }
 
-    /// What goes wrong. Default: nothing.
+    /// Sets the faults to inject. Default: none.
     pub fn faults(mut self, faults: Faults) -> Self {
         self.faults = faults;
         self
     }
 
-    /// How long nothing goes wrong at first: a cluster whose founders lose their disks while they
-    /// found it is not founded. Default: 3 s.
+    /// Sets the initial period without faults. Default: 3 s.
+    ///
+    /// A cluster cannot bootstrap if its founders lose their disks during the bootstrap.
     pub fn grace(mut self, grace: Duration) -> Self {
         self.grace = grace;
         self
     }
 
-    /// Whether a thread of its own writes each member's log, as under a
-    /// [`Driver`](crate::driver::Driver), or its host does so within its turns. Default: true.
+    /// Sets whether a simulated disk thread writes each member's log, as under a
+    /// [`Driver`](crate::driver::Driver). Otherwise the host writes within its turns. Default:
+    /// true.
     pub fn disk_thread(mut self, has_one: bool) -> Self {
         self.disk_thread = has_one;
         self
     }
 
-    /// Whether the applications are clients outside the cluster ([`Client::connect`]), connected to
-    /// whichever member, and not handles of the member on their machine. Default: false.
+    /// Sets whether the applications are remote clients ([`Client::connect`]) that connect to any
+    /// member. Otherwise each uses the member on its own machine. Default: false.
     ///
     /// [`Client::connect`]: crate::client::Client::connect
     pub fn outside(mut self, are_outside: bool) -> Self {
@@ -92,13 +94,14 @@ impl Builder {
         self
     }
 
-    /// Changes the members' configuration from its defaults, also that of members that join later.
+    /// Customizes the configuration of all members, including those that join later.
     pub fn config(mut self, configure: impl Fn(ConfigBuilder) -> ConfigBuilder + 'static) -> Self {
         self.configure = Box::new(configure);
         self
     }
 
-    /// What runs on each member; called at each start of its process. Default: nothing.
+    /// Sets the function that creates a member's application each time its process starts. Default:
+    /// no application.
     pub fn application<T: Application + 'static>(
         mut self,
         mut start: impl FnMut(NodeId) -> T + 'static,
@@ -107,7 +110,8 @@ impl Builder {
         self
     }
 
-    /// What must hold after each step; an error ends the run as a [`Violation`].
+    /// Adds an invariant that is checked after each step. An error ends the run with a
+    /// [`Violation`].
     ///
     /// [`Violation`]: crate::sim::Violation
     pub fn invariant(
@@ -121,7 +125,7 @@ impl Builder {
         self
     }
 
-    /// Several invariants that are looked at as one; each says its own name.
+    /// Adds several invariants in one closure, whose error names the one that failed.
     pub(super) fn invariants(
         mut self,
         mut hold: impl FnMut(&Cluster) -> Result<(), (&'static str, String)> + 'static,
@@ -132,11 +136,11 @@ impl Builder {
         self
     }
 
-    /// The cluster, whose members start with the first step.
+    /// Builds the cluster. Its members start in the first step.
     ///
     /// # Errors
     ///
-    /// When the configuration is not possible.
+    /// Fails if the configuration is invalid.
     pub fn build(self) -> Result<Cluster, ConfigError> {
         let ids: Vec<NodeId> = (1..=self.nodes).filter_map(NodeId::new).collect();
         let cluster = ClusterId::named(CLUSTER);
@@ -149,14 +153,14 @@ impl Builder {
         Ok(Cluster::new(self, configs))
     }
 
-    /// The configuration of a member that joins later.
+    /// Returns the configuration of a member that joins later.
     pub(super) fn joining(
         configure: &dyn Fn(ConfigBuilder) -> ConfigBuilder,
         seed: u64,
         id: NodeId,
     ) -> Config {
         let config = Config::joining(ClusterId::named(CLUSTER), id).seed(seed);
-        configure(config).build().expect("it is possible for the founders")
+        configure(config).build().expect("the founders' configuration was valid")
     }
 }
 

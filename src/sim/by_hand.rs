@@ -1,4 +1,4 @@
-//! What a test does to the world by hand, at moments of its choice: no plan has it.
+//! Faults that a test injects manually. They are not part of a plan.
 
 use std::{fmt, time::Duration};
 
@@ -11,29 +11,29 @@ use crate::{
     wal::Keep,
 };
 
-/// What was done to the world by hand, by a call of [`Cluster`]: no plan leaves it out.
+/// A fault that was injected manually, through a method of [`Cluster`]. A plan cannot omit it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Deed {
-    /// When, since the start of the run.
+    /// The time since the start of the run.
     pub at: Duration,
-    /// What.
+    /// The kind of fault.
     pub kind: DeedKind,
-    /// The member that it befell; of a line that was cut, where it begins.
+    /// The affected member. For a cut link, this is the sender.
     pub node: NodeId,
 }
 
-/// What can be done by hand.
+/// The kind of a manually injected fault.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 #[non_exhaustive]
 pub enum DeedKind {
-    /// The member died for good.
+    /// The member was stopped permanently.
     Kill,
-    /// Its process died, or its machine lost its power, for so long.
+    /// The process crashed, or its machine lost power, and stayed down for this duration.
     Crash(Duration),
-    /// Its process did nothing for so long.
+    /// The process was paused for this duration.
     Pause(Duration),
-    /// What it sent to this member was lost from then on.
+    /// The link to this member was cut, so frames sent to it were dropped.
     Cut(NodeId),
 }
 
@@ -43,15 +43,17 @@ impl fmt::Display for Deed {
             DeedKind::Kill => write!(f, "{} killed", self.node)?,
             DeedKind::Crash(time) => write!(f, "{} down for {time:?}", self.node)?,
             DeedKind::Pause(time) => write!(f, "{} paused for {time:?}", self.node)?,
-            DeedKind::Cut(to) => write!(f, "line from {} to {to} cut", self.node)?,
+            DeedKind::Cut(to) => write!(f, "link from {} to {to} cut", self.node)?,
         }
         write!(f, " at {:.3} s", self.at.as_secs_f64())
     }
 }
 
 impl Cluster {
-    /// A member's process dies, and starts again after `down`. With `power`, so does its machine,
-    /// which keeps that of what was not synced.
+    /// Crashes a member's process, and restarts it after `down`.
+    ///
+    /// If `power` is set, the machine also loses power, and the value selects which unsynced data
+    /// survives.
     pub fn crash(&mut self, node: NodeId, power: Option<Keep>, down: Duration) {
         self.did(node, DeedKind::Crash(down));
         self.stop(node, power, down);
@@ -65,11 +67,11 @@ impl Cluster {
         }
     }
 
-    /// A new machine is set up, with an id that nobody had: it waits until the leader adds it
+    /// Adds a machine with a new id, and returns the id. The member waits until the leader adds it
     /// ([`Client::add_learner`](crate::client::Client::add_learner)).
     pub fn join(&mut self) -> NodeId {
         let last = self.members.iter().map(|member| member.id.as_u64()).max().unwrap_or(0);
-        let id = NodeId::new(last + 1).expect("more than another one");
+        let id = NodeId::new(last + 1).expect("the id after the highest one is valid");
         let config = Builder::joining(&*self.configure, self.plan.seed(), id);
         let mut member = Member::new(config, self.rng.next(), self.disk_thread);
         member.state = State::Down(self.now);
@@ -77,7 +79,7 @@ impl Cluster {
         id
     }
 
-    /// A member dies for good.
+    /// Stops a member permanently.
     pub fn kill(&mut self, node: NodeId) {
         self.did(node, DeedKind::Kill);
         if let Some(member) = self.member_mut(node) {
@@ -85,7 +87,7 @@ impl Cluster {
         }
     }
 
-    /// A member's process does nothing for so long, and then goes on as if nothing had happened.
+    /// Pauses a member's process for `time`. It then resumes with its state intact.
     ///
     /// ```
     /// use std::time::Duration;
@@ -97,7 +99,7 @@ impl Cluster {
     /// let session = cluster.run_until(30 * second, |_| opening.try_take())??;
     /// let mut locking = session.lock(&"/lock".parse()?);
     /// let guard = cluster.run_until(30 * second, |_| locking.try_take())??;
-    /// cluster.pause(holder, 5 * second); // longer than its session lives
+    /// cluster.pause(holder, 5 * second); // longer than the session's TTL
     /// cluster.run_for(5 * second)?;
     /// assert!(!matches!(guard.state(), State::Held { .. }));
     /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -114,8 +116,8 @@ impl Cluster {
         }
     }
 
-    /// Cuts the line between two members, both ways, until [`mend`](Self::mend) or
-    /// [`heal`](Self::heal).
+    /// Partitions two members from each other, in both directions, until [`mend`](Self::mend) or
+    /// [`heal`](Self::heal) is called.
     ///
     /// ```
     /// use std::time::Duration;
@@ -128,32 +130,34 @@ impl Cluster {
     /// cluster.run_until(Duration::from_secs(5), |it| it.agree(&nodes).then_some(()))?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
+    #[doc(alias = "partition")]
     pub fn cut(&mut self, one: NodeId, other: NodeId) {
         self.cut_one_way(one, other);
         self.cut_one_way(other, one);
     }
 
-    /// Cuts the line from one member to another, one way, until [`mend`](Self::mend) or
-    /// [`heal`](Self::heal).
+    /// Drops all frames from one member to another, in that direction only, until
+    /// [`mend`](Self::mend) or [`heal`](Self::heal) is called.
     pub fn cut_one_way(&mut self, from: NodeId, to: NodeId) {
         self.did(from, DeedKind::Cut(to));
         self.network.cut_by_hand((from, to));
     }
 
-    /// The connection from one member to another breaks, with what is on its way.
+    /// Breaks the connection from one member to another, and drops the frames in flight.
     pub(super) fn disconnect(&mut self, from: NodeId, to: NodeId) {
         self.network.disconnect(self.now, (from, to));
     }
 
-    /// Mends the line between two members that was cut by hand, both ways. Where a fault cuts it,
-    /// too, it stays cut until that ends.
+    /// Restores a manually cut link, in both directions. If a scheduled fault also cuts the link,
+    /// it stays cut until that fault ends.
+    #[doc(alias = "reconnect")]
     pub fn mend(&mut self, one: NodeId, other: NodeId) {
         self.network.mend_by_hand((one, other));
         self.network.mend_by_hand((other, one));
     }
 
-    /// No further faults: lines are mended, disks work, processes that are down or paused go on.
-    /// What is dead or destroyed stays so.
+    /// Ends all faults, and injects no more. Links and disks work again, and crashed or paused
+    /// processes resume. Dead members and destroyed data are not restored.
     pub fn heal(&mut self) {
         self.schedule = None;
         self.operator.stop();
@@ -171,7 +175,7 @@ impl Cluster {
         }
     }
 
-    /// What was done by hand, in order: no plan has it, and no count of faults.
+    /// Returns the manually injected faults, in order. Plans and fault counts do not include them.
     pub fn by_hand(&self) -> &[Deed] {
         &self.by_hand
     }

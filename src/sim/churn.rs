@@ -1,5 +1,5 @@
-//! An operator who changes who belongs to the cluster: a new machine joins, votes, and another one
-//! goes.
+//! A simulated operator who changes the membership: adds a machine, promotes it, and removes
+//! another member.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -11,25 +11,25 @@ use crate::{
     sim::{Cluster, Rng},
 };
 
-/// What the operator is at.
+/// The state of the operator.
 #[derive(Debug, Default)]
 pub(super) struct Operator {
     job: Option<Job>,
-    /// Who was asked to be removed: it may happen at any time, and they need not go on.
+    /// The members whose removal was requested. They may stop at any time.
     pub(super) removed: BTreeSet<NodeId>,
-    /// Changes that were answered.
+    /// The number of completed changes.
     pub(super) done: u64,
 }
 
-/// One change after the other; each asked for, of any member, until the leader says that it is so.
+/// A sequence of changes. Each is requested through any member until the leader confirms it.
 #[derive(Debug)]
 struct Job {
     steps: Vec<Step>,
-    /// Chooses whom to ask.
+    /// Chooses the member to send a request to.
     rng: Rng,
     until: Duration,
     next: Duration,
-    /// When, and what comes of it.
+    /// The time and the completion of the pending request.
     asked: Option<(Duration, Completion<()>)>,
 }
 
@@ -42,7 +42,7 @@ enum Step {
 }
 
 impl Cluster {
-    /// A change begins, unless one is under way; `draw` chooses. Returns whether one did.
+    /// Starts a change selected by `draw`, unless one is in progress. Returns whether it did.
     pub(super) fn begin_change(&mut self, draw: u64) -> bool {
         if self.operator.job.is_some() {
             return false;
@@ -53,7 +53,7 @@ impl Cluster {
         let unfinished = self.operator.removed.iter().find(|id| status.members.contains_key(id));
         let learner = status.members.iter().find(|(_, member)| !member.voter);
         let steps = match (unfinished, learner) {
-            // What nobody knows the end of comes first.
+            // Changes with an unknown outcome are finished first.
             (Some(id), _) => vec![Step::Remove(*id)],
             (None, Some((id, _))) => vec![Step::Promote(*id)],
             (None, None) => {
@@ -79,7 +79,7 @@ impl Cluster {
         true
     }
 
-    /// Who may go, so that those that nothing is to befall are still a majority.
+    /// Chooses a member to remove, such that the non-victims remain a majority.
     fn leaver(&self, status: &Status, draw: u64) -> Option<NodeId> {
         let voters: Vec<NodeId> =
             status.members.iter().filter(|(_, it)| it.voter).map(|(id, _)| *id).collect();
@@ -91,12 +91,12 @@ impl Cluster {
         (voters.len() > 1 && whole > (voters.len() - 1) / 2).then_some(leaver)
     }
 
-    /// When the operator looks again.
+    /// Returns the time of the operator's next action.
     pub(super) fn operator_at(&self) -> Option<Duration> {
         self.operator.job.as_ref().map(|job| job.next)
     }
 
-    /// Goes on with what is under way.
+    /// Continues the change in progress.
     pub(super) fn operate(&mut self) {
         let now = self.now;
         let due = self.operator_at().is_some_and(|at| at <= now);
@@ -104,8 +104,8 @@ impl Cluster {
             return;
         };
         job.next = now + LOOK_INTERVAL;
-        // Whatever the answer is: what counts is what the leader says now. Who has none for long is
-        // asked no more.
+        // The leader's current view counts, whatever the response was. A request that gets no
+        // response for too long is abandoned.
         let is_over = |(at, asked): &mut (Duration, Completion<()>)| {
             asked.try_take().is_some() || now.saturating_sub(*at) >= ANSWER_MAX
         };
@@ -131,19 +131,21 @@ impl Cluster {
         self.operator.job = Some(job).filter(|_| !over);
     }
 
-    /// Whether the operator has asked for the removal of a member: it may stand still from then on.
+    /// Returns whether the simulated operator has requested a member's removal. Such a member may
+    /// stop making progress.
     pub fn is_leaving(&self, node: NodeId) -> bool {
         self.operator.removed.contains(&node)
     }
 
-    /// The members of the cluster as its leader knows them, or else whoever has applied the most.
+    /// Returns the members of the cluster according to its leader or, without a leader, the member
+    /// with the highest applied index.
     pub fn members(&self) -> Vec<NodeId> {
         let knows = self.leader().or_else(|| self.most_applied());
         let status = knows.and_then(|node| self.status(node));
         status.map_or_else(|| self.nodes(), |status| status.members.keys().copied().collect())
     }
 
-    /// Those of them that vote.
+    /// Returns the voters among those members.
     pub(super) fn voters(&self) -> Vec<NodeId> {
         let knows = self.leader().or_else(|| self.most_applied());
         let status = knows.and_then(|node| self.status(node));
@@ -152,14 +154,14 @@ impl Cluster {
         })
     }
 
-    /// How many changes of the membership were made.
+    /// Returns the number of membership changes that the simulated operator has completed.
     pub fn changes(&self) -> u64 {
         self.operator.done
     }
 }
 
 impl Operator {
-    /// What was asked for may still happen.
+    /// Stops the operator. Requests already made may still take effect.
     pub(super) fn stop(&mut self) {
         self.job = None;
     }
@@ -192,10 +194,10 @@ impl Step {
     }
 }
 
-/// The operator gives up after so long; the next one goes on with it.
+/// The timeout of one job. The next job continues an unfinished change.
 const JOB_MAX: Duration = Duration::from_secs(15);
-/// How long the operator waits for one member's answer.
+/// The timeout for one member's response.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-/// Machines of a run, with those that have left.
+/// The maximum number of machines in a run, including those that have left.
 const MACHINES_MAX: usize = 11;

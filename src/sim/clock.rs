@@ -1,4 +1,4 @@
-//! A member's clocks: they drift, and they jump.
+//! A member's clocks, which can drift and jump.
 
 use std::{
     sync::{
@@ -10,12 +10,12 @@ use std::{
 
 use crate::{client::Clock, time::Now};
 
-/// The clocks of one machine, over the time of the world.
+/// The clocks of one machine, as functions of virtual time.
 #[derive(Clone, Debug)]
 pub(super) struct LocalClock {
-    /// What the handles read, in nanoseconds.
+    /// The time that handles read, in nanoseconds.
     shown: Arc<AtomicU64>,
-    /// When it was last set, in the time of the world, and to what.
+    /// The virtual time at which the clock was last set.
     set_at: Duration,
     set_to: Duration,
     drift_ppm: i64,
@@ -23,13 +23,13 @@ pub(super) struct LocalClock {
 }
 
 impl LocalClock {
-    /// Starts at zero.
+    /// Creates a clock that starts at zero.
     pub(super) fn start(now: Duration) -> Self {
         let (set_at, set_to) = (now, Duration::ZERO);
         Self { shown: Arc::default(), set_at, set_to, drift_ppm: 0, wall_skew_ms: 0 }
     }
 
-    /// The machine has been started again: the monotonic clock starts at zero.
+    /// Resets the monotonic clock to zero, as on a restart.
     pub(super) fn restart(&mut self, now: Duration) {
         self.shown = Arc::default();
         (self.set_at, self.set_to) = (now, Duration::ZERO);
@@ -40,21 +40,21 @@ impl LocalClock {
         Clock::new(move || Duration::from_nanos(shown.load(Ordering::Relaxed)))
     }
 
-    /// The handles see this moment of the world from now on.
+    /// Advances the time that handles read to the virtual time `now`.
     pub(super) fn advance(&self, now: Duration) -> Duration {
         let mono = self.at(now);
         self.shown.store(mono.as_nanos() as u64, Ordering::Relaxed);
         mono
     }
 
-    /// What it shows at this moment of the world, also to the handles.
+    /// Advances the clocks to the virtual time `now`, and returns their readings.
     pub(super) fn show(&self, now: Duration) -> Now {
         let mono = self.advance(now);
         let wall = WALL_MS + now.as_millis() as i64 + self.wall_skew_ms;
         Now { mono, wall_ms: wall.max(0) as u64 }
     }
 
-    /// What it shows at this moment of the world.
+    /// Returns the monotonic reading at the virtual time `now`.
     pub(super) fn at(&self, now: Duration) -> Duration {
         let passed = now.saturating_sub(self.set_at);
         if self.drift_ppm == 0 {
@@ -65,7 +65,7 @@ impl LocalClock {
         self.set_to + Duration::from_nanos(shown.max(0) as u64)
     }
 
-    /// When in the world it will show `mono`.
+    /// Returns the virtual time at which the clock will read `mono`.
     pub(super) fn when(&self, mono: Duration) -> Duration {
         let left = mono.saturating_sub(self.set_to);
         if self.drift_ppm == 0 {
@@ -73,7 +73,7 @@ impl LocalClock {
         }
         let left = left.as_nanos() as i128;
         let nanos = left * 1_000_000 / (1_000_000 + i128::from(self.drift_ppm));
-        // Rather a little late than a moment too early.
+        // Round up, so that the result is never early.
         self.set_at + Duration::from_nanos(nanos.max(0) as u64 + 1)
     }
 
@@ -91,5 +91,5 @@ impl LocalClock {
     }
 }
 
-/// The wall clock of the world at its beginning.
+/// The wall-clock time at the start of a simulation.
 const WALL_MS: i64 = 1_700_000_000_000;

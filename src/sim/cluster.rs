@@ -1,7 +1,7 @@
 //! The simulated world: members, the network between them, and time.
 //!
-//! It goes from one moment at which something happens to the next. Everything happens in one
-//! thread and in an order that depends on the seed alone.
+//! The simulation advances from one event to the next, on one thread, in an order that depends only
+//! on the seed.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -49,14 +49,14 @@ pub struct Cluster {
     pub(super) network: Network,
     pub(super) schedule: Option<Schedule>,
     pub(super) strengths: Strengths,
-    /// The schedule of the faults begins then.
+    /// The time at which the fault schedule starts.
     pub(super) grace: Duration,
-    /// What ends, and when, in order.
+    /// The actions that end the active faults, ordered by time.
     pub(super) undo: BTreeMap<(Duration, FaultId), Undo>,
     pub(super) injected: Vec<FaultEvent>,
     pub(super) by_hand: Vec<Deed>,
     pub(super) counts: BTreeMap<FaultKind, u64>,
-    /// A minority, on which destructive faults fall.
+    /// The minority that destructive faults may affect.
     pub(super) victims: Vec<NodeId>,
     pub(super) operator: Operator,
     pub(super) disk_thread: bool,
@@ -70,7 +70,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Begins to describe a cluster.
+    /// Returns a builder for a cluster.
     pub fn builder() -> Builder {
         Builder::new()
     }
@@ -114,11 +114,11 @@ impl Cluster {
         }
     }
 
-    /// Lets so much time pass.
+    /// Runs the simulation for `time` of virtual time.
     ///
     /// # Errors
     ///
-    /// The first promise that was broken.
+    /// Returns the first violation of a check or an invariant.
     pub fn run_for(&mut self, time: Duration) -> Result<(), Violation> {
         let end = self.now + time;
         while self.now < end {
@@ -127,11 +127,12 @@ impl Cluster {
         Ok(())
     }
 
-    /// Lets time pass until `done` gives something, at most for `limit`.
+    /// Runs the simulation until `done` returns `Some`, for at most `limit` of virtual time.
     ///
     /// # Errors
     ///
-    /// The first promise that was broken; or a violation of `"progress"`, if the limit was reached.
+    /// Returns the first violation of a check or an invariant, or a violation of `"progress"` if
+    /// `limit` is reached.
     pub fn run_until<T>(
         &mut self,
         limit: Duration,
@@ -143,14 +144,14 @@ impl Cluster {
                 return Ok(result);
             }
             if self.now >= end {
-                let why = format!("nothing for {limit:?}; {}", self.standing());
+                let why = format!("timed out after {limit:?}; {}", self.standing());
                 return Err(self.violation("progress", why));
             }
             self.step(end)?;
         }
     }
 
-    /// Goes to the next moment at which something happens, and not past `end`.
+    /// Advances to the next event, but not past `end`.
     fn step(&mut self, end: Duration) -> Result<(), Violation> {
         let members = self.members.iter().filter_map(Member::next_at);
         let faults = self.schedule.as_ref().and_then(Schedule::next_at);
@@ -185,7 +186,7 @@ impl Cluster {
         self.check_invariants()
     }
 
-    /// Carries what the client outside the cluster on a machine says and hears.
+    /// Exchanges the messages of the remote client on machine `at`.
     fn run_outside(&mut self, at: usize) {
         let (now, own) = (self.now, self.members[at].id);
         if self.members[at].paused_until > now {
@@ -223,7 +224,7 @@ impl Cluster {
         }
     }
 
-    /// Tells the network whose processes have ended, and whose have begun.
+    /// Notifies the network of the processes that have stopped or started.
     fn connect(&mut self) {
         for member in &mut self.members {
             let life = if member.process().is_some() { member.lives } else { 0 };
@@ -248,11 +249,11 @@ impl Cluster {
             self.turns += 1;
             self.note_strikes(at);
             let dark = self.members[at].disk.is_dark();
-            // What a node had not made durable that waits for its disk or has ended is no promise.
+            // A node that is blocked on its disk or has ended is not bound by non-durable state.
             let holds = ended.is_none()
                 && self.members[at].process().is_some_and(|it| !it.node().is_blocked());
             for (after, message) in sent {
-                // Else the member itself is looked at.
+                // Otherwise the member's status is observed directly, below.
                 if dark || !holds {
                     self.agreement.sent(id, &message.bytes);
                 }
@@ -270,7 +271,7 @@ impl Cluster {
                 self.record(&[id.as_u64(), seen.term, seen.commit, seen.applied, seen.zxid]);
                 observed.map_err(|(check, why)| self.violation(check, why))?;
                 if self.members[at].wiped && seen.term > FOUNDING_TERM {
-                    let why = format!("member {id} has lost its disk, and takes part all the same");
+                    let why = format!("member {id} participates although it has lost its disk");
                     return Err(self.violation("identity", why));
                 }
             }
@@ -286,7 +287,7 @@ impl Cluster {
     fn start(&mut self, at: usize) -> Result<(), Violation> {
         let (now, id) = (self.now, self.members[at].id);
         if self.members[at].destroyed {
-            // What it was before is no promise any more.
+            // Its earlier state no longer binds it.
             self.agreement.forget(id);
         }
         let application = (self.application)(id);
@@ -315,7 +316,7 @@ impl Cluster {
         }
     }
 
-    /// A node has ended by itself: its process is started again, unless that would not help.
+    /// Handles a node that has ended: restarts its process, unless a restart would not help.
     fn ended(&mut self, at: usize, ended: &Ended) -> Result<(), Violation> {
         let now = self.now;
         let member = &mut self.members[at];
@@ -347,7 +348,7 @@ impl Cluster {
         broken.map_or(Ok(()), Err)
     }
 
-    /// A broken promise, with what it takes to see it again.
+    /// Creates a violation of `check` at the current time, with the plan that replays this run.
     pub fn violation(&self, check: &str, why: impl Into<String>) -> Violation {
         let mut why = why.into();
         if !self.by_hand.is_empty() {
@@ -357,7 +358,7 @@ impl Cluster {
         Violation::new(&self.plan, self.now, check, why, self.injected.clone())
     }
 
-    /// Where each member stands, in a line.
+    /// Describes the state of all members in one line.
     fn standing(&self) -> String {
         let tell = |member: &Member| match &member.state {
             State::Down(_) => format!("{} is down", member.id),
@@ -380,37 +381,37 @@ impl Cluster {
         told.join("; ")
     }
 
-    /// The time since the start.
+    /// Returns the virtual time since the start of the run.
     pub fn now(&self) -> Duration {
         self.now
     }
 
-    /// The ids of all machines, with those that have left the cluster.
+    /// Returns the ids of all machines, including those that have left the cluster.
     pub fn nodes(&self) -> Vec<NodeId> {
         self.members.iter().map(|member| member.id).collect()
     }
 
-    /// A handle of a member whose process runs.
+    /// Returns a client of a member, if its process is running.
     pub fn client(&self, node: NodeId) -> Option<Client> {
         Some(self.process(node)?.client().clone())
     }
 
-    /// The tree as a member has applied it, if its process runs.
+    /// Returns the tree that a member has applied, if its process is running.
     pub fn view(&self, node: NodeId) -> Option<View> {
         Some(self.process(node)?.node().view())
     }
 
-    /// What a member knows of itself and its cluster, if its process runs.
+    /// Returns the status of a member, if its process is running.
     pub fn status(&self, node: NodeId) -> Option<Status> {
         Some(self.process(node)?.node().status())
     }
 
-    /// Whether a member's process runs; one that is paused does.
+    /// Returns whether a member's process is running. A paused process counts as running.
     pub fn is_up(&self, node: NodeId) -> bool {
         self.process(node).is_some()
     }
 
-    /// Why a member is dead for good, if it is.
+    /// Returns the reason why a member has stopped permanently, if it has.
     pub fn is_dead(&self, node: NodeId) -> Option<&str> {
         match &self.member(node)?.state {
             State::Dead(why) => Some(why),
@@ -418,13 +419,13 @@ impl Cluster {
         }
     }
 
-    /// How often a member was started, and what its monotonic clock shows.
+    /// Returns the number of times that a member has started, and the time on its monotonic clock.
     pub fn clock(&self, node: NodeId) -> Option<(u64, Duration)> {
         let member = self.member(node)?;
         Some((member.lives, member.clock.at(self.now)))
     }
 
-    /// The leader of the latest term that has one.
+    /// Returns the running leader with the highest term.
     pub fn leader(&self) -> Option<NodeId> {
         let nodes = self.members.iter().filter_map(|it| Some((it.process()?.node(), it.id)));
         let leaders = nodes.filter(|(node, _)| node.is_leader());
@@ -432,7 +433,7 @@ impl Cluster {
         latest.map(|(_, id)| id)
     }
 
-    /// Whether these members run, have applied the same entries, and have the same state.
+    /// Returns whether all of `nodes` are running, and have the same applied index and state.
     pub fn agree(&self, nodes: &[NodeId]) -> bool {
         let seen = |node: &NodeId| {
             let node = self.process(*node)?.node();
@@ -442,40 +443,42 @@ impl Cluster {
         seen.next().is_some_and(|first| first.is_some() && seen.all(|it| it == first))
     }
 
-    /// The member, among those that run, that has applied the most.
+    /// Returns the running member with the highest applied index.
     pub fn most_applied(&self) -> Option<NodeId> {
         let nodes = self.members.iter().filter_map(|it| Some((it.process()?.node(), it.id)));
         nodes.max_by_key(|(node, _)| node.basic_status().applied).map(|(_, id)| id)
     }
 
-    /// The minority on which destructive faults fall.
+    /// Returns the minority that destructive faults may affect.
     pub fn victims(&self) -> &[NodeId] {
         &self.victims
     }
 
-    /// Whether a destructive fault has befallen a member.
+    /// Returns whether a destructive fault has affected a member.
     pub fn is_destroyed(&self, node: NodeId) -> bool {
         self.member(node).is_some_and(|member| member.destroyed)
     }
 
-    /// The faults that have changed something, in order. One that waits for a disk to be written,
-    /// as [`FaultKind::FailedWrite`] does, is among them once it has found a write.
+    /// Returns the faults that have had an effect, in order. A fault that needs a disk write, such
+    /// as [`FaultKind::FailedWrite`], is listed once that write has happened.
     pub fn faults(&self) -> &[FaultEvent] {
         &self.injected
     }
 
-    /// How many there were of each kind. The first [`FaultKind::Rollback`] of a member ends its
-    /// process and takes the image that the next one puts back: it is no rollback yet.
+    /// Returns the number of injected faults of each kind.
+    ///
+    /// The first [`FaultKind::Rollback`] of a member is not a rollback yet: it stops the process
+    /// and copies the disk, for the next one to restore.
     pub fn fault_counts(&self) -> &BTreeMap<FaultKind, u64> {
         &self.counts
     }
 
-    /// A hash of everything that has happened: runs with the same plan have the same.
+    /// Returns a hash of all events so far. Runs with the same plan have the same hash.
     pub fn trace_hash(&self) -> u64 {
         self.trace
     }
 
-    /// How many turns the members have taken together.
+    /// Returns the total number of turns of all members.
     pub fn turns(&self) -> u64 {
         self.turns
     }
@@ -510,9 +513,9 @@ impl std::fmt::Debug for Cluster {
     }
 }
 
-/// Where the terms of a cluster begin.
+/// The initial Raft term of a cluster.
 const FOUNDING_TERM: u64 = 1;
 const WORLD: u64 = 3 << 32;
 const NETWORK: u64 = 4 << 32;
-/// After so long somebody starts a process again that has ended.
+/// The delay before a process that has exited is restarted.
 const RESTART: Duration = Duration::from_millis(700);

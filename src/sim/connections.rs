@@ -1,5 +1,5 @@
-//! Connections between members, as the TCP transport makes them: one for each direction. What is
-//! under way when one breaks is lost, and so is what is sent until the next one stands.
+//! Connections between members, one per direction as in the TCP transport. When one breaks, the
+//! frames in flight are lost, as are those sent before it is reestablished.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,16 +10,16 @@ use crate::id::NodeId;
 
 #[derive(Debug, Default)]
 pub(super) struct Connections {
-    /// Members whose processes run.
+    /// The members whose processes are running.
     listening: BTreeSet<NodeId>,
-    /// Links whose connection stands.
+    /// The links with an established connection.
     open: BTreeSet<(NodeId, NodeId)>,
-    /// When a broken one is dialed again, and how often that was in vain.
+    /// The time of each broken link's next connection attempt, and the number of failed attempts.
     redialed: BTreeMap<(NodeId, NodeId), (Duration, u32)>,
 }
 
 impl Connections {
-    /// A process was started, or has ended: nothing of the one before stands any more.
+    /// Handles the start or end of a process, and closes its previous connections.
     pub(super) fn restarted(&mut self, now: Duration, node: NodeId, runs: bool) {
         match runs {
             true => self.listening.insert(node),
@@ -32,14 +32,14 @@ impl Connections {
         broken.into_iter().filter(|(from, _)| *from != node).for_each(|it| self.broke(now, it));
     }
 
-    /// One has ended, and is dialed again.
+    /// Closes a connection, and schedules a reconnect.
     pub(super) fn broke(&mut self, now: Duration, link: (NodeId, NodeId)) {
         self.open.remove(&link);
         self.redialed.insert(link, (now + BACKOFF_MIN, 0));
     }
 
-    /// Whether a frame that is sent now goes out; and, if it is the first of its connection, after
-    /// how many frames' time, for the two sides greet each other first.
+    /// Returns `None` if a frame sent now is dropped. Otherwise returns its delay in one-way trips,
+    /// which covers the handshake for the first frame of a connection.
     pub(super) fn carries(&mut self, now: Duration, link: (NodeId, NodeId)) -> Option<u32> {
         if self.open.contains(&link) {
             return Some(0);
@@ -58,7 +58,7 @@ impl Connections {
         None
     }
 
-    /// Whoever waits to dial again does so now.
+    /// Makes all pending reconnects due now.
     pub(super) fn hurry(&mut self) {
         self.redialed.clear();
     }
@@ -67,7 +67,7 @@ impl Connections {
 /// As in [`TcpOptions`](crate::tcp::TcpOptions).
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// A connection is asked for and accepted, and both sides say who they are.
+/// The one-way trips needed to connect, accept and exchange hellos.
 const GREETING_FRAMES: u32 = 4;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The simulated disk: a [`MemoryFs`] on which more can go wrong, and which takes time.
+//! The simulated disk: a [`MemoryFs`] with latency and additional faults.
 
 use std::{io, path::Path, sync::Arc, time::Duration};
 
@@ -9,31 +9,31 @@ use crate::{
     wal::{Fault, Fs, FsFile, Keep, MemoryFs},
 };
 
-/// A member's disk. Clones are the same disk.
+/// A member's disk. Clones share the same disk.
 #[derive(Clone, Debug)]
 pub(super) struct Disk {
     memory: MemoryFs,
     control: Arc<Mutex<Control>>,
 }
 
-/// What goes wrong now, and what is still to.
+/// The active and pending faults of a disk.
 #[derive(Debug, Default)]
 struct Control {
-    /// Faults that wait for an operation which they befall,
+    /// Faults that wait for an operation to affect.
     armed: Vec<FaultEvent>,
-    /// and those that have found one since somebody asked.
+    /// Faults that have affected an operation since the last `take_struck`.
     struck: Vec<FaultEvent>,
-    /// Operations until the power goes; 0 when it stays.
+    /// The number of operations until the power fails, or 0 if it will not.
     fuse: u64,
-    /// What has taken the power.
+    /// The fault that cut the power.
     dark: Option<FaultEvent>,
     full: bool,
     lying: bool,
-    /// What a slow one takes for each read and each write,
+    /// The duration of each read and write on a slow disk.
     io_time: Duration,
-    /// and for a sync.
+    /// The duration of a sync on a slow disk.
     sync_time: Duration,
-    /// How long it has worked in this turn.
+    /// The time spent on operations in this turn.
     busy: Duration,
 }
 
@@ -42,7 +42,7 @@ impl Control {
         self.armed.iter().any(|event| event.id.kind == kind)
     }
 
-    /// The faults of a kind that wait have found what they befall; gives the first of them.
+    /// Triggers the pending faults of `kind`, and returns the first of them.
     fn strike(&mut self, kind: FaultKind) -> Option<FaultEvent> {
         if self.dark.is_some() || !self.waits(kind) {
             return None;
@@ -61,12 +61,12 @@ impl Disk {
         Self { memory: MemoryFs::new(), control: Arc::default() }
     }
 
-    /// A copy of what is on it.
+    /// Returns a copy of the disk's contents.
     pub(super) fn image(&self) -> MemoryFs {
         self.memory.fork()
     }
 
-    /// Another disk is put in.
+    /// Replaces the disk's contents.
     pub(super) fn replace(&mut self, memory: MemoryFs) {
         self.memory = memory;
     }
@@ -75,12 +75,12 @@ impl Disk {
         self.control.lock().dark.is_some()
     }
 
-    /// What has taken the power, if it is gone.
+    /// Returns the fault that cut the power, if the power is off.
     pub(super) fn power_loss(&self) -> Option<FaultEvent> {
         self.control.lock().dark.clone()
     }
 
-    /// How long it has worked since [`begin_turn`](Self::begin_turn).
+    /// Returns the time spent on operations since [`begin_turn`](Self::begin_turn).
     pub(super) fn busy(&self) -> Duration {
         self.control.lock().busy
     }
@@ -89,29 +89,29 @@ impl Disk {
         self.control.lock().busy = Duration::ZERO;
     }
 
-    /// A fault waits for an operation that it befalls, and
-    /// [`take_struck`](Self::take_struck) tells when it has found one.
+    /// Arms a fault for the next operation that it applies to. [`take_struck`](Self::take_struck)
+    /// reports when it has triggered.
     pub(super) fn arm(&self, event: &FaultEvent) {
         let mut control = self.control.lock();
-        // Of those that befall one operation, one waits at a time.
+        // Only one single-operation fault can be armed at a time.
         let kind = event.id.kind;
         if goes_on(kind) || !control.waits(kind) {
             control.armed.push(event.clone());
         }
     }
 
-    /// It waits no more; gives it if it still did.
+    /// Disarms a fault, and returns it if it was still armed.
     pub(super) fn disarm(&self, fault: FaultId) -> Option<FaultEvent> {
         let armed = &mut self.control.lock().armed;
         armed.iter().position(|event| event.id == fault).map(|at| armed.remove(at))
     }
 
-    /// The faults that have struck since the last call.
+    /// Returns the faults that have triggered since the last call.
     pub(super) fn take_struck(&self) -> Vec<FaultEvent> {
         std::mem::take(&mut self.control.lock().struck)
     }
 
-    /// The power goes after so many operations, unless it is to go already.
+    /// Cuts the power after `operations` operations, unless a power failure is already scheduled.
     pub(super) fn burn(&self, event: &FaultEvent, operations: u64) {
         self.arm(event);
         let mut control = self.control.lock();
@@ -127,12 +127,12 @@ impl Disk {
     pub(super) fn set_lying(&self, lying: bool) {
         self.control.lock().lying = lying;
         if !lying {
-            // It would go on until its next fault.
+            // Otherwise the effect would last until the next fault.
             self.memory.arm(&[]);
         }
     }
 
-    /// From now on reads and writes take so long, and syncs; zero for a good disk.
+    /// Sets the latency of reads and writes, and of syncs. Zero means a healthy disk.
     pub(super) fn slow_down(&self, io_time: Duration, sync_time: Duration) {
         let mut control = self.control.lock();
         (control.io_time, control.sync_time) = (io_time, sync_time);
@@ -143,8 +143,8 @@ impl Disk {
         !(control.io_time + control.sync_time).is_zero()
     }
 
-    /// The process is gone; its page cache is not, unless the power has gone, too. What waited for
-    /// one operation is forgotten, and what lasts goes on.
+    /// Simulates a crash. The page cache survives unless the power fails too. Single-operation
+    /// faults are disarmed, and lasting ones continue.
     pub(super) fn crash(&self, power: Option<Keep>) {
         if let Some(keep) = power {
             self.memory.crash(keep);
@@ -154,13 +154,13 @@ impl Disk {
         (control.fuse, control.dark, control.busy) = (0, None, Duration::ZERO);
     }
 
-    /// Nothing goes wrong any more.
+    /// Ends all faults.
     pub(super) fn heal(&self) {
         *self.control.lock() = Control::default();
         self.memory.arm(&[]);
     }
 
-    /// Changes a durable bit of one file in `dir`; says whether there was one.
+    /// Flips a durable bit of one file in `dir`. Returns whether there was one.
     pub(super) fn rot(&self, dir: &Path, rng: &mut Rng) -> bool {
         let mut rot = || -> io::Result<bool> {
             let names = self.memory.list(dir)?;
@@ -183,12 +183,12 @@ impl Disk {
         rot().unwrap_or(false)
     }
 
-    /// Counts an operation, and lets the power go if it is time.
+    /// Counts an operation, and cuts the power if that is due.
     fn operation(&self) {
         self.work(Duration::ZERO);
     }
 
-    /// The same of one that reads or writes, which takes longer on a slow disk.
+    /// Counts a read or a write, which takes longer on a slow disk.
     fn transfer(&self) {
         let mut control = self.control.lock();
         let time = control.io_time;
@@ -213,7 +213,7 @@ impl Disk {
 
     /// # Errors
     ///
-    /// When there is no space.
+    /// Fails if the disk is full.
     fn take_space(&self) -> io::Result<()> {
         let mut control = self.control.lock();
         if control.full {
@@ -224,7 +224,7 @@ impl Disk {
     }
 }
 
-/// Whether a fault is one of the disk, which no process ends.
+/// Returns whether a fault of this kind outlasts a crash of the process.
 fn goes_on(kind: FaultKind) -> bool {
     matches!(kind, FaultKind::SlowDisk | FaultKind::FullDisk | FaultKind::LyingSync)
 }
@@ -286,8 +286,8 @@ struct File {
 }
 
 impl File {
-    /// Where a misdirected write goes: one that fits nowhere else goes where it belongs, and the
-    /// fault waits for the next.
+    /// Returns the offset of a misdirected write. If it fits nowhere else, it keeps its offset, and
+    /// the fault waits for the next write.
     fn elsewhere(&self, length: usize, offset: u64) -> io::Result<u64> {
         let others = self.file.len()?.saturating_sub(length as u64) / SECTOR;
         if others == 0 {
@@ -352,7 +352,7 @@ impl FsFile for File {
 
 const SECTOR: u64 = 512;
 const PLACE: u64 = 7 << 32;
-/// What any operation takes.
+/// The minimum duration of any operation.
 const OPERATION: Duration = Duration::from_micros(1);
-/// What a sync takes on a good disk.
+/// The duration of a sync on a healthy disk.
 const SYNC: Duration = Duration::from_micros(50);

@@ -1,7 +1,7 @@
-//! What may go wrong, how often, and for how long.
+//! The kinds of faults, their frequency and their duration.
 //!
-//! All of it is drawn as numbered events, each kind from numbers of its own: leaving one event out
-//! leaves the others as they were. That is what makes a failing run smaller.
+//! Faults are numbered events, and each kind has its own random stream. Omitting one event
+//! therefore leaves the others unchanged, which makes it possible to shrink a failing run.
 
 use std::{collections::BTreeMap, fmt, str::FromStr, time::Duration};
 
@@ -9,86 +9,87 @@ use thiserror::Error;
 
 use crate::sim::{Rng, Strengths};
 
-/// One way in which the world goes wrong.
+/// A kind of fault that the simulator can inject.
 ///
-/// Kinds marked *lasting* go on for a time that is drawn, at most [`Faults::outage_max`]. Those
-/// marked *destructive* befall only members of one minority, drawn for each seed: a cluster that
-/// loses the data of a majority has lost it. How strong they are is said here as it is by default;
-/// [`Strengths`] changes it.
+/// Kinds marked *lasting* have a random duration of at most [`Faults::outage_max`]. Kinds marked
+/// *destructive* affect only a minority of the members, chosen per seed, because a cluster cannot
+/// survive the loss of a majority's data. The severities given here are the defaults, which
+/// [`Strengths`] changes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 #[non_exhaustive]
 pub enum FaultKind {
-    /// Each frame is lost with a chance of 1 to 30 %. Lasting.
+    /// Each frame is lost with a probability of 1 to 30 %. Lasting.
     Loss,
-    /// Each frame arrives twice with a chance of 1 to 50 %. Lasting.
+    /// Each frame arrives twice with a probability of 1 to 50 %. Lasting.
     Duplication,
-    /// Frames overtake each other: each is held back with a chance of 1 to 30 %, for up to 100 ms.
-    /// Lasting.
+    /// Each frame is held back for up to 100 ms with a probability of 1 to 30 %, so that later
+    /// frames overtake it. Lasting.
     Reordering,
-    /// All frames take longer, 5 to 150 ms on average, spread by a
-    /// [`Distribution`](super::Distribution) that is drawn. Lasting.
+    /// All frames are delayed by 5 to 150 ms on average, following a randomly chosen
+    /// [`Distribution`](super::Distribution). Lasting.
     Delay,
-    /// One link, one way: nothing arrives, and then everything at once. Lasting.
+    /// One link stalls in one direction, and then delivers all its frames at once. Lasting.
     Clog,
-    /// One link loses everything, one way only. Lasting.
+    /// One link drops all frames in one direction. Lasting.
     OneWay,
-    /// The members fall into two groups that do not hear each other. Lasting.
+    /// The members are partitioned into two groups. Lasting.
     Halves,
-    /// One member hears nobody, and nobody hears it. Lasting.
+    /// One member is partitioned from all others. Lasting.
     Isolation,
-    /// Two groups are joined by one member only. Lasting.
+    /// The members are partitioned into two groups, and one member can reach both. Lasting.
     Bridge,
-    /// Each member hears only its neighbours in a ring: a majority, and for each another one.
-    /// Lasting. Clusters of fewer than four are a ring already.
+    /// Each member reaches only its neighbors in a ring, so each sees a different majority.
+    /// Clusters of fewer than four members are a ring already. Lasting.
     MajorityRing,
     /// A member's clock runs up to 0.4 % too fast or too slow. Lasting.
     Drift,
-    /// A member's monotonic clock jumps ahead, by 10 ms to 10 s, as after a sleep.
+    /// A member's monotonic clock jumps ahead, by 10 ms to 10 s, as after a suspend.
     ClockJump,
     /// A member's wall clock jumps by up to an hour, either way.
     WallJump,
-    /// A process dies; what it wrote is still in the page cache. Starts again. Lasting.
+    /// A process crashes and restarts. Its writes survive in the page cache. Lasting.
     Crash,
-    /// A machine loses its power, in the middle of what its disk does. Of what was not synced it
-    /// keeps all, or nothing, or each sector of 512 bytes, each length and each name at random.
-    /// Starts again. Lasting.
+    /// A machine loses power during a disk operation, and restarts. It keeps all unsynced data,
+    /// none of it, or a random subset of the 512-byte sectors, file lengths and directory entries.
+    /// Lasting.
     PowerLoss,
-    /// A process does nothing, and then goes on as if nothing had happened. Lasting.
+    /// A process is paused, and then resumes with its state intact. Lasting.
     Pause,
     /// One disk is slow: each read and each write takes 0.1 to 5 ms, and a sync 10 to 300 ms.
     /// Lasting.
     SlowDisk,
-    /// A sync fails; its pages are marked clean. The process ends and starts again.
+    /// A sync fails, and its pages are marked clean. The process exits and restarts.
     FailedSync,
-    /// A write fails; half of it is in the page cache. The process ends and starts again.
+    /// A write fails after half of it has reached the page cache. The process exits and restarts.
     FailedWrite,
     /// A disk has no space left. Lasting.
     FullDisk,
-    /// The membership changes: a new machine joins and votes, another one is removed, after a
-    /// transfer if it leads; one that is dead goes first.
+    /// The membership changes: a new machine joins and becomes a voter, and another member is
+    /// removed. A leader transfers its leadership first. Dead members are removed before others.
     Churn,
-    /// A durable bit of a file changes. Destructive.
+    /// A bit flips in the durable contents of a file. Destructive.
     BitRot,
-    /// A write goes to another place of its file. Destructive. No part of
-    /// [`swarm`](Faults::swarm): the log expects a sector to be written where it belongs.
+    /// A write lands at the wrong offset of its file. Destructive. Not part of
+    /// [`swarm`](Faults::swarm), because the log assumes that sectors are written where requested.
     MisdirectedWrite,
-    /// A member is started on an image of its disk from before it was last started, if all others
-    /// run and have heard that it was. Destructive.
+    /// A member restarts on a copy of its disk from before its last start, provided that all other
+    /// members are running and know of that start. Destructive.
     Rollback,
-    /// A member is started on an image of its disk from the time for which this lasts before.
-    /// Destructive. Lasting. No part of [`swarm`](Faults::swarm): only those that it has told of
-    /// what it lacks notice it, unless they have been started since.
+    /// A member restarts on a copy of its disk that is as old as the duration of this fault.
+    /// Destructive. Lasting. Not part of [`swarm`](Faults::swarm), because only peers that it told
+    /// about the lost data can detect this, and only if they have not restarted since.
     Rewind,
-    /// A member is started on an empty disk. Destructive.
+    /// A member restarts on an empty disk. Destructive.
     Wipe,
-    /// Syncs of one disk do nothing and say that they worked; then the power goes. Destructive. No
-    /// part of [`swarm`](Faults::swarm): no log survives it, and acknowledged writes may be lost.
+    /// One disk reports successful syncs without performing them, and then loses power.
+    /// Destructive. Not part of [`swarm`](Faults::swarm), because no log survives this, and
+    /// acknowledged writes may be lost.
     LyingSync,
-    /// A frame arrives in a member's name that no member sends: a heartbeat of term 0, which says
-    /// that entries are committed.
+    /// A forged frame arrives in a member's name: a heartbeat of term 0 that claims that entries
+    /// are committed.
     Forgery,
-    /// A bit of a member's state flips in memory: in the time at which the root was set. Befalls a
-    /// member of the minority, once in a run; the states of its peers put it right.
+    /// A bit flips in a member's in-memory state, in the modification time of the root. This
+    /// affects one member of the minority, once per run. The member recovers from its peers' state.
     MemoryRot,
 }
 
@@ -126,7 +127,7 @@ impl FaultKind {
         Self::MemoryRot,
     ];
 
-    /// Its name, in lower case with hyphens.
+    /// Returns the name of the kind, in lower case with hyphens.
     pub fn name(self) -> &'static str {
         match self {
             Self::Loss => "loss",
@@ -161,13 +162,13 @@ impl FaultKind {
         }
     }
 
-    /// Whether it destroys what was durable.
+    /// Returns whether this kind destroys durable data.
     pub fn is_destructive(self) -> bool {
         use FaultKind::{BitRot, LyingSync, MisdirectedWrite, Rewind, Rollback, Wipe};
         matches!(self, BitRot | MisdirectedWrite | Rollback | Rewind | Wipe | LyingSync)
     }
 
-    /// Whether [`Faults::swarm`] may draw it.
+    /// Returns whether [`Faults::swarm`] may choose this kind.
     pub fn is_survivable(self) -> bool {
         !matches!(self, Self::MisdirectedWrite | Self::LyingSync | Self::Rewind)
     }
@@ -179,7 +180,7 @@ impl fmt::Display for FaultKind {
     }
 }
 
-/// Which faults there are, and how often: nothing, unless it is asked for.
+/// The faults to inject, and their frequency. Each kind must be enabled explicitly.
 ///
 /// ```
 /// use std::time::Duration;
@@ -191,18 +192,18 @@ impl fmt::Display for FaultKind {
 /// # drop(faults);
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[must_use = "it does nothing until a cluster is built with it"]
+#[must_use = "faults have no effect until a cluster is built with them"]
 pub struct Faults {
     means: BTreeMap<FaultKind, Duration>,
     outage_max: Duration,
     pub(super) strengths: Strengths,
     swarm: bool,
-    /// The last one comes first.
+    /// Scripted events, latest first.
     script: Vec<FaultEvent>,
 }
 
 impl Faults {
-    /// Nothing goes wrong.
+    /// Returns a configuration without faults.
     pub fn none() -> Self {
         Self {
             means: BTreeMap::new(),
@@ -213,39 +214,41 @@ impl Faults {
         }
     }
 
-    /// Each seed draws which kinds there are and how often each happens, from every 4 s to every
-    /// 60 s. Some seeds have few kinds and some have nearly all: faults that hide each other are
-    /// found apart.
+    /// Returns a configuration in which each seed chooses the kinds of faults, and an average
+    /// interval of 4 to 60 s for each.
+    ///
+    /// Some seeds have few kinds and some have nearly all, so faults that mask each other are also
+    /// tested separately.
     pub fn swarm() -> Self {
         Self { swarm: true, ..Self::none() }
     }
 
-    /// These, whatever the seed; their times count from the end of the grace.
+    /// Injects `script` regardless of the seed. Times count from the end of the grace period.
     #[cfg(any(test, fuzzing))]
     pub(crate) fn scripted(mut script: Vec<FaultEvent>) -> Self {
         script.sort_by_key(|event| std::cmp::Reverse(event.at));
         Self { script, ..Self::none() }
     }
 
-    /// This kind happens so often on average, somewhere in the cluster.
+    /// Injects `kind` somewhere in the cluster, at an average interval of `mean`.
     pub fn every(mut self, kind: FaultKind, mean: Duration) -> Self {
         self.means.insert(kind, mean);
         self
     }
 
-    /// How long a lasting fault lasts at most. Default: 8 s.
+    /// Sets the maximum duration of a lasting fault. Default: 8 s.
     pub fn outage_max(mut self, outage: Duration) -> Self {
         self.outage_max = outage;
         self
     }
 
-    /// How strong they are, each within its limits.
+    /// Sets the severity of the faults. Each value is clamped to its limits.
     pub fn strengths(mut self, strengths: Strengths) -> Self {
         self.strengths = strengths.bounded();
         self
     }
 
-    /// What a seed makes of it.
+    /// Returns the configuration with the swarm's choices for `seed` filled in.
     pub(super) fn drawn(&self, seed: u64) -> Self {
         let mut drawn = self.clone();
         if !self.swarm {
@@ -256,7 +259,7 @@ impl Faults {
         for kind in FaultKind::ALL.into_iter().filter(|kind| kind.is_survivable()) {
             let (taken, mean) =
                 (rng.chance(share), rng.between(Duration::from_secs(4), Duration::from_secs(60)));
-            // What destroys a member for good does so rarely, or little else would be seen.
+            // Destructive faults are rare, or they would dominate the runs.
             let taken = taken && (!kind.is_destructive() || rng.chance(300_000));
             if taken && !drawn.means.contains_key(&kind) {
                 drawn.means.insert(kind, mean);
@@ -266,7 +269,7 @@ impl Faults {
     }
 }
 
-/// Names one fault of a run: the kind, and which one of that kind, from 0.
+/// The id of one fault in a run: its kind and its sequence number.
 ///
 /// ```
 /// use quorate::sim::FaultId;
@@ -278,7 +281,7 @@ impl Faults {
 pub struct FaultId {
     /// The kind.
     pub kind: FaultKind,
-    /// Which one of that kind, from 0.
+    /// The sequence number among the faults of this kind, starting at 0.
     pub number: u32,
 }
 
@@ -288,9 +291,9 @@ impl fmt::Display for FaultId {
     }
 }
 
-/// A text that names no fault.
+/// An error from parsing a [`FaultId`].
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[error("{text:?} names no fault: it is a kind and a number, such as crash:0")]
+#[error("invalid fault id {text:?}: must be a kind and a number, such as crash:0")]
 pub struct FaultIdError {
     text: String,
 }
@@ -308,17 +311,17 @@ impl FromStr for FaultId {
     }
 }
 
-/// A fault that happens.
+/// One occurrence of a fault.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct FaultEvent {
-    /// Which one.
+    /// The id of the fault.
     pub id: FaultId,
-    /// When it begins, since the start of the run; of one that has happened, when it did.
+    /// The start time, since the start of the run. For an injected fault, this is the actual time.
     pub at: Duration,
-    /// How long a lasting one lasts.
+    /// The duration, if the kind is lasting.
     pub lasts: Duration,
-    /// Chooses members, amounts and moments.
+    /// A random value that selects the members, the severity and the timing.
     pub draw: u64,
 }
 
@@ -334,7 +337,7 @@ impl fmt::Display for FaultEvent {
     }
 }
 
-/// Draws the faults of a run, one kind apart from the other.
+/// The generator of a run's faults, with an independent random stream for each kind.
 #[derive(Debug)]
 pub(super) struct Schedule {
     streams: Vec<Stream>,
@@ -362,13 +365,13 @@ impl Schedule {
         Self { streams, outage_max, script: faults.script.clone() }
     }
 
-    /// When the next one begins.
+    /// Returns the start time of the next fault.
     pub(super) fn next_at(&self) -> Option<Duration> {
         let drawn = self.streams.iter().map(|stream| stream.next.at);
         drawn.chain(self.script.last().map(|event| event.at)).min()
     }
 
-    /// The next one that begins by now.
+    /// Removes and returns the next fault that is due at `now`.
     pub(super) fn take(&mut self, now: Duration) -> Option<FaultEvent> {
         if self.script.last().is_some_and(|event| event.at <= now) {
             return self.script.pop();
@@ -392,7 +395,7 @@ fn draw(
     rng: &mut Rng,
 ) -> FaultEvent {
     let at = after + rng.exponential(mean) + Duration::from_millis(1);
-    // Short outages are as likely as long ones of any magnitude.
+    // Two draws favor short outages, while long ones still occur.
     let longest = rng.between(Duration::from_millis(50), outage_max);
     let lasts = rng.between(Duration::from_millis(20), longest);
     FaultEvent { id: FaultId { kind, number }, at, lasts, draw: rng.next() }

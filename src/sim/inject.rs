@@ -1,4 +1,4 @@
-//! How each fault begins and ends.
+//! The start and the end of each kind of fault.
 
 use std::{ops::RangeInclusive, path::Path, time::Duration};
 
@@ -13,20 +13,20 @@ use crate::{
     wal::{Keep, MemoryFs},
 };
 
-/// What ends when a lasting fault does.
+/// The action that ends a lasting fault.
 #[derive(Clone, Debug)]
 pub(super) enum Undo {
     Links(Vec<(NodeId, NodeId)>),
-    /// What befalls all frames.
+    /// Restores the network conditions.
     Weather,
-    /// What is wrong with a clock or a disk.
+    /// Restores a machine's clock or disk.
     Machine(NodeId),
-    /// It is started on this image.
+    /// Restarts the member on this copy of its disk.
     Image(FaultEvent, NodeId, MemoryFs),
 }
 
 impl Cluster {
-    /// Ends what is over by now.
+    /// Ends the faults whose time is up.
     pub(super) fn end_faults(&mut self) {
         while self.undo.first_key_value().is_some_and(|((at, _), _)| *at <= self.now) {
             if let Some(((_, id), undo)) = self.undo.pop_first() {
@@ -36,7 +36,7 @@ impl Cluster {
         }
     }
 
-    /// Begins what is due by now.
+    /// Starts the faults that are due.
     pub(super) fn begin_faults(&mut self) {
         let Some(since) = self.now.checked_sub(self.grace) else {
             return;
@@ -57,13 +57,13 @@ impl Cluster {
         self.list(event);
     }
 
-    /// Whoever repeats the run needs each fault that has changed something.
+    /// Records a fault that had an effect, because a replay needs it.
     fn list(&mut self, event: FaultEvent) {
         self.record(&[event.id.kind as u64, event.id.number.into(), event.draw]);
         self.injected.push(FaultEvent { at: self.now, ..event });
     }
 
-    /// Faults that have waited for a member's disk to do something have found it.
+    /// Records the armed faults of a member's disk that have triggered.
     pub(super) fn note_strikes(&mut self, at: usize) {
         for event in self.members[at].disk.take_struck() {
             self.members[at].destroyed |= event.id.kind.is_destructive();
@@ -71,7 +71,7 @@ impl Cluster {
         }
     }
 
-    /// Returns whether it has had an effect at once.
+    /// Starts a fault. Returns whether it had an immediate effect.
     fn begin_fault(&mut self, event: &FaultEvent) -> bool {
         let mut rng = Rng::new(event.draw);
         let until = self.now + event.lasts;
@@ -131,7 +131,7 @@ impl Cluster {
         true
     }
 
-    /// It happens when the disk does something.
+    /// Arms a fault that triggers on a later disk operation.
     fn disturb_disk(&mut self, event: &FaultEvent, at: usize, rng: &mut Rng) {
         let (id, disk) = (self.members[at].id, &self.members[at].disk);
         match event.id.kind {
@@ -153,7 +153,7 @@ impl Cluster {
         let at = rng.below(self.members.len() as u64) as usize;
         let member = &mut self.members[at];
         if member.process().is_none() {
-            // Nobody reads it, and it starts again with the machine.
+            // The clock of a stopped process is not read, and is reset on restart.
             return false;
         }
         match event.id.kind {
@@ -165,7 +165,7 @@ impl Cluster {
                 self.undo_at(now + event.lasts, event.id, Undo::Machine(id));
             }
             FaultKind::ClockJump => {
-                // Short ones are as likely as long ones of any magnitude.
+                // Short values are favored, while long ones still occur.
                 let longest = rng.within(&self.strengths.clock_jump);
                 let least = *self.strengths.clock_jump.start();
                 member.clock.jump(now, rng.between(least, longest));
@@ -180,7 +180,7 @@ impl Cluster {
         true
     }
 
-    /// Befalls a victim only.
+    /// Applies a destructive fault, to a victim only.
     fn destroy(&mut self, event: &FaultEvent, rng: &mut Rng) -> bool {
         let Some(id) = rng.pick(&self.victims) else {
             return false;
@@ -203,7 +203,7 @@ impl Cluster {
                 return false;
             }
             FaultKind::Rewind => {
-                // It happens at its end.
+                // This fault takes effect at its end.
                 let image = member.disk.image();
                 self.undo_at(until, event.id, Undo::Image(event.clone(), id, image));
                 return false;
@@ -213,7 +213,7 @@ impl Cluster {
                 member.state = State::Down(until);
                 member.disk.replace(MemoryFs::new());
             }
-            // The image is one of an earlier life, which any peer can tell that has heard of it.
+            // The copy is from an earlier boot, which any peer that saw the later one detects.
             _ if member.image.is_some() && !is_known => return false,
             _ => {
                 member.state = State::Down(until);
@@ -225,7 +225,7 @@ impl Cluster {
                         member.disk.replace(earlier);
                     }
                     None => {
-                        // The next one puts the image back that was taken now.
+                        // The next rollback restores the copy taken now.
                         self.list(event.clone());
                         return false;
                     }
@@ -235,7 +235,7 @@ impl Cluster {
         true
     }
 
-    /// Whether every other member that is alive runs, and has pinned the opening of this one.
+    /// Returns whether every other live member is running, and has pinned this member's boot.
     fn is_known_to_all(&self, id: NodeId) -> bool {
         let node = |id| -> Option<&Node> { Some(self.member(id)?.process()?.node()) };
         let Some(opened) = node(id) else {
@@ -246,7 +246,7 @@ impl Cluster {
         others.all(|other| node(other.id).is_some_and(|other| other.has_pinned(opened)))
     }
 
-    /// A frame that is to be refused arrives at once.
+    /// Immediately delivers a forged frame, which must be rejected.
     fn forge(&mut self, rng: &mut Rng) -> bool {
         let Some((from, to)) = self.link(rng) else {
             return false;
@@ -262,7 +262,7 @@ impl Cluster {
         true
     }
 
-    /// Once in a run, and where two others are there to tell which state is the right one.
+    /// Corrupts a member's memory, once per run, and only if two other members can outvote it.
     fn rot_memory(&mut self, rng: &mut Rng) -> bool {
         let (few, victim) = (self.members.len() < 3, rng.pick(&self.victims));
         let destroyed = victim.is_none_or(|id| self.is_destroyed(id));
@@ -300,7 +300,8 @@ impl Cluster {
         }
     }
 
-    /// Whether another fault of this kind lasts, on the same machine: what it does ends with it.
+    /// Returns whether another fault of this kind is active on the same machine, in which case the
+    /// effect lasts until that one ends.
     fn goes_on(&self, kind: FaultKind, on: Option<NodeId>) -> bool {
         self.undo.iter().any(|((_, fault), undo)| match undo {
             Undo::Weather => fault.kind == kind && on.is_none(),
@@ -321,8 +322,8 @@ impl Cluster {
             FaultKind::FullDisk => member.disk.set_full(false),
             FaultKind::LyingSync => {
                 member.disk.set_lying(false);
-                // With the power goes what the disk had only said that it synced, also when the
-                // process has ended before.
+                // The power failure loses the data that the disk falsely reported as synced, even
+                // if the process has already ended.
                 if member.process().is_some() {
                     member.state = State::Down(now + PUT_BACK);
                 }
@@ -336,7 +337,7 @@ impl Cluster {
         }
     }
 
-    /// The power of a machine has gone in the middle of a turn.
+    /// Handles a power failure in the middle of a turn.
     pub(super) fn power_off(&mut self, at: usize) {
         let (now, member) = (self.now, &mut self.members[at]);
         let Some(event) = member.disk.power_loss() else {
@@ -372,7 +373,7 @@ impl Cluster {
         }
     }
 
-    /// Which links a partition cuts, from and to.
+    /// Returns the links (from, to) that a partition cuts.
     fn partition(&self, kind: FaultKind, rng: &mut Rng) -> Vec<(NodeId, NodeId)> {
         let mut ids = self.nodes();
         for at in (1..ids.len()).rev() {
@@ -382,7 +383,7 @@ impl Cluster {
         if count < 2 {
             return Vec::new();
         }
-        // Places in the shuffled row decide; the first one is the odd one.
+        // Groups follow from the positions in the shuffled list. The first member is special.
         let half = 1 + rng.below(count as u64 - 1) as usize;
         let near = (count / 2).div_ceil(2);
         let apart = |one: usize, other: usize| match kind {
@@ -411,7 +412,7 @@ impl Cluster {
         (from != to).then_some((from, to))
     }
 
-    /// A member whose process runs.
+    /// Returns a random running member.
     fn running(&self, rng: &mut Rng) -> Option<usize> {
         let running = |at: &usize| self.members[*at].process().is_some();
         let running: Vec<usize> = (0..self.members.len()).filter(running).collect();
@@ -423,6 +424,6 @@ impl Cluster {
     }
 }
 
-/// A machine whose disk was changed is up again after so long.
+/// The restart delay of a machine whose disk was replaced.
 const PUT_BACK: Duration = Duration::from_millis(100);
 const POWER: u64 = 6 << 32;

@@ -1,4 +1,4 @@
-//! One machine of the simulated world: a disk, clocks, and the process on it.
+//! One simulated machine: its disk, its clocks and its process.
 
 use std::{collections::VecDeque, path::Path, sync::Arc, time::Duration};
 
@@ -29,26 +29,26 @@ pub(super) struct Member {
     pub(super) disk: Disk,
     pub(super) clock: LocalClock,
     pub(super) state: State,
-    /// The process does nothing before.
+    /// The time until which the process is paused.
     pub(super) paused_until: Duration,
-    /// How often it was started.
+    /// The number of times that the process has started.
     pub(super) lives: u64,
-    /// The life that others have connections with; 0 while it is down.
+    /// The start count that peers are connected to, or 0 while the process is down.
     pub(super) connected: u64,
-    /// What the disk held when an earlier life ended.
+    /// A copy of the disk from the end of an earlier boot.
     pub(super) image: Option<MemoryFs>,
-    /// Something has happened to it that it need not survive.
+    /// Whether a destructive fault has affected the member, so that it need not survive.
     pub(super) destroyed: bool,
-    /// Its disk was empty when it was last started on another one.
+    /// Whether the last replacement of its disk was an empty one.
     pub(super) wiped: bool,
 }
 
 #[derive(Debug)]
 pub(super) enum State {
     Up(Box<Process>),
-    /// Starts at that moment.
+    /// Stopped until this time.
     Down(Duration),
-    /// For good, and why.
+    /// Stopped permanently, for this reason.
     Dead(String),
 }
 
@@ -58,20 +58,20 @@ pub(super) struct Process {
     inbox: Inbox,
     client: Client,
     application: Box<dyn Application>,
-    /// Through which the application asks, if it is no member's.
+    /// The application's remote client, if it does not use the local member.
     pub(super) outside: Option<Box<Outside>>,
     rng: Rng,
     line: Line,
     chores: VecDeque<(Duration, BackgroundTask)>,
-    /// When the next turn is due.
+    /// The time of the next turn.
     turn_at: Duration,
-    /// When the application looks again.
+    /// The time at which the application is polled next.
     poll_at: Duration,
-    /// The disk is at work for its turn until then.
+    /// The time until which the disk is busy with the last turn.
     busy_until: Duration,
-    /// The thread that writes the log, if there is one,
+    /// The simulated disk thread, if there is one.
     writer: Option<Writer>,
-    /// and when it has done what it is at.
+    /// The time at which the disk thread finishes its current write.
     written_at: Option<Duration>,
 }
 
@@ -81,9 +81,9 @@ impl std::fmt::Debug for Process {
     }
 }
 
-/// What a turn has led to.
+/// The result of a turn.
 pub(super) struct Turned {
-    /// When each leaves.
+    /// The sent messages, each with its departure time.
     pub(super) sent: Vec<(Duration, Message)>,
     pub(super) ended: Option<crate::node::Ended>,
 }
@@ -135,7 +135,7 @@ impl Member {
         let mut outside =
             || Outside::new(self.clock.handle(), Rng::new(rng.next()), now, self.lives);
         let outside = if is_remote { Some(Box::new(outside())) } else { None };
-        // An opening takes no time, unless the disk is slow.
+        // Opening the store takes no time, unless the disk is slow.
         let opened = if self.disk.is_slow() { now + self.disk.busy() } else { now };
         self.state = State::Up(Box::new(Process {
             host,
@@ -169,7 +169,7 @@ impl Member {
         }
     }
 
-    /// When it next does something.
+    /// Returns the time of the member's next action.
     pub(super) fn next_at(&self) -> Option<Duration> {
         match &self.state {
             State::Up(up) => {
@@ -185,7 +185,7 @@ impl Member {
         }
     }
 
-    /// A turn of the host, if one is due.
+    /// Runs a turn of the host, if one is due.
     pub(super) fn turn(&mut self, now: Duration) -> Option<Turned> {
         let State::Up(up) = &mut self.state else {
             return None;
@@ -206,10 +206,10 @@ impl Member {
             }
         }
         if up.writer.is_some() {
-            // BackgroundTask has a thread, too.
+            // Background tasks also have their own thread.
             self.disk.begin_turn();
         }
-        // It looks at everything now.
+        // This turn handles everything that is pending.
         up.client.mailbox().poll_stopped();
         let turn = up.host.turn(self.clock.show(now));
         for chore in turn.housework {
@@ -231,7 +231,7 @@ impl Member {
         Some(Turned { sent, ended: turn.ended })
     }
 
-    /// Lets the application look, if it is time.
+    /// Polls the application, if that is due.
     pub(super) fn poll(&mut self, now: Duration) {
         if self.paused_until > now {
             return;
@@ -259,7 +259,7 @@ impl Member {
         }
     }
 
-    /// The clock was changed: ticks are due at other moments.
+    /// Reschedules the ticks after a change of the clock.
     pub(super) fn clock_changed(&mut self, now: Duration) {
         if let State::Up(up) = &mut self.state {
             up.turn_at = up.turn_at.min(now);
@@ -272,7 +272,7 @@ impl Process {
         self.host.node()
     }
 
-    /// A bit of its state flips.
+    /// Flips a bit of the in-memory state.
     pub(super) fn rot_memory(&mut self) {
         self.host.node_mut().rot_memory();
     }
@@ -281,14 +281,14 @@ impl Process {
         &self.client
     }
 
-    /// A frame has arrived.
+    /// Delivers a frame.
     pub(super) fn deliver(&mut self, now: Duration, from: NodeId, bytes: bytes::Bytes) {
         if self.inbox.deliver(from, bytes) && self.has_mail() {
             self.turn_at = self.turn_at.min(now);
         }
     }
 
-    /// Something has happened at the connection of a client outside the cluster.
+    /// Delivers an event on a remote client's connection.
     pub(super) fn connection_events(
         &mut self,
         now: Duration,
@@ -300,7 +300,8 @@ impl Process {
         self.turn_at = self.turn_at.min(now);
     }
 
-    /// The client outside the cluster has done what was due, and was told something, maybe.
+    /// Returns the remote client to the process after it has run. `told` is whether its handles may
+    /// have been notified.
     pub(super) fn give_back(&mut self, outside: Box<Outside>, now: Duration, told: bool) {
         self.outside = Some(outside);
         if told {
@@ -308,13 +309,13 @@ impl Process {
         }
     }
 
-    /// Whether there is something that the host can take now.
+    /// Returns whether the host has input that it can process now.
     fn has_mail(&self) -> bool {
         !self.host.node().is_blocked() && !self.client.mailbox().is_quiet()
     }
 
-    /// The thread that writes does what waits, unless it is still at something; the host knows of
-    /// it after as long as the disk has taken.
+    /// Lets the disk thread perform the pending writes, unless it is busy. The host is notified
+    /// after the time that the disk took.
     fn write(&mut self, now: Duration, disk: &Disk) {
         if self.written_at.is_some() {
             return;
@@ -335,13 +336,13 @@ impl Process {
     }
 }
 
-/// Where a member keeps its data.
+/// The data directory of a member.
 pub(super) const DIR: &str = "/data";
 /// Small, so that segments are changed often.
 const SEGMENT_BYTES: u64 = 64 << 10;
-/// How long a thread needs to notice something.
+/// The wake-up latency of a thread.
 const HOP: Duration = Duration::from_micros(30);
-/// How often an application looks though nothing has happened.
+/// The interval at which an idle application is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// BackgroundTask is done after at most this time.
+/// The maximum duration of a background task.
 const CHORE_MAX: Duration = Duration::from_millis(20);

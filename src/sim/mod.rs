@@ -1,27 +1,26 @@
-//! Testing your application: a cluster of simulated members, with your program on each of them.
+//! Deterministic simulation testing: runs your application on a simulated cluster, under faults.
 //!
-//! Everything happens in one thread, on virtual time, and is drawn from one seed: hours pass in
-//! seconds, machines lose their power and networks fall apart, and a failure that was seen once is
-//! seen again whenever its seed is run. The code under test is that of production, quorate's and
-//! your own: only the disk, the network, the clocks and the randomness are simulated.
+//! A simulation runs on one thread, in virtual time, and derives all randomness from one seed.
+//! Hours pass in seconds, with power failures and network partitions, and running a seed again
+//! reproduces its failure. quorate and your application run their production code: only the disk,
+//! the network, the clocks and the randomness are simulated.
 //!
-//! # How to write such a test
+//! # Writing a test
 //!
-//! 1. Put your program's steps behind [`Application::poll`], which does what can be done without
-//!    waiting. It has the same [`Client`](crate::client::Client), sessions, watches and locks as in
-//!    production, and looks at answers with
-//!    [`try_take`](crate::client::Completion::try_take). It reads no clock but
-//!    [`Instance::now`] and draws nothing but from [`Instance::rng`]. To
-//!    [`wait`](crate::client::Completion::wait) panics here: it would stop the world.
-//!    A program written with `async` runs as it is, as a [`Program`].
-//! 2. Say what must always hold, as an [invariant](Builder::invariant) over what your program
-//!    shares with the test, or over the trees of the members ([`Cluster::view`]).
-//! 3. Choose what goes wrong: [`Faults::swarm`], or single kinds with [`Faults::every`], and how
-//!    strong it is, with [`Strengths`]. What is to happen at a certain moment is done by hand:
-//!    [`Cluster::pause`], [`Cluster::crash`], [`Cluster::cut`], [`Cluster::mend`].
-//! 4. Let [`search()`] run seed after seed. A violation says which promise was broken and how to
-//!    see it again, in one line (`QUORATE_SIM="17 loss:2,crash:0"`), with the fewest faults that
-//!    were found to lead there.
+//! 1. Implement [`Application::poll`], which must make progress without blocking. It uses the same
+//!    [`Client`](crate::client::Client), sessions, watches and locks as in production, and reads
+//!    results with [`try_take`](crate::client::Completion::try_take). It must take the time only
+//!    from [`Instance::now`], and randomness only from [`Instance::rng`].
+//!    [`wait`](crate::client::Completion::wait) panics here, because it would block the simulation.
+//!    An `async` application runs unchanged as a [`Program`].
+//! 2. Define an [invariant](Builder::invariant) over the state that your application shares with
+//!    the test, or over the trees of the members ([`Cluster::view`]).
+//! 3. Choose the faults with [`Faults::swarm`] or [`Faults::every`], and their severity with
+//!    [`Strengths`]. To control the timing of a fault, inject it manually with [`Cluster::pause`],
+//!    [`Cluster::crash`] or [`Cluster::cut`] (undone by [`Cluster::mend`]).
+//! 4. Run many seeds with [`search()`]. A violation names the failed check, and includes a line
+//!    that replays the run (`QUORATE_SIM="17 loss:2,crash:0"`) with the smallest set of faults
+//!    found.
 //!
 //! ```
 //! use std::{cell::Cell, rc::Rc, time::Duration};
@@ -29,7 +28,7 @@
 //! use quorate::sim::{Application, Cluster, Faults, Instance, Plan, Violation, search};
 //! use quorate::{CreateMode, Path};
 //!
-//! /// Writes its own node again and again.
+//! /// Writes its own znode repeatedly.
 //! struct Writer { path: Path, write: Option<Completion<Written>>, done: Rc<Cell<u64>> }
 //!
 //! impl Application for Writer {
@@ -58,7 +57,7 @@
 //!             done: Rc::clone(&shared),
 //!         })
 //!         .build()
-//!         .expect("the defaults are possible");
+//!         .expect("the defaults are valid");
 //!     cluster.run_for(Duration::from_secs(2))?;
 //!     cluster.heal();
 //!     let before = done.get();
@@ -69,32 +68,35 @@
 //! # Ok::<(), Violation>(())
 //! ```
 //!
-//! `examples/simulated_app.rs` is a job scheduler on locks with a mistake, which this finds.
+//! `examples/simulated_app.rs` uses the simulator to find a bug in a lock-based job scheduler.
 //!
-//! # What is always checked
+//! # Built-in checks
 //!
-//! After each turn of a member: no term has two leaders; what is committed is the same everywhere,
-//! stays so, and is in the log of every later leader; members that have applied the same entries
-//! have the same state, unless a memory has gone bad; terms, commits and zxids never go back, and
-//! nobody votes twice in a term; a member that has lost its disk takes no part; no member ends, or
-//! refuses to open its disk, unless the faults have destroyed what it needs. More, for what clients
-//! see, is in [`check`]; [`swarm`] has all of it at work.
+//! After each turn of a member, the simulator checks that no term has two leaders, and that
+//! committed entries are identical on all members, never change, and are in the log of every later
+//! leader. Members that have applied the same entries must have the same state, unless a fault
+//! corrupted their memory. Terms, commit indexes and zxids must never decrease, and no member may
+//! vote twice in a term. A member that has lost its disk must not participate. No member may stop
+//! or fail to open its store, unless faults have destroyed data that it needs.
 //!
-//! # What is simulated, and how far
+//! [`check`] has further checks for the histories that clients observe, and [`swarm`] runs all of
+//! them.
 //!
-//! - **Time** goes from one moment at which something happens to the next. Each member has clocks
-//!   of its own; a turn takes no time but what its disk takes.
-//! - **The network** carries frames in 0.1 ms and 0.3 ms more on average, in order on each link, on
-//!   connections as those of TCP: they end with a process, with what is on its way, and are dialed
-//!   again. [`FaultKind`] has what else happens to it.
-//! - **Disks** are [`MemoryFs`](crate::wal::MemoryFs): bytes and names that were not synced are
-//!   lost with the power, whole, in part, or by the sector of 512 bytes. A thread of its own writes
-//!   each log, as under a [`Driver`](crate::driver::Driver): the member goes on meanwhile, and is
-//!   told later. [`Builder::disk_thread`] lets hosts write within their turns.
-//! - **Processes** die between turns, or with the power in the middle of one, at any operation of
-//!   the disk. The application dies with its member.
-//! - **Machines** can be added ([`Cluster::join`]); [`FaultKind::Churn`] is an operator who lets
-//!   new ones join and vote, and removes others.
+//! # The simulation model
+//!
+//! - **Time** advances from one event to the next. Each member has its own clocks. A turn takes no
+//!   time except for its disk operations.
+//! - **The network** delivers frames after 0.1 ms plus a random 0.3 ms on average, in order on each
+//!   link. Connections behave like TCP: they close when a process dies, lose the frames in flight,
+//!   and reconnect. [`FaultKind`] lists the network faults.
+//! - **Disks** are [`MemoryFs`](crate::wal::MemoryFs). A power failure loses unsynced data and
+//!   directory entries entirely, partly, or by 512-byte sector. A simulated disk thread writes each
+//!   log, as under a [`Driver`](crate::driver::Driver), so the member continues and is notified
+//!   later. [`Builder::disk_thread`] can make hosts write within their turns instead.
+//! - **Processes** crash between turns, or lose power at any disk operation within a turn. The
+//!   application dies with its member.
+//! - **Machines** can be added with [`Cluster::join`]. [`FaultKind::Churn`] simulates an operator
+//!   who adds, promotes and removes members.
 
 mod application;
 mod builder;

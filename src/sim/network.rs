@@ -1,4 +1,4 @@
-//! The simulated network: frames on their way, and what keeps them from arriving.
+//! The simulated network: frames in flight, and the faults that affect them.
 
 use std::{
     cmp::Reverse,
@@ -18,7 +18,7 @@ use crate::{
     sim::{Distribution, FaultKind, Rng, connections::Connections, disk::Disk},
 };
 
-/// A host's end of the network: what it sends, with how long its disk had worked by then.
+/// A host's transport. It records each sent message with the disk time elapsed in the turn.
 #[derive(Clone, Debug)]
 pub(super) struct Line {
     disk: Disk,
@@ -30,7 +30,7 @@ impl Line {
         Self { disk, sent: Arc::default() }
     }
 
-    /// What was sent since the last call.
+    /// Returns the messages sent since the last call.
     pub(super) fn take(&self) -> Vec<(Duration, Message)> {
         std::mem::take(&mut *self.sent.lock())
     }
@@ -45,17 +45,17 @@ impl Transport for Line {
     }
 }
 
-/// How bad the network is.
+/// The current network conditions.
 #[derive(Clone, Debug)]
 pub(super) struct Weather {
     pub(super) loss_ppm: u32,
     pub(super) duplication_ppm: u32,
     pub(super) reordering_ppm: u32,
-    /// For how long a frame is held back that others overtake.
+    /// The time for which a reordered frame is held back.
     pub(super) held_back: RangeInclusive<Duration>,
-    /// How much longer frames take on average,
+    /// The mean additional delay of frames.
     pub(super) delay: Duration,
-    /// and how the time of each lies around that.
+    /// The distribution of that delay.
     pub(super) distribution: Distribution,
 }
 
@@ -69,7 +69,7 @@ impl Weather {
         distribution: Distribution::Exponential,
     };
 
-    /// A fault of this kind is over.
+    /// Ends the effect of a fault of this kind.
     pub(super) fn clear_up(&mut self, kind: FaultKind) {
         match kind {
             FaultKind::Loss => self.loss_ppm = 0,
@@ -89,13 +89,13 @@ pub(super) struct Network {
     pub(super) weather: Weather,
     connections: Connections,
     flying: BinaryHeap<Reverse<Frame>>,
-    /// From, to: how many faults cut it.
+    /// The number of faults that cut each link (from, to).
     cut: BTreeMap<(NodeId, NodeId), u32>,
-    /// Those that the test has cut.
+    /// The links that the test has cut manually.
     cut_by_hand: BTreeSet<(NodeId, NodeId)>,
-    /// Until when nothing arrives.
+    /// The time until which each link is stalled.
     clogged: BTreeMap<(NodeId, NodeId), Duration>,
-    /// When the last frame of a link arrives: what follows it comes after it.
+    /// The arrival time of each link's last frame, which keeps later frames in order.
     last: BTreeMap<(NodeId, NodeId), Duration>,
     number: u64,
 }
@@ -125,19 +125,19 @@ impl Network {
         }
     }
 
-    /// A process was started, or has ended: what was on its way from or to the one before is lost.
+    /// Handles the start or end of a process, and drops the frames in flight from or to it.
     pub(super) fn restarted(&mut self, now: Duration, node: NodeId, runs: bool) {
         self.connections.restarted(now, node, runs);
         self.flying.retain(|Reverse(frame)| frame.from != node && frame.to != node);
     }
 
-    /// The connection from one member to another breaks.
+    /// Breaks the connection from one member to another.
     pub(super) fn disconnect(&mut self, now: Duration, link: (NodeId, NodeId)) {
         self.connections.broke(now, link);
         self.flying.retain(|Reverse(frame)| (frame.from, frame.to) != link);
     }
 
-    /// Takes a frame that leaves at `now`.
+    /// Sends a frame at `now`.
     pub(super) fn send(&mut self, now: Duration, from: NodeId, message: Message) {
         let Message { to, bytes, .. } = message;
         let link = (from, to);
@@ -159,7 +159,7 @@ impl Network {
             if self.rng.chance(self.weather.reordering_ppm) {
                 at += self.rng.within(&self.weather.held_back);
             } else {
-                // As on a connection.
+                // Frames stay in order, as on a TCP connection.
                 let last = self.last.entry(link).or_default();
                 at = at.max(*last);
                 *last = at;
@@ -174,7 +174,7 @@ impl Network {
         self.flying.peek().map(|frame| frame.0.at)
     }
 
-    /// The next frame that arrives by now. What is on a link when it is cut is lost.
+    /// Returns the next frame that arrives by `now`. Frames in flight on a cut link are lost.
     pub(super) fn arrived(&mut self, now: Duration) -> Option<Frame> {
         loop {
             if self.next_at()? > now {
@@ -187,7 +187,7 @@ impl Network {
         }
     }
 
-    /// Whether a frame that is sent now would arrive.
+    /// Returns whether a frame sent now would arrive.
     pub(super) fn passes(&self, link: (NodeId, NodeId)) -> bool {
         link.0 == link.1 || !self.cut.contains_key(&link)
     }
@@ -209,14 +209,14 @@ impl Network {
         }
     }
 
-    /// Once, however often it is said.
+    /// Cuts a link manually. This is idempotent.
     pub(super) fn cut_by_hand(&mut self, link: (NodeId, NodeId)) {
         if self.cut_by_hand.insert(link) {
             self.cut(&[link]);
         }
     }
 
-    /// What faults have cut stays so until they end.
+    /// Undoes a manual cut. Cuts made by faults remain until those end.
     pub(super) fn mend_by_hand(&mut self, link: (NodeId, NodeId)) {
         if self.cut_by_hand.remove(&link) {
             self.mend(&[link]);
@@ -228,7 +228,7 @@ impl Network {
         *clogged = until.max(*clogged);
     }
 
-    /// Mends everything, and good weather: what was held up arrives now.
+    /// Ends all network faults, and delivers the delayed frames now.
     pub(super) fn heal(&mut self, now: Duration) {
         let late = self.flying.drain().map(|Reverse(it)| Frame { at: it.at.min(now), ..it });
         self.flying = late.map(Reverse).collect();
@@ -241,9 +241,9 @@ impl Network {
     }
 }
 
-/// A frame takes at least this long,
+/// The minimum latency of a frame.
 const DELAY_MIN: Duration = Duration::from_micros(100);
-/// and so much more on average.
+/// The mean additional latency.
 const DELAY: Duration = Duration::from_micros(300);
 
 #[cfg(test)]

@@ -1,8 +1,7 @@
-//! A client outside the cluster, in the process of a simulated machine.
+//! A remote client in the process of a simulated machine.
 //!
-//! It is connected to one member at a time, as over TCP: what is said arrives in order or not at
-//! all. A line that is cut holds everything back, and nobody notices, until it is mended, or the
-//! client goes elsewhere.
+//! It is connected to one member at a time, as over TCP: messages arrive in order or not at all. A
+//! partition silently stalls the connection until it heals, or the client connects elsewhere.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -30,7 +29,7 @@ pub(super) struct Outside {
     lines: u64,
     dials_at: Duration,
     turns_at: Duration,
-    /// Connections of which members do not know yet that they have ended.
+    /// Closed connections whose members have not noticed yet.
     ended: Vec<(Duration, Line)>,
 }
 
@@ -38,25 +37,25 @@ pub(super) struct Outside {
 pub(super) struct Line {
     pub(super) number: u64,
     pub(super) to: NodeId,
-    /// Of the member's process.
+    /// The start count of the member's process.
     life: u64,
     pub(super) remote_queue: Arc<RemoteQueue>,
     asks: VecDeque<(Duration, ConnectionEvent)>,
     tells: VecDeque<(Duration, Bytes)>,
 }
 
-/// What the client sees of the world at one moment.
+/// The client's view of the simulation at one instant.
 pub(super) struct Surroundings<'a> {
     pub(super) now: Duration,
     pub(super) own: NodeId,
-    /// What its own clock shows, and when that will show something.
+    /// The time on the client's clock. `when` converts such a time to virtual time.
     pub(super) shown: Duration,
     pub(super) when: &'a dyn Fn(Duration) -> Duration,
-    /// Members whose processes run, and which life of each.
+    /// The running members, with their start counts.
     pub(super) running: &'a [(NodeId, u64)],
-    /// Whether what is sent to a member, or comes from it, arrives.
+    /// Returns whether messages to or from a member arrive.
     pub(super) passes: &'a dyn Fn(NodeId, Way) -> bool,
-    /// Hands over what has happened at a member's end.
+    /// Delivers a connection event to the member.
     pub(super) connection_event: &'a mut dyn FnMut(&Line, ConnectionEvent),
 }
 
@@ -74,7 +73,7 @@ impl Outside {
         let secrets = Arc::new(Mutex::new(Rng::new(rng.next())));
         let host = RemoteHost::new(options, &host_context, move || Ok(secrets.lock().bytes()));
         let (client, line, ended) = (host_context.client(), None, Vec::new());
-        // Members still know the connections of earlier lives by their numbers.
+        // Members may still know the connection numbers from before a restart.
         let lines = life << 20;
         Self { host, client, rng, line, lines, dials_at: now, turns_at: now, ended }
     }
@@ -83,7 +82,7 @@ impl Outside {
         &self.client
     }
 
-    /// When it next does something.
+    /// Returns the time of the client's next action.
     pub(super) fn next_at(&self) -> Duration {
         let line = self.line.as_ref();
         let asks = line.and_then(|it| it.asks.front()).map(|it| it.0);
@@ -94,14 +93,14 @@ impl Outside {
         next.unwrap_or(Duration::MAX).min(self.turns_at)
     }
 
-    /// The application has asked for something, maybe.
+    /// Wakes the client, because the application may have made a request.
     pub(super) fn hurry(&mut self, now: Duration) {
         if !self.client.mailbox().is_quiet() {
             self.turns_at = self.turns_at.min(now + HOP);
         }
     }
 
-    /// Does what is due. Returns whether handles may have been told something.
+    /// Performs the actions that are due. Returns whether handles may have been notified.
     pub(super) fn run(&mut self, world: &mut Surroundings<'_>) -> bool {
         self.host.begin_turn(world.shown);
         self.say_goodbye(world);
@@ -126,12 +125,12 @@ impl Outside {
         self.dials_at = world.now + self.rng.between(HOP, REDIAL_MAX);
         let Some((to, life)) = self.rng.pick(world.running) else { return };
         if !(world.passes)(to, Way::There) || !(world.passes)(to, Way::Back) {
-            // Nobody answers for a while.
+            // The connection attempt gets no response for a while.
             self.dials_at = world.now + self.rng.between(REDIAL_MAX, 4 * REDIAL_MAX);
             return;
         }
         self.lines += 1;
-        // No other machine has a desk of this number.
+        // The number is unique across machines.
         let remote_queue = Arc::new(RemoteQueue::new(world.own.as_u64() << 32 | self.lines, || {}));
         let number = self.lines;
         let here = (world.now + self.delay() * 3, ConnectionEvent::Connected(Identities::none()));
@@ -150,14 +149,14 @@ impl Outside {
         }
     }
 
-    /// Members learn that connections have ended; over a line that is cut after a long silence.
+    /// Notifies members of closed connections. Across a partition, this takes an idle timeout.
     fn say_goodbye(&mut self, world: &mut Surroundings<'_>) {
         for (at, mut line) in std::mem::take(&mut self.ended) {
             if at > world.now {
                 self.ended.push((at, line));
             } else if (world.passes)(line.to, Way::There) {
                 if world.running.contains(&(line.to, line.life)) {
-                    // What was on its way arrives, or does not.
+                    // Messages in flight may or may not arrive.
                     let arrives = self.rng.below(line.asks.len() as u64 + 1) as usize;
                     let asks: Vec<_> = line.asks.drain(..arrives).map(|it| it.1).collect();
                     for connection_event in asks.into_iter().chain([ConnectionEvent::Disconnected])
@@ -171,7 +170,7 @@ impl Outside {
         }
     }
 
-    /// Carries what was said, either way. Returns whether something has come.
+    /// Delivers messages in both directions. Returns whether the client received any.
     fn carry(&mut self, world: &mut Surroundings<'_>) -> bool {
         let Some(mut line) = self.line.take() else { return false };
         let runs = world.running.contains(&(line.to, line.life));
@@ -239,13 +238,13 @@ impl std::fmt::Debug for Outside {
 const HOP: Duration = Duration::from_micros(100);
 const DELAY: Duration = Duration::from_micros(300);
 const REDIAL_MAX: Duration = Duration::from_millis(300);
-/// How often it is looked whether a line that was cut carries again.
+/// The interval at which a stalled connection is checked again.
 const STALL: Duration = Duration::from_millis(20);
-/// A member closes a connection on which nobody speaks.
+/// The idle timeout after which a member closes a connection.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
-/// How often a connection breaks for no reason, at each look.
+/// The probability that a connection breaks spontaneously, at each check.
 const BREAK_PPM: u32 = 200;
 const FRAME_BYTES: usize = 1 << 10;
-/// As members have it.
+/// The same limit as in the members' configuration.
 const MAX_DRIFT_PPM: u32 = 10_000;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

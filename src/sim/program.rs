@@ -1,4 +1,4 @@
-//! Programs written with `async`, as they are.
+//! Support for `async` applications.
 
 use std::{
     fmt,
@@ -13,16 +13,16 @@ use crate::{
     sim::{Application, Instance},
 };
 
-/// A program written with `async`, as it runs in production, on a simulated member.
+/// An adapter that runs an unmodified `async` application on a simulated member.
 ///
-/// It is a future that owns a handle of its member, and is polled again and again. Only its time
-/// must come from the simulation, so it takes what it sleeps with as an argument.
+/// The application is a future that owns a client of its member, and is polled repeatedly. Its time
+/// must come from the simulation, so pass it the sleep function as an argument.
 ///
 /// ```
 /// use std::{cell::Cell, rc::Rc, time::Duration};
 /// use quorate::{CreateMode, client::Client, sim::{Cluster, Program, sleep}};
 ///
-/// /// Production code: `sleep` is that of its runtime there, such as `tokio::time::sleep`.
+/// /// Production code: `sleep` comes from the runtime, such as `tokio::time::sleep`.
 /// async fn greet(client: Client, sleep: impl AsyncFn(Duration)) {
 ///     let path = "/hello".parse().expect("valid");
 ///     while client.create(&path, "world", CreateMode::Persistent).await.is_err() {
@@ -57,8 +57,8 @@ enum State {
 struct Running(Pin<Box<dyn Future<Output = ()>>>);
 
 impl Program {
-    /// The program that this function begins, with a handle of the member that it runs on. When it
-    /// returns, the member has none until its process starts again.
+    /// Creates a program that calls `begin` with a client of its member, and runs the returned
+    /// future. After that completes, the member has no application until its process restarts.
     pub fn new<F>(begin: impl FnOnce(Client) -> F + 'static) -> Self
     where
         F: Future<Output = ()> + 'static,
@@ -74,7 +74,7 @@ impl Application for Program {
             State::Running(running) => running,
             State::Over => return,
         };
-        // It is asked again whether or not it was woken.
+        // The future is polled again whether or not it was woken.
         if running.0.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
             self.state = State::Running(running);
         }
@@ -92,15 +92,17 @@ impl fmt::Debug for Program {
     }
 }
 
-/// Ends when so much time has passed on the clock of this handle's member: for a [`Program`], which
-/// is polled all the time. Elsewhere it keeps its task busy.
+/// Waits until `time` has passed on the clock of the client's member.
+///
+/// This is intended for a [`Program`], which is polled continually. On another executor it
+/// busy-waits.
 pub fn sleep(client: &Client, time: Duration) -> impl Future<Output = ()> + use<> {
     let (clock, until) = (client.clone(), client.now().saturating_add(time));
     std::future::poll_fn(move |cx| {
         if clock.now() >= until {
             return Poll::Ready(());
         }
-        // Sets of futures ask only those that were woken.
+        // Combinators such as `FuturesUnordered` poll only the futures that were woken.
         cx.waker().wake_by_ref();
         Poll::Pending
     })

@@ -1,8 +1,8 @@
-//! The one source of chance.
+//! The simulator's only source of randomness.
 
 use std::{ops::RangeInclusive, time::Duration};
 
-/// Random numbers from a seed: SplitMix64.
+/// A seeded random number generator (SplitMix64).
 ///
 /// ```
 /// use quorate::sim::Rng;
@@ -14,46 +14,46 @@ use std::{ops::RangeInclusive, time::Duration};
 pub struct Rng(u64);
 
 impl Rng {
-    /// The numbers of this seed.
+    /// Creates a generator from `seed`.
     pub fn new(seed: u64) -> Self {
         Self(mix(seed))
     }
 
-    /// Numbers of their own for one purpose, so that drawing more for another changes none.
+    /// Creates an independent stream for `purpose`, which draws from other streams do not affect.
     pub(super) fn stream(seed: u64, purpose: u64) -> Self {
         Self(mix(seed ^ mix(purpose)))
     }
 
-    /// The next number.
-    #[expect(clippy::should_implement_trait, reason = "it never ends")]
+    /// Returns the next random number.
+    #[expect(clippy::should_implement_trait, reason = "the sequence is infinite")]
     pub fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(GOLDEN);
         finish(self.0)
     }
 
-    /// A number below `end`; 0 when `end` is 0.
+    /// Returns a number below `end`, or 0 if `end` is 0.
     pub fn below(&mut self, end: u64) -> u64 {
         let wide = u128::from(self.next()) * u128::from(end);
         (wide >> 64) as u64
     }
 
-    /// Whether something happens that does so `ppm` times in a million.
+    /// Returns `true` with a probability of `ppm` parts per million.
     pub fn chance(&mut self, ppm: u32) -> bool {
         ppm > 0 && self.below(1_000_000) < u64::from(ppm)
     }
 
-    /// A time from `least` up to `most`, in microseconds.
+    /// Returns a duration from `least` up to `most`, with microsecond resolution.
     pub fn between(&mut self, least: Duration, most: Duration) -> Duration {
         let span = most.saturating_sub(least).as_micros() as u64;
         least + Duration::from_micros(self.below(span + 1))
     }
 
-    /// A time from such a range, in microseconds.
+    /// Returns a duration in `range`, with microsecond resolution.
     pub(super) fn within(&mut self, range: &RangeInclusive<Duration>) -> Duration {
         self.between(*range.start(), *range.end())
     }
 
-    /// A number from such a range, either way of zero.
+    /// Returns a number with a magnitude in `range` and a random sign.
     pub(super) fn either_way(&mut self, range: &RangeInclusive<u64>) -> i64 {
         let (least, span) = (*range.start() as i64, range.end().saturating_sub(*range.start()));
         match self.below(2 * span + 1) as i64 - span as i64 {
@@ -63,26 +63,26 @@ impl Rng {
         }
     }
 
-    /// A time that is `mean` on average: short ones are common, long ones rare, and none is longer
-    /// than ten times the mean.
+    /// Returns an exponentially distributed duration with the given `mean`, capped at ten times
+    /// that.
     pub fn exponential(&mut self, mean: Duration) -> Duration {
         let unit = ((self.next() >> 11) + 1) as f64 / (1u64 << 53) as f64;
         let times = (-unit.ln()).min(10.0);
         Duration::from_micros((mean.as_micros() as f64 * times) as u64)
     }
 
-    /// One of several things.
+    /// Returns a random element of a slice, or `None` if it is empty.
     pub fn pick<T: Copy>(&mut self, of: &[T]) -> Option<T> {
         of.get(self.below(of.len() as u64) as usize).copied()
     }
 
-    /// Sixteen bytes.
+    /// Returns 16 random bytes.
     pub fn bytes(&mut self) -> [u8; 16] {
         (u128::from(self.next()) << 64 | u128::from(self.next())).to_le_bytes()
     }
 }
 
-/// A hash of one number.
+/// Hashes one number.
 pub(super) fn mix(value: u64) -> u64 {
     finish(value.wrapping_add(GOLDEN))
 }

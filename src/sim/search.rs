@@ -1,4 +1,4 @@
-//! Looking for a seed that breaks something, and for the fewest faults that do.
+//! The search for a failing seed, and the shrinking of its faults.
 
 use std::{
     collections::BTreeSet,
@@ -14,10 +14,9 @@ use thiserror::Error;
 
 use crate::sim::{FaultEvent, FaultId, FaultIdError};
 
-/// A run: its seed, and which of the faults that the seed draws happen.
+/// The description of a run: its seed, and which of the seed's faults are injected.
 ///
-/// As a text it is the seed and, if not all happen, the names of those that do:
-/// `17 loss:2,crash:0`.
+/// The text form is the seed, optionally followed by the faults to inject: `17 loss:2,crash:0`.
 ///
 /// ```
 /// use quorate::sim::Plan;
@@ -31,31 +30,31 @@ pub struct Plan {
     only: Option<BTreeSet<FaultId>>,
 }
 
-/// A text that is no plan.
+/// An error from parsing a [`Plan`].
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum PlanError {
-    /// It does not begin with a number.
-    #[error("{0:?} does not begin with a seed, a number")]
+    /// The text does not start with a number.
+    #[error("invalid plan {0:?}: must start with a numeric seed")]
     Seed(String),
-    /// A fault has another name.
+    /// A fault id is invalid.
     #[error(transparent)]
     Fault(#[from] FaultIdError),
 }
 
 impl Plan {
-    /// All faults of a seed.
+    /// Creates a plan that injects all faults of `seed`.
     pub fn new(seed: u64) -> Self {
         Self { seed, only: None }
     }
 
-    /// The same seed, and only these of its faults.
+    /// Returns a plan with the same seed that injects only `faults`.
     #[must_use]
     pub fn only(&self, faults: impl IntoIterator<Item = FaultId>) -> Self {
         Self { seed: self.seed, only: Some(faults.into_iter().collect()) }
     }
 
-    /// The seed.
+    /// Returns the seed.
     pub fn seed(&self) -> u64 {
         self.seed
     }
@@ -96,8 +95,10 @@ impl FromStr for Plan {
     }
 }
 
-/// A promise that was broken in a run. `Debug` says the same as `Display`: the line that repeats it
-/// is to be seen also where a test returns it.
+/// A failure of a check or an invariant.
+///
+/// `Debug` prints the same as `Display`, so a test that returns a violation shows the line that
+/// replays it.
 #[derive(Clone, Error)]
 #[error(
     "{check} is broken at {:.3} s: {why}\n  again: {PLAN_VARIABLE}=\"{plan}\"\n  faults: {}",
@@ -105,15 +106,15 @@ impl FromStr for Plan {
 )]
 #[non_exhaustive]
 pub struct Violation {
-    /// The run.
+    /// The plan that replays the run.
     pub plan: Plan,
-    /// When.
+    /// The time of the failure, since the start of the run.
     pub at: Duration,
-    /// Which check or invariant says so.
+    /// The name of the check or invariant that failed.
     pub check: String,
-    /// What it says; and what was done by hand until then, which no plan has.
+    /// The failure message, followed by any manually injected faults, which are not in the plan.
     pub why: Box<str>,
-    /// The faults up to then.
+    /// The faults injected before the failure.
     pub faults: Vec<FaultEvent>,
 }
 
@@ -140,19 +141,19 @@ fn told(faults: &[FaultEvent]) -> String {
     if told.is_empty() { "none".into() } else { told.join("; ") }
 }
 
-/// Runs seed after seed until one breaks a promise, and then makes it smaller: the violation that
-/// it returns is of the same check, with the fewest faults that were found to lead there.
+/// Runs `seeds` in order until one fails, and then [shrinks](shrink) that run to the smallest set
+/// of faults found to fail the same check.
 ///
-/// When the environment has a `QUORATE_SIM`, the line that a violation shows, that run alone is
-/// made. A run that panics, in an `assert!` of the application for instance, ends the search; its
-/// line is on the standard error then, beside what the panic says.
+/// If the environment variable `QUORATE_SIM` is set, as printed by a violation, only that plan
+/// runs. A panic, such as a failed `assert!` in the application, ends the search. The line that
+/// replays it is then printed to standard error, next to the panic message.
 ///
 /// ```
 /// use std::time::Duration;
 /// use quorate::sim::{Cluster, Faults, Plan, Violation, search};
 /// let run = |plan: &Plan| -> Result<(), Violation> {
 ///     let cluster = Cluster::builder().plan(plan).faults(Faults::swarm()).build();
-///     cluster.expect("the defaults are possible").run_for(Duration::from_secs(5))
+///     cluster.expect("the defaults are valid").run_for(Duration::from_secs(5))
 /// };
 /// search(0..3, run)?;
 /// # Ok::<(), Violation>(())
@@ -160,11 +161,11 @@ fn told(faults: &[FaultEvent]) -> String {
 ///
 /// # Errors
 ///
-/// The violation, made small.
+/// Returns the shrunk violation if a run fails.
 ///
 /// # Panics
 ///
-/// When `QUORATE_SIM` is no plan.
+/// Panics if `QUORATE_SIM` is not a valid plan.
 pub fn search(
     seeds: Range<u64>,
     mut run: impl FnMut(&Plan) -> Result<(), Violation>,
@@ -172,7 +173,7 @@ pub fn search(
     if let Ok(text) = env::var(PLAN_VARIABLE) {
         match text.parse() {
             Ok(plan) => return attempt(&mut run, &plan),
-            Err(error) => panic!("{PLAN_VARIABLE} in the environment: {error}"),
+            Err(error) => panic!("cannot parse {PLAN_VARIABLE}: {error}"),
         }
     }
     for seed in seeds {
@@ -183,10 +184,11 @@ pub fn search(
     Ok(())
 }
 
-/// Leaves out what it can of the faults of a run that breaks a promise (delta debugging), as long
-/// as the same check breaks; which promise is broken first may change with the faults, and what
-/// was left out may return if another seed is asked. At most 200 runs are made. One that panics has
-/// found something else, and is left at that: `run` is called again after it.
+/// Removes faults from a failing run for as long as the same check fails (delta debugging).
+///
+/// The check that fails first may change with the faults, and a removed fault may still matter with
+/// another seed. At most 200 runs are made. A run that panics counts as a different failure and is
+/// ignored, so `run` may be called again after a panic.
 pub fn shrink(
     violation: Violation,
     mut run: impl FnMut(&Plan) -> Result<(), Violation>,
@@ -213,7 +215,7 @@ pub fn shrink(
         match found {
             Some(smaller) => (smallest, parts) = (smaller, parts.saturating_sub(1).max(2)),
             None if size == 1 => {
-                // Those that its plan has besides did nothing, and need no mention; if that is so.
+                // Drop the faults of the plan that had no effect, if the run still fails.
                 let again = breaks(&mut run, &smallest.plan.only(faults), &smallest.check);
                 return again.unwrap_or(smallest);
             }
@@ -222,7 +224,7 @@ pub fn shrink(
     }
 }
 
-/// One run, if it breaks the same check.
+/// Runs `plan`, and returns the violation if `check` fails.
 fn breaks(
     run: &mut impl FnMut(&Plan) -> Result<(), Violation>,
     plan: &Plan,
@@ -232,7 +234,7 @@ fn breaks(
     result.ok()?.err().filter(|it| it.check == check)
 }
 
-/// One run, whose plan is not lost when it panics.
+/// Runs `plan`, and prints it if the run panics.
 fn attempt(
     run: &mut impl FnMut(&Plan) -> Result<(), Violation>,
     plan: &Plan,
@@ -251,7 +253,7 @@ impl Drop for Told<'_> {
     }
 }
 
-/// Names the run that is to be made again.
+/// The environment variable that selects a plan to replay.
 const PLAN_VARIABLE: &str = "QUORATE_SIM";
 const NO_FAULTS: &str = "none";
 const RUNS_MAX: u32 = 200;

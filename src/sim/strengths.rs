@@ -1,14 +1,14 @@
-//! How strong faults are, with units, and how delays are spread.
+//! The severity of faults, and the distributions of delays.
 
 use std::{ops::RangeInclusive, time::Duration};
 
 use crate::sim::Rng;
 
-/// How strong faults are: each that happens draws its strength from these ranges.
+/// The severity of faults. Each fault draws its severity from these ranges.
 ///
-/// A range of one value, `x..=x`, is that value. [`Faults::strengths`] puts what lies beyond a
-/// limit at the limit: a chance at one million (always), a time at one hour, a drift at 10 %; and
-/// the beginning of a range that is behind its end at the end.
+/// Use `x..=x` for a fixed value. [`Faults::strengths`] clamps probabilities to one million ppm
+/// (always), durations to one hour, and drift to 10 %. If a range starts after its end, its start
+/// is set to the end.
 ///
 /// ```
 /// use std::time::Duration;
@@ -28,29 +28,29 @@ use crate::sim::Rng;
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Strengths {
-    /// Frames that are lost, of a million. Default: 1 to 30 %.
+    /// The share of frames that are lost, in parts per million. Default: 1 to 30 %.
     pub loss_ppm: RangeInclusive<u32>,
-    /// Frames that arrive twice, of a million. Default: 1 to 50 %.
+    /// The share of frames that arrive twice, in parts per million. Default: 1 to 50 %.
     pub duplication_ppm: RangeInclusive<u32>,
-    /// Frames that are held back, of a million. Default: 1 to 30 %.
+    /// The share of frames that are held back, in parts per million. Default: 1 to 30 %.
     pub reordering_ppm: RangeInclusive<u32>,
-    /// For how long each of those is held back. Default: up to 100 ms.
+    /// The time for which a reordered frame is held back. Default: up to 100 ms.
     pub held_back: RangeInclusive<Duration>,
-    /// How much longer frames take on average. Default: 5 to 150 ms.
+    /// The mean additional delay of frames. Default: 5 to 150 ms.
     pub delay: RangeInclusive<Duration>,
-    /// How the delays of single frames lie around that. Default: `None`, each fault draws one.
+    /// The distribution of delays around their mean. Default: `None`, so each fault chooses one.
     pub distribution: Option<Distribution>,
-    /// By how much a clock runs too fast or too slow, either way, of a million. Default: up to
-    /// 0.4 %. More than half of [`max_drift_ppm`](crate::ConfigBuilder::max_drift_ppm) breaks what
-    /// leases promise.
+    /// The drift of a clock in either direction, in parts per million. Default: up to 0.4 %. More
+    /// than half of [`max_drift_ppm`](crate::ConfigBuilder::max_drift_ppm) breaks the guarantees of
+    /// leases.
     pub drift_ppm: RangeInclusive<u32>,
-    /// By how much a monotonic clock jumps ahead. Default: 10 ms to 10 s.
+    /// The size of a forward jump of a monotonic clock. Default: 10 ms to 10 s.
     pub clock_jump: RangeInclusive<Duration>,
-    /// By how much a wall clock is off, either way. Default: up to an hour.
+    /// The offset of a wall clock, in either direction. Default: up to an hour.
     pub wall_jump: RangeInclusive<Duration>,
-    /// What a sync of a slow disk takes. Default: 10 to 300 ms.
+    /// The duration of a sync on a slow disk. Default: 10 to 300 ms.
     pub sync_time: RangeInclusive<Duration>,
-    /// What each read and each write of a slow disk takes. Default: 0.1 to 5 ms.
+    /// The duration of each read and write on a slow disk. Default: 0.1 to 5 ms.
     pub io_time: RangeInclusive<Duration>,
 }
 
@@ -74,7 +74,7 @@ impl Default for Strengths {
 }
 
 impl Strengths {
-    /// With everything within its limits.
+    /// Clamps every value to its limits.
     pub(super) fn bounded(mut self) -> Self {
         for chance in [&mut self.loss_ppm, &mut self.duplication_ppm, &mut self.reordering_ppm] {
             bound(chance, CERTAIN_PPM);
@@ -100,36 +100,35 @@ fn bound<T: Copy + Ord>(range: &mut RangeInclusive<T>, limit: T) {
     *range = end.min(*range.start())..=end;
 }
 
-/// How times lie around their mean.
+/// A distribution of durations around their mean.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Hash)]
 #[non_exhaustive]
 pub enum Distribution {
-    /// Each is the mean.
+    /// Always the mean.
     Constant,
-    /// From nothing to twice the mean, all alike.
+    /// Uniform between zero and twice the mean.
     Uniform,
-    /// Short ones are common, long ones rare, and none is longer than ten times the mean: as on a
-    /// network in good weather.
+    /// Exponential, capped at ten times the mean. This resembles a healthy network.
     #[default]
     Exponential,
-    /// Most are shorter than the mean, one of a hundred is five times as long, and some are fifty
-    /// times as long, which is the most: Pareto's, with exponent 2.
+    /// Pareto with exponent 2, capped at 50 times the mean. Most durations are shorter than the
+    /// mean, and one in a hundred is at least five times as long.
     HeavyTailed,
 }
 
 impl Distribution {
-    /// All of them.
+    /// All distributions.
     pub const ALL: [Self; 4] =
         [Self::Constant, Self::Uniform, Self::Exponential, Self::HeavyTailed];
 
-    /// A time that is `mean` on average.
+    /// Returns a random duration from this distribution, with the given `mean`.
     pub fn draw(self, mean: Duration, rng: &mut Rng) -> Duration {
         match self {
             Self::Constant => mean,
             Self::Uniform => rng.between(Duration::ZERO, mean.saturating_mul(2)),
             Self::Exponential => rng.exponential(mean),
             Self::HeavyTailed => {
-                // Half of the mean at least, over the root of a number up to 1.
+                // Half the mean, divided by the square root of a uniform number up to 1.
                 let unit = (rng.below(UNIT) + 1) as f64 / UNIT as f64;
                 let times = (0.5 / unit.sqrt()).min(TAIL_MAX);
                 Duration::from_micros((mean.as_micros() as f64 * times) as u64)

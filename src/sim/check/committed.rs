@@ -1,4 +1,4 @@
-//! What is committed is immutable, and the same on every member.
+//! Checks that committed entries are immutable, and identical on every member.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +7,12 @@ use crate::{
     node::{BasicStatus, Node},
 };
 
-/// The term of each entry that some member has committed; what an entry of an index and term holds
-/// is the business of [`Matching`](super::matching::Matching).
+/// The term of each entry that any member has committed. [`Matching`](super::matching::Matching)
+/// checks the contents.
 #[derive(Debug, Default)]
 pub(super) struct Committed {
     terms: BTreeMap<u64, u64>,
-    /// How far each member's entries were looked at, in this life.
+    /// The start count of each member, and the index up to which it was checked since that start.
     looked: BTreeMap<NodeId, (u64, u64)>,
 }
 
@@ -30,7 +30,7 @@ impl Committed {
         }
         let known = std::mem::replace(&mut looked.1, seen.commit);
         for index in known.max(seen.commit.saturating_sub(LOOK_BACK)) + 1..=seen.commit {
-            // What a snapshot covers is in nobody's memory.
+            // Entries that a snapshot covers are no longer in memory.
             if let Some(term) = node.entry_term(index) {
                 self.commit(id, index, term)?;
             }
@@ -41,20 +41,20 @@ impl Committed {
     pub(super) fn commit(&mut self, id: NodeId, index: u64, term: u64) -> Result<(), String> {
         match *self.terms.entry(index).or_insert(term) {
             first if first != term => Err(format!(
-                "entry {index} was committed as one of term {first}, by {id} as one of {term}"
+                "entry {index} was committed with term {first}, but member {id} has {term}"
             )),
             _ => Ok(()),
         }
     }
 
-    /// The last entry of an earlier term: its index and term.
+    /// Returns the index and term of the last committed entry before `term`.
     pub(super) fn last_before(&self, term: u64) -> Option<(u64, u64)> {
         let mut latest = self.terms.iter().rev().map(|(index, of)| (*index, *of));
         latest.find(|(_, of)| *of < term)
     }
 }
 
-/// Entries that are looked at in one turn at most.
+/// The maximum number of entries to check in one turn.
 const LOOK_BACK: u64 = 10_000;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Leader completeness: what is committed is in the log of every later leader.
+//! Leader completeness: committed entries are in the log of every later leader.
 
 use std::collections::BTreeMap;
 
@@ -13,8 +13,8 @@ pub(super) struct Completeness {
 }
 
 impl Completeness {
-    /// A new leader has everything that was committed in earlier terms: the last of it, and so, as
-    /// logs match, all before. `term_at` is that of an entry in its log.
+    /// Checks that a new leader has the last entry committed in earlier terms. By log matching, it
+    /// then has all earlier ones. `term_at` returns the term of an entry in its log.
     pub(super) fn observe(
         &mut self,
         id: NodeId,
@@ -30,12 +30,12 @@ impl Completeness {
         };
         match term_at(index) {
             Some(own) if own != term => Err(format!(
-                "{id} leads term {}, and its entry {index} is of term {own}: one of term {term} \
+                "{id} leads term {}, but its entry {index} has term {own} and one of term {term} \
                  was committed",
                 seen.term
             )),
             None if index > seen.last_index => Err(format!(
-                "{id} leads term {}, and its log ends at {}: entry {index} was committed",
+                "{id} leads term {}, but its log ends at {} and entry {index} was committed",
                 seen.term, seen.last_index
             )),
             _ => Ok(()),

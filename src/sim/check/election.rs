@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::{id::NodeId, node::BasicStatus};
 
-/// Who led which term.
+/// The leader of each term.
 #[derive(Debug, Default)]
 pub(super) struct Election {
     leaders: BTreeMap<u64, NodeId>,

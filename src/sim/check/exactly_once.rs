@@ -1,19 +1,19 @@
-//! Exactly once: no write takes effect twice, none that was acknowledged is lost, and none that was
-//! refused is there.
+//! Exactly once: no write is applied twice, no acknowledged write is lost, and no refused write is
+//! applied.
 
 use std::collections::BTreeSet;
 
-/// Writes that were acknowledged or refused, by name and number.
+/// A checker for exactly-once writes, which are identified by a name and a number.
 ///
 /// ```
 /// use quorate::sim::check::ExactlyOnce;
 /// let mut writes = ExactlyOnce::new();
 /// writes.acknowledged("a", 1);
-/// assert!(writes.check([("a", 1), ("a", 2)]).is_ok()); // nobody knows of 2, and it is there
+/// assert!(writes.check([("a", 1), ("a", 2)]).is_ok()); // 2 is unacknowledged, so may be applied
 /// assert!(writes.check([("a", 1), ("a", 2), ("a", 1)]).is_err()); // twice
 /// assert!(writes.check([("a", 2)]).is_err()); // acknowledged and lost
 /// writes.refused("a", 2);
-/// assert!(writes.check([("a", 1), ("a", 2)]).is_err()); // refused and there
+/// assert!(writes.check([("a", 1), ("a", 2)]).is_err()); // refused but applied
 /// writes.asked_again("a", 2);
 /// assert!(writes.check([("a", 1), ("a", 2)]).is_ok());
 /// ```
@@ -24,32 +24,32 @@ pub struct ExactlyOnce {
 }
 
 impl ExactlyOnce {
-    /// Nothing was acknowledged.
+    /// Creates an empty history.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A write was acknowledged.
+    /// Records that a write was acknowledged.
     pub fn acknowledged(&mut self, name: &str, number: u64) {
         self.acknowledged.insert((name.to_owned(), number));
     }
 
-    /// A write was refused: it did nothing, and never will.
+    /// Records that a write was refused, so it must never be applied.
     pub fn refused(&mut self, name: &str, number: u64) {
         self.refused.insert((name.to_owned(), number));
     }
 
-    /// A write that was refused may take effect now: somebody asks for it once more.
+    /// Records that a refused write was retried, so it may now be applied.
     pub fn asked_again(&mut self, name: &str, number: u64) {
         self.refused.remove(&(name.to_owned(), number));
     }
 
-    /// Whether `effects`, everything that took effect, has nothing twice, all that was
-    /// acknowledged, and nothing that was refused.
+    /// Checks that `effects`, the list of all applied writes, has no duplicates, every acknowledged
+    /// write, and no refused write.
     ///
     /// # Errors
     ///
-    /// Which write is there twice, or should be there, or should not.
+    /// Describes the write that is duplicated, missing or unexpected.
     pub fn check<'a>(
         &self,
         effects: impl IntoIterator<Item = (&'a str, u64)>,
@@ -62,12 +62,12 @@ impl ExactlyOnce {
         }
         let is_there = |(name, number): &&(String, u64)| there.contains(&(name.as_str(), *number));
         if let Some((name, number)) = self.refused.iter().find(is_there) {
-            return Err(format!("write {number} of {name} was refused, and is there"));
+            return Err(format!("write {number} of {name} was refused, but took effect"));
         }
         let lost = |write: &&(String, u64)| !is_there(write);
         match self.acknowledged.iter().find(lost) {
             Some((name, number)) => {
-                Err(format!("write {number} of {name} was acknowledged, and is not there"))
+                Err(format!("write {number} of {name} was acknowledged, but is missing"))
             }
             None => Ok(()),
         }

@@ -1,11 +1,10 @@
-//! First in, first out: a session's write takes effect only after all that were submitted before
-//! it.
+//! FIFO order: a session's write takes effect only after all its earlier writes.
 
 use std::collections::BTreeMap;
 
-/// How far what was submitted under each name, by number from 1 on, has taken effect.
+/// A checker for the order of writes, which are numbered from 1 under each name.
 ///
-/// That nothing takes effect twice, or is lost, is the business of [`ExactlyOnce`].
+/// Use [`ExactlyOnce`] to check for duplicated and lost writes.
 ///
 /// ```
 /// use quorate::sim::check::Fifo;
@@ -23,16 +22,16 @@ pub struct Fifo {
 }
 
 impl Fifo {
-    /// Nothing has taken effect.
+    /// Creates an empty history.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The next write that took effect, of all in their order.
+    /// Records the next applied write. Call this in the order in which writes were applied.
     ///
     /// # Errors
     ///
-    /// One that was submitted before it did not take effect before it.
+    /// Fails if an earlier write of the same name has not been applied yet.
     pub fn took_effect(&mut self, name: &str, number: u64) -> Result<(), String> {
         let last = match self.last.get_mut(name) {
             Some(last) => last,

@@ -1,44 +1,45 @@
-//! Leases, of which each session is one: none ends before the moment that its owner was promised,
-//! and those of owners that are gone end in time.
+//! Leases, including the implicit lease of each session: none expires before the deadline promised
+//! to its owner, and abandoned ones expire in time.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use crate::id::{LeaseId, NodeId};
 
-/// What owners were promised.
+/// A checker for the deadlines promised to the owners of leases.
 #[derive(Debug, Default)]
 pub struct Leases {
     promised: BTreeMap<LeaseId, Promise>,
-    /// Those that nobody keeps alive, and since when.
+    /// The leases that are no longer kept alive, with the time at which that stopped.
     orphans: BTreeMap<LeaseId, Duration>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Promise {
     node: NodeId,
-    /// On the clock of its member, in that life of it.
+    /// The deadline on the member's clock, valid until the member restarts.
     until: Duration,
     life: u64,
 }
 
 impl Leases {
-    /// Nobody has a lease.
+    /// Creates a checker without leases.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The owner on `node` was promised that its lease lives until then, on its own clock.
+    /// Records that the owner on `node` was promised that its lease lasts until `until`, on that
+    /// member's clock. `life` is the member's start count.
     pub fn promised(&mut self, lease: LeaseId, node: NodeId, life: u64, until: Duration) {
         self.orphans.remove(&lease);
         self.promised.insert(lease, Promise { node, until, life });
     }
 
-    /// The owner has closed it itself, or knows that it is over.
+    /// Records that the owner has closed the lease, or knows that it has expired.
     pub fn over(&mut self, lease: LeaseId) {
         self.promised.remove(&lease);
     }
 
-    /// The process on `node` is gone since `at`, and with it whoever was promised anything.
+    /// Records that the process on `node` died at `at`, with the owners of its leases.
     pub fn gone(&mut self, node: NodeId, at: Duration) {
         self.promised.retain(|lease, promise| {
             let gone = promise.node == node;
@@ -49,17 +50,17 @@ impl Leases {
         });
     }
 
-    /// Nobody keeps a lease alive since `at`; what was promised of it still holds.
+    /// Records that keep-alives for a lease stopped at `at`. Earlier promises still hold.
     pub fn left(&mut self, lease: LeaseId, at: Duration) {
         self.orphans.entry(lease).or_insert(at);
     }
 
-    /// Whether a lease that was promised to live does: `lives` says whether the cluster has it,
-    /// `clock` what the clock of a member shows and in which life.
+    /// Checks that no lease has expired before its promised deadline. `lives` returns whether the
+    /// cluster has a lease, and `clock` returns a member's start count and time.
     ///
     /// # Errors
     ///
-    /// Which one has ended too early.
+    /// Describes the lease that expired early.
     pub fn check(
         &self,
         mut lives: impl FnMut(LeaseId) -> bool,
@@ -71,7 +72,7 @@ impl Leases {
             };
             if life == promise.life && now < promise.until && !lives(lease) {
                 return Err(format!(
-                    "lease {lease} has ended at {now:?} of member {}, which was promised {:?}",
+                    "lease {lease} expired at {now:?} on member {}, before its deadline {:?}",
                     promise.node, promise.until
                 ));
             }
@@ -79,7 +80,7 @@ impl Leases {
         Ok(())
     }
 
-    /// The leases that nobody has kept alive since `then`.
+    /// Returns the leases that have not been kept alive since `then`.
     pub fn orphans(&self, then: Duration) -> Vec<LeaseId> {
         let gone = self.orphans.iter().filter(|(_, since)| **since <= then);
         gone.map(|(lease, _)| *lease).collect()

@@ -1,58 +1,58 @@
-//! Linearizability of reads, writes, compare-and-set, creation and deletion of single nodes.
+//! Linearizability of reads, writes, compare-and-set, creation and deletion of single znodes.
 //!
-//! Node by node: a history of operations on single nodes is linearizable if that of each node is.
-//! For transactions see [`Transactions`](super::Transactions).
+//! Each znode is checked separately: a history of single-znode operations is linearizable if the
+//! history of each znode is. For transactions, see [`Transactions`](super::Transactions).
 
 use std::collections::BTreeMap;
 
 use super::order::{Order, Span, order};
 
-/// What was asked of a node.
+/// An operation on one znode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Operation {
-    /// Its data and version.
+    /// Reads the data and the version.
     Read,
-    /// Its data is replaced; if given, only at this version.
+    /// Replaces the data.
     Set {
         /// The data, as a number.
         value: u64,
-        /// The version.
+        /// The version that the znode must have, if any.
         expected: Option<u64>,
     },
-    /// It is made.
+    /// Creates the znode.
     Create {
         /// The data, as a number.
         value: u64,
     },
-    /// It is removed; if given, only at this version.
+    /// Deletes the znode.
     Delete {
-        /// The version.
+        /// The version that the znode must have, if any.
         expected: Option<u64>,
     },
 }
 
-/// What was answered.
+/// The result of an [`Operation`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Seen {
-    /// Data and version, of a read.
+    /// A read returned this data and version.
     Found(u64, u64),
-    /// There is no such node.
+    /// The znode does not exist.
     NoNode,
-    /// It was set, and has this version now.
+    /// The data was set, and the znode now has this version.
     Set(u64),
-    /// It was made or removed.
+    /// The znode was created or deleted.
     Done,
-    /// It has another version.
+    /// The znode does not have the expected version.
     BadVersion,
-    /// There is one already.
+    /// The znode already exists.
     NodeExists,
-    /// Nobody knows whether it took effect.
+    /// The outcome is unknown: the operation may have taken effect.
     Unknown,
 }
 
-/// A history of operations by their nodes.
+/// A linearizability checker for operations on single znodes.
 ///
 /// ```
 /// use quorate::sim::check::{Linear, Operation, Seen};
@@ -77,23 +77,24 @@ struct Entry {
     node: u64,
     operation: Operation,
     began: u64,
-    /// When, and with what; `None` while it is under way.
+    /// The time and the result of the response, or `None` while the operation is in flight.
     ended: Option<(u64, Seen)>,
     /// It was refused and did nothing.
     void: bool,
 }
 
-/// Data and version, if there is such a node.
+/// The data and version of a znode, if it exists.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub(super) struct State(pub(super) Option<(u64, u64)>);
 
 impl Linear {
-    /// Nothing has happened.
+    /// Creates an empty history.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// An operation is asked for on a node. Returns what it is called in [`end`](Self::end).
+    /// Records the start of an operation on the znode `node`. Returns its id for
+    /// [`end`](Self::end).
     pub fn begin(&mut self, node: u64, operation: Operation) -> usize {
         self.clock += 1;
         let began = self.clock;
@@ -101,7 +102,7 @@ impl Linear {
         self.entries.len() - 1
     }
 
-    /// It was answered.
+    /// Records the result of an operation.
     pub fn end(&mut self, operation: usize, seen: Seen) {
         self.clock += 1;
         if let Some(entry) = self.entries.get_mut(operation) {
@@ -109,24 +110,25 @@ impl Linear {
         }
     }
 
-    /// It was not taken, and did nothing.
+    /// Records that an operation was refused, and had no effect.
     pub fn refused(&mut self, operation: usize) {
         if let Some(entry) = self.entries.get_mut(operation) {
             entry.void = true;
         }
     }
 
-    /// How many were answered.
+    /// Returns the number of operations that have a response.
     pub fn answered(&self) -> usize {
         self.entries.iter().filter(|entry| entry.ended.is_some()).count()
     }
 
-    /// Whether some order of the operations explains all answers; how many nodes were left
-    /// undecided, because there were too many orders to try.
+    /// Checks that the history is linearizable. Returns the number of znodes that were left
+    /// undecided because there were too many orders to try.
     ///
     /// # Errors
     ///
-    /// The node for which there is none, and how far the best one gets.
+    /// Names the znode whose history is not linearizable, and the operations around the point where
+    /// the best order fails.
     pub fn check(&self) -> Result<u64, String> {
         let mut nodes: BTreeMap<u64, Vec<Entry>> = BTreeMap::new();
         for entry in self.entries.iter().filter(|entry| !entry.void) {
@@ -146,7 +148,7 @@ impl Linear {
                     let near: Vec<String> = near.iter().map(|at| entries[*at].tell()).collect();
                     let near = near.join("; ");
                     return Err(format!(
-                        "node {node}: no order explains more than {best} answers; near there: \
+                        "znode {node} is not linearizable after {best} responses, near: \
                          {near}"
                     ));
                 }
@@ -170,7 +172,7 @@ impl Entry {
 }
 
 impl State {
-    /// The state after the operation, and its answer.
+    /// Returns the state after the operation, and its result.
     pub(super) fn apply(self, operation: Operation) -> (Self, Seen) {
         match (operation, self.0) {
             (Operation::Read, None) => (self, Seen::NoNode),
@@ -190,12 +192,12 @@ impl State {
         }
     }
 
-    /// The state after the operation, if it can give this answer here.
+    /// Returns the state after the operation, if it can produce `seen` from this state.
     fn after(self, operation: Operation, seen: Option<Seen>) -> Option<Self> {
         let (next, answer) = self.apply(operation);
         match seen {
             Some(seen) => (seen == answer).then_some(next),
-            // One without an answer matters only where it changes something.
+            // An operation without a response matters only if it changes the state.
             None => (next != self).then_some(next),
         }
     }
@@ -238,7 +240,7 @@ mod tests {
             // A read beside a write sees either.
             &[(set(1, None), 1, 9, Seen::Set(1)), (READ, 2, 3, Seen::Found(0, 0))],
             &[(set(1, None), 1, 9, Seen::Set(1)), (READ, 2, 3, Seen::Found(1, 1))],
-            // What nobody knows may happen late, or never.
+            // An operation with an unknown outcome may happen late, or never.
             &[
                 (set(1, None), 1, 2, Seen::Unknown),
                 (READ, 3, 4, Seen::Found(0, 0)),

@@ -1,16 +1,16 @@
-//! Locks and elections: one holder at a time, tokens that grow, and fenced writes that a stale
-//! holder cannot make.
+//! Locks and elections: there is one holder at a time, fencing tokens increase, and a stale holder
+//! cannot make a fenced write.
 
 use std::collections::BTreeMap;
 
 use crate::id::Zxid;
 
-/// What is known of one lock.
+/// A checker for one lock or election.
 #[derive(Debug, Default)]
 pub struct Locks {
-    /// Who says that it holds the lock, and its token.
+    /// The clients that claim to hold the lock, with their tokens.
     holders: BTreeMap<String, Zxid>,
-    /// The highest token that anybody had, and who has it.
+    /// The highest token so far.
     highest: Zxid,
     highest_of: String,
     /// The token of each fenced write, by the zxid at which it took effect.
@@ -19,59 +19,63 @@ pub struct Locks {
 }
 
 impl Locks {
-    /// Nobody holds it.
+    /// Creates a checker for a lock that is not held.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// `who` has acquired it, or says that it still holds it.
+    /// Records that `who` has acquired the lock, or claims to still hold it.
     ///
     /// # Errors
     ///
-    /// Another one holds it, or its token is not the highest, or was another one's.
+    /// Fails if another client holds the lock, or if `token` is not the highest or belonged to
+    /// another client.
     pub fn holds(&mut self, who: &str, token: Zxid) -> Result<(), String> {
         if token < self.highest {
-            return Err(format!("{who} holds it by token {token}; {} came before", self.highest));
+            return Err(format!(
+                "{who} holds stale token {token}; the highest is {}",
+                self.highest
+            ));
         }
         if token == self.highest && self.acquired > 0 && self.highest_of != who {
-            return Err(format!("{who} holds it by token {token}, as {} did", self.highest_of));
+            return Err(format!("{who} holds token {token}, which {} also held", self.highest_of));
         }
         if token > self.highest || self.acquired == 0 {
             self.acquired += 1;
             (self.highest, self.highest_of) = (token, who.to_owned());
         }
         if let Some((other, theirs)) = self.holders.iter().find(|(other, _)| *other != who) {
-            return Err(format!("{who} holds it by token {token}, and {other} by {theirs}"));
+            return Err(format!("{who} (token {token}) and {other} ({theirs}) both hold the lock"));
         }
         self.holders.insert(who.to_owned(), token);
         Ok(())
     }
 
-    /// `who` does not say any more that it holds it.
+    /// Records that `who` no longer claims to hold the lock.
     pub fn lost(&mut self, who: &str) {
         self.holders.remove(who);
     }
 
-    /// From now on nobody says so, until they do again: for looking at all at one moment.
+    /// Clears all claims. Call this before recording the claims of all clients at one instant.
     pub fn nobody(&mut self) {
         self.holders.clear();
     }
 
-    /// A write fenced by `token` took effect.
+    /// Records that a write fenced by `token` took effect at `zxid`.
     pub fn wrote(&mut self, zxid: Zxid, token: Zxid) {
         self.fenced.insert(zxid, token);
     }
 
-    /// How often it was acquired.
+    /// Returns the number of times that the lock was acquired.
     pub fn acquired(&self) -> u64 {
         self.acquired
     }
 
-    /// Whether any fenced write took effect after one with a higher token.
+    /// Checks that no fenced write took effect after one with a higher token.
     ///
     /// # Errors
     ///
-    /// Which one.
+    /// Describes the stale write.
     pub fn check(&self) -> Result<(), String> {
         let mut highest = Zxid::ZERO;
         for (zxid, &token) in &self.fenced {

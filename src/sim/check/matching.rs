@@ -8,8 +8,8 @@ use crate::{
     node::{BasicStatus, Node},
 };
 
-/// What each entry that any member has had holds, and what it follows. Where both are the same for
-/// all of an index and term, the entry before is one more such pair: so the whole logs are.
+/// The contents and the preceding term of each entry that any member has had. If both agree for
+/// each index and term, the logs match by induction.
 #[derive(Debug, Default)]
 pub(super) struct Matching {
     entries: BTreeMap<(u64, u64), Content>,
@@ -23,7 +23,7 @@ struct Content {
     before: Option<u64>,
 }
 
-/// How a member's log stood when it was last looked at.
+/// The state of a member's log when it was last checked.
 #[derive(Clone, Copy, Debug, Default)]
 struct Looked {
     life: u64,
@@ -33,7 +33,7 @@ struct Looked {
 }
 
 impl Matching {
-    /// Looks at entries that are new since the last time: each once on each member, unless a new
+    /// Checks the entries added since the last call. Each is checked once per member, unless a new
     /// term may have replaced it.
     pub(super) fn observe(
         &mut self,
@@ -46,12 +46,12 @@ impl Matching {
         let before = self.looked.insert(id, now).unwrap_or_default();
         let known = match (before.life == life, before.term == seen.term) {
             (false, _) => 0,
-            // Within a term a log only grows, and what is committed stays in any.
+            // A log only grows within a term, and committed entries survive any change of term.
             (true, false) => before.commit,
             (true, true) => before.last,
         };
         for index in known.max(now.last.saturating_sub(LOOK_BACK)) + 1..=now.last {
-            // What a snapshot covers is in nobody's memory.
+            // Entries that a snapshot covers are no longer in memory.
             if let Some((term, checksum)) = node.entry(index) {
                 let content = Content { checksum, before: node.entry_term(index - 1) };
                 self.has(id, (index, term), content)?;
@@ -78,7 +78,7 @@ impl Matching {
     }
 }
 
-/// Entries that are looked at in one turn at most.
+/// The maximum number of entries to check in one turn.
 const LOOK_BACK: u64 = 10_000;
 
 #[cfg(test)]

@@ -1,21 +1,22 @@
-//! What must always hold, one promise a file.
+//! Checkers for safety properties, one per file.
 //!
-//! `Agreement` looks at every member after each of its turns, whatever the application does; the
-//! others judge what clients have seen, and are for any test: record what was asked and answered,
-//! and ask for the verdict. They know nothing of the simulator: a test of real processes records
-//! what its clients saw in the order in which it saw it, and what nobody answered stays open.
+//! The simulator checks every member after each of its turns, regardless of the application. The
+//! public checkers verify the histories that clients observe: record the requests and responses,
+//! and then call `check`. They do not depend on the simulator, so a test of real processes can use
+//! them too. Record events in the order in which the clients saw them, and leave operations without
+//! a response open.
 //!
 //! ```
 //! use quorate::sim::check::{Linear, Operation, Seen};
 //! let mut history = Linear::new();
-//! // Before a request is sent, so that it began at the latest then ..
+//! // Call `begin` before a request is sent.
 //! let write = history.begin(1, Operation::Create { value: 7 });
 //! let _killed = history.begin(1, Operation::Set { value: 8, expected: None });
-//! // .. and after its answer was read; the process that was asked the other one was killed.
+//! // Call `end` after its response is read. The second write never gets a response.
 //! history.end(write, Seen::Done);
 //! let read = history.begin(1, Operation::Read);
 //! history.end(read, Seen::Found(8, 1));
-//! assert!(history.check().is_ok(), "the write that nobody answered was done");
+//! assert!(history.check().is_ok(), "the unanswered write was applied");
 //! ```
 
 mod committed;
@@ -58,10 +59,10 @@ pub use rights::Leaks;
 pub use transactions::{Test, Told, Transaction, Transactions};
 pub use watch::Watches;
 
-/// The promises that hold between members.
+/// The invariants that hold across members.
 #[derive(Debug, Default)]
 pub(super) struct Agreement {
-    /// What each member looked like, and in which life.
+    /// The last observed status of each member, with its start count.
     seen: BTreeMap<NodeId, (u64, BasicStatus)>,
     committed: committed::Committed,
     completeness: completeness::Completeness,
@@ -70,13 +71,13 @@ pub(super) struct Agreement {
     monotone: monotone::Monotone,
     pins: pins::Pins,
     state: state::States,
-    /// Who was in quarantine when it was looked at.
+    /// The members that were in quarantine when last observed.
     held: BTreeSet<NodeId>,
 }
 
 impl Agreement {
-    /// Looks at a member after a turn; `life` counts its starts. An error is the name of the check
-    /// that is broken, and why.
+    /// Checks a member after a turn. `life` is its start count. An error has the name of the failed
+    /// check and the reason.
     pub(super) fn observe(
         &mut self,
         id: NodeId,
@@ -113,17 +114,17 @@ impl Agreement {
         }
     }
 
-    /// A member has sent this in its last turn.
+    /// Records a frame that a member sent in its last turn.
     pub(super) fn sent(&mut self, id: NodeId, frame: &Bytes) {
         self.monotone.sent(id, frame);
     }
 
-    /// The memory of a member has gone bad: its state may differ until it is replaced.
+    /// Records that a member's memory was corrupted, so its state may differ until it is replaced.
     pub(super) fn expect_rot(&mut self, id: NodeId) {
         self.state.expect_rot(id);
     }
 
-    /// A member sends this to another one: a bad state may spread before it is found.
+    /// Records a frame between members, because a corrupt state may spread before it is detected.
     pub(super) fn spreads(&mut self, id: NodeId, to: NodeId, frame: &Bytes) {
         if self.state.is_touched(id) {
             let decoded = Frame::decode(frame, FRAME_BYTES_MAX);
@@ -133,7 +134,7 @@ impl Agreement {
         }
     }
 
-    /// A member has lost its disk.
+    /// Forgets a member that has lost its disk.
     pub(super) fn forget(&mut self, id: NodeId) {
         self.monotone.forget(id);
         self.pins.forget(id);

@@ -1,4 +1,4 @@
-//! Terms, commits, applied entries and zxids never go back, and nobody votes twice in a term.
+//! Terms, commit and applied indexes, and zxids never decrease. No member votes twice in a term.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,18 +10,18 @@ use crate::{
     wire::{Body, FRAME_BYTES_MAX, Frame},
 };
 
-/// Where each member stood.
+/// The last observed status of each member.
 #[derive(Debug, Default)]
 pub(super) struct Monotone {
-    /// With the life in which it did.
+    /// Each status is paired with the member's start count.
     last: BTreeMap<NodeId, (u64, BasicStatus)>,
-    /// Whose state was replaced by that of a peer, which may be ahead of its log.
+    /// The members whose state was replaced by a peer's, and may be ahead of their log.
     ahead: BTreeSet<NodeId>,
 }
 
 impl Monotone {
-    /// A member that is started again has forgotten what it knew to be committed, until its
-    /// log or a leader tells it; its term it keeps, and its vote.
+    /// Checks a member's status. A restarted member keeps its term and vote, but forgets its commit
+    /// index until its log or a leader restores it.
     pub(super) fn observe(
         &mut self,
         id: NodeId,
@@ -37,14 +37,14 @@ impl Monotone {
             return Ok(());
         };
         let back = |what, before: u64, now: u64| match now < before {
-            true => Err(format!("the {what} of {id} goes back from {before} to {now}")),
+            true => Err(format!("the {what} of member {id} decreased from {before} to {now}")),
             false => Ok(()),
         };
         back("term", before.term, seen.term)?;
         if seen.term == before.term && before.vote != 0 && seen.vote != before.vote {
             let (term, then, now) = (seen.term, before.vote, seen.vote);
             return Err(format!(
-                "the vote of {id} in term {term} was for {then}, and is for {now}"
+                "member {id} changed its vote in term {term} from {then} to {now}"
             ));
         }
         if life == before_life {
@@ -55,8 +55,8 @@ impl Monotone {
         Ok(())
     }
 
-    /// What a member has sent in a term, or as its vote, binds it, also if its power went in that
-    /// very turn, or its disk failed. What it says of a term to come binds nobody.
+    /// Records the term and vote of a sent frame. They bind the member even if its power or disk
+    /// failed in the same turn. Pre-votes name a future term, and are not binding.
     pub(super) fn sent(&mut self, id: NodeId, frame: &Bytes) {
         let Ok(Frame { to, body: Body::Raft(message), .. }) = Frame::decode(frame, FRAME_BYTES_MAX)
         else {
@@ -74,7 +74,7 @@ impl Monotone {
         }
     }
 
-    /// The state of a member may be replaced by that of a peer, until its log has caught up.
+    /// Allows a member's state, copied from a peer, to be ahead until its log has caught up.
     pub(super) fn expect_ahead(&mut self, id: NodeId) {
         self.ahead.insert(id);
     }
@@ -84,9 +84,9 @@ impl Monotone {
     }
 }
 
-/// `eraftpb::MessageType`: the answer to a candidate.
+/// `eraftpb::MessageType::MsgRequestVoteResponse`.
 const VOTE_ANSWER: u32 = 6;
-/// The question and the answer before an election.
+/// The message types of a pre-vote request and its response.
 const PRE_VOTES: [u32; 2] = [17, 18];
 
 #[cfg(test)]

@@ -1,13 +1,13 @@
-//! Sessions that move: nothing of an attachment comes after anything of a later one.
+//! Session moves: nothing that an attachment writes or sees follows a write of a later attachment.
 
 use std::collections::BTreeMap;
 
 use crate::id::{SessionId, Zxid};
 
-/// What the attachments of sessions have written and seen.
+/// A checker for the writes and watch events of each attachment of a session.
 ///
-/// A member that has not heard yet that a session has left it may go on for a while with what
-/// happened before: so the order is that of the transactions, not that of time.
+/// The check uses transaction order instead of real time, because a member that does not yet know
+/// that a session has moved may still deliver earlier events.
 #[derive(Debug, Default)]
 pub struct Moves {
     attachments: BTreeMap<(SessionId, u64), Attachment>,
@@ -15,26 +15,26 @@ pub struct Moves {
 
 #[derive(Debug)]
 struct Attachment {
-    /// The first transaction that it made.
+    /// The first transaction that the attachment wrote.
     first: Zxid,
-    /// The last one that it made or was told of.
+    /// The last transaction that it wrote or was notified of.
     last: Zxid,
 }
 
 impl Moves {
-    /// Nobody has a session.
+    /// Creates an empty history.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A write of a session took effect; `epoch` says under which attachment it was asked for.
+    /// Records that a write, submitted under the attachment `epoch`, took effect at `zxid`.
     pub fn wrote(&mut self, session: SessionId, epoch: u64, zxid: Zxid) {
         let attachment = self.attachment(session, epoch);
         attachment.first = attachment.first.min(zxid);
         attachment.last = attachment.last.max(zxid);
     }
 
-    /// A watch of this attachment told of a transaction.
+    /// Records that a watch of the attachment `epoch` delivered the transaction `zxid`.
     pub fn told(&mut self, session: SessionId, epoch: u64, zxid: Zxid) {
         let attachment = self.attachment(session, epoch);
         attachment.last = attachment.last.max(zxid);
@@ -45,23 +45,23 @@ impl Moves {
         self.attachments.entry((session, epoch)).or_insert_with(new)
     }
 
-    /// How many attachments there were after the first one of their session.
+    /// Returns the number of attachments, not counting the first of each session.
     pub fn moves(&self) -> u64 {
         self.attachments.keys().filter(|(_, epoch)| *epoch > 1).count() as u64
     }
 
-    /// Whether any attachment wrote or saw what came after a write of a later one.
+    /// Checks that no attachment wrote or saw a transaction after a write of a later attachment.
     ///
     /// # Errors
     ///
-    /// Which one, and what.
+    /// Describes the two attachments that overlap.
     pub fn check(&self) -> Result<(), String> {
         let mut before: Option<(SessionId, u64, Zxid)> = None;
         for (&(session, epoch), attachment) in &self.attachments {
             let earlier = before.filter(|(of, ..)| *of == session);
             if let Some((_, old, last)) = earlier.filter(|(.., last)| *last >= attachment.first) {
                 return Err(format!(
-                    "attachment {old} of session {session} goes on until {last}, and attachment \
+                    "attachment {old} of session {session} is active until {last}, but attachment \
                      {epoch} writes at {}",
                     attachment.first
                 ));

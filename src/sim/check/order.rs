@@ -1,31 +1,33 @@
-//! Whether some order of operations explains all answers.
+//! The search for a linearization: an order of operations that explains all responses.
 //!
-//! The algorithm is that of Wing and Gong with the memory of Lowe. Operations whose outcome nobody
-//! knows may have taken effect at any time after they were asked for, or never.
+//! This is the algorithm of Wing and Gong, with Lowe's memoization. An operation with an unknown
+//! outcome may have taken effect at any time after its request, or never.
 
 use std::{collections::HashSet, hash::Hash};
 
-/// When an operation was asked for and answered; `None` when nobody knows what became of it.
+/// The request and response times of an operation. An unknown outcome has no response time.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Span {
     pub(super) began: u64,
     pub(super) ended: Option<u64>,
 }
 
-/// What the search has found.
+/// The result of the search.
 #[derive(Debug)]
 pub(super) enum Order {
     Found,
-    /// There are too many to try.
+    /// There are too many orders to try.
     Undecided,
-    /// There is none: how many answers the best one explains, and the operations around there.
+    /// No order exists. Has the number of responses that the best order explains, and the
+    /// operations around that point.
     None {
         best: usize,
         near: Vec<usize>,
     },
 }
 
-/// Looks for one: `after` is the state after an operation, if it can give its answer in this one.
+/// Searches for a linearization. `after` returns the state after an operation, if the operation can
+/// produce its response from the given state.
 pub(super) fn order<S: Clone + Eq + Hash>(
     spans: &[Span],
     start: S,
@@ -34,13 +36,12 @@ pub(super) fn order<S: Clone + Eq + Hash>(
     Search::new(spans).run(start, after)
 }
 
-/// Beginnings and ends in the order of time, as a list from which those that have their place are
-/// taken out.
+/// A list of requests and responses in time order, from which linearized operations are removed.
 struct Search<'a> {
     spans: &'a [Span],
-    /// Beginnings and ends; the first is a mark.
+    /// The requests and responses. The first element is a sentinel.
     places: Vec<Place>,
-    /// Ends that are left.
+    /// The number of remaining responses.
     ends: usize,
     best: usize,
 }
@@ -49,7 +50,7 @@ struct Search<'a> {
 struct Place {
     operation: usize,
     begins: bool,
-    /// Of a beginning, where its end stands.
+    /// For a request, the position of its response.
     end: Option<usize>,
     next: usize,
     before: usize,
@@ -90,7 +91,7 @@ impl<'a> Search<'a> {
         let (mut at, mut lost) = (self.places[0].next, false);
         while self.ends > 0 {
             if known.len() > KNOWN_MAX {
-                // Nobody can say, so it is no violation.
+                // An undecided history is not a violation.
                 return Order::Undecided;
             }
             let here = self.places.get(at).copied();
@@ -110,8 +111,8 @@ impl<'a> Search<'a> {
                 at = place.next;
                 continue;
             }
-            // An end whose beginning has no place yet: something of which nobody knows may have
-            // happened before it, or the last decision was wrong.
+            // A response whose request is not linearized yet. Either an operation with an unknown
+            // outcome came before it, or the last choice was wrong.
             if !lost {
                 (at, lost) = (self.places[0].next, true);
                 continue;
@@ -150,7 +151,7 @@ impl<'a> Search<'a> {
         self.ends += usize::from(self.places[begin].end.is_some());
     }
 
-    /// A few that were answered about when the best order ends.
+    /// Returns a few operations that completed around the point where the best order fails.
     fn near(&self) -> Vec<usize> {
         let ended = |at: &usize| self.spans[*at].ended;
         let mut answered: Vec<usize> =
@@ -160,5 +161,5 @@ impl<'a> Search<'a> {
     }
 }
 
-/// States that are remembered before the search gives up.
+/// The maximum number of states to memoize before the search gives up.
 const KNOWN_MAX: usize = 1 << 19;

@@ -1,18 +1,18 @@
-//! A member that has heard of an opening of a store listens to no earlier one, nor to another that
-//! bears the same number: that is a disk that was put back (docs/design/identity.md, "Greetings").
+//! A member that has seen a boot of a store accepts no earlier boot, and no different boot with the
+//! same number. Either indicates a rolled-back disk (docs/design/identity.md, "Greetings").
 
 use std::collections::BTreeMap;
 
 use crate::id::{Incarnation, NodeId};
 
-/// What each member has on its disk of the openings of each.
+/// The boots of its peers that each member has recorded on its disk.
 #[derive(Debug, Default)]
 pub(super) struct Pins {
     known: BTreeMap<(NodeId, NodeId), Incarnation>,
 }
 
 impl Pins {
-    /// What a member has pinned now. Another store is no business of this check.
+    /// Checks a member's current pins. A change of store is outside the scope of this check.
     pub(super) fn observe(
         &mut self,
         id: NodeId,
@@ -25,13 +25,13 @@ impl Pins {
             };
             let (then, now) = (before.boot.counter, now.boot.counter);
             if now <= then {
-                return Err(format!("{id} has heard of opening {then} of {of}, and takes {now}"));
+                return Err(format!("{id} saw boot {then} of member {of}, but accepts {now}"));
             }
         }
         Ok(())
     }
 
-    /// A member has lost its disk.
+    /// Forgets a member that has lost its disk.
     pub(super) fn forget(&mut self, id: NodeId) {
         self.known.retain(|(of, _), _| *of != id);
     }

@@ -1,11 +1,11 @@
-//! Rights: nobody is told of what they may not read.
+//! ACLs: no client receives data that it may not read.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Who may read which version of which node, and who was told of it.
+/// A checker for data that is disclosed in violation of an ACL.
 ///
-/// A test makes the version part of what it asks for (the list and the data are replaced in one
-/// transaction, at a version that it names), and gives each version one list of readers.
+/// The test assigns one list of readers to each version of a znode. It must replace the ACL and the
+/// data in one transaction, conditional on the version, so that it knows the new version.
 ///
 /// ```
 /// use quorate::sim::check::Leaks;
@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// leaks.allowed("/a", 1, ["ann"]);
 /// assert!(leaks.told("ann", "/a", 1).is_ok());
 /// assert!(leaks.told("bob", "/a", 1).is_err());
-/// assert!(leaks.told("ann", "/a", 2).is_err()); // nobody has allowed that to anybody
+/// assert!(leaks.told("ann", "/a", 2).is_err()); // version 2 has no readers
 /// ```
 #[derive(Debug, Default)]
 pub struct Leaks {
@@ -22,12 +22,13 @@ pub struct Leaks {
 }
 
 impl Leaks {
-    /// Nobody may read anything.
+    /// Creates a checker that allows no reads.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// These may read a node at this version; others may so if they were allowed before.
+    /// Allows the given readers to read this version of a znode, in addition to any allowed
+    /// earlier.
     pub fn allowed<'a>(
         &mut self,
         node: &str,
@@ -38,24 +39,24 @@ impl Leaks {
         known.extend(readers.into_iter().map(str::to_owned));
     }
 
-    /// Somebody was told of a node at a version: its data, its stat, a name that only that version
-    /// has, or an event.
+    /// Records that `who` received information about a version of a znode: its data, its stat, a
+    /// name that only this version has, or an event.
     ///
     /// # Errors
     ///
-    /// It was not for them.
+    /// Fails if `who` may not read this version.
     pub fn told(&mut self, who: &str, node: &str, version: u64) -> Result<(), String> {
         self.told += 1;
         let readers = self.readers.get(&(node.to_owned(), version));
         match readers.is_some_and(|readers| readers.contains(who)) {
             true => Ok(()),
             false => Err(format!(
-                "{who} was told of {node} at version {version}, which is for {readers:?}"
+                "{who} saw {node} at version {version}, which only {readers:?} may read"
             )),
         }
     }
 
-    /// How often anybody was told of something.
+    /// Returns the number of recorded disclosures.
     pub fn seen(&self) -> u64 {
         self.told
     }

@@ -1,26 +1,26 @@
-//! State-machine safety: whoever has applied the same entries has the same state, unless its memory
-//! has gone bad.
+//! State machine safety: members that have applied the same entries have the same state, unless a
+//! fault corrupted their memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::id::NodeId;
 
-/// The digest after each entry, and who had it first.
+/// The digest after each entry, and the member that reported it first.
 #[derive(Debug, Default)]
 pub(super) struct States {
     digests: BTreeMap<u64, (u64, NodeId)>,
-    /// Whose state may be a bad one, and what it last was, after which entry.
+    /// The members whose state may be corrupt, with their last applied index and digest.
     rotten: BTreeMap<NodeId, Option<(u64, u64)>>,
-    /// Who has had one: its disk may have it still.
+    /// The members that have had a corrupt state, which may still be on their disk.
     touched: BTreeSet<NodeId>,
-    /// To whom one of those has sent its state, which they may take over at any time.
+    /// The members that were sent a possibly corrupt state, and may install it at any time.
     offered: BTreeSet<NodeId>,
-    /// Somebody has: it may get a majority, and then the others are to take it over, too.
+    /// Whether a corrupt state has spread. It may reach a majority, and the rest then adopt it.
     spread: bool,
 }
 
 impl States {
-    /// A member has applied everything up to an entry, and its state has this digest.
+    /// Checks the digest of a member that has applied all entries up to `applied`.
     pub(super) fn observe(&mut self, id: NodeId, applied: u64, digest: u64) -> Result<(), String> {
         let state = (applied, digest);
         if self.spread {
@@ -28,7 +28,7 @@ impl States {
         }
         if let Some(last) = self.rotten.get_mut(&id) {
             *last = Some(state);
-            // Once it is that of somebody who cannot have it from here it was replaced.
+            // The state was replaced once it matches that of a member that cannot have copied it.
             let replaced =
                 |(known, first): &(u64, NodeId)| *known == digest && !self.offered.contains(first);
             if self.digests.get(&applied).is_some_and(replaced) {
@@ -52,25 +52,25 @@ impl States {
         Ok(())
     }
 
-    /// The memory of a member has gone bad.
+    /// Records that a member's memory was corrupted.
     pub(super) fn expect_rot(&mut self, id: NodeId) {
         self.rotten.entry(id).or_default();
         self.touched.insert(id);
     }
 
-    /// A member was started again, maybe on a snapshot of its bad state.
+    /// Records that a member restarted, possibly from a snapshot of its corrupt state.
     pub(super) fn started(&mut self, id: NodeId) {
         if self.touched.contains(&id) {
             self.expect_rot(id);
         }
     }
 
-    /// Whether it has ever had a bad state, or may have taken one over: what it sends may be one.
+    /// Returns whether a member has had or may have installed a corrupt state, and so may send one.
     pub(super) fn is_touched(&self, id: NodeId) -> bool {
         self.touched.contains(&id) || self.offered.contains(&id)
     }
 
-    /// A member was sent what may be a bad state.
+    /// Records that a member was sent a possibly corrupt state.
     pub(super) fn offered(&mut self, id: NodeId) {
         self.offered.insert(id);
     }

@@ -1,53 +1,53 @@
-//! Linearizability of transactions over several nodes: guards, two branches, reads inside.
+//! Linearizability of transactions over several znodes, with guards, two branches and reads.
 //!
-//! That the history of each node is linearizable is not enough here: of two nodes that one
-//! transaction changes, nobody may see the one changed and then the other as it was before.
+//! Checking each znode separately is not enough: if a transaction changes two znodes, no client may
+//! see the new value of one and then the old value of the other.
 
 use super::{
     linear::{Operation, Seen, State},
     order::{Order, Span, order},
 };
 
-/// What was asked for: if all guards hold, one branch in its order, otherwise the other one. If an
-/// operation is refused, nothing has happened. Nodes are numbers, from 0.
+/// A transaction. If all guards hold, `then` runs in order, and otherwise `otherwise` does. If any
+/// operation fails, the transaction has no effect. Znodes are numbered from 0.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Transaction {
-    /// What must be true of which node.
+    /// The conditions, each with the znode that it applies to.
     pub guards: Vec<(usize, Test)>,
-    /// What happens if the guards hold.
+    /// The operations to run if all guards hold.
     pub then: Vec<(usize, Operation)>,
-    /// What happens if they do not; without it, that is a refusal.
+    /// The operations to run if a guard fails. With `None`, the transaction fails instead.
     pub otherwise: Option<Vec<(usize, Operation)>>,
 }
 
-/// What a guard asks of a node.
+/// The condition of a guard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Test {
-    /// It exists, or does not.
+    /// The znode exists (`true`), or does not (`false`).
     Exists(bool),
-    /// It exists and has this version.
+    /// The znode exists and has this version.
     Version(u64),
 }
 
-/// What was answered to a transaction.
+/// The result of a transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Told {
-    /// It took effect: whether the guards held, and what each operation of the branch saw.
+    /// The transaction took effect.
     Done {
         /// Whether the first branch was taken.
         held: bool,
-        /// In their order.
+        /// The results of the branch's operations, in order.
         seen: Vec<Seen>,
     },
     /// A guard did not hold, and there is no second branch.
     GuardFailed,
-    /// This operation of the branch was refused, and with it all.
+    /// The operation at this index of the branch failed, so the whole transaction failed.
     Refused(usize, Seen),
 }
 
-/// A history of transactions.
+/// A linearizability checker for transactions.
 ///
 /// ```
 /// use quorate::sim::check::{Operation, Seen, Told, Transaction, Transactions};
@@ -63,7 +63,7 @@ pub enum Told {
 /// assert!(history.check().is_ok());
 /// let other = history.begin(look(1));
 /// history.end(other, Some(Told::Refused(0, Seen::NoNode)));
-/// assert!(history.check().is_err()); // the one node is there, and the other is not yet
+/// assert!(history.check().is_err()); // one znode exists, but the other does not
 /// ```
 #[derive(Debug, Default)]
 pub struct Transactions {
@@ -75,19 +75,19 @@ pub struct Transactions {
 struct Entry {
     transaction: Transaction,
     began: u64,
-    /// When, and with what; `None` while it is under way, and if nobody knows.
+    /// The time and the result of the response, or `None` if it is pending or unknown.
     ended: Option<(u64, Told)>,
     /// It was refused and did nothing.
     void: bool,
 }
 
 impl Transactions {
-    /// Nothing has happened.
+    /// Creates an empty history.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A transaction is asked for. Returns what it is called in [`end`](Self::end).
+    /// Records the start of a transaction. Returns its id for [`end`](Self::end).
     pub fn begin(&mut self, transaction: Transaction) -> usize {
         self.clock += 1;
         let began = self.clock;
@@ -95,7 +95,7 @@ impl Transactions {
         self.entries.len() - 1
     }
 
-    /// It was answered; with nothing, if nobody knows what became of it.
+    /// Records the result of a transaction, or `None` if its outcome is unknown.
     pub fn end(&mut self, transaction: usize, told: Option<Told>) {
         self.clock += 1;
         if let Some(entry) = self.entries.get_mut(transaction) {
@@ -103,24 +103,24 @@ impl Transactions {
         }
     }
 
-    /// It was not taken, and did nothing.
+    /// Records that a transaction was refused, and had no effect.
     pub fn refused(&mut self, transaction: usize) {
         if let Some(entry) = self.entries.get_mut(transaction) {
             entry.void = true;
         }
     }
 
-    /// How many were answered.
+    /// Returns the number of transactions that have a response.
     pub fn answered(&self) -> usize {
         self.entries.iter().filter(|entry| entry.ended.is_some()).count()
     }
 
-    /// Whether some order of the transactions explains all answers; `false` if there were too many
-    /// orders to try.
+    /// Checks that the history is linearizable. Returns `false` if it was left undecided because
+    /// there were too many orders to try.
     ///
     /// # Errors
     ///
-    /// There is none: how far the best one gets.
+    /// Fails if the history is not linearizable, and describes where the best order fails.
     pub fn check(&self) -> Result<bool, String> {
         let entries: Vec<&Entry> = self.entries.iter().filter(|entry| !entry.void).collect();
         let span =
@@ -131,7 +131,7 @@ impl Transactions {
             let (next, told) = entries[at].transaction.apply(state);
             match &entries[at].ended {
                 Some((_, seen)) => (*seen == told).then_some(next),
-                // One without an answer matters only where it changes something.
+                // A transaction without a response matters only if it changes the state.
                 None => (next != *state).then_some(next),
             }
         };
@@ -142,7 +142,7 @@ impl Transactions {
                 let near: Vec<String> =
                     near.iter().map(|at| format!("{:?}", entries[*at])).collect();
                 Err(format!(
-                    "no order of the transactions explains more than {best} answers: {}",
+                    "transactions are not linearizable after {best} responses, near: {}",
                     near.join("; ")
                 ))
             }
@@ -151,7 +151,7 @@ impl Transactions {
 }
 
 impl Transaction {
-    /// One more than the highest number of a node.
+    /// Returns the highest znode number plus one.
     fn nodes(&self) -> usize {
         let branches = self.then.iter().chain(self.otherwise.iter().flatten());
         let all = self.guards.iter().map(|it| it.0).chain(branches.map(|it| it.0));
@@ -241,7 +241,7 @@ mod tests {
         Moment(all(&[(node, READ)]), from, from + 1, done(&[found(value)]))
     }
 
-    /// Sets both, if nobody has set the first one.
+    /// Sets both znodes, unless the first one has been set.
     fn guarded(value: u64) -> Transaction {
         Transaction {
             guards: vec![(0, Test::Version(0))],
@@ -274,7 +274,7 @@ mod tests {
             (&[write(), read(1, 0, 2), read(0, 1, 4)], &[write(), read(0, 1, 2), read(1, 0, 4)]),
             // What was answered is not seen.
             (&[write(), look(10, [1, 1])], &[write(), look(10, [0, 0])]),
-            // One of which nobody knows happens late and whole, or not at all.
+            // A transaction with an unknown outcome happens late and whole, or not at all.
             (
                 &[unknown(), read(0, 0, 3), look(5, [1, 1])],
                 &[unknown(), read(0, 1, 3), look(5, [1, 0])],

@@ -1,5 +1,5 @@
-//! Watches: in order, each transaction once and whole, none left out, and told before any reply
-//! that shows it; and where one says how far it has come, all up to there was told.
+//! Watches deliver every transaction once, whole and in order, and before any response that
+//! reflects it. A progress notification follows all events up to its zxid.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,15 +8,15 @@ use std::{
 
 use crate::{client::Changes, id::Zxid, op::Event};
 
-/// What the watches of one filter have told.
+/// A checker for the events of watches that have the same filter.
 #[derive(Debug, Default)]
 pub struct Watches {
-    /// What each transaction did, by whoever told it first.
+    /// The events of each transaction, as first delivered by any watch.
     known: BTreeMap<Zxid, Vec<Event>>,
-    /// Transactions that were acknowledged to whoever asked for them, and that all may see.
+    /// The acknowledged transactions that every watch may see.
     acknowledged: BTreeSet<Zxid>,
     streams: BTreeMap<String, Stream>,
-    /// Streams that have ended: what they told, from and to.
+    /// The streams that have ended.
     ended: Vec<Stream>,
     marks: u64,
 }
@@ -30,100 +30,102 @@ struct Stream {
 }
 
 impl Watches {
-    /// Nobody watches.
+    /// Creates a checker without watches.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A watch was armed: it tells what happens after `from`.
+    /// Records that the watch `name` was registered, and delivers the transactions after `from`.
     pub fn armed(&mut self, name: &str, from: Zxid) {
         let stream = Stream { name: name.to_owned(), from, last: from, told: Vec::new() };
         self.ended.extend(self.streams.insert(name.to_owned(), stream));
     }
 
-    /// It told something: of a transaction, or, without events, how far it has come.
+    /// Records a delivery: a transaction, or a progress notification if it has no events.
     ///
     /// # Errors
     ///
-    /// Out of order or twice, or not what another watch told of the same transaction.
+    /// Fails if the delivery is out of order or duplicated, or differs from another watch's
+    /// delivery of the same transaction.
     pub fn told(&mut self, name: &str, changes: &Changes) -> Result<(), String> {
         let Some(stream) = self.streams.get_mut(name) else {
-            return Err(format!("{name} tells without having been armed"));
+            return Err(format!("watch {name} delivered before it was registered"));
         };
         let (zxid, last) = (changes.zxid, stream.last);
         if changes.events.is_empty() && zxid >= last {
-            // What it has left out until then `check` finds, and `told` what comes late.
+            // `check` finds omissions up to this point, and `told` finds late deliveries.
             stream.last = zxid;
             self.marks += 1;
             return Ok(());
         }
         if zxid <= last {
-            return Err(format!("{name} tells {zxid} after {last}"));
+            return Err(format!("watch {name} delivered {zxid} after {last}"));
         }
         stream.last = zxid;
         stream.told.push(zxid);
         let known = self.known.entry(zxid).or_insert_with(|| changes.events.clone());
         match *known == changes.events {
             true => Ok(()),
-            false => Err(format!("{name} tells {:?} of {zxid}; before: {known:?}", changes.events)),
+            false => Err(format!("{name} delivered {:?} at {zxid}, not {known:?}", changes.events)),
         }
     }
 
-    /// A reply at the same member shows transaction `zxid`, which the watch must have told before.
+    /// Checks that the watch has delivered transaction `zxid`, which a response from the same
+    /// member reflects.
     ///
     /// # Errors
     ///
-    /// It has not.
+    /// Fails if the watch has not delivered it yet.
     pub fn shown(&self, name: &str, zxid: Zxid) -> Result<(), String> {
         match self.streams.get(name) {
             Some(watch) if watch.from < zxid && watch.last < zxid => {
-                Err(format!("{name} has told up to {}, and a reply shows {zxid}", watch.last))
+                Err(format!("watch {name} is at {}, but a response reflects {zxid}", watch.last))
             }
             _ => Ok(()),
         }
     }
 
-    /// A transaction was acknowledged that every watch may tell.
+    /// Records an acknowledged transaction that is visible to every watch.
     pub fn acknowledged(&mut self, zxid: Zxid) {
         self.acknowledged.insert(zxid);
     }
 
-    /// The last transaction of which anybody knows, and of which every watch has to tell.
+    /// Returns the latest known transaction that every watch must deliver.
     pub fn newest(&self) -> Zxid {
         let known = self.known.last_key_value().map(|(zxid, _)| *zxid);
         known.max(self.acknowledged.last().copied()).unwrap_or(Zxid::ZERO)
     }
 
-    /// Whether a watch has told of everything up to `zxid`, as far as it was armed to.
+    /// Returns whether a watch has delivered everything from its start up to `zxid`.
     pub fn has_told(&self, name: &str, zxid: Zxid) -> bool {
         self.streams.get(name).is_some_and(|it| it.last >= zxid)
     }
 
-    /// How often any has said how far it has come.
+    /// Returns the number of progress notifications of all watches.
     pub fn marks(&self) -> u64 {
         self.marks
     }
 
-    /// How many transactions were told by any.
+    /// Returns the number of transactions that any watch has delivered.
     pub fn known(&self) -> usize {
         self.known.len()
     }
 
-    /// Whether any stream has left out what another one told, or what was acknowledged.
+    /// Checks that no watch skipped a transaction that was acknowledged, or delivered by another.
     ///
     /// # Errors
     ///
-    /// Which one, and what.
+    /// Names the watch and the skipped transaction.
     pub fn check(&self) -> Result<(), String> {
         for stream in self.ended.iter().chain(self.streams.values()) {
             let expected = self.known.range(..=stream.last);
             let expected = expected.map(|(zxid, _)| *zxid).filter(|zxid| *zxid > stream.from);
-            // What all of them left out, the one who wrote it knows.
+            // Acknowledgements reveal the transactions that all watches skipped.
             let after = (Bound::Excluded(stream.from), Bound::Included(stream.last));
             let mut acknowledged = self.acknowledged.range(after);
             if let Some(zxid) = acknowledged.find(|zxid| !self.known.contains_key(zxid)) {
                 return Err(format!(
-                    "{}, from {} to {}, has left out {zxid}, which was acknowledged",
+                    "{}, from {} to {}, skipped {zxid}, which was acknowledged",
                     stream.name, stream.from, stream.last
                 ));
             }
@@ -131,7 +133,7 @@ impl Watches {
             for zxid in expected {
                 if told.next() != Some(&zxid) {
                     return Err(format!(
-                        "{}, from {} to {}, has left out {zxid}: {:?}",
+                        "{}, from {} to {}, skipped {zxid}: {:?}",
                         stream.name,
                         stream.from,
                         stream.last,

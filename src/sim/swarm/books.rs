@@ -1,4 +1,4 @@
-//! What the workers of a run share: what was asked, answered, promised and held.
+//! The state shared by the workers of a run: requests, responses, lease deadlines and held locks.
 
 use std::{
     cell::RefCell,
@@ -28,66 +28,66 @@ use super::{
     vault::traces,
 };
 
-/// What outlives the processes.
+/// The records that outlive the simulated processes.
 #[derive(Debug)]
 pub(super) struct Books {
     pub(super) pace: Duration,
-    /// Whether watches are asked how far they have come, and have little credit.
+    /// Whether watches request progress notifications, and have little credit.
     pub(super) marks: bool,
     pub(super) linear: Linear,
-    /// What is in the queue.
+    /// The writes to the queue.
     pub(super) queued: ExactlyOnce,
     pub(super) watches: Watches,
     pub(super) leases: Leases,
-    /// Sessions that are left to themselves; they are due by the replicated clock.
+    /// Abandoned sessions, with deadlines on the replicated clock.
     pub(super) lapses: Leases,
-    /// Those of them that were left just now, and how long they live.
+    /// Newly abandoned sessions, with their TTLs.
     pub(super) lapsing: Vec<(LeaseId, Duration)>,
-    /// The same, behind the last index of the log at that moment.
+    /// The same, each with the last log index at the time when it was abandoned.
     lapsing_after: Vec<(u64, LeaseId, Duration)>,
     pub(super) transactions: Transactions,
     pub(super) moves: Moves,
     pub(super) leaks: Leaks,
-    /// Nodes that go by themselves, and that nobody has missed yet;
+    /// Expiring znodes that have not yet been seen to disappear.
     pub(super) lifetimes: Vec<Lifetime>,
-    /// and when those that may have gone are due, by the replicated clock.
+    /// The deadlines, on the replicated clock, of the znodes that are allowed to expire by now.
     faded: Vec<(Path, Duration)>,
-    /// The replicated clock, as far as it was seen.
+    /// The latest observed value of the replicated clock.
     pub(super) clock: Duration,
     /// The newest version that was seen of each vault.
     pub(super) vaults: BTreeMap<u64, u64>,
-    /// Sessions that whoever wants may attach.
+    /// Sessions that any worker may attach.
     pub(super) offered: VecDeque<SessionKey>,
-    /// The last epoch that anybody has asked for of a session.
+    /// The highest requested epoch of each session.
     pub(super) epochs: BTreeMap<SessionId, u64>,
-    /// The time of the world.
+    /// The virtual time.
     pub(super) now: Duration,
-    /// Somebody who may hold a lock has gone on: only then can there be one holder more.
+    /// Whether a possible lock holder has made progress. Only then can there be a new holder.
     pub(super) contested: bool,
     /// By the path of the lock or election.
     contests: BTreeMap<&'static str, Ground>,
-    /// Where each member's watch goes on.
+    /// The zxid at which each member's watch resumes.
     pub(super) resume: BTreeMap<NodeId, Zxid>,
     pub(super) journey: Journey,
     lives: BTreeMap<NodeId, u64>,
-    /// At the end: what each member's worker still waits for.
+    /// The pending request of each member's worker, at the end of the run.
     pub(super) open: BTreeMap<NodeId, Option<&'static str>>,
     pub(super) next_value: u64,
-    /// The register of which a write was last answered.
+    /// The register with the most recently acknowledged write.
     pub(super) fresh: u64,
     pub(super) answered: u64,
     pub(super) over: bool,
-    /// The first promise that a worker has found broken.
+    /// The first violation that a worker has found.
     wrong: Option<(&'static str, String)>,
     next_look: Duration,
 }
 
-/// Who contends for one lock.
+/// The contenders for one lock.
 #[derive(Debug, Default)]
 struct Ground {
     locks: Locks,
     contests: Vec<Weak<RefCell<Contest>>>,
-    /// Who held it when it was last looked at: their places, and the tokens.
+    /// The holders at the last check, as positions and tokens.
     held: Vec<(usize, Zxid)>,
 }
 
@@ -128,7 +128,7 @@ impl Books {
         }
     }
 
-    /// Nothing new is asked for any more.
+    /// Stops the workers from making new requests.
     pub(super) fn close(&mut self) {
         self.over = true;
     }
@@ -136,17 +136,17 @@ impl Books {
     pub(super) fn contends(&mut self, path: &'static str, contest: &Rc<RefCell<Contest>>) {
         let ground = self.contests.entry(path).or_default();
         ground.contests.retain(|it| it.strong_count() > 0);
-        // Their places have changed.
+        // The positions have changed.
         ground.held.clear();
         ground.contests.push(Rc::downgrade(contest));
     }
 
-    /// A worker has seen a broken promise: the first one counts.
+    /// Records a violation that a worker has found. Only the first one is kept.
     pub(super) fn broken(&mut self, check: &'static str, why: impl Into<String>) {
         self.wrong.get_or_insert((check, why.into()));
     }
 
-    /// A write under a token took effect.
+    /// Records that a fenced write took effect.
     pub(super) fn wrote(&mut self, path: &'static str, zxid: Zxid, token: Zxid) {
         self.contests.entry(path).or_default().locks.wrote(zxid, token);
     }
@@ -155,12 +155,12 @@ impl Books {
         self.contests.values().map(|ground| ground.locks.acquired()).sum()
     }
 
-    /// Whether nobody has asked for a later attachment of a session.
+    /// Returns whether `key` is the latest requested attachment of its session.
     pub(super) fn is_latest(&self, key: SessionKey) -> bool {
         self.epochs.get(&key.session).is_none_or(|epoch| *epoch <= key.epoch)
     }
 
-    /// After each step of the world.
+    /// Runs the checks after each step of the simulation.
     pub(super) fn look(&mut self, cluster: &Cluster) -> Result<(), (&'static str, String)> {
         self.now = cluster.now();
         if let Some(wrong) = self.wrong.take() {
@@ -179,8 +179,8 @@ impl Books {
             let life = cluster.clock(node).map_or(0, |clock| clock.0);
             if self.lives.insert(node, life) != Some(life) || !cluster.is_up(node) {
                 self.leases.gone(node, cluster.now());
-                // Whoever is left may not have applied what it was promised; and what it had left
-                // before is due all the same.
+                // The remaining members may not have applied the promised renewals. Sessions that
+                // were abandoned earlier must still expire.
                 self.lapses.gone(node, Duration::MAX);
             }
         }
@@ -191,8 +191,7 @@ impl Books {
         self.fade(&view).map_err(|why| ("lifetimes", why))?;
         subtrees::check(&view).map_err(|why| ("quotas", why))?;
         self.lapse(cluster, &view);
-        // A client outside may have been promised something by a member that has died since, before
-        // the others have applied it.
+        // A remote client may have a promise from a member that died before the others applied it.
         let lives = |id| !view.has_begun(id) || view.lease(id).is_some();
         [&self.leases, &self.lapses].into_iter().try_for_each(|leases| {
             let early = leases.check(lives, |node| cluster.clock(node));
@@ -200,8 +199,8 @@ impl Books {
         })
     }
 
-    /// The time of a session that was left runs once all is applied that was in the log then: an
-    /// opening that was repeated for want of an answer renews it.
+    /// Starts the TTL of an abandoned session once the log up to that moment is applied, because a
+    /// retried open request renews the session.
     fn lapse(&mut self, cluster: &Cluster, view: &View) {
         for (lease, ttl) in self.lapsing.drain(..) {
             let leader = cluster.leader().and_then(|node| cluster.status(node));
@@ -217,16 +216,16 @@ impl Books {
         });
     }
 
-    /// No node goes before its time; from then on it is due.
+    /// Checks that no znode expires early, and records the deadlines of those that may now expire.
     fn fade(&mut self, view: &View) -> Result<(), String> {
         let clock = view.clock();
         let (mut early, faded) = (None, &mut self.faded);
-        // Whoever has told of one may have gone, and the others may not have it yet.
+        // The member that reported a znode may have died before the others applied it.
         self.lifetimes.retain_mut(|lifetime| {
             if view.zxid() < lifetime.made {
                 return true;
             }
-            // It was made a little after it was asked for, and before now.
+            // The znode was created shortly after its request, and before now.
             let due = *lifetime.due.get_or_insert(clock + lifetime.ttl);
             if clock >= lifetime.until {
                 faded.push((lifetime.path.clone(), due));
@@ -239,24 +238,24 @@ impl Books {
         });
         match early {
             None => Ok(()),
-            Some(it) => Err(format!("{} has gone at {clock:?}, before {:?}", it.path, it.until)),
+            Some(it) => Err(format!("{} expired at {clock:?}, before {:?}", it.path, it.until)),
         }
     }
 
-    /// At the end: what somebody of these still waits for, if anybody does: an answer, or a watch
-    /// that has not told of all that was acknowledged.
+    /// Describes what one of the `live` members still waits for at the end of the run: a response,
+    /// or the watch event of an acknowledged transaction.
     pub(super) fn awaited(&self, mut live: impl Iterator<Item = NodeId>) -> Option<String> {
         let newest = self.watches.newest();
         live.find_map(|node| match self.open.get(&node) {
-            None => Some(format!("member {node} does nothing")),
+            None => Some(format!("member {node} is not running its workload")),
             Some(Some(what)) => Some(format!("member {node} still waits for {what}")),
             Some(None) if self.watches.has_told(&watch_of(node), newest) => None,
-            Some(None) => Some(format!("the watch of member {node} has not told of {newest}")),
+            Some(None) => Some(format!("the watch of member {node} has not delivered {newest}")),
         })
     }
 
-    /// What clients have seen, whatever has become of the cluster: how many histories could not be
-    /// decided; or the check that is broken, and why.
+    /// Checks the clients' histories, regardless of the cluster's state. Returns the number of
+    /// undecided histories, or the failed check and the reason.
     pub(super) fn judge(&self) -> Result<u64, (&'static str, String)> {
         let undecided = self.linear.check().map_err(|why| ("linearizability", why))?;
         let decided = self.transactions.check().map_err(|why| ("transactions", why))?;
@@ -268,14 +267,14 @@ impl Books {
         Ok(undecided + u64::from(!decided))
     }
 
-    /// At the end: what is there is what clients were told, and nothing else.
+    /// Checks that the final tree matches exactly the responses that clients received.
     pub(super) fn look_back(
         &self,
         cluster: &Cluster,
         live: &[NodeId],
     ) -> Result<(), (&'static str, String)> {
         let view = live.iter().find_map(|node| cluster.view(*node));
-        let view = view.ok_or(("progress", "nobody is there".to_owned()))?;
+        let view = view.ok_or(("progress", "no member is running".to_owned()))?;
         // A member may have found its disk damaged only just now.
         let orphans = self.leases.orphans(cluster.now().saturating_sub(ORPHANS_MAX));
         if let Some(lease) = orphans.into_iter().find(|lease| view.lease(*lease).is_some()) {
@@ -283,11 +282,11 @@ impl Books {
         }
         let lapsed = self.lapses.orphans(view.clock().saturating_sub(LAPSE_MAX));
         if let Some(lease) = lapsed.into_iter().find(|lease| view.lease(*lease).is_some()) {
-            return Err(("orphans", format!("lease {lease} lives on, and nobody has it")));
+            return Err(("orphans", format!("lease {lease} is abandoned but has not expired")));
         }
         let late = self.faded.iter().filter(|(_, due)| *due + LAPSE_MAX <= view.clock());
         if let Some((path, due)) = late.into_iter().find(|(path, _)| view.stat(path) != Ok(None)) {
-            return Err(("lifetimes", format!("{path} is still there, and was due at {due:?}")));
+            return Err(("lifetimes", format!("{path} still exists, but was due at {due:?}")));
         }
         for path in self.contests.keys().chain([&LEASED]) {
             if let Some(name) = ownerless(&view, path) {
@@ -307,7 +306,7 @@ impl Books {
 }
 
 impl Ground {
-    /// Who holds it, all at this moment.
+    /// Checks the holders of the lock at this instant.
     fn look(&mut self) -> Result<(), String> {
         let held = |contest: &Weak<RefCell<Contest>>| contest.upgrade()?.borrow().held();
         let all = self.contests.iter().enumerate();
@@ -326,22 +325,22 @@ impl Ground {
     }
 }
 
-/// What a member's own watch is called.
+/// Returns the name of a member's own watch.
 pub(super) fn watch_of(node: NodeId) -> String {
     format!("watch {node}")
 }
 
-/// A child whose owner has ended.
+/// Returns a child of `path` whose owner has expired.
 fn ownerless(view: &View, path: &str) -> Option<String> {
     let path: Path = path.parse().expect("valid");
-    // Of one lock there are fewer contenders than fit into a page.
+    // The contenders of one lock fit into a page.
     let page = view.list(&List::of(path).with_stat()).ok()?;
     let ended = |it: &Stat| it.owner.is_some_and(|owner| view.lease(owner).is_none());
     let mut left = page.children.into_iter().filter(|it| it.stat.as_ref().is_some_and(ended));
     left.next().map(|child| child.name)
 }
 
-/// What is in the queue: who wrote it, and its number.
+/// Returns the writer and the number of each item in the queue.
 fn queue(view: &View) -> Vec<(String, u64)> {
     let path: Path = QUEUE.parse().expect("valid");
     let (mut found, mut list) = (Vec::new(), List::of(path).with_data());
@@ -358,9 +357,9 @@ fn queue(view: &View) -> Vec<(String, u64)> {
     found
 }
 
-/// Where sessions write in order.
+/// The znode under which sessions write in order.
 pub(super) const QUEUE: &str = "/queue";
 const LOOK_INTERVAL: Duration = Duration::from_millis(10);
-/// By the replicated clock a lease is over one renewal interval after its end at the latest, and
-/// the tick that it has to spare; two more for the way.
+/// On the replicated clock, a lease expires at most one renewal interval and one spare tick after
+/// its deadline. Two more ticks allow for the delivery.
 const LAPSE_MAX: Duration = Duration::from_millis(500 + 3 * 50);

@@ -1,6 +1,6 @@
-//! While no fault is active, every call is answered within a second: also at a member that has just
-//! been started again, which has to find the others first, and when a connection breaks on which it
-//! is on its way.
+//! Checks that every call gets a response within a second while no fault is active. This includes
+//! calls on a member that has just restarted and must first find its peers, and calls in flight on
+//! a connection that breaks.
 
 use std::time::Duration;
 
@@ -15,24 +15,23 @@ use crate::{
 
 use super::worker::TTL;
 
-/// A call that waits.
+/// A pending call.
 struct Call {
     at: NodeId,
     asked: Duration,
     what: &'static str,
-    /// Whether it was answered, and in vain if nobody knows what became of it.
+    /// Polls for the response, which is an error if the outcome is unknown.
     answered: Box<dyn FnMut() -> Option<Result<(), Error>>>,
 }
 
-/// Asks all of these members for everything, and starts some of those that follow again meanwhile,
-/// one at a time.
+/// Makes every kind of call on these members, while restarting some followers, one at a time.
 pub(super) fn check(
     cluster: &mut Cluster,
     live: &[NodeId],
     rng: &mut Rng,
 ) -> Result<(), Violation> {
     match cluster.run_until(QUIET_MAX, |it| is_quiet(it, live).then_some(())) {
-        // Somebody waits for an operator, or for those that are gone.
+        // A member is waiting for an operator, or for members that are gone.
         Err(it) if it.check == "progress" => return Ok(()),
         quiet => quiet?,
     }
@@ -44,14 +43,14 @@ pub(super) fn check(
             if let Some(node) = restart(cluster, live, rng) {
                 calls.retain(|call: &Call| call.at != node);
                 cluster.run_for(2 * DOWN)?;
-                // Before it has heard of anybody.
+                // Call the member before it has heard from any peer.
                 let now = cluster.now();
                 let client = cluster.client(node).into_iter();
                 calls.extend(client.flat_map(|it| [(); 4].map(|()| ask(&it, (node, now), rng))));
             }
         }
         if cluster.now() < end {
-            // A call is to be lost once, and not with each repeat.
+            // A call must be lost only once, not on every retry.
             if cluster.now() >= next_break {
                 next_break += RESTARTS;
                 disconnect(cluster, live, &mut calls, rng)?;
@@ -67,8 +66,8 @@ pub(super) fn check(
     Ok(())
 }
 
-/// All of them follow one leader closely, wait for nothing, and have found that disks have room
-/// again.
+/// Returns whether all members closely follow one leader, are not waiting, and have noticed that
+/// their disks have free space again.
 fn is_quiet(cluster: &Cluster, live: &[NodeId]) -> bool {
     let leader = cluster.leader();
     let Some(newest) = leader.and_then(|node| cluster.status(node)).map(|it| it.applied) else {
@@ -82,8 +81,8 @@ fn is_quiet(cluster: &Cluster, live: &[NodeId]) -> bool {
     })
 }
 
-/// One that follows ends, if a majority stays, and begins at once. Its disk keeps up: what it had
-/// applied and not written it would have to be sent again, if need be in a snapshot.
+/// Restarts a follower immediately, if a quorum remains. Its disk must be up to date, because
+/// entries that it applied but did not write would have to be resent, possibly as a snapshot.
 fn restart(cluster: &mut Cluster, live: &[NodeId], rng: &mut Rng) -> Option<NodeId> {
     let voters = cluster.voters();
     let up = voters.iter().filter(|id| live.contains(id)).count();
@@ -98,7 +97,7 @@ fn restart(cluster: &mut Cluster, live: &[NodeId], rng: &mut Rng) -> Option<Node
     Some(node)
 }
 
-/// The connection of one that follows to the leader breaks, with what it has just been asked for.
+/// Breaks a follower's connection to the leader, and drops the calls just made on it.
 fn disconnect(
     cluster: &mut Cluster,
     live: &[NodeId],
@@ -131,7 +130,7 @@ fn ask(client: &Client, (at, asked): (NodeId, Duration), rng: &mut Rng) -> Call 
     Call { at, asked, what, answered }
 }
 
-/// Opened, and closed again.
+/// Opens a session, and closes it again.
 fn session(mut opening: Completion<Session>) -> Box<dyn FnMut() -> Option<Result<(), Error>>> {
     let mut closing = None;
     Box::new(move || {
@@ -147,13 +146,13 @@ fn session(mut opening: Completion<Session>) -> Box<dyn FnMut() -> Option<Result
 
 fn look(cluster: &Cluster, calls: &mut Vec<Call>) -> Result<(), Violation> {
     let (now, mut late) = (cluster.now(), None);
-    // A removal that was asked for before may take effect only now; then the member ends.
+    // An earlier removal may take effect only now, which ends the member.
     if let Some(status) = cluster.leader().and_then(|it| cluster.status(it)) {
         calls.retain(|call| status.members.contains_key(&call.at));
     }
     calls.retain_mut(|call| match (call.answered)() {
         None if now - call.asked > ANSWERED_MAX => {
-            late = Some(format!("{} at member {} has no answer yet", call.what, call.at));
+            late = Some(format!("{} at member {} has no response", call.what, call.at));
             false
         }
         None => true,
@@ -166,11 +165,11 @@ fn look(cluster: &Cluster, calls: &mut Vec<Call>) -> Result<(), Violation> {
     late.map_or(Ok(()), |why| Err(cluster.violation("calm", why)))
 }
 
-/// Until those that were down have caught up.
+/// The time allowed for restarted members to catch up.
 const QUIET_MAX: Duration = Duration::from_secs(10);
-/// Entries that a follower is behind at most; who lacks more may have to be sent a snapshot.
+/// The maximum lag of a follower, in entries. A greater lag may require a snapshot.
 const LAG_MAX: u64 = 16;
-/// How long a process takes to start again.
+/// The time that a process takes to restart.
 const DOWN: Duration = Duration::from_millis(1);
 const PAUSE: Duration = Duration::from_millis(50);
 const ROUNDS: u32 = 80;

@@ -1,4 +1,4 @@
-//! A worker that contends for a lock, or for a leadership, and writes while it holds it.
+//! A workload that contends for a lock or a leadership, and writes while it holds it.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::{
     sim::Instance,
 };
 
-/// What is contended for, and where the holder writes.
+/// A lock or an election, and the znode that its holder writes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Prize {
     pub(super) path: &'static str,
@@ -25,7 +25,7 @@ pub(super) struct Contest {
     prize: Prize,
     stage: Stage,
     writes: Vec<(Zxid, Completion<Written>)>,
-    /// Of a guard that was given up: what is tried under it must fail.
+    /// The token and guard of a released lock. Writes fenced by it must fail.
     stale: Option<(Zxid, Guard)>,
 }
 
@@ -59,7 +59,7 @@ impl Contest {
         Self { name, prize, stage, writes: Vec::new(), stale: None }
     }
 
-    /// By which token it is held now, by the clock of its member.
+    /// Returns the fencing token, if the lock is held now according to the member's clock.
     pub(super) fn held(&self) -> Option<Zxid> {
         match &self.stage {
             Stage::Holds(held, _) => match held.state() {
@@ -70,7 +70,7 @@ impl Contest {
         }
     }
 
-    /// What it waits for.
+    /// Describes the pending request, if any.
     pub(super) fn awaited(&self) -> Option<&'static str> {
         match self.stage {
             Stage::LockWanted(_) => Some("a lock"),
@@ -81,12 +81,12 @@ impl Contest {
         }
     }
 
-    /// Whether it may be held now: who has not been asked to go on since has not won it since.
+    /// Returns whether the lock may be held now. It can be acquired only during a poll.
     pub(super) fn may_hold(&self) -> bool {
         matches!(self.stage, Stage::Holds(..))
     }
 
-    /// Goes on. Returns the writes that took effect: their zxids, and under which token.
+    /// Makes progress. Returns the zxid and the token of each write that took effect.
     pub(super) fn poll(
         &mut self,
         session: Option<&Session>,
@@ -152,7 +152,7 @@ impl Contest {
                 };
                 self.writes.push((token, write));
             }
-            // The token of a guard that was given up must be worth nothing.
+            // The token of a released guard must be rejected.
             if let (Some((token, fence)), Some(session)) = (self.stale.take(), session) {
                 let late = session.txn(self.write(token).guard(fence));
                 self.writes.push((token, late));

@@ -1,4 +1,4 @@
-//! A worker's transactions over several nodes: guards, two branches, reads inside.
+//! A workload of transactions over several znodes, with guards, two branches and reads.
 
 use bytes::Bytes;
 
@@ -14,14 +14,14 @@ use crate::{
 
 use super::books::Books;
 
-/// Transactions that are under way.
+/// The transactions in flight.
 #[derive(Debug, Default)]
 pub(super) struct Exchange {
     out: Vec<(usize, Completion<Written>)>,
 }
 
 impl Exchange {
-    /// Asks for one, in a session or outside of one.
+    /// Submits a transaction, with or without a session.
     pub(super) fn ask(
         &mut self,
         client: &Client,
@@ -46,7 +46,7 @@ impl Exchange {
         !self.out.is_empty()
     }
 
-    /// Takes answers; returns those that were made.
+    /// Collects responses, and returns the transactions that took effect.
     pub(super) fn poll(&mut self, books: &mut Books) -> Vec<Written> {
         let mut made = Vec::new();
         self.out.retain_mut(|(entry, write)| {
@@ -69,7 +69,7 @@ impl Exchange {
     }
 }
 
-/// Mostly of two nodes; the versions that are asked for are often right.
+/// Generates a transaction, usually over two znodes, and often with the correct versions.
 fn draw(books: &mut Books, rng: &mut Rng) -> Transaction {
     let (one, other) = (rng.below(NODES) as usize, rng.below(NODES) as usize);
     let version = |rng: &mut Rng| rng.below(4);
@@ -109,7 +109,7 @@ fn draw(books: &mut Books, rng: &mut Rng) -> Transaction {
     }
 }
 
-/// What the cluster is asked.
+/// Converts a transaction of the model into a request.
 fn submitted(of: &Transaction) -> Txn {
     let path = |node: &usize| -> Path { format!("/exchange-{node}").parse().expect("valid") };
     let op = |(node, operation): &(usize, Operation)| match *operation {
@@ -142,7 +142,7 @@ fn data(value: u64) -> Bytes {
     value.to_string().into()
 }
 
-/// What an outcome says.
+/// Converts an outcome into a result of the model.
 fn done(outcome: &Outcome) -> Option<Told> {
     let number = |data: &[u8]| String::from_utf8_lossy(data).parse().unwrap_or(u64::MAX);
     let seen = |outcome: &Outcome| match outcome {
@@ -158,7 +158,7 @@ fn done(outcome: &Outcome) -> Option<Told> {
     }
 }
 
-/// Why nothing has happened; `None` if it was not taken at all.
+/// Converts an error into a result of the model, or `None` if the request was not accepted.
 fn refused(error: &Error) -> Option<Told> {
     let seen = |error: &OpError| match error {
         OpError::NoNode { .. } => Some(Seen::NoNode),

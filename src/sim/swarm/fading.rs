@@ -1,5 +1,5 @@
-//! What goes by itself: leases that a session is granted beside its own, with the nodes on them;
-//! nodes with a time to live; and containers. None of it goes early, and none stays for long.
+//! A workload of things that expire: additional leases with their znodes, TTL znodes, and
+//! containers. None may expire early, or remain for long after its deadline.
 
 use std::time::Duration;
 
@@ -13,37 +13,37 @@ use crate::{
 
 use super::books::Books;
 
-/// What one member has made of it.
+/// One member's state in this workload.
 #[derive(Debug, Default)]
 pub(super) struct Fading {
     granting: Option<Completion<Lease>>,
     lease: Option<Lease>,
-    /// Those of the same session that were left before.
+    /// The leases of the same session that were abandoned earlier.
     left: Vec<LeaseId>,
-    /// Nodes on a lease, and ends of one.
+    /// Pending creations of leased znodes, and revocations of leases.
     writes: Vec<Completion<Written>>,
     made: Vec<(Lifetime, Completion<Written>)>,
     number: u64,
 }
 
-/// How long a node lives that nobody removes, by the replicated clock.
+/// The expected lifetime of a znode that is not deleted, on the replicated clock.
 #[derive(Clone, Debug)]
 pub(super) struct Lifetime {
     pub(super) path: Path,
-    /// So long it lives at least,
+    /// The earliest time at which the znode may expire.
     pub(super) until: Duration,
-    /// which is this time after it was asked for.
+    /// The time from the request to `until`.
     pub(super) ttl: Duration,
-    /// The transaction that has made it, once that is known,
+    /// The transaction that created the znode, once known.
     pub(super) made: Zxid,
-    /// and when it is to be gone at the latest, once it was seen.
+    /// The time by which the znode must be gone, once it has been observed.
     pub(super) due: Option<Duration>,
-    /// Whether it is written again just before its end, and so lives longer.
+    /// Whether the znode is rewritten just before it expires, which extends its lifetime.
     pub(super) again: bool,
 }
 
 impl Fading {
-    /// Asks for something; what has to do with leases only in a session.
+    /// Makes a random request. Lease requests need a session.
     pub(super) fn ask(
         &mut self,
         session: Option<&Session>,
@@ -73,7 +73,7 @@ impl Fading {
         }
     }
 
-    /// A node with a time to live, or a container whose last child goes at once.
+    /// Creates a TTL znode, or a container whose last child is deleted immediately.
     fn make(&mut self, clock: Duration, at: &mut Instance<'_>) {
         if self.made.len() >= OUT_MAX {
             return;
@@ -105,7 +105,7 @@ impl Fading {
         self.made.push((lifetime, at.client.txn(Txn::all(ops))));
     }
 
-    /// Writes a node with a time to live just before that is over.
+    /// Rewrites a TTL znode just before it expires.
     fn write_again(&mut self, books: &mut Books, at: &Instance<'_>) {
         let ends = |it: &Lifetime| it.again && it.until < books.clock + NEARLY;
         let Some(found) = books.lifetimes.iter().position(ends) else {
@@ -117,7 +117,7 @@ impl Fading {
         self.made.push((Lifetime { until, due, again, ..ended }, write));
     }
 
-    /// Takes answers, and notes what was promised.
+    /// Collects responses, and records the promised deadlines.
     pub(super) fn poll(&mut self, books: &mut Books, at: &Instance<'_>) {
         self.write_again(books, at);
         self.writes.retain_mut(|write| write.try_take().is_none());
@@ -147,7 +147,7 @@ impl Fading {
         self.leave(books);
     }
 
-    /// Nobody keeps the lease alive any more.
+    /// Abandons the lease, so that it is no longer kept alive.
     pub(super) fn leave(&mut self, books: &mut Books) {
         self.granting = None;
         if let Some(lease) = self.lease.take() {
@@ -156,13 +156,13 @@ impl Fading {
         }
     }
 
-    /// Its session goes on elsewhere.
+    /// Handles a move of the session to another member.
     pub(super) fn part(&mut self, books: &mut Books) {
         self.leave(books);
         self.left.clear();
     }
 
-    /// Its session is closed, or has ended, and all its leases with it.
+    /// Handles the end of the session, which ends all its leases.
     pub(super) fn end(&mut self, books: &mut Books) {
         self.leave(books);
         self.left.drain(..).for_each(|lease| books.leases.over(lease));
@@ -173,10 +173,10 @@ impl Fading {
     }
 }
 
-/// Where the nodes of leases are.
+/// The parent of the leased znodes.
 pub(super) const LEASED: &str = "/leased";
-/// How long a container lives after its last child.
+/// The lifetime of a container after its last child is deleted.
 pub(super) const CONTAINER_GRACE: Duration = Duration::from_millis(700);
-/// So long before its end a node is written again.
+/// The time before its expiry at which a znode is rewritten.
 const NEARLY: Duration = Duration::from_millis(60);
 const OUT_MAX: usize = 3;

@@ -1,7 +1,7 @@
-//! Sessions that are left at once, and that nobody attaches: each lives as long as was promised,
-//! and not much longer.
+//! A workload of sessions that are abandoned immediately. Each must last as long as promised, and
+//! not much longer.
 //!
-//! A session that is kept alive says little of how its end is reckoned; these show it every time.
+//! Sessions that are kept alive rarely exercise the computation of expiry, but these always do.
 
 use std::time::Duration;
 
@@ -12,14 +12,14 @@ use crate::{
 
 use super::books::Books;
 
-/// The sessions that one member leaves.
+/// The sessions that one member abandons.
 #[derive(Debug, Default)]
 pub(super) struct Lapses {
     opening: Option<Completion<Session>>,
 }
 
 impl Lapses {
-    /// Opens one. The longer it is to live, the more drift of the clocks comes together.
+    /// Opens a session. A longer TTL accumulates more clock drift.
     pub(super) fn ask(&mut self, at: &mut Instance<'_>) {
         if self.opening.is_none() {
             let ttl = at.rng.between(TTL_MIN, TTL_MAX);
@@ -27,7 +27,7 @@ impl Lapses {
         }
     }
 
-    /// Leaves it, and notes what was promised.
+    /// Abandons the opened session, and records its promised deadline.
     pub(super) fn poll(&mut self, books: &mut Books, at: &Instance<'_>) {
         let Some(mut opening) = self.opening.take() else {
             return;

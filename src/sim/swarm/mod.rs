@@ -1,5 +1,5 @@
-//! The project's own use of the simulator: a workload that touches everything, all checks, and a
-//! phase in which everything must work again.
+//! quorate's own simulation test: a workload that uses every feature, all checks, and a final phase
+//! in which the cluster must recover.
 //!
 //! `cargo run --release --features sim --example swarm -- --seeds 2000` runs it.
 
@@ -32,25 +32,25 @@ use books::Books;
 use services::Workload;
 use worker::Worker;
 
-/// What a run is made of.
+/// The configuration of a swarm run.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Swarm {
-    /// Founders; `None` takes 1, 3, 5 and 7 in turns, 3 most often. Default: `None`.
+    /// The number of founders. Default: `None`, which cycles through 1, 3, 5 and 7 by seed, with 3
+    /// most often.
     pub nodes: Option<u64>,
-    /// How long faults happen. Default: 40 s.
+    /// The duration of the phase with faults. Default: 40 s.
     pub faulty: Duration,
-    /// What goes wrong. Default: [`Faults::swarm`].
+    /// The faults to inject. Default: [`Faults::swarm`].
     pub faults: Faults,
-    /// How long each member's workload waits on average before it asks for the next thing.
-    /// Default: 60 ms.
+    /// The mean interval between the requests of each member's workload. Default: 60 ms.
     pub pace: Duration,
-    /// Whether threads write the members' logs, see [`Builder::disk_thread`]; drawn unless given.
+    /// Whether disk threads write the logs; see [`Builder::disk_thread`]. `None` chooses at random.
     ///
     /// [`Builder::disk_thread`]: crate::sim::Builder::disk_thread
     pub disk_thread: Option<bool>,
-    /// Whether the workloads are clients outside the cluster, see [`Builder::outside`]; drawn for
-    /// one run in four unless given.
+    /// Whether the workloads are remote clients; see [`Builder::outside`]. `None` enables this in
+    /// one run of four.
     ///
     /// [`Builder::outside`]: crate::sim::Builder::outside
     pub outside: Option<bool>,
@@ -69,29 +69,29 @@ impl Default for Swarm {
     }
 }
 
-/// What a run has done.
+/// The statistics of a swarm run.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Report {
-    /// Time that has passed in the world.
+    /// The elapsed virtual time.
     pub simulated: Duration,
     /// Turns of all members.
     pub turns: u64,
-    /// Operations that were answered.
+    /// Operations that received a response.
     pub answered: u64,
-    /// Transactions that watches have told.
+    /// Transactions that watches delivered.
     pub told: u64,
-    /// Times that watches have said how far they had come; every fifth run asks them.
+    /// Progress notifications of watches. Every fifth run requests them.
     pub marks: u64,
     /// Locks and leaderships that were acquired.
     pub acquired: u64,
-    /// Changes of the membership that were made.
+    /// Completed membership changes.
     pub changes: u64,
-    /// Sessions that went to another attachment.
+    /// Moves of a session to another attachment.
     pub moves: u64,
-    /// Transactions over several nodes that were answered.
+    /// Transactions over several znodes that received a response.
     pub exchanged: u64,
-    /// What readers were told of nodes that are not for everybody.
+    /// Reads and events of znodes with a restrictive ACL.
     pub shown: u64,
     /// Calls of a `Service` whose result was read.
     pub service_calls: u64,
@@ -99,33 +99,33 @@ pub struct Report {
     pub service_jobs: u64,
     /// Faults by kind.
     pub faults: BTreeMap<FaultKind, u64>,
-    /// Members that were killed after all other faults, for good.
+    /// Members that were killed permanently, after all other faults.
     pub killed: u64,
-    /// Lines that were cut then, one way each, and never mended.
+    /// Links that were cut permanently at that point, counting each direction.
     pub cut: u64,
-    /// From the end of the faults to the first leader, and to the first write. `None` when so many
-    /// members had lost the end of their logs that an operator would have to decide, see
+    /// The times from the end of the faults to the first leader, and to the first write. `None` if
+    /// so many members lost the tail of their log that an operator must intervene; see
     /// [`accept_cut_tail`](ConfigBuilder::accept_cut_tail).
     pub recovery: Option<(Duration, Duration)>,
-    /// Histories that were asked for an order: that of each register, that of transactions, and
-    /// that of the `Service` calls.
+    /// Histories checked for linearizability: one per register, one of the transactions, and one of
+    /// the `Service` calls.
     pub histories: u64,
-    /// Those of them that had too many orders to be decided: one in 500 is usual.
+    /// Histories that had too many possible orders to be decided. One in 500 is usual.
     pub undecided: u64,
     /// See [`Cluster::trace_hash`].
     pub trace_hash: u64,
 }
 
 impl Swarm {
-    /// One run.
+    /// Runs the simulation for one plan.
     ///
     /// # Errors
     ///
-    /// The first promise that was broken.
+    /// Returns the first violation of a check.
     pub fn run(&self, plan: &Plan) -> Result<Report, Violation> {
         let mut rng = Rng::stream(plan.seed(), RUN);
         let turn = NODES[(plan.seed() % NODES.len() as u64) as usize];
-        // By eights, so that there are such runs of each size.
+        // Dividing by eight gives every cluster size such runs.
         let marks = plan.seed() / NODES.len() as u64 % MARKS_EVERY == MARKS_EVERY - 2;
         let books = Rc::new(RefCell::new(Books::new(self.pace, marks)));
         let services = Workload::new(self.service_options(plan));
@@ -134,7 +134,7 @@ impl Swarm {
         cluster.heal();
         let doomed = doom(&mut cluster, &mut rng);
         let recovery = match self.recover(&mut cluster, &doomed, &books, &services, &mut rng) {
-            // Without an operator nothing can be done, and nothing may be.
+            // The cluster cannot recover without an operator, and must not.
             Err(it) if it.check == "progress" && needs_operator(&cluster, &doomed) => None,
             recovery => Some(recovery?),
         };
@@ -164,7 +164,7 @@ impl Swarm {
         }
     }
 
-    /// A leader, a write and the same state everywhere: gives how long the first two took.
+    /// Waits for a leader, a write, and agreement on the state. Returns the times to the first two.
     fn recover(
         &self,
         cluster: &mut Cluster,
@@ -178,7 +178,7 @@ impl Swarm {
         let leader_after = cluster.now() - healed;
         self.write(cluster, doomed)?;
         let write_after = cluster.now() - healed;
-        // A bad state may be found, and replaced, only now.
+        // A corrupt state may be detected and replaced only now.
         let rot = cluster.fault_counts().contains_key(&FaultKind::MemoryRot);
         if doomed.is_empty() && !rot {
             let live = live(cluster, doomed);
@@ -226,30 +226,31 @@ impl Swarm {
                 observer.observe(cluster).map_err(|it| (it.check, it.message))
             })
             .invariants(move |cluster| ledger.borrow_mut().look(cluster));
-        builder.build().expect("these limits are possible")
+        builder.build().expect("these limits are valid")
     }
 
-    /// All have the same state; where a memory went bad, after the next comparison.
+    /// Waits until all members have the same state. After memory corruption, that takes until the
+    /// next digest comparison.
     fn agree(&self, cluster: &mut Cluster, doomed: &[NodeId]) -> Result<(), Violation> {
         let rot = cluster.fault_counts().contains_key(&FaultKind::MemoryRot);
         if rot {
-            // Without a change nothing is compared.
+            // Digests are compared only after a change.
             self.write(cluster, doomed)?;
         }
         let limit = if rot { COMPARED_MAX } else { AGREE_MAX };
         cluster.run_until(limit, |it| it.agree(&live(it, doomed)).then_some(()))
     }
 
-    /// A fresh write, and a read that sees it, at a member that lives.
+    /// Makes a new write, and a read that sees it, on a live member.
     fn write(&self, cluster: &mut Cluster, doomed: &[NodeId]) -> Result<(), Violation> {
         let path: Path = "/healed".parse().expect("valid");
-        // One that was asked to leave may do so now.
+        // A member whose removal was requested may leave now.
         let stays = |cluster: &Cluster| {
             let live = live(cluster, doomed).into_iter();
             live.filter(|id| !cluster.is_leaving(*id)).find_map(|id| cluster.client(id))
         };
         let client = cluster.run_until(WRITE_MAX, |it| stays(it))?;
-        // One outside of a session is sent once, maybe to a leader of before: so again and again.
+        // A write without a session is sent only once, possibly to a former leader, so retry.
         let (mut writes, mut next) = (Vec::new(), Duration::ZERO);
         cluster.run_until(WRITE_MAX, |cluster| {
             if cluster.now() >= next {
@@ -313,8 +314,8 @@ fn report(cluster: &Cluster, books: &Books, recovery: Option<(Duration, Duration
     }
 }
 
-/// Members for which the end has come, if any: in half of the runs a minority is dead for ever, cut
-/// off, or hears or is heard no more. Nothing is expected of those.
+/// In half of the runs, permanently kills or partitions a minority, in one or both directions.
+/// Returns those members, from which nothing more is expected.
 fn doom(cluster: &mut Cluster, rng: &mut Rng) -> Vec<NodeId> {
     let (nodes, mut doomed) = (cluster.nodes(), Vec::new());
     if rng.chance(500_000) {
@@ -337,7 +338,7 @@ fn doom(cluster: &mut Cluster, rng: &mut Rng) -> Vec<NodeId> {
     doomed
 }
 
-/// Whoever has asked for anything is answered, and whoever watches is told of everything.
+/// Waits until every request has a response, and every watch has caught up.
 fn settle(
     cluster: &mut Cluster,
     doomed: &[NodeId],
@@ -345,7 +346,7 @@ fn settle(
     services: &Workload,
 ) -> Result<(), Violation> {
     let awaited = |cluster: &Cluster| {
-        // One that was asked to leave may stand still.
+        // A member whose removal was requested may stall.
         let live = live(cluster, doomed).into_iter().filter(|node| !cluster.is_leaving(*node));
         let core = books.borrow().awaited(live.clone());
         core.or_else(|| live.into_iter().find_map(|node| services.unsettled(node)))
@@ -359,16 +360,16 @@ fn settle(
     }
 }
 
-/// Members of which everything is expected.
+/// Returns the members that are expected to work fully.
 fn live(cluster: &Cluster, doomed: &[NodeId]) -> Vec<NodeId> {
     let mut live = cluster.members();
     live.retain(|node| !doomed.contains(node) && !cluster.is_destroyed(*node));
     live
 }
 
-/// Whether the faults that there were explain that too few members may vote: the others have lost
-/// the ends of their logs, which they may have acknowledged, or have bad states. Or a bad state has
-/// spread before it was found, and none has a majority.
+/// Returns whether the injected faults explain a lack of quorum. That is so if too many members
+/// have a corrupt state or have lost a log tail that they may have acknowledged, or if a corrupt
+/// state spread before its detection and no state has a majority.
 fn needs_operator(cluster: &Cluster, doomed: &[NodeId]) -> bool {
     let nodes = cluster.voters();
     let met = |kinds: &[FaultKind]| kinds.iter().any(|it| cluster.fault_counts().contains_key(it));
@@ -388,7 +389,7 @@ fn needs_operator(cluster: &Cluster, doomed: &[NodeId]) -> bool {
     2 * lost >= nodes.len() || (rotten && nodes.iter().any(divided))
 }
 
-/// Snapshots, segments and histories come and go within seconds.
+/// Sets limits so small that snapshots, segments and watch histories turn over within seconds.
 fn small(config: ConfigBuilder) -> ConfigBuilder {
     let limits = Limits {
         snapshot_log_bytes: 24 << 10,
@@ -402,30 +403,30 @@ fn small(config: ConfigBuilder) -> ConfigBuilder {
     config.limits(limits)
 }
 
-/// What waits of one session: seldom so much, unless somebody means it.
+/// The limit on a session's pending bytes, which the workload rarely reaches by accident.
 const SESSION_BYTES_MAX: usize = 3 << 10;
-/// When the cluster is there, and faults begin.
+/// The time allowed for the bootstrap, after which faults begin.
 const FOUNDING: Duration = Duration::from_secs(3);
 /// Ten election timeouts.
 const LEADER_MAX: Duration = Duration::from_secs(5);
 const AGAIN: Duration = Duration::from_millis(500);
 const WRITE_MAX: Duration = Duration::from_secs(15);
 const AGREE_MAX: Duration = Duration::from_secs(10);
-/// [`Limits::request_ticks_max`], and a little.
+/// [`Limits::request_ticks_max`], plus a margin.
 const ANSWER_MAX: Duration = Duration::from_millis(200 * 50 + 500);
-/// States are compared 20 election timeouts after a change, and then one is handed over.
+/// Digests are compared 20 election timeouts after a change, and then a state is transferred.
 const COMPARED_MAX: Duration = Duration::from_secs(30);
-/// Sessions without an owner are over after their time to live, two renewal intervals, three ticks
-/// and a little for the drift of clocks: and before that a leader must know that it is one.
+/// An abandoned session expires after its TTL, two renewal intervals, three ticks and a margin for
+/// clock drift. Before that, a leader must have established itself.
 const ORPHANS_MAX: Duration = Duration::from_millis(2_000 + 2 * 500 + 3 * 50 + 100 + 1_000);
-/// What may leave an end of a log that was maybe acknowledged, and is cut.
+/// The faults that may truncate a log tail that was possibly acknowledged.
 const TEARS_LOGS: [FaultKind; 4] =
     [FaultKind::PowerLoss, FaultKind::FailedWrite, FaultKind::FailedSync, FaultKind::BitRot];
 const RUN: u64 = 5 << 32;
 const DISK_THREAD: u64 = 6 << 32;
 const OUTSIDE: u64 = 7 << 32;
 const OLD_RULES: u64 = 8 << 32;
-/// Founders, by the seed.
+/// The number of founders, indexed by the seed.
 const NODES: [u64; 8] = [3, 5, 1, 3, 7, 3, 5, 3];
 const MARKS_EVERY: u64 = 5;
 /// The service workload acts this much less often than the other one, as its actions are larger.

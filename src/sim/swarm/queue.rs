@@ -22,13 +22,13 @@ pub(super) struct Queue {
     key: SessionKey,
     next: u64,
     out: VecDeque<(u64, Completion<Written>)>,
-    /// A look at the queue, and the last item that was written before.
+    /// A pending read of the queue, with the last item written before it.
     look: Option<(u64, Completion<Option<Stat>>)>,
-    /// An item was refused: first everything behind it is answered.
+    /// A refused item. All later items must get their responses before writing continues.
     refused: Option<u64>,
-    /// Refusals in the session that somebody had looked at when the last item was written.
+    /// The number of refusals that had been read in the session when the last item was written.
     refusals: u64,
-    /// Nobody knows what became of an item, so nothing follows it.
+    /// Whether an item has an unknown outcome, after which no more are written.
     over: bool,
 }
 
@@ -52,12 +52,12 @@ impl Queue {
         [0, LARGE_BYTES, 0].into_iter().for_each(|bytes| self.push(session, bytes, queued));
     }
 
-    /// Writes the next item, with so much beside its number, if there is room.
+    /// Writes the next item with `bytes` of padding, if there is capacity.
     pub(super) fn push(&mut self, session: &Session, bytes: usize, queued: &mut ExactlyOnce) {
         if self.over || self.refused.is_some() || self.out.len() >= OUT_MAX {
             return;
         }
-        // Others write in the session, too: what waits may have been withheld behind one of those.
+        // Other workloads share the session, so their refusals can hold back pending items.
         let refusals = session.cell().refusals_seen();
         if refusals != self.refusals && !self.out.is_empty() {
             return;
@@ -79,7 +79,7 @@ impl Queue {
         !self.out.is_empty() || self.look.is_some()
     }
 
-    /// Takes answers; returns those of writes that were made.
+    /// Collects responses, and returns the writes that took effect.
     pub(super) fn poll(&mut self, books: &mut Books) -> Vec<Written> {
         let mut made = Vec::new();
         while let Some((number, write)) = self.out.front_mut() {
@@ -95,7 +95,7 @@ impl Queue {
                     books.moves.wrote(self.key.session, self.key.epoch, zxid);
                     made.push(written);
                 }
-                // An attachment that lives has every reply kept that it has not had.
+                // The cluster retains every response that a live attachment has not received.
                 Err(Error::Request(RequestError::Unknown(Unknown::SnapshotInstalled))) => {
                     let name = &self.name;
                     books.broken(
@@ -103,7 +103,7 @@ impl Queue {
                         format!("the reply to write {number} of {name} is gone"),
                     );
                 }
-                // It may be there: the session goes on only if what follows is in order after it.
+                // The item may exist, and later items would have to be ordered after it.
                 Err(error) if error.outcome_unknown() => self.over = true,
                 Err(_) => {
                     books.queued.refused(&self.name, number);
@@ -117,14 +117,14 @@ impl Queue {
         if self.out.is_empty() {
             if let Some(number) = self.refused.take() {
                 self.next = number;
-                // It was asked for before these numbers were given again.
+                // The read was requested before these numbers were reused.
                 self.look = None;
             }
         }
         made
     }
 
-    /// What the session reads, it reads after all that it has written before.
+    /// Checks that a read of the session sees all its earlier writes.
     fn looked(&mut self, after: u64, mut look: Completion<Option<Stat>>, books: &mut Books) {
         let first = self.out.front().map_or(u64::MAX, |(number, _)| *number);
         match look.try_take() {

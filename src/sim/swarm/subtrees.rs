@@ -1,5 +1,5 @@
-//! Subtrees: one with a quota, which everybody fills, and some that are deleted whole while a
-//! session owns a node in them.
+//! A workload on subtrees: one with a quota, which all workers fill, and others that are deleted
+//! recursively while a session owns a znode in them.
 
 use std::time::Duration;
 
@@ -14,18 +14,18 @@ use crate::{
 
 use super::{books::Books, fading::Lifetime};
 
-/// What one member does with them.
+/// One member's state in this workload.
 #[derive(Debug, Default)]
 pub(super) struct Subtrees {
     number: u64,
     grove: Option<Grove>,
     bounding: Option<Completion<Written>>,
-    /// Nobody puts anything into the pen before it has its quota.
+    /// Whether the quota is set. No worker fills the subtree before that.
     bounded: bool,
     filling: Vec<Completion<Written>>,
 }
 
-/// A subtree that is made, deleted, and made again, each after the answer to the one before.
+/// A subtree that is created, deleted and created again, each step after the previous response.
 #[derive(Debug)]
 struct Grove {
     path: Path,
@@ -85,7 +85,7 @@ impl Subtrees {
             Step::Deleted => {
                 (Step::Remade, client.txn(planted(&grove.path, CreateMode::Persistent)))
             }
-            // Nobody owns it any more, whatever becomes of the session.
+            // The znode no longer has an owner, whatever happens to the session.
             Step::Remade => return books.lifetimes.push(stays(&grove.path, written.zxid)),
         };
         self.grove = Some(grove);
@@ -96,7 +96,7 @@ impl Subtrees {
     }
 }
 
-/// A node with one below it, made as `mode` says.
+/// Returns a transaction that creates a znode, and a child with `mode`.
 fn planted(path: &Path, mode: CreateMode) -> Txn {
     let create = |path: &Path, mode| Op::Create {
         path: path.clone().into(),
@@ -116,7 +116,7 @@ fn stays(grove: &Path, made: Zxid) -> Lifetime {
     Lifetime { path, until: FOR_EVER, ttl: FOR_EVER, made, due: None, again: false }
 }
 
-/// A child more, or less, or with other data.
+/// Creates, deletes or rewrites a child.
 fn fill(at: &mut Instance<'_>) -> Completion<Written> {
     let child = format!("{PEN}/{}", at.rng.below(2 * CHILDREN_MAX));
     let child: Path = child.parse().expect("valid");
@@ -128,7 +128,7 @@ fn fill(at: &mut Instance<'_>) -> Completion<Written> {
     }
 }
 
-/// What is in the pen is counted, and no more than its quota allows.
+/// Checks that the usage of the subtree is counted correctly, and is within its quota.
 pub(super) fn check(view: &View) -> Result<(), String> {
     let pen: Path = PEN.parse().expect("valid");
     let Ok(Some((quota, usage))) = view.quota(&pen) else {
@@ -140,17 +140,17 @@ pub(super) fn check(view: &View) -> Result<(), String> {
     let data = children.iter().filter_map(|child| child.data.as_ref()).map(|data| data.len());
     let (nodes, bytes) = (1 + children.len() as u64, (own + data.sum::<usize>()) as u64);
     if (usage.nodes, usage.bytes) != (nodes, bytes) {
-        return Err(format!("{PEN} has {nodes} nodes and {bytes} bytes, and counts {usage:?}"));
+        return Err(format!("{PEN} has {nodes} znodes and {bytes} bytes, but counts {usage:?}"));
     }
     if quota.nodes_hard.is_some_and(|max| nodes > max)
         || quota.bytes_hard.is_some_and(|max| bytes > max)
     {
-        return Err(format!("{PEN} has {nodes} nodes and {bytes} bytes, with {quota:?}"));
+        return Err(format!("{PEN} has {nodes} znodes and {bytes} bytes, with {quota:?}"));
     }
     Ok(())
 }
 
-/// The node with the quota.
+/// The znode with the quota.
 pub(super) const PEN: &str = "/pen";
 const CHILDREN_MAX: u64 = 5;
 const BYTES_MAX: u64 = 40;

@@ -1,5 +1,5 @@
-//! Somebody who goes from member to member and takes along how far he has seen: his watch goes on
-//! there without a gap, and what he reads there is no older.
+//! A client that moves between members, and carries the last zxid that it has seen. Its watch must
+//! resume without a gap, and its reads must not go back in time.
 
 use std::{
     task::{Context, Poll, Waker},
@@ -17,26 +17,26 @@ use crate::{
 
 use super::books::Books;
 
-/// What a member does for him.
+/// One member's state for the moving client.
 #[derive(Debug, Default)]
 pub(super) struct Stay {
-    /// His last visit here.
+    /// The number of the client's last visit to this member.
     visit: u64,
-    /// When he comes here next, wherever he is then.
+    /// The time at which the client next moves to this member.
     next_at: Option<Duration>,
     watch: Option<Result<Watcher, Completion<Watcher>>>,
-    /// Reads, and what they have to show.
+    /// Pending reads, each with the minimum zxid that it must reflect.
     reads: Vec<(Zxid, Completion<Answer>)>,
 }
 
-/// What he takes along.
+/// The state that the client carries between members.
 #[derive(Debug, Default)]
 pub(super) struct Journey {
-    /// Members that he has come to.
+    /// The number of visits so far.
     visits: u64,
-    /// Up to where his watch has told him everything; `None` when it has to begin anew.
+    /// The zxid up to which its watch has delivered everything, or `None` if it must start over.
     told: Option<Zxid>,
-    /// The last write of which he has heard.
+    /// The last write that the client knows of.
     pub(super) heard: Zxid,
 }
 
@@ -55,14 +55,17 @@ impl Stay {
         if self.visit == books.journey.visits {
             self.watch(books);
         } else {
-            // What comes here now he is told elsewhere.
+            // The client now receives its events from another member.
             self.watch = None;
         }
         self.reads.retain_mut(|(heard, read)| match read.try_take() {
             None => true,
             Some(answer) => {
                 if let Some(answer) = answer.ok().filter(|it| it.zxid < *heard) {
-                    let why = format!("{} has {}, {heard} was asked for", at.node, answer.zxid);
+                    let why = format!(
+                        "{} read at {}, before the requested {heard}",
+                        at.node, answer.zxid
+                    );
                     books.broken("reads after", why);
                 }
                 false
@@ -74,7 +77,7 @@ impl Stay {
         !self.reads.is_empty()
     }
 
-    /// Reads what is at least as new as the last write of which he has heard, anywhere.
+    /// Reads a state at least as new as the last write that the client knows of.
     pub(super) fn read(&mut self, books: &Books, at: &Instance<'_>) {
         if self.reads.len() < OUT_MAX {
             let heard = books.journey.heard;
@@ -99,7 +102,7 @@ impl Stay {
                     }
                     watcher
                 }
-                // It is no longer kept, or this member is not there yet.
+                // The history is no longer retained, or this member has not reached that zxid yet.
                 Some(Err(_)) => {
                     books.journey.told = None;
                     return;
@@ -127,8 +130,8 @@ impl Stay {
     }
 }
 
-/// What his watch is called, wherever it is.
+/// The name of the client's watch, on any member.
 const NAME: &str = "the traveller's watch";
-/// How long it takes on average until he comes to a member again.
+/// The mean time until the client returns to a member.
 const AWAY: Duration = Duration::from_secs(4);
 const OUT_MAX: usize = 3;

@@ -1,9 +1,8 @@
-//! A worker that looks at what is not for everybody: nodes whose lists change, and readers who may
-//! see some versions of them and not others.
+//! A workload for ACLs: znodes whose ACLs change, and readers that may see only some versions.
 //!
-//! Who may read a version is a function of the node and the version. List, data and the name of the
-//! only child are replaced together, at a version that is named: so whoever is told of anything
-//! can be asked whether it was theirs to see.
+//! The readers of a version are a function of the znode and the version. The ACL, the data and the
+//! name of the only child are replaced together, conditional on the version. Every disclosure can
+//! therefore be checked against the readers of its version.
 
 use std::task::{Context, Poll, Waker};
 
@@ -28,27 +27,27 @@ use super::books::Books;
 pub(super) struct Visitor {
     name: &'static str,
     reads: Vec<(Path, Completion<crate::client::Answer>)>,
-    /// What it has no right to do.
+    /// Pending writes that the ACL must deny.
     thefts: Vec<Completion<Written>>,
-    /// What the keeper replaces.
+    /// Pending replacements by the keeper.
     writes: Vec<Completion<Written>>,
     watch: Option<(Path, Result<Watcher, Completion<Watcher>>)>,
 }
 
 impl Visitor {
-    /// One of the readers.
+    /// Creates the reader with this number.
     pub(super) fn new(number: u64) -> Self {
         let name = READERS[(number % READERS.len() as u64) as usize];
         Self { name, reads: Vec::new(), thefts: Vec::new(), writes: Vec::new(), watch: None }
     }
 
-    /// Who it is.
+    /// Returns the reader's identities.
     pub(super) fn identities(&self) -> Identities {
         let id = DigestId::new(self.name, "hash").expect("short");
         Identities::new([Identity::Digest(id)]).expect("one")
     }
 
-    /// Asks for something: as itself, or in a session that is its own now.
+    /// Makes a random request, with the reader's identities or in a session that it now owns.
     pub(super) fn ask(
         &mut self,
         client: &Client,
@@ -57,7 +56,7 @@ impl Visitor {
         rng: &mut Rng,
     ) {
         if client.is_remote() {
-            // Nobody there can be several people at once.
+            // A remote client cannot act as several identities at once.
             return;
         }
         let (number, as_reader) = (rng.below(VAULTS), client.with_identities(self.identities()));
@@ -112,7 +111,8 @@ impl Visitor {
         watch || !(self.reads.is_empty() && self.thefts.is_empty() && self.writes.is_empty())
     }
 
-    /// The next version of a vault, as the keeper makes it; mostly of the one that is there.
+    /// Returns the keeper's transaction for the next version of a vault, usually based on the
+    /// current one.
     fn replace(&self, number: u64, books: &mut Books, rng: &mut Rng) -> Txn {
         let vault = vault(number);
         let version = match rng.chance(100_000) {
@@ -143,7 +143,7 @@ impl Visitor {
         ])
     }
 
-    /// Takes what was told.
+    /// Collects and checks responses and events.
     pub(super) fn poll(&mut self, books: &mut Books) -> Result<(), String> {
         self.writes.retain_mut(|write| match write.try_take() {
             None => true,
@@ -157,7 +157,7 @@ impl Visitor {
         self.thefts.retain_mut(|theft| match theft.try_take() {
             None => true,
             Some(Ok(written)) => {
-                wrong = Some(format!("{} has no right to do it: {written:?}", self.name));
+                wrong = Some(format!("{} was not denied a write: {written:?}", self.name));
                 false
             }
             Some(Err(_)) => false,
@@ -228,7 +228,7 @@ impl Visitor {
     }
 }
 
-/// What an event tells of: of a vault its versions, of a child its name.
+/// Returns the versions that an event reveals: those of a vault, or the one in a child's name.
 fn versions_of(event: &Event) -> Vec<u64> {
     let contents = [&event.before, &event.after];
     let contents = contents.into_iter().flatten();
@@ -242,7 +242,7 @@ fn tell(leaks: &mut Leaks, who: &str, vault: &Path, versions: Vec<u64>) -> Resul
     versions.into_iter().try_for_each(|version| leaks.told(who, vault.as_str(), version))
 }
 
-/// At the end: what nobody had the right to do has left no trace.
+/// Checks at the end of the run that denied writes left no trace.
 pub(super) fn traces(view: &View) -> Result<(), String> {
     for number in 0..VAULTS {
         let vault = vault(number);
@@ -259,7 +259,7 @@ pub(super) fn traces(view: &View) -> Result<(), String> {
     Ok(())
 }
 
-/// Who may read a version.
+/// Returns the readers of a version.
 fn readers(number: u64, version: u64) -> impl Iterator<Item = &'static str> {
     let draw = mix(mix(number) ^ version);
     READERS.into_iter().enumerate().filter(move |(at, _)| (draw >> at) & 1 == 1).map(|it| it.1)

@@ -1,4 +1,4 @@
-//! What runs on each member: reads and writes of registers, a queue, locks, and a watch.
+//! The workload of each member: reads and writes of registers, a queue, locks, and a watch.
 
 mod tenure;
 
@@ -41,17 +41,17 @@ use super::{
 #[derive(Debug)]
 pub(super) struct Worker {
     node: NodeId,
-    /// What its watch is called.
+    /// The name of the worker's watch.
     name: String,
     books: Rc<RefCell<Books>>,
     setup: Vec<Completion<Written>>,
     ready: bool,
     next_at: Duration,
     session: Tenure,
-    /// The last thing that a session was asked for before it was closed.
+    /// The last request of a session before it was closed.
     farewell: Option<(Completion<Written>, Session)>,
     sessions: u64,
-    /// With the register of each.
+    /// Pending writes, each with its register.
     writes: Vec<(usize, u64, Completion<Written>)>,
     reads: Vec<(usize, Completion<(Bytes, Stat)>)>,
     local: Vec<Completion<Answer>>,
@@ -65,7 +65,7 @@ pub(super) struct Worker {
     lapses: Lapses,
     fading: Fading,
     subtrees: Subtrees,
-    /// The tree, as it is after an event, and how new it has to be.
+    /// Views requested after an event, each with the minimum zxid that it must reflect.
     views: Vec<(Zxid, Completion<View>)>,
     /// A watch of the session.
     own_watch: Option<Result<Box<Watcher>, Completion<Watcher>>>,
@@ -75,7 +75,7 @@ pub(super) struct Worker {
 enum Watching {
     Not,
     Arming(Box<Completion<Watcher>>, Option<Zxid>),
-    /// And until which transaction it has to catch up.
+    /// An active watch, and the transaction up to which it must catch up.
     On(Box<Watcher>, Zxid),
 }
 
@@ -109,7 +109,7 @@ impl Worker {
         }
     }
 
-    /// Makes the nodes that others stand under; whoever comes first.
+    /// Creates the parent znodes, unless another worker already has.
     fn set_up(&mut self, at: &mut Instance<'_>) {
         if self.setup.is_empty() {
             let paths =
@@ -167,7 +167,7 @@ impl Worker {
                     Watching::On(Box::new(watcher), now)
                 }
                 Some(Err(_)) => {
-                    // What it would go on from is no longer kept, or not there yet.
+                    // The zxid to resume from is no longer retained, or not reached yet.
                     books.resume.remove(&self.node);
                     Watching::Not
                 }
@@ -183,7 +183,7 @@ impl Worker {
                         if self.views.len() < OUT_MAX && at.rng.chance(50_000) {
                             self.views.push((changes.zxid, at.client.view()));
                         }
-                        // Behind credit that may just have been given back.
+                        // This is ordered after any credit that was just returned.
                         if books.marks && at.rng.chance(200_000) {
                             watcher.ask_progress();
                         }
@@ -197,7 +197,7 @@ impl Worker {
         };
     }
 
-    /// A reply at this member shows what was written: the watch has told it before.
+    /// Checks that the watch delivered a write before this member's response to it.
     fn shown(&self, books: &mut Books, written: &Written) {
         let zxid = match &written.outcome {
             Outcome::Set { stat } => stat.mzxid,
@@ -207,7 +207,7 @@ impl Worker {
         books.watches.acknowledged(zxid);
         books.journey.heard = books.journey.heard.max(zxid);
         let caught_up = match &self.watch {
-            // Without credit it tells later.
+            // A watch without credit delivers later.
             _ if books.marks => false,
             Watching::On(_, current) => books.resume.get(&self.node).is_some_and(|it| it > current),
             _ => false,
@@ -272,7 +272,7 @@ impl Worker {
                 return true;
             };
             if let Some(view) = answer.ok().filter(|view| view.zxid() < *told) {
-                let why = format!("{told} was told, and the tree is as of {}", view.zxid());
+                let why = format!("{told} was delivered, but the view is at {}", view.zxid());
                 books.broken("views", why);
             }
             false
@@ -289,7 +289,7 @@ impl Worker {
         }
     }
 
-    /// Asks for something.
+    /// Makes a random request.
     fn ask(&mut self, at: &mut Instance<'_>) {
         let mut books = self.books.borrow_mut();
         if books.over {
@@ -304,7 +304,7 @@ impl Worker {
         };
         match what {
             0..30 if self.reads.len() < OUT_MAX => {
-                // What was just written, by anybody, is what a stale read misses.
+                // A stale read is most likely to miss the latest write of any worker.
                 let register = if at.rng.chance(500_000) { books.fresh } else { register };
                 let path: Path = format!("/register-{register}").parse().expect("valid");
                 let entry = books.linear.begin(register, Operation::Read);
@@ -340,7 +340,7 @@ impl Worker {
                     _ => Operation::Set { value, expected },
                 };
                 let entry = books.linear.begin(register, operation);
-                // In a session or outside of one.
+                // With or without a session.
                 let session = session.filter(|_| at.rng.chance(500_000));
                 let (data, mode) = (value.to_string(), CreateMode::Persistent);
                 let write = match (operation, session) {
@@ -369,12 +369,12 @@ impl Application for Worker {
 }
 
 impl Worker {
-    /// What it waits for, if for anything.
+    /// Describes the pending request, if any.
     fn awaited(&self) -> Option<&'static str> {
         let mut contests = self.contests.iter();
         let queue = || self.queue.as_ref().is_some_and(Queue::is_waiting);
         match () {
-            () if !self.ready => Some("the nodes that others stand under"),
+            () if !self.ready => Some("the parent znodes"),
             () if !self.writes.is_empty() => Some("a write"),
             () if !self.reads.is_empty() => Some("a read"),
             () if !self.local.is_empty() => Some("a local read"),
@@ -382,11 +382,11 @@ impl Worker {
             () if matches!(self.session, Tenure::Attaching(_)) => Some("an attachment"),
             () if queue() => Some("a place in the queue"),
             () if self.exchange.is_waiting() => Some("a transaction"),
-            () if self.visitor.is_waiting() => Some("what is not for everybody"),
-            () if self.stay.is_waiting() => Some("a read after what was heard of"),
-            () if self.fading.is_waiting() => Some("what goes by itself"),
+            () if self.visitor.is_waiting() => Some("a request under an ACL"),
+            () if self.stay.is_waiting() => Some("a read with a minimum zxid"),
+            () if self.fading.is_waiting() => Some("a lease or an expiring znode"),
             () if self.subtrees.is_waiting() => Some("a subtree"),
-            () if self.lapses.is_waiting() => Some("a session that is to be left"),
+            () if self.lapses.is_waiting() => Some("a session to abandon"),
             () if matches!(self.own_watch, Some(Err(_))) => Some("a watch of its session"),
             () if !matches!(self.watch, Watching::On(..)) => Some("a watch"),
             () => contests.find_map(|(_, it)| it.borrow().awaited()),
@@ -431,7 +431,8 @@ impl Worker {
     }
 }
 
-/// What an answer says; `None` when nothing was done and nothing seen.
+/// Converts a response into a result of the model, or `None` if the request had no effect and
+/// observed nothing.
 fn seen(answer: Result<Seen, &Error>) -> Option<Seen> {
     match answer {
         Ok(seen) => Some(seen),
@@ -451,7 +452,7 @@ const PRIZES: [Prize; 2] = [
 ];
 pub(super) const REGISTERS: u64 = 5;
 const OUT_MAX: usize = 6;
-/// Of a watch that is asked how far it has come.
+/// The credit of a watch that requests progress notifications.
 const CREDIT: u32 = 8;
 const MARK_TICKS: u32 = 4;
 pub(super) const TTL: Duration = Duration::from_secs(2);

@@ -1,4 +1,4 @@
-//! What faults do, when they count, and how they end.
+//! Tests of the effects of faults, and of when they are counted and end.
 
 use std::path::Path as FilePath;
 

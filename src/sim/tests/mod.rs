@@ -1,4 +1,4 @@
-//! The simulator itself: that it repeats, that it sees what it is for, and what it has found.
+//! Tests of the simulator itself: determinism, detection of violations, and past findings.
 
 mod faults;
 #[cfg(feature = "tcp")]

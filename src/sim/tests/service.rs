@@ -1,4 +1,4 @@
-//! Services of all members under faults: what they lead, register and follow.
+//! Tests of leadership, registration and followers of `Service` under faults.
 
 use std::{
     cell::RefCell,

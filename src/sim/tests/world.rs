@@ -1,4 +1,4 @@
-//! What can be done with the world by hand.
+//! Tests of manually injected faults.
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! The session of a worker: opened or taken over, watched in, left to others and closed.
+//! A worker's session: opening or attaching it, watching in it, handing it over and closing it.
 
 use std::{
     rc::Rc,
@@ -22,15 +22,15 @@ use crate::{
 #[derive(Debug)]
 pub(super) enum Tenure {
     None,
-    /// Asked for once, or twice by one secret; and what came of it.
+    /// The open requests (one, or two with the same secret), and the resulting session.
     Opening(Vec<Completion<Session>>, Option<Session>),
     Attaching(Completion<Session>),
-    /// And from when on in the world it may be closed.
+    /// An open session, and the virtual time from which it may be closed.
     Open(Session, Duration),
 }
 
 impl Worker {
-    /// What a session was asked for before it was closed has an answer that says what became of it.
+    /// Checks that the last request before a session was closed has a definite outcome.
     pub(super) fn hear_farewell(&mut self, books: &mut Books, now: Duration) {
         let Some((last, session)) = &mut self.farewell else { return };
         let Some(result) = last.try_take() else { return };
@@ -38,7 +38,7 @@ impl Worker {
         let lived = now < session.until() && session.over() != Some(Detach::Moved);
         if lived && result.is_err_and(|it| it == ended) {
             let id = session.id();
-            books.broken("answers", format!("session {id} was closed before its last answer"));
+            books.broken("answers", format!("session {id} was closed before its last response"));
         }
         self.farewell = None;
     }
@@ -54,16 +54,16 @@ impl Worker {
             Tenure::Attaching(mut attaching) => match attaching.try_take() {
                 None => Tenure::Attaching(attaching),
                 Some(Err(_)) => Tenure::None,
-                // What its last owner was promised by its own clock is over before it is closed.
+                // Do not close the session before the deadline promised to its previous owner.
                 Some(Ok(session)) => self.opened(session, books.now + TTL + TTL / 10, at),
             },
             Tenure::Open(session, since) => self.hold_session((session, since), books, at),
         };
     }
 
-    /// One of its own, or one that somebody else has, or has left.
+    /// Opens a new session, or attaches one that another worker holds or has abandoned.
     fn seek_session(&self, books: &mut Books, at: &mut Instance<'_>) -> Tenure {
-        // Outside the cluster its connection says who it is.
+        // A remote client takes its identity from its connection.
         let client = match at.client.is_remote() {
             true => at.client.clone(),
             false => at.client.with_identities(self.visitor.identities()),
@@ -83,7 +83,7 @@ impl Worker {
         Tenure::Attaching(client.attach(SessionKey::new(key.session, key.secret, epoch)))
     }
 
-    /// Who asks twice by one secret has one session.
+    /// Checks that two open requests with the same secret yield the same session.
     fn open(
         &mut self,
         (mut asked, mut got): (Vec<Completion<Session>>, Option<Session>),
@@ -99,7 +99,7 @@ impl Worker {
             // The first one may have ended meanwhile.
             let lives = got.as_ref().filter(|it| it.over().is_none());
             if let Some(other) = lives.filter(|it| it.id() != session.id()) {
-                let why = format!("{} and {} are of one secret", other.id(), session.id());
+                let why = format!("{} and {} have the same secret", other.id(), session.id());
                 books.broken("openings", why);
             }
             got = Some(session);
@@ -133,14 +133,14 @@ impl Worker {
             let (id, until) = (session.id(), session.until());
             books.broken("leases", format!("session {id} expired before {until:?}"));
         }
-        // At the end all go: who had a session before may have left a place in it, for which the
-        // others would wait as long as it lives.
+        // All sessions close at the end. A previous owner may have left a contender behind, which
+        // would block the others for as long as the session lives.
         let ends = books.over && self.queue.as_ref().is_none_or(|it| !it.is_waiting());
         let closes = (at.rng.chance(300) && !books.over || ends) && books.now >= since;
         let leaves = at.rng.chance(150) && !books.over;
         if over.is_none() && leaves {
             books.offered.push_back(key);
-            // Who goes on with it has to be fenced off.
+            // A worker that continues to use the session must be fenced off.
             if at.rng.chance(500_000) {
                 session.leave();
                 self.fading.part(books);
@@ -155,7 +155,7 @@ impl Worker {
                 self.fading.end(books);
                 books.leases.over(session.id().lease());
             }
-            // Closed by hand, or over anyway; the locks find out by themselves.
+            // The session is closed or has expired. The locks detect that on their own.
             let last = session.txn(Op::Exists { path: Path::root() }.into());
             self.farewell = Some((last, session.clone()));
             drop(session.close());
@@ -173,7 +173,7 @@ impl Worker {
         self.own_watch = None;
     }
 
-    /// What the watch of the session tells must be before what a later attachment does.
+    /// Records the events of the session's watch, which must precede a later attachment's writes.
     pub(super) fn watch_in_session(&mut self) {
         let (Some(watch), Tenure::Open(session, _)) = (self.own_watch.take(), &self.session) else {
             return;
