@@ -144,7 +144,7 @@ impl Cluster {
                 return Ok(result);
             }
             if self.now >= end {
-                let why = format!("timed out after {limit:?}; {}", self.standing());
+                let why = format!("timed out after {limit:?}; {}", self.describe_members());
                 return Err(self.violation("progress", why));
             }
             self.step(end)?;
@@ -359,7 +359,7 @@ impl Cluster {
     }
 
     /// Describes the state of all members in one line.
-    fn standing(&self) -> String {
+    fn describe_members(&self) -> String {
         let tell = |member: &Member| match &member.state {
             State::Down(_) => format!("{} is down", member.id),
             State::Dead(why) => format!("{} is dead ({why})", member.id),

@@ -102,7 +102,7 @@ impl FromStr for Plan {
 #[derive(Clone, Error)]
 #[error(
     "{check} is broken at {:.3} s: {why}\n  again: {PLAN_VARIABLE}=\"{plan}\"\n  faults: {}",
-    at.as_secs_f64(), told(faults)
+    at.as_secs_f64(), describe_faults(faults)
 )]
 #[non_exhaustive]
 pub struct Violation {
@@ -136,9 +136,9 @@ impl Violation {
     }
 }
 
-fn told(faults: &[FaultEvent]) -> String {
-    let told: Vec<String> = faults.iter().map(FaultEvent::to_string).collect();
-    if told.is_empty() { "none".into() } else { told.join("; ") }
+fn describe_faults(faults: &[FaultEvent]) -> String {
+    let events: Vec<String> = faults.iter().map(FaultEvent::to_string).collect();
+    if events.is_empty() { "none".into() } else { events.join("; ") }
 }
 
 /// Runs `seeds` in order until one fails, and then [shrinks](shrink) that run to the smallest set
@@ -239,13 +239,13 @@ fn attempt(
     run: &mut impl FnMut(&Plan) -> Result<(), Violation>,
     plan: &Plan,
 ) -> Result<(), Violation> {
-    let _told = Told(plan);
+    let _guard = PrintPlanOnPanic(plan);
     run(plan)
 }
 
-struct Told<'a>(&'a Plan);
+struct PrintPlanOnPanic<'a>(&'a Plan);
 
-impl Drop for Told<'_> {
+impl Drop for PrintPlanOnPanic<'_> {
     fn drop(&mut self) {
         if thread::panicking() {
             eprintln!("  again: {PLAN_VARIABLE}=\"{}\"", self.0);
