@@ -33,7 +33,7 @@ use crate::{
 /// A session, which is kept alive while any clone of this handle or any of its guards exists.
 ///
 /// Writes are applied exactly once and in submission order, even across leader changes. If the node
-/// or its inbox rejects a write, later writes fail with [`Error::Withheld`] until the application
+/// or its inbox rejects a write, later writes fail with `Error::Withheld` until the application
 /// has read that result. The applied writes are therefore a prefix of the submitted ones.
 ///
 /// A write that times out keeps its position and is retried. It is applied once, before any later
