@@ -14,7 +14,7 @@ use crate::{
 
 /// The system's monotonic and wall clocks, used for ticks and by client handles.
 ///
-/// Where the platform supports it (`CLOCK_BOOTTIME`), the monotonic clock advances while the
+/// On platforms that support it (`CLOCK_BOOTTIME`), the monotonic clock advances while the
 /// machine is suspended. After a resume, a handle thus knows immediately that its lease has
 /// expired, while the node's logical time advances by at most one tick.
 ///

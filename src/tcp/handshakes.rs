@@ -174,7 +174,7 @@ impl Handshakes {
         let logger = &local.options.logger;
         if refusal == TcpRefusal::Late {
             // TCP health checks connect without sending anything.
-            debug!(logger, "incoming connection did not complete its handshake"; "address" => %address);
+            debug!(logger, "incoming handshake was not completed"; "address" => %address);
         } else if self.log_limiter.is_due(address.ip(), format!("{refusal} {claimed}"), now) {
             warn!(logger, "connection refused: {}", refusal.remedy(); "address" => %address,
                 "why" => %refusal, "claimed" => claimed);
