@@ -23,7 +23,10 @@ use testkit::{example, wait};
 fn it_serves_soon_and_a_sigterm_lets_it_answer_what_it_has_taken() {
     let executable = example::executable("zookeeper_server");
     let data = tempfile::tempdir().expect("a folder");
+    let begun = Instant::now();
     let server = Server::start(&executable, data.path());
+    let took = begun.elapsed();
+    assert!(took < READY_MAX, "it has served only after {took:?}");
     let clients: Vec<_> = (0..CLIENTS).map(|_| server.connect()).collect();
     let clients: Vec<_> = (0..CLIENTS)
         .zip(clients)
@@ -60,7 +63,6 @@ struct Server {
 impl Server {
     /// Starts it, and waits until it opens sessions.
     fn start(executable: &Path, data: &Path) -> Self {
-        let begun = Instant::now();
         let child = Command::new(executable)
             .args(["--id", "1", "--client", "127.0.0.1:0", "--data"])
             .arg(data)
@@ -75,8 +77,6 @@ impl Server {
         let address = line.trim().strip_prefix("serving on ").and_then(|it| it.parse().ok());
         this.address = address.expect("an address");
         this.connect();
-        let took = begun.elapsed();
-        assert!(took < READY_MAX, "it has served only after {took:?}");
         this
     }
 
