@@ -9,14 +9,14 @@ pub struct EntryRecord {
     /// Microseconds by which the replicated clock advances before the commands apply.
     #[prost(uint64, tag = "2")]
     pub advance_us: u64,
-    /// The leader's wall clock, for ctime and mtime; decides nothing.
+    /// The leader's wall clock. Used only for ctime and mtime.
     #[prost(uint64, tag = "3")]
     pub wall_ms: u64,
     /// Length-delimited CommandRecord.
     #[prost(bytes = "bytes", tag = "4")]
     pub commands: ::prost::bytes::Bytes,
-    /// A release that can apply all of this, which is the one that wrote it: its major number times
-    /// 65536, and its minor one. Whoever cannot apply it names that one.
+    /// The release that wrote this entry, and can therefore apply it: major * 65536 + minor. A member
+    /// that cannot apply the entry reports this release.
     #[prost(uint32, tag = "5")]
     pub needs_release: u32,
 }
@@ -58,7 +58,7 @@ pub mod command_record {
         AwaitVoters(super::AwaitVoters),
     }
 }
-/// A transaction of a session, exactly once and in sequence.
+/// A session's transaction, applied exactly once and in sequence order.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SessionTxn {
     #[prost(uint64, tag = "1")]
@@ -73,7 +73,7 @@ pub struct SessionTxn {
     #[prost(message, optional, tag = "5")]
     pub txn: ::core::option::Option<TxnRecord>,
 }
-/// A transaction outside any session, at most once per submission.
+/// A transaction outside any session, applied at most once per submission.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PlainTxn {
     #[prost(message, optional, tag = "1")]
@@ -84,7 +84,7 @@ pub struct PlainTxn {
     #[prost(bytes = "bytes", tag = "3")]
     pub identities: ::prost::bytes::Bytes,
 }
-/// The submission that a reply outside any sequence belongs to.
+/// Identifies a submission that has no sequence number, so that its reply can be routed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Origin {
     #[prost(uint64, tag = "1")]
@@ -99,7 +99,7 @@ pub struct TxnRecord {
     /// Length-delimited GuardRecord.
     #[prost(bytes = "bytes", tag = "1")]
     pub guards: ::prost::bytes::Bytes,
-    /// A client of ZooKeeper asks: counters are 32 bits wide.
+    /// Set for requests from ZooKeeper clients, whose counters are 32 bits wide.
     #[prost(bool, tag = "7")]
     pub zookeeper: bool,
     #[prost(oneof = "txn_record::Op", tags = "2, 3, 4, 5, 6, 8, 9")]
@@ -115,7 +115,7 @@ pub mod txn_record {
         Set(super::SetRecord),
         #[prost(message, tag = "4")]
         Delete(super::DeleteRecord),
-        /// Any other operation alone.
+        /// Any other single operation.
         #[prost(message, tag = "5")]
         Other(super::OpRecord),
         #[prost(message, tag = "6")]
@@ -128,7 +128,7 @@ pub mod txn_record {
         DeleteIfPresent(super::DeleteIfPresentRecord),
     }
 }
-/// Several operations, and what happens instead if the guards do not hold.
+/// The operations to apply if the guards hold, and those to apply otherwise.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BranchesRecord {
     /// Length-delimited OpRecord.
@@ -152,7 +152,7 @@ pub mod op_record {
         Set(super::SetRecord),
         #[prost(message, tag = "3")]
         Delete(super::DeleteRecord),
-        /// The topmost path.
+        /// The root of the subtree.
         #[prost(bytes, tag = "4")]
         DeleteTree(::prost::bytes::Bytes),
         #[prost(message, tag = "5")]
@@ -169,10 +169,10 @@ pub mod op_record {
         GetAcl(::prost::bytes::Bytes),
         #[prost(message, tag = "11")]
         SetQuota(super::SetQuotaRecord),
-        /// Microseconds to live.
+        /// The TTL of the new lease, in microseconds.
         #[prost(uint64, tag = "12")]
         Grant(u64),
-        /// The lease.
+        /// The id of the lease.
         #[prost(uint64, tag = "13")]
         Revoke(u64),
         /// Since release 0.3.
@@ -211,7 +211,7 @@ pub struct SetAclRecord {
 pub struct SetQuotaRecord {
     #[prost(bytes = "bytes", tag = "1")]
     pub path: ::prost::bytes::Bytes,
-    /// Absent: none.
+    /// Absent to remove the quota.
     #[prost(message, optional, tag = "2")]
     pub quota: ::core::option::Option<QuotaRecord>,
 }
@@ -226,7 +226,7 @@ pub struct QuotaRecord {
     #[prost(uint64, optional, tag = "4")]
     pub bytes_soft: ::core::option::Option<u64>,
 }
-/// Rights of one principal in an access control list.
+/// An ACL entry: the permissions of one principal.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GrantRecord {
     /// 1 read, 2 write, 4 create, 8 delete, 16 admin.
@@ -266,7 +266,7 @@ pub struct IpRecord {
     #[prost(uint32, tag = "2")]
     pub bits: u32,
 }
-/// Who a client is.
+/// An authenticated identity of a client.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IdentityRecord {
     #[prost(oneof = "identity_record::Kind", tags = "1, 2, 3, 4")]
@@ -351,22 +351,22 @@ pub struct ValueRecord {
 pub struct CreateRecord {
     #[prost(bytes = "bytes", tag = "1")]
     pub path: ::prost::bytes::Bytes,
-    /// Absent: null.
+    /// Absent for null data.
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub data: ::core::option::Option<::prost::bytes::Bytes>,
-    /// CreateMode: 0 persistent, 1 ephemeral, 2 persistent sequential, 3 ephemeral sequential,
-    /// 4 container, 5 with a time to live, 6 sequential with a time to live, 7 ephemeral of a
-    /// lease, 8 sequential of a lease.
+    /// CreateMode: 0 persistent, 1 ephemeral, 2 persistent sequential, 3 ephemeral sequential, 4
+    /// container, 5 TTL, 6 sequential TTL, 7 ephemeral owned by a lease, 8 sequential owned by a
+    /// lease.
     #[prost(uint32, tag = "3")]
     pub mode: u32,
     #[prost(uint64, tag = "4")]
     pub ttl_ms: u64,
-    /// Length-delimited GrantRecord; empty: as the parent's, or open.
+    /// Length-delimited GrantRecord. If empty, the ACL is inherited from the parent, or is open.
     #[prost(bytes = "bytes", tag = "5")]
     pub acl: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "6")]
     pub lease: u64,
-    /// Everything for everybody.
+    /// Grants all permissions to everyone.
     #[prost(bool, tag = "7")]
     pub open: bool,
 }
@@ -374,7 +374,7 @@ pub struct CreateRecord {
 pub struct SetRecord {
     #[prost(bytes = "bytes", tag = "1")]
     pub path: ::prost::bytes::Bytes,
-    /// Absent: null.
+    /// Absent for null data.
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub data: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(uint64, optional, tag = "3")]
@@ -440,17 +440,18 @@ pub struct KeepAlive {
     pub number: u64,
     #[prost(uint64, tag = "4")]
     pub acked: u64,
-    /// 0: the session's own.
+    /// 0 for the session's own lease.
     #[prost(uint64, tag = "5")]
     pub lease: u64,
 }
-/// Takes effect only if the deadline of the session or lease has passed at apply.
+/// Expires a session or lease, but only if its deadline has passed when this is applied.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Expire {
     #[prost(uint64, tag = "1")]
     pub lease: u64,
 }
-/// Takes effect only if the node is still the one of this czxid, and due at apply.
+/// Deletes a container or TTL znode, but only if it still has this czxid and is due for deletion
+/// when this is applied.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReapNode {
     #[prost(bytes = "bytes", tag = "1")]
@@ -458,29 +459,29 @@ pub struct ReapNode {
     #[prost(uint64, tag = "2")]
     pub czxid: u64,
 }
-/// The members compare their states after this entry, which lies before this command.
+/// Makes the members compare their states as of the entry at `index`, which precedes this command.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CompareStates {
     #[prost(uint64, tag = "1")]
     pub index: u64,
-    /// How the digest is made.
+    /// The version of the digest algorithm.
     #[prost(uint32, tag = "2")]
     pub version: u32,
-    /// That of the leader's own state.
+    /// The digest of the leader's state.
     #[prost(fixed64, tag = "3")]
     pub digest: u64,
 }
-/// From here on the log may hold what this release knows and earlier ones do not.
+/// Raises the cluster's release. Later entries may use features that older releases do not support.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaiseRelease {
-    /// Absent: the leader's own.
+    /// Absent if the leader proposed this itself.
     #[prost(message, optional, tag = "1")]
     pub origin: ::core::option::Option<Origin>,
     /// As in EntryRecord.needs_release.
     #[prost(uint32, tag = "2")]
     pub release: u32,
 }
-/// Replaces the cluster's limits; its intervals stay.
+/// Replaces the cluster's limits. Its intervals are unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetLimits {
     #[prost(message, optional, tag = "1")]
@@ -560,7 +561,7 @@ pub mod reply_record {
         Other(super::OutcomeRecord),
     }
 }
-/// An outcome that a single write does not have.
+/// Any outcome other than that of a single create, set or delete.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OutcomeRecord {
     #[prost(
@@ -686,7 +687,7 @@ pub struct OpErrorRecord {
     pub b: u64,
     #[prost(bytes = "bytes", tag = "5")]
     pub name: ::prost::bytes::Bytes,
-    /// Of an operation of a transaction: which one, from 1.
+    /// The 1-based position of the failed operation in its transaction.
     #[prost(uint64, tag = "6")]
     pub operation: u64,
 }
@@ -712,7 +713,7 @@ pub mod snapshot_record {
         Change(super::ChangeRecord),
         #[prost(message, tag = "6")]
         End(super::SnapshotEnd),
-        /// Of the session before it.
+        /// Belongs to the preceding session.
         #[prost(message, tag = "7")]
         Lease(super::LeaseRecord),
     }
@@ -734,22 +735,23 @@ pub struct SnapshotHead {
     pub zxid: u64,
     #[prost(uint64, tag = "7")]
     pub next_session: u64,
-    /// Last zxid that the history no longer holds.
+    /// The last zxid that has been dropped from the history.
     #[prost(uint64, tag = "8")]
     pub history_floor: u64,
     /// Length-delimited MemberRecord.
     #[prost(bytes = "bytes", tag = "9")]
     pub members: ::prost::bytes::Bytes,
-    /// Node ids that were removed and are never used again; 8 bytes each, little-endian.
+    /// The ids of removed members, which are never reused; 8 bytes each, little-endian.
     #[prost(bytes = "bytes", tag = "10")]
     pub removed: ::prost::bytes::Bytes,
-    /// The store that the cluster's log named first; empty before it.
+    /// The id of the first store recorded in the cluster's log. Empty until there is one.
     #[prost(bytes = "bytes", tag = "11")]
     pub lineage: ::prost::bytes::Bytes,
-    /// The release whose rules are in force; absent under those of the first one.
+    /// The release whose rules are in effect. Absent for the first release.
     #[prost(uint32, tag = "12")]
     pub release: u32,
-    /// The least strict that each limit was, if any was changed: what the state may hold.
+    /// The most permissive value that each limit has had, which bounds the state. Present only if a
+    /// limit was changed.
     #[prost(message, optional, tag = "13")]
     pub widest: ::core::option::Option<ParametersRecord>,
     /// Since release 0.3. The lineages that this one continues, newest first; 16 bytes each.
@@ -830,8 +832,8 @@ pub struct SessionRecord {
     pub keep_alive: u64,
     #[prost(uint64, tag = "9")]
     pub opened_zxid: u64,
-    /// The node, and its opening, where the session was opened under the epoch in force; 0 once it
-    /// was attached.
+    /// The member, and its boot nonce, on which the session was opened under the current epoch. 0 once
+    /// the session has been attached.
     #[prost(uint64, tag = "10")]
     pub opener_node: u64,
     #[prost(uint64, tag = "11")]
@@ -840,7 +842,7 @@ pub struct SessionRecord {
     #[prost(bytes = "bytes", tag = "12")]
     pub identities: ::prost::bytes::Bytes,
 }
-/// A lease of a session beside its own.
+/// An additional lease of a session.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseRecord {
     #[prost(uint64, tag = "1")]
@@ -851,7 +853,7 @@ pub struct LeaseRecord {
     pub ttl_us: u64,
     #[prost(uint64, tag = "4")]
     pub deadline_us: u64,
-    /// The attachment of the newest keep-alive, or of the grant, and that keep-alive's number.
+    /// The session epoch of the latest keep-alive or of the grant, and that keep-alive's number.
     #[prost(uint64, tag = "5")]
     pub epoch: u64,
     #[prost(uint64, tag = "6")]
@@ -878,36 +880,36 @@ pub struct ZnodeRecord {
     pub stat: ::core::option::Option<StatRecord>,
     #[prost(uint64, tag = "4")]
     pub next_sequence: u64,
-    /// From when on the node's lifetime counts, on the replicated clock.
+    /// The start of the znode's lifetime, on the replicated clock.
     #[prost(uint64, tag = "5")]
     pub since_us: u64,
-    /// Length-delimited GrantRecord; empty: everything for everybody.
+    /// Length-delimited GrantRecord. Empty for the open ACL.
     #[prost(bytes = "bytes", tag = "6")]
     pub acl: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "7")]
     pub quota: ::core::option::Option<QuotaRecord>,
-    /// What the node and all below it hold, if there is a quota.
+    /// The usage of the znode and its descendants, if it has a quota.
     #[prost(uint64, tag = "8")]
     pub usage_nodes: u64,
     #[prost(uint64, tag = "9")]
     pub usage_bytes: u64,
 }
-/// What takes a change back. The changes stand in a snapshot newest first: what was after a change
-/// is in the tree from which all those before it in the snapshot were taken back.
+/// An undo record. A snapshot lists changes newest first, so undoing all preceding records yields
+/// the tree as it was after this change.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeRecord {
     #[prost(uint64, tag = "1")]
     pub zxid: u64,
-    /// 0 created, 1 data replaced, 2 deleted, 3 access control list replaced, 4 quota set.
+    /// 0 created, 1 data replaced, 2 deleted, 3 ACL replaced, 4 quota set.
     #[prost(uint32, tag = "2")]
     pub kind: u32,
     #[prost(bytes = "bytes", tag = "3")]
     pub path: ::prost::bytes::Bytes,
-    /// The node before, without its path; of a replaced list without its data; of a quota nothing
-    /// else. None before a creation, or if there was no quota.
+    /// The previous state of the znode, without its path. An ACL change omits the data, and a quota
+    /// change has only the quota. Absent for a creation, or if there was no quota.
     #[prost(message, optional, tag = "4")]
     pub before: ::core::option::Option<ZnodeRecord>,
-    /// Of a creation or a deletion: the parent before.
+    /// For a creation or deletion, the previous state of the parent.
     #[prost(uint64, tag = "5")]
     pub parent_pzxid: u64,
     #[prost(uint64, tag = "6")]
@@ -925,18 +927,19 @@ pub struct SnapshotEnd {
     pub znodes: u64,
     #[prost(uint64, tag = "3")]
     pub changes: u64,
-    /// The digest that the writer's state had, and how it is made.
+    /// The version of the digest algorithm, and the digest of the writer's state.
     #[prost(uint32, tag = "4")]
     pub digest_version: u32,
     #[prost(fixed64, tag = "5")]
     pub digest: u64,
     #[prost(uint64, tag = "6")]
     pub leases: u64,
-    /// CRC32C of the head, a SnapshotRecord without its length: members are in no digest.
+    /// CRC32C of the head, encoded as a SnapshotRecord without a length prefix. It protects the
+    /// membership, which no digest covers.
     #[prost(fixed32, tag = "7")]
     pub head_crc: u32,
 }
-/// Who a store is and what it knows of the others.
+/// The handshake between members: identifies the sender's store and the peer stores that it knows.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Hello {
     /// CRC32C of the bootstrap snapshot's parameters and members; founders must agree.
@@ -944,51 +947,51 @@ pub struct Hello {
     pub bootstrap: u32,
     #[prost(bool, tag = "2")]
     pub founder: bool,
-    /// Founding is over: every founder was seen to have pinned every store.
+    /// Bootstrap is complete: every founder was seen to have pinned every store.
     #[prost(bool, tag = "3")]
     pub founded: bool,
     /// Length-delimited PinRecord: the stores that the sender has durably pinned.
     #[prost(bytes = "bytes", tag = "4")]
     pub pins: ::prost::bytes::Bytes,
-    /// The sender asks for a Hello in return.
+    /// The sender requests a Hello in response.
     #[prost(bool, tag = "5")]
     pub reply: bool,
     #[prost(message, optional, tag = "6")]
     pub opening: ::core::option::Option<Opening>,
-    /// The store that the sender's log names for the receiver, 16 bytes; empty without one.
+    /// The receiver's store id according to the sender's log, 16 bytes. Empty if there is none.
     #[prost(bytes = "bytes", tag = "7")]
     pub receiver: ::prost::bytes::Bytes,
-    /// The sender's release, as in EntryRecord.needs_release; the first one told none.
+    /// The sender's release, as in EntryRecord.needs_release. The first release did not send it.
     #[prost(uint32, tag = "8")]
     pub release: u32,
-    /// The sender's disk has no room for more.
+    /// The sender's disk is full.
     #[prost(bool, tag = "12")]
     pub disk_full: bool,
-    /// The sender does not hear the store that its log names for the receiver: since when the
-    /// sender is a member, in ms since 1970. Else 0.
+    /// The time at which the sender became a member, in ms since the Unix epoch, if it has no contact
+    /// with the store that its log records for the receiver. Otherwise 0.
     #[prost(uint64, tag = "9")]
     pub member_since_ms: u64,
-    /// Among founders: the receiver has told the sender of the very stores that are in pins.
+    /// Between founders: the receiver has reported exactly the stores in `pins` to the sender.
     #[prost(bool, tag = "10")]
     pub agrees: bool,
 }
-/// What an opening of a store starts from.
+/// The state of a store at boot.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Opening {
-    /// Its earlier openings, oldest first: 16 bytes each, boot counter and nonce.
+    /// The earlier boots, oldest first. Each is 16 bytes: boot counter and nonce.
     #[prost(bytes = "bytes", tag = "1")]
     pub earlier: ::prost::bytes::Bytes,
-    /// From this boot counter on none is missing among them.
+    /// The boot counter from which `earlier` has no gaps.
     #[prost(uint64, tag = "2")]
     pub since: u64,
-    /// Term, vote and last entry on the disk.
+    /// The term, vote and last index on disk.
     #[prost(uint64, tag = "3")]
     pub term: u64,
     #[prost(uint64, tag = "4")]
     pub vote: u64,
     #[prost(uint64, tag = "5")]
     pub last_index: u64,
-    /// A tail was cut off that may have been acknowledged.
+    /// A log tail that may have been acknowledged was truncated.
     #[prost(bool, tag = "6")]
     pub recovering: bool,
 }
@@ -1003,17 +1006,17 @@ pub struct PinRecord {
     #[prost(uint64, tag = "4")]
     pub nonce: u64,
 }
-/// Why the sender does not listen to the receiver.
+/// The reason why the sender rejects the receiver's messages.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Refused {
     /// 1 wiped, 2 rolled back, 3 removed, 4 not a member, 5 other bootstrap, 6 other version.
     #[prost(uint32, tag = "1")]
     pub reason: u32,
-    /// What the sender knows: the pinned store and boot, for the receiver's status.
+    /// The store and boot that the sender has pinned, for the receiver's status.
     #[prost(message, optional, tag = "2")]
     pub known: ::core::option::Option<PinRecord>,
-    /// What the opening lacks that an earlier one has promised: a term, a vote in it, an entry in
-    /// it.
+    /// The term, or the vote or entry in that term, that an earlier boot acknowledged and this boot
+    /// lacks.
     #[prost(uint64, tag = "3")]
     pub term: u64,
     #[prost(uint64, tag = "4")]
@@ -1021,7 +1024,7 @@ pub struct Refused {
     #[prost(uint64, tag = "5")]
     pub index: u64,
 }
-/// The member's own record: what it must remember besides its log.
+/// The local state that a member persists in addition to its log.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LocalRecord {
     #[prost(uint32, tag = "1")]
@@ -1032,34 +1035,35 @@ pub struct LocalRecord {
     pub founder: bool,
     #[prost(bool, tag = "4")]
     pub founded: bool,
-    /// The log lost a tail that may have been acknowledged: no vote until caught up.
+    /// The log lost a tail that may have been acknowledged. The member must catch up before it votes.
     #[prost(bool, tag = "5")]
     pub recovering: bool,
     /// Length-delimited PinRecord.
     #[prost(bytes = "bytes", tag = "6")]
     pub pins: ::prost::bytes::Bytes,
-    /// The entry after which the state differed from that of most voters: neither it nor the
-    /// snapshot is to be used. 0: none.
+    /// The entry after which the state diverged from that of most voters, or 0. If set, neither the
+    /// state nor the snapshot may be used.
     #[prost(uint64, tag = "7")]
     pub diverged_at: u64,
-    /// CRC32C of the backup that the cluster was founded from.
+    /// CRC32C of the backup from which the cluster was bootstrapped.
     #[prost(uint32, optional, tag = "8")]
     pub backup: ::core::option::Option<u32>,
-    /// Earlier openings, and from which boot counter on none is missing, as in Opening.
+    /// The earlier boots, and the boot counter from which they have no gaps, as in Opening.
     #[prost(bytes = "bytes", tag = "9")]
     pub earlier: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "10")]
     pub since: u64,
-    /// Peers have found that the store was put back from an older image.
+    /// Peers have detected that the store was rolled back to an older copy.
     #[prost(bool, tag = "11")]
     pub rolled_back: bool,
-    /// Since when the store belongs to its cluster, in ms since 1970; 0 if that is not known.
+    /// The time at which the store joined its cluster, in ms since the Unix epoch. 0 if unknown.
     #[prost(uint64, tag = "12")]
     pub member_since_ms: u64,
-    /// Stores of 16 bytes: founders that lost their disks before the cluster was founded.
+    /// The store ids of founders that lost their disks before bootstrap completed; 16 bytes each.
     #[prost(bytes = "bytes", tag = "13")]
     pub replaced: ::prost::bytes::Bytes,
-    /// The store is that of a second cluster, which this member founded alone beside the first.
+    /// The store belongs to a duplicate cluster, which this member bootstrapped alone while the
+    /// original existed.
     #[prost(bool, tag = "14")]
     pub second: bool,
 }
@@ -1092,7 +1096,7 @@ pub struct RaftRecord {
     pub priority: i64,
     #[prost(uint64, tag = "13")]
     pub request_snapshot: u64,
-    /// Of a leader: up to here its log is on its disk.
+    /// Sent by a leader: the index up to which its log is durable.
     #[prost(uint64, tag = "14")]
     pub durable: u64,
 }
@@ -1143,7 +1147,7 @@ pub struct Forward {
     /// The leader's term.
     #[prost(uint64, tag = "2")]
     pub term: u64,
-    /// Grows with each such frame of one opening of its sender.
+    /// Increases with each such frame during one boot of the sender.
     #[prost(uint64, tag = "3")]
     pub number: u64,
 }
@@ -1161,7 +1165,7 @@ pub struct ReadIndexReply {
     #[prost(uint64, tag = "3")]
     pub term: u64,
 }
-/// The leader has no log for the receiver and holds a snapshot for it.
+/// The leader no longer has the entries that the receiver needs, and offers a snapshot instead.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotOffer {
     #[prost(uint64, tag = "1")]
@@ -1212,13 +1216,13 @@ pub struct DigestReport {
     #[prost(fixed64, tag = "3")]
     pub digest: u64,
 }
-/// Asks for a DigestReport, as soon as the receiver has applied the entry.
+/// Requests a DigestReport, to be sent once the receiver has applied the entry.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DigestAsk {
     #[prost(uint64, tag = "1")]
     pub index: u64,
 }
-/// Asks for what the receiver's state came to after each transaction after this one.
+/// Requests the receiver's state digest after each transaction that follows this one.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MarksAsk {
     #[prost(uint64, tag = "1")]
@@ -1228,17 +1232,17 @@ pub struct MarksAsk {
 pub struct Marks {
     #[prost(uint64, tag = "1")]
     pub after: u64,
-    /// 16 bytes each, little-endian: a zxid, ascending, and what the state came to after it.
+    /// 16 bytes each, little-endian, in ascending zxid order: a zxid and the state digest after it.
     #[prost(bytes = "bytes", tag = "2")]
     pub items: ::prost::bytes::Bytes,
 }
-/// Asks for the receiver's state after this entry or a later one.
+/// Requests the receiver's state as of this entry or a later one.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StateAsk {
     #[prost(uint64, tag = "1")]
     pub index: u64,
 }
-/// The state after this entry is there to be pulled, as a snapshot is.
+/// The state as of this entry is ready to be pulled like a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StateOffer {
     #[prost(uint64, tag = "1")]
@@ -1246,7 +1250,7 @@ pub struct StateOffer {
     #[prost(uint64, tag = "2")]
     pub term: u64,
 }
-/// Asks the leader for a change of the membership.
+/// Requests a membership change from the leader.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeAsk {
     /// ChangeMember, with a context of 16 bytes.
@@ -1255,32 +1259,32 @@ pub struct ChangeAsk {
     /// The leader's term.
     #[prost(uint64, tag = "2")]
     pub term: u64,
-    /// Of the same sequence as that of a Forward.
+    /// Shares its sequence with Forward.number.
     #[prost(uint64, tag = "3")]
     pub number: u64,
-    /// Also if the voters that are heard are no majority afterwards.
+    /// Makes the change even if the reachable voters would not form a quorum afterwards.
     #[prost(bool, tag = "4")]
     pub force: bool,
 }
-/// The leader has not proposed a change, and never will.
+/// The leader has not proposed the requested change, and never will.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeRefused {
-    /// That of the change.
+    /// The context of the change.
     #[prost(bytes = "bytes", tag = "1")]
     pub context: ::prost::bytes::Bytes,
-    /// Absent: it may be asked for again at once.
+    /// Absent if the request can be retried immediately.
     #[prost(uint32, optional, tag = "2")]
     pub reason: ::core::option::Option<u32>,
-    /// What the reason names: a member, and a number.
+    /// The parameters of the reason: a member and a number.
     #[prost(uint64, tag = "3")]
     pub node: u64,
     #[prost(uint64, tag = "4")]
     pub number: u64,
-    /// The voters that are silent, 8 bytes each.
+    /// The ids of the unreachable voters, 8 bytes each.
     #[prost(bytes = "bytes", tag = "5")]
     pub silent: ::prost::bytes::Bytes,
 }
-/// Asks the leader to hand its leadership to another voter.
+/// Requests a leadership transfer to another voter.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransferAsk {
     #[prost(uint64, tag = "1")]
@@ -1288,7 +1292,7 @@ pub struct TransferAsk {
     /// The leader's term.
     #[prost(uint64, tag = "2")]
     pub term: u64,
-    /// Of the same sequence as that of a Forward.
+    /// Shares its sequence with Forward.number.
     #[prost(uint64, tag = "3")]
     pub number: u64,
 }
@@ -1308,42 +1312,42 @@ pub struct PeerProbe {
     #[prost(bool, tag = "4")]
     pub is_joining: bool,
 }
-/// Who asks, or answers.
+/// A discovery request or response, which describes its sender.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IntroductionRecord {
     #[prost(uint32, tag = "1")]
     pub version: u32,
-    /// Drawn at each start, so that whoever asks itself notices.
+    /// Generated at each start, so that an instance detects a request to itself.
     #[prost(fixed64, tag = "2")]
     pub nonce: u64,
-    /// 1: it looks for its cluster. 2: it founds one. 3: it waits to be added. 4: it is a member.
+    /// 1 searching for its cluster, 2 bootstrapping, 3 waiting to be added, 4 member.
     #[prost(uint32, tag = "3")]
     pub stage: u32,
-    /// 0 as long as it has none.
+    /// 0 until it has an id.
     #[prost(uint64, tag = "4")]
     pub id: u64,
-    /// Where others reach it; without a host, at the address that is seen.
+    /// The advertised address. If it has no host, the connection's source address is used.
     #[prost(string, tag = "5")]
     pub address: ::prost::alloc::string::String,
     #[prost(uint64, tag = "6")]
     pub opening: u64,
     #[prost(bool, tag = "7")]
     pub leaves: bool,
-    /// Those that are to found the cluster, sorted, one a line.
+    /// The addresses of the founders, sorted, one per line.
     #[prost(string, tag = "8")]
     pub founders: ::prost::alloc::string::String,
-    /// From which address the other side came.
+    /// The source address of the other side, as observed by the sender.
     #[prost(string, tag = "9")]
     pub seen: ::prost::alloc::string::String,
-    /// Length-delimited PlaceRecord: where the members are, as far as it has heard.
+    /// Length-delimited PlaceRecord: the member addresses that the sender knows.
     #[prost(bytes = "bytes", tag = "10")]
     pub places: ::prost::bytes::Bytes,
-    /// Where its log ends.
+    /// The term and index of its last log entry.
     #[prost(uint64, tag = "11")]
     pub last_term: u64,
     #[prost(uint64, tag = "12")]
     pub last_index: u64,
-    /// Lineages that its own has followed, one a line.
+    /// The lineages that its own lineage has succeeded, one per line.
     #[prost(string, tag = "13")]
     pub succeeded: ::prost::alloc::string::String,
     /// The fields below were added in 0.3.
@@ -1359,31 +1363,35 @@ pub struct IntroductionRecord {
     /// The lineages that its cluster was restored or rescued from, 16 bytes each.
     #[prost(bytes = "bytes", tag = "17")]
     pub predecessors: ::prost::bytes::Bytes,
+    /// Whether it has a leader, and serves clients.
     #[prost(bool, tag = "18")]
-    pub has_leader: bool,
+    pub serving: bool,
     /// If not 0, its store is damaged, and it asks for proof of a quorum under this number.
     #[prost(fixed64, tag = "19")]
     pub challenge: u64,
     /// In a response: the challenge of the request, once a quorum was confirmed after it.
     #[prost(fixed64, tag = "20")]
     pub confirmed: u64,
+    /// Whether it has lost the tail of its log, and so does not vote.
+    #[prost(bool, tag = "21")]
+    pub cannot_vote: bool,
 }
-/// Where an instance is.
+/// The address of an instance.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PlaceRecord {
     #[prost(uint64, tag = "1")]
     pub id: u64,
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
-    /// How often its store was opened: the newest one counts.
+    /// The boot counter of its store. The record with the highest value wins.
     #[prost(uint64, tag = "3")]
     pub opening: u64,
     #[prost(bool, tag = "4")]
     pub leaves: bool,
-    /// Whether who tells of it knows it as a member.
+    /// Whether the sender knows the instance as a member.
     #[prost(bool, tag = "5")]
     pub member: bool,
-    /// Told by the leader alone: whether it is heard and has caught up.
+    /// Whether the instance is reachable and has caught up. Only the leader sets this.
     #[prost(bool, tag = "6")]
     pub synced: bool,
     /// As in IntroductionRecord; added in 0.3.
@@ -1392,10 +1400,10 @@ pub struct PlaceRecord {
     #[prost(string, tag = "8")]
     pub alternates: ::prost::alloc::string::String,
 }
-/// What a client asks for. A frame has several, each behind its length.
+/// A client request. A frame contains several, each with a length prefix.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AskRecord {
-    /// Under which it is answered. Of a watch and a keep-alive: which one.
+    /// The request id, which the response repeats. Also identifies a watch or a keep-alive.
     #[prost(uint64, tag = "1")]
     pub number: u64,
     #[prost(
@@ -1418,17 +1426,17 @@ pub mod ask_record {
         Attach(super::AttachAsk),
         #[prost(message, tag = "6")]
         Close(super::CloseSession),
-        /// Its number is that of the record.
+        /// Its number is that of the enclosing record.
         #[prost(message, tag = "7")]
         KeepAlive(super::KeepAlive),
         #[prost(message, tag = "8")]
         Read(super::ReadAsk),
         #[prost(message, tag = "9")]
         Watch(super::WatchAsk),
-        /// A watch may tell of so many events more.
+        /// Allows a watch to deliver this many more events.
         #[prost(uint64, tag = "10")]
         Credit(u64),
-        /// A watch is to say how far it has come.
+        /// Requests a progress notification from a watch.
         #[prost(bool, tag = "11")]
         Progress(bool),
         #[prost(bool, tag = "12")]
@@ -1437,13 +1445,13 @@ pub mod ask_record {
         Member(super::MemberAsk),
         #[prost(bool, tag = "14")]
         FinishUpgrade(bool),
-        /// Asks for more of what is there to begin with.
+        /// Requests the next part of the initial content.
         #[prost(bool, tag = "15")]
         More(bool),
-        /// Not answered.
+        /// Has no response.
         #[prost(message, tag = "16")]
         Login(super::LoginAsk),
-        /// Answered in pieces: 1 a StatusRecord, 2 an image of the state.
+        /// 1 requests a StatusRecord, 2 a snapshot of the state. The response arrives in pieces.
         #[prost(uint32, tag = "17")]
         Inquiry(u32),
     }
@@ -1474,7 +1482,7 @@ pub struct AttachAsk {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadAsk {
-    /// 0: outside any session.
+    /// 0 for a read outside any session.
     #[prost(uint64, tag = "1")]
     pub session: u64,
     /// 0 local, 1 at least the zxid, 2 linearizable.
@@ -1522,15 +1530,15 @@ pub struct DescendantsAsk {
 pub struct WatchAsk {
     #[prost(uint64, tag = "1")]
     pub session: u64,
-    /// 0 the node, 1 its children, 2 the subtree.
+    /// 0 the znode, 1 its children, 2 the subtree.
     #[prost(uint32, tag = "2")]
     pub filter: u32,
     #[prost(bytes = "bytes", tag = "3")]
     pub path: ::prost::bytes::Bytes,
-    /// A bit for each kind: 1 created, 2 data changed, 4 deleted, 8 list replaced; 0: all.
+    /// A bit for each kind: 1 created, 2 data changed, 4 deleted, 8 ACL replaced. 0 selects all.
     #[prost(uint32, tag = "4")]
     pub kinds: u32,
-    /// 0 the path, 1 also the node after it, 2 also the node before it.
+    /// 0 only the path, 1 also the znode after the change, 2 also the znode before it.
     #[prost(uint32, tag = "5")]
     pub detail: u32,
     #[prost(bool, tag = "6")]
@@ -1543,7 +1551,7 @@ pub struct WatchAsk {
     pub lineage: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "10")]
     pub credit: u32,
-    /// First tells all that is there.
+    /// Delivers the existing znodes first.
     #[prost(bool, tag = "11")]
     pub content: bool,
 }
@@ -1551,14 +1559,14 @@ pub struct WatchAsk {
 pub struct MemberAsk {
     #[prost(uint64, tag = "1")]
     pub node: u64,
-    /// 1 add a learner, 2 promote, 3 remove, 4 remove although no majority is heard then.
+    /// 1 add a learner, 2 promote, 3 remove, 4 remove even if no quorum is reachable afterwards.
     #[prost(uint32, tag = "2")]
     pub change: u32,
 }
-/// What a member tells a client. A frame has several, each behind its length.
+/// A response or notification to a client. A frame contains several, each with a length prefix.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TellRecord {
-    /// What it answers; of a watch and a keep-alive: which one.
+    /// The id of the request, watch or keep-alive.
     #[prost(uint64, tag = "1")]
     pub number: u64,
     #[prost(
@@ -1571,10 +1579,10 @@ pub struct TellRecord {
 pub mod tell_record {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Kind {
-        /// Of a transaction, a close, or a read of the tree.
+        /// The result of a transaction, a close, or a read of the tree.
         #[prost(message, tag = "2")]
         Reply(super::ReplyRecord),
-        /// A change of the members was made, at this zxid.
+        /// A membership change was applied at this zxid.
         #[prost(uint64, tag = "3")]
         Changed(u64),
         #[prost(message, tag = "4")]
@@ -1583,7 +1591,7 @@ pub mod tell_record {
         Found(super::FoundRecord),
         #[prost(message, tag = "6")]
         Failed(super::FailureRecord),
-        /// Not taken: nothing happened, and nothing will.
+        /// The request was rejected. It has not been applied, and never will be.
         #[prost(message, tag = "7")]
         Refused(super::FailureRecord),
         /// A keep-alive was committed, or a later one of the same session or lease.
@@ -1595,7 +1603,7 @@ pub mod tell_record {
         Detached(super::DetachedRecord),
         #[prost(message, tag = "11")]
         Events(super::EventsRecord),
-        /// A watch has told all up to this zxid.
+        /// A watch has delivered all events up to this zxid.
         #[prost(uint64, tag = "12")]
         Progress(u64),
         #[prost(message, tag = "13")]
@@ -1621,7 +1629,7 @@ pub struct AttachedRecord {
     #[prost(uint64, tag = "4")]
     pub last_seq: u64,
 }
-/// What a read has found that no transaction can give.
+/// The result of a read that has no equivalent in a transaction.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FoundRecord {
     #[prost(uint64, tag = "1")]
@@ -1647,7 +1655,7 @@ pub mod found_record {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QuotaFound {
-    /// Absent: none is set.
+    /// Absent if no quota is set.
     #[prost(message, optional, tag = "1")]
     pub quota: ::core::option::Option<QuotaRecord>,
     #[prost(uint64, tag = "2")]
@@ -1670,7 +1678,7 @@ pub struct LeaseFound {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OwnedFound {
-    /// With a zero byte between them.
+    /// Separated by zero bytes.
     #[prost(bytes = "bytes", tag = "1")]
     pub paths: ::prost::bytes::Bytes,
     #[prost(bytes = "bytes", optional, tag = "2")]
@@ -1714,7 +1722,7 @@ pub struct DetachedRecord {
     pub session: u64,
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
-    /// 1 closed, 2 expired, 3 moved, 4 the node has ended.
+    /// 1 closed, 2 expired, 3 moved, 4 the member has stopped.
     #[prost(uint32, tag = "3")]
     pub cause: u32,
 }
@@ -1728,7 +1736,7 @@ pub struct EventsRecord {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EventRecord {
-    /// 1 created, 2 data changed, 3 deleted, 4 list replaced.
+    /// 1 created, 2 data changed, 3 deleted, 4 ACL replaced.
     #[prost(uint32, tag = "1")]
     pub kind: u32,
     #[prost(bytes = "bytes", tag = "2")]
@@ -1742,7 +1750,7 @@ pub struct EventRecord {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchEndRecord {
-    /// 1 compacted, 2 fired, 3 detached, 4 the node has ended.
+    /// 1 compacted, 2 fired, 3 detached, 4 the member has stopped.
     #[prost(uint32, tag = "1")]
     pub cause: u32,
     #[prost(uint64, tag = "2")]
@@ -1755,7 +1763,7 @@ pub struct ArmedRecord {
     #[prost(bytes = "bytes", tag = "2")]
     pub lineage: ::prost::bytes::Bytes,
 }
-/// Some of what is there, in path order.
+/// A part of a watch's initial content, in path order.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ContentRecord {
     #[prost(uint64, tag = "1")]
@@ -1766,7 +1774,7 @@ pub struct ContentRecord {
     #[prost(bool, tag = "3")]
     pub last: bool,
 }
-/// Of the answer to an inquiry. The client asks for each but the first.
+/// A piece of the response to an `inquiry`. The client requests each piece after the first.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PieceRecord {
     #[prost(bytes = "bytes", tag = "1")]
@@ -1789,7 +1797,7 @@ pub struct StatusRecord {
     pub role: u32,
     #[prost(uint64, tag = "6")]
     pub term: u64,
-    /// 0: none is known.
+    /// 0 if no leader is known.
     #[prost(uint64, tag = "7")]
     pub leader: u64,
     #[prost(uint64, tag = "8")]
@@ -1808,7 +1816,7 @@ pub struct StatusRecord {
     pub members: ::prost::alloc::vec::Vec<StandingRecord>,
     #[prost(bool, tag = "15")]
     pub belongs: bool,
-    /// In words.
+    /// Human-readable text.
     #[prost(bytes = "bytes", tag = "16")]
     pub waiting: ::prost::bytes::Bytes,
     #[prost(uint64, repeated, tag = "17")]
@@ -1851,7 +1859,7 @@ pub struct StatusRecord {
     pub limits: ::core::option::Option<ParametersRecord>,
     #[prost(uint32, tag = "36")]
     pub release: u32,
-    /// 0: none is due.
+    /// 0 if no upgrade is pending.
     #[prost(uint32, tag = "37")]
     pub upgrade: u32,
     #[prost(uint64, repeated, tag = "38")]
@@ -1865,6 +1873,8 @@ pub struct StatusRecord {
     pub configured: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint64, repeated, tag = "42")]
     pub applicants: ::prost::alloc::vec::Vec<u64>,
+    #[prost(string, repeated, tag = "43")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerRecord {
@@ -1896,14 +1906,14 @@ pub struct DivergenceRecord {
     /// 1 unresolved, 2 quarantined, 3 replaced.
     #[prost(uint32, tag = "1")]
     pub kind: u32,
-    /// After which entry the states were compared.
+    /// The entry after which the states were compared.
     #[prost(uint64, tag = "2")]
     pub index: u64,
     #[prost(uint64, optional, tag = "3")]
     pub last_good: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "4")]
     pub first_bad: ::core::option::Option<u64>,
-    /// After which entry the state was taken over.
+    /// The entry as of which the state was replaced with a good copy.
     #[prost(uint64, tag = "5")]
     pub replaced_at: u64,
     #[prost(message, repeated, tag = "6")]
@@ -1923,20 +1933,21 @@ pub struct PlacedRecord {
     #[prost(message, optional, tag = "2")]
     pub node: ::core::option::Option<NodeOutcome>,
 }
-/// How a member stands: the first that it tells, and again when it hears no leader.
+/// The state of a member. It is the first message to a client, and is sent again when the member
+/// loses contact with the leader.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberState {
     #[prost(uint64, tag = "1")]
     pub zxid: u64,
     #[prost(bytes = "bytes", tag = "2")]
     pub lineage: ::prost::bytes::Bytes,
-    /// Whether it hears a leader.
+    /// Whether the member is in contact with a leader.
     #[prost(bool, tag = "3")]
     pub led: bool,
-    /// Of the protocol.
+    /// The protocol version.
     #[prost(uint32, tag = "4")]
     pub version: u32,
-    /// Where the other members are, as far as this one knows: one a line.
+    /// The known addresses of the other members, one per line.
     #[prost(bytes = "bytes", tag = "5")]
     pub addresses: ::prost::bytes::Bytes,
     /// Since release 0.3. The id of the cluster, 16 bytes.

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeSet,
     fs, io,
+    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     thread,
     time::{Duration, Instant},
@@ -29,10 +30,10 @@ impl Rescue {
         let dir = directory(&self.data)?;
         let words = self.lost.iter().flat_map(|it| it.split_whitespace());
         let lost: BTreeSet<String> = words.map(str::to_lowercase).collect();
-        let request = Vec::from_iter(lost).join(" ");
+        let request = lost.into_iter().collect::<Vec<_>>().join(" ");
         let result = dir.join("RESCUE.result");
         remove(&result)?;
-        submit(&dir, &request)?;
+        submit(dir, &request)?;
         follow(&result, &request)
     }
 }
@@ -41,7 +42,10 @@ impl Rescue {
 fn submit(dir: &Path, request: &str) -> Result<(), Failure> {
     let file = dir.join("RESCUE");
     let staged = dir.join("RESCUE.new");
-    let written = fs::write(&staged, request).and_then(|()| fs::rename(&staged, &file));
+    // The instance may run as another user.
+    let written = fs::write(&staged, request)
+        .and_then(|()| fs::set_permissions(&staged, fs::Permissions::from_mode(0o644)))
+        .and_then(|()| fs::rename(&staged, &file));
     written
         .map_err(|error| Failure::failed(format!("cannot write {}: {error}", file.display())))?;
     let deadline = Instant::now() + TIMEOUT;

@@ -131,6 +131,7 @@ fn troubles(status: &node::Status) -> Vec<String> {
              configuration, or change the membership"
         ));
     }
+    troubles.extend(status.warnings.iter().cloned());
     if !status.strangers.is_empty() {
         let strangers = list(&status.strangers);
         troubles.push(format!("these peers belong to another cluster of this name: {strangers}"));

@@ -24,6 +24,8 @@ pub(crate) enum LocalCall {
     /// Sets or clears a conflict with a peer.
     #[cfg(feature = "tcp")]
     SetConflict(Option<crate::node::Conflict>),
+    #[cfg(feature = "tcp")]
+    SetWarnings(Vec<String>),
 }
 
 impl LocalCall {
@@ -49,6 +51,8 @@ impl LocalCall {
             Self::LongestTtl(promise) => promise.fill(Ok(node.longest_ttl())),
             #[cfg(feature = "tcp")]
             Self::SetConflict(conflict) => node.set_conflict(conflict),
+            #[cfg(feature = "tcp")]
+            Self::SetWarnings(warnings) => node.set_warnings(warnings),
         }
     }
 
@@ -64,7 +68,7 @@ impl LocalCall {
             #[cfg(feature = "tcp")]
             Self::LongestTtl(promise) => promise.fill(Err(error)),
             #[cfg(feature = "tcp")]
-            Self::SetConflict(_) => {}
+            Self::SetConflict(_) | Self::SetWarnings(_) => {}
         }
     }
 }

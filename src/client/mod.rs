@@ -357,6 +357,12 @@ impl Client {
         self.call(Call::Local(LocalCall::SetConflict(conflict)));
     }
 
+    /// Sets the warnings in the status of the current node.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn set_warnings(&self, warnings: Vec<String>) {
+        self.call(Call::Local(LocalCall::SetWarnings(warnings)));
+    }
+
     /// Returns the current time on the clock that measures sessions and guards. The clock advances
     /// while the machine is suspended, if the platform supports that.
     pub fn now(&self) -> Duration {

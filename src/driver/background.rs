@@ -12,6 +12,9 @@ enum Work {
     /// Large values to drop.
     Drop(Garbage),
     Log(Chore),
+    /// Disconnects the channel, to show that all earlier tasks have finished.
+    #[cfg(feature = "tcp")]
+    Barrier(crossbeam_channel::Sender<()>),
 }
 
 /// The result of a [`BackgroundTask`], to be passed to
@@ -28,11 +31,21 @@ impl BackgroundTask {
         Self(Work::Log(chore))
     }
 
+    #[cfg(feature = "tcp")]
+    pub(super) fn barrier(reached: crossbeam_channel::Sender<()>) -> Self {
+        Self(Work::Barrier(reached))
+    }
+
     /// Runs the task. A result must be passed back to the host.
     pub fn run(self) -> Option<BackgroundTaskDone> {
         match self.0 {
             Work::Drop(garbage) => {
                 drop(garbage);
+                None
+            }
+            #[cfg(feature = "tcp")]
+            Work::Barrier(reached) => {
+                drop(reached);
                 None
             }
             Work::Log(chore) => Some(BackgroundTaskDone(chore.run())),

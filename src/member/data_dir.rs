@@ -44,7 +44,7 @@ impl DataDir {
         self.fs
             .create_dir(&self.path)
             .map_err(|error| WalError::io("create", &self.path, error))?;
-        if self.read(MOVING, 0)?.is_some() {
+        if self.interrupted_move()?.is_some() {
             self.set_aside()?;
         }
         Ok(())
@@ -83,11 +83,7 @@ impl DataDir {
     pub(super) fn set_aside(&self) -> Result<PathBuf, WalError> {
         let _lock = self.lock()?;
         // The marker makes the next start complete the move, into the same subdirectory.
-        let marker = self.read(MOVING, 32)?;
-        let number = match marker.and_then(|it| String::from_utf8(it).ok()?.parse().ok()) {
-            Some(number) => number,
-            None => self.free_number()?,
-        };
+        let number = self.interrupted_move()?.map_or_else(|| self.free_number(), Ok)?;
         self.write(MOVING, number.to_string().as_bytes())?;
         let target = self.aside(number);
         self.fs.create_dir(&target).map_err(|error| WalError::io("create", &target, error))?;
@@ -151,10 +147,13 @@ impl DataDir {
         }
     }
 
+    fn interrupted_move(&self) -> Result<Option<u64>, WalError> {
+        Ok(self.read_text(MOVING)?.and_then(|it| it.parse().ok()))
+    }
+
     fn open_or_create(&mut self, id: NodeId) -> Result<Store, WalError> {
-        let mut options = WalOptions::default();
-        options.entropy =
-            [self.random_bytes()?, self.random_bytes()?].concat().first_chunk().copied();
+        let entropy = [self.random_bytes()?, self.random_bytes()?].concat().first_chunk().copied();
+        let options = WalOptions { entropy, ..WalOptions::default() };
         let fs = Arc::clone(&self.fs);
         let (wal, restored) = Wal::open_with(fs, &self.path, self.cluster, id, options)?;
         Ok(Store { id, log: Log::Wal(Box::new(wal)), restored })
@@ -225,7 +224,7 @@ pub(super) const REPAIRS: &str = "REPAIRS";
 /// The state from which a rescued cluster starts.
 pub(super) const RESCUED: &str = "RESCUED";
 /// Holds the number of the subdirectory while a store is being moved there.
-const MOVING: &str = "MOVING";
+const MOVING: &str = "set-aside.pending";
 const TEXT_BYTES_MAX: usize = 128 << 10;
 const ASIDE_MAX: u64 = 10_000;
 

@@ -41,10 +41,15 @@ pub(super) struct Ambiguity([String; 2]);
 /// Returns the cluster that an instance without data should join, if any is reachable.
 pub(super) fn find_cluster(peers: &Peers, now: Duration) -> Result<Option<Cluster>, Ambiguity> {
     let all: Vec<&Introduction> = peers.recent(Stage::Member, now).collect();
-    // The survivors of a cluster that was rescued or restored do not count, unless it still works.
+    // The survivors of a replaced cluster do not count, unless it still works. A restore replaces
+    // it only once the new cluster is in service: until then it may be a mistake.
     let is_obsolete = |lineage: Lineage| {
-        all.iter().any(|it| it.lineage != Some(lineage) && it.descends_from(lineage))
-            && !all.iter().any(|it| it.lineage == Some(lineage) && it.has_leader)
+        let replaces = |it: &&Introduction| {
+            it.lineage != Some(lineage)
+                && (it.succeeded.contains(&lineage) || (it.is_serving && it.descends_from(lineage)))
+        };
+        all.iter().any(replaces)
+            && !all.iter().any(|it| it.lineage == Some(lineage) && it.is_serving)
     };
     let members: Vec<_> = all.iter().filter(|it| !it.lineage.is_some_and(is_obsolete)).collect();
     for (at, one) in members.iter().enumerate() {

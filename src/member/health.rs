@@ -203,7 +203,10 @@ impl Member {
             std::thread::park_timeout(POLL_INTERVAL);
         };
         let voters = status.members.iter().filter(|it| it.1.voter).map(|it| *it.0);
-        let up = voters.clone().filter(|id| *id != status.id && synced.contains(id)).count();
+        // A closed connection shows a crash an election timeout before the leader reports it.
+        let peers = self.transport.status().peers;
+        let is_connected = |id: &NodeId| peers.iter().any(|it| it.peer == *id && it.connected);
+        let up = voters.clone().filter(|id| synced.contains(id) && is_connected(id)).count();
         let voters = voters.count();
         if up * 2 > voters {
             return Ok(());

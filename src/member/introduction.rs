@@ -46,7 +46,10 @@ pub(super) struct Introduction {
     pub(super) predecessors: BTreeSet<Lineage>,
     /// The clusters that its own has replaced in a rescue. Their members rejoin.
     pub(super) succeeded: BTreeSet<Lineage>,
-    pub(super) has_leader: bool,
+    /// Whether it has a leader, and serves clients.
+    pub(super) is_serving: bool,
+    /// Whether it has lost the tail of its log, and so does not vote.
+    pub(super) cannot_vote: bool,
     pub(super) log_end: LogPosition,
     pub(super) peers: Vec<PeerEntry>,
     /// Asks for proof of a quorum; see [`repair`](super::repair).
@@ -115,7 +118,8 @@ impl Introduction {
             succeeded: succeeded.collect::<Vec<_>>().join("\n"),
             lineage: self.lineage.iter().flat_map(Lineage::as_bytes).copied().collect(),
             predecessors: predecessors.flat_map(Lineage::as_bytes).copied().collect(),
-            has_leader: self.has_leader,
+            serving: self.is_serving,
+            cannot_vote: self.cannot_vote,
             challenge: self.challenge.unwrap_or(0),
             confirmed: self.confirmed.unwrap_or(0),
         };
@@ -155,7 +159,8 @@ impl Introduction {
             lineage: lineage(&record.lineage),
             predecessors: record.predecessors.chunks(16).filter_map(lineage).collect(),
             succeeded: record.succeeded.lines().filter_map(Lineage::from_hex).collect(),
-            has_leader: record.has_leader,
+            is_serving: record.serving,
+            cannot_vote: record.cannot_vote,
             log_end: LogPosition { term: record.last_term, index: record.last_index },
             peers,
             challenge: Some(record.challenge).filter(|it| *it != 0),
@@ -221,7 +226,8 @@ mod tests {
             lineage: Some(lineage(1)),
             predecessors: [lineage(2), lineage(3)].into(),
             succeeded: [lineage(3)].into(),
-            has_leader: true,
+            is_serving: true,
+            cannot_vote: true,
             log_end: LogPosition { term: 3, index: 9 },
             peers: vec![peer; 3],
             challenge: Some(5),

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::{id::NodeId, mutant::Mutant};
+use crate::{config::MEMBERS_MAX, id::NodeId, mutant::Mutant};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Change {
@@ -24,7 +24,7 @@ pub(super) struct Membership<'a> {
     pub(super) members: Vec<MemberState<'a>>,
     /// The instances that ask to be added, and are not members yet.
     pub(super) applicants: Vec<NodeId>,
-    /// The desired number of voters, or 0 if the leader is configured with seeds only.
+    /// The desired number of voters, or 0 if the leader knows no founders.
     pub(super) founders: usize,
     /// Whether the rules of 0.3 are in force, and all reachable voters list the same founders.
     pub(super) may_demote: bool,
@@ -137,7 +137,8 @@ impl<'a> Membership<'a> {
             let voter = leaving.min_by_key(|it| it.is_synced)?;
             return self.unless_leader(voter, Change::Remove(voter.id));
         }
-        leaving.find(|it| it.is_synced)?;
+        // Only founders may end the wait of a restored cluster: other restores can find learners too.
+        leaving.find(|it| it.is_synced && !self.needs_voters)?;
         let successors = self.learners().filter(|it| it.is_available());
         let successors = successors.filter(|it| !self.duplicates_voter(it));
         successors.min_by_key(|it| it.claim.is_none()).map(|it| Change::Promote(it.id))
@@ -149,7 +150,9 @@ impl<'a> Membership<'a> {
             let has_taken_over =
                 |it: &MemberState<'a>| it.silent_for < GONE && it.overlaps(learner);
             let is_replaced = learner.silent_for >= GONE && self.members.iter().any(has_taken_over);
-            learner.leaves || is_replaced || learner.silent_for >= LEARNER_SILENCE_MAX
+            let is_full = self.members.len() >= MEMBERS_MAX && !self.applicants.is_empty();
+            let silence_max = if is_full { UNLISTED } else { LEARNER_SILENCE_MAX };
+            learner.leaves || is_replaced || learner.silent_for >= silence_max
         };
         self.learners().filter(is_dead).map(|it| Change::Remove(it.id))
     }
@@ -288,6 +291,26 @@ mod tests {
         assert_eq!(changes(&[learner(3, "x"), leaving.clone()]), [Promote(id(3))]);
         assert_eq!(changes(&[voter(3, "x"), leaving.clone()]), [Remove(id(5))]);
         assert_eq!(changes(&[learner(3, "x"), silent(leaving, GONE)]), []);
+    }
+
+    #[test]
+    fn only_founders_complete_a_restored_cluster() {
+        let leaving = MemberState { leaves: true, ..voter(1, "a") };
+        let with = |other| {
+            let members = vec![leaving.clone(), other];
+            Membership { members, needs_voters: true, ..cluster(&[]) }.changes()
+        };
+        assert_eq!(with(learner(2, "x")), []);
+        assert_eq!(with(learner(2, "b")), [Promote(id(2))]);
+    }
+
+    #[test]
+    fn dead_learners_make_room_in_a_full_cluster() {
+        let dead = |number| MemberState { address: None, ..silent(learner(number, "x"), UNLISTED) };
+        let mut full = cluster(&Vec::from_iter((3..=MEMBERS_MAX as u64).map(dead)));
+        assert_eq!(full.changes(), []);
+        full.applicants.push(id(99));
+        assert_eq!(full.changes()[0], Remove(id(3)));
     }
 
     #[test]

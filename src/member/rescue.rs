@@ -14,7 +14,11 @@ use super::{
     introduction::{Introduction, LogPosition, Stage},
     peers::Peers,
 };
-use crate::{id::NodeId, mutant::Mutant, node::Status};
+use crate::{
+    id::NodeId,
+    mutant::Mutant,
+    node::{Status, Waiting},
+};
 
 /// The reason why a rescue was refused. Nothing has changed.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
@@ -36,7 +40,7 @@ pub enum RescueError {
         place: String,
     },
     /// Some members neither respond nor were declared lost.
-    #[error("no response from {places}: start these members, or declare them lost as well")]
+    #[error("no member is running at {places}: start these members, or declare them lost as well")]
     Silent {
         /// The addresses of those members, separated by commas.
         places: String,
@@ -216,7 +220,11 @@ impl Rescue {
             return Err(RescueError::Silent { places: silent.join(", ") });
         }
         let voters = status.members.iter().filter(|it| it.1.voter);
-        if voters.clone().filter(|it| is_present(*it.0)).count() * 2 > voters.count() {
+        let can_vote = |id: NodeId| match id == status.id {
+            true => !cannot_vote(status),
+            false => heard.iter().any(|it| it.0 == id && !it.1.cannot_vote),
+        };
+        if voters.clone().filter(|it| can_vote(*it.0)).count() * 2 > voters.count() {
             return Err(RescueError::Majority);
         }
         // The id breaks ties, so that exactly one survivor may proceed.
@@ -251,6 +259,11 @@ impl Survivor<'_> {
     }
 }
 
+/// Returns whether the member has lost the tail of its log, and so does not vote.
+pub(super) fn cannot_vote(status: &Status) -> bool {
+    matches!(status.waiting, Some(Waiting::CatchUp | Waiting::CutTail))
+}
+
 /// The time that members have to respond.
 const PROBING: Duration = Duration::from_secs(5);
 /// A survivor that has not responded for longer may have started a rescue of its own.
@@ -267,6 +280,7 @@ mod tests {
     };
 
     const TTL: Duration = Duration::from_secs(30);
+    const CUT_LOG: LogPosition = LogPosition { term: 2, index: 7 };
     const OWN_LOG: LogPosition = LogPosition { term: 2, index: 9 };
 
     fn id(number: u64) -> NodeId {
@@ -297,6 +311,7 @@ mod tests {
                     id: Some(id(nonce)),
                     location: location(nonce),
                     log_end,
+                    cannot_vote: log_end == CUT_LOG,
                     ..Introduction::default()
                 };
                 peers.record_contact(introduction, now);
@@ -334,5 +349,7 @@ mod tests {
         assert_eq!(rescue(&lost, &[(3, OWN_LOG), (4, OWN_LOG)]), answers);
         let quorum = rescue(&["m1:1", "m5:1"], &[(3, OWN_LOG), (4, OWN_LOG)]);
         assert_eq!(quorum, Err(RescueError::Majority));
+        let cut = rescue(&["m1:1", "m5:1"], &[(3, OWN_LOG), (4, CUT_LOG)]);
+        assert!(cut.is_ok(), "a member with a cut tail does not vote: {cut:?}");
     }
 }

@@ -8,7 +8,11 @@ use crossbeam_channel::Receiver;
 use parking_lot::Mutex;
 use slog::{Logger, info, warn};
 
-use super::{controller::Controller, data_dir::DataDir, rescue::RescueError};
+use super::{
+    controller::Controller,
+    data_dir::{DataDir, RESCUED},
+    rescue::RescueError,
+};
 use crate::wal::WalError;
 
 #[derive(Debug, Default)]
@@ -29,11 +33,18 @@ struct Request {
 impl RescueFile {
     /// Refuses a request that predates this start, and closes the report of an interrupted one.
     pub(super) fn discard_stale(dir: &DataDir, logger: &Logger) -> Result<(), WalError> {
-        let result = dir.read_text(RESULT)?.unwrap_or_default();
+        // An unreadable report must not keep a stale request from being discarded.
+        let result = dir.read_text(RESULT).unwrap_or(None).unwrap_or_default();
         if let Some(lost) = result.strip_prefix("pending\n").and_then(|it| it.lines().next()) {
-            report(dir, "refused", &parse(lost), "the instance was restarted during the rescue")?;
+            let (state, detail) = match dir.read(RESCUED, 0)? {
+                Some(_) => ("done", DONE),
+                None => {
+                    ("refused", "the instance was restarted during the rescue: check its status")
+                }
+            };
+            report(dir, state, &parse(lost), detail)?;
         }
-        let Some(request) = dir.read_text(REQUEST)? else { return Ok(()) };
+        let Some(request) = read_request(dir)? else { return Ok(()) };
         dir.remove(REQUEST)?;
         let reason =
             "the request predates this start of the instance: repeat it if it still applies";
@@ -68,7 +79,7 @@ impl RescueFile {
                 }
                 _ => {
                     info!(logger, "rescued the cluster");
-                    report(dir, "done", &request.lost, "a new cluster has started from this data")
+                    report(dir, "done", &request.lost, DONE)
                 }
             };
         }
@@ -80,7 +91,7 @@ impl RescueFile {
     }
 
     fn take_request(&mut self, dir: &DataDir) -> Result<Option<BTreeSet<String>>, WalError> {
-        let lost = dir.read_text(REQUEST)?.map(|it| parse(&it));
+        let lost = read_request(dir)?.map(|it| parse(&it));
         let is_empty = lost.as_ref().is_some_and(BTreeSet::is_empty);
         let may_be_incomplete = is_empty && !self.was_empty;
         self.was_empty = may_be_incomplete;
@@ -90,6 +101,15 @@ impl RescueFile {
         dir.remove(REQUEST)?;
         Ok(lost)
     }
+}
+
+/// Reads the request. One that cannot be read is refused, so that it cannot take effect later.
+fn read_request(dir: &DataDir) -> Result<Option<String>, WalError> {
+    dir.read_text(REQUEST).or_else(|error| {
+        dir.remove(REQUEST)?;
+        report(dir, "refused", &BTreeSet::new(), &error.to_string())?;
+        Err(error)
+    })
 }
 
 fn parse(text: &str) -> BTreeSet<String> {
@@ -108,6 +128,7 @@ fn report(
     dir.write(RESULT, format!("{state}\n{lost}\n{detail}\n").as_bytes())
 }
 
+const DONE: &str = "a new cluster has started from this data";
 const REQUEST: &str = "RESCUE";
 const RESULT: &str = "RESCUE.result";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -59,7 +59,9 @@ impl Runtime {
                 awake_until = self.clock.now().mono + INTERVAL;
             }
             if let Err(error) = self.turn() {
-                error!(self.instance.logger, "the instance has stopped"; "why" => %error);
+                if self.instance.controller.lock().has_left() != Some(true) {
+                    error!(self.instance.logger, "the instance has stopped"; "why" => %error);
+                }
                 self.instance.controller.lock().stopped(error.to_string(), false);
                 self.hosts.close(error.to_string());
                 return Err(error);

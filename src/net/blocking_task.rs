@@ -92,7 +92,7 @@ mod tests {
         fn notice(&mut self, _: usize, _: &Event) {}
 
         fn turn(&mut self) -> NextTurn {
-            let result = self.blocking_task.poll(self.registration.waker());
+            let result = self.blocking_task.poll(self.registration.service_waker());
             self.results.send(result).unwrap();
             if result.is_some() { NextTurn::Over } else { NextTurn::Within(Duration::MAX) }
         }
@@ -106,7 +106,7 @@ mod tests {
         let mut started = None;
         let _ = first.handle().register(|registration| {
             started =
-                Some(BlockingTask::start(registration.waker(), move || finished.recv().unwrap())?);
+                Some(BlockingTask::start(registration.service_waker(), move || finished.recv().unwrap())?);
             Err(io::ErrorKind::Other.into())
         });
         let blocking_task = started.unwrap();

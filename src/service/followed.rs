@@ -24,10 +24,8 @@ use crate::{
     client::{
         Client, Completion, Error,
         call::Call,
-        state::{
-            followed::{FollowedCell, Freshness, Scope},
-            notify::Subscription,
-        },
+        notify::Subscription,
+        state::followed::{FollowedCell, Freshness, Scope},
         streams::impl_stream,
     },
     path::Path,

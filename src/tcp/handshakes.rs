@@ -175,6 +175,9 @@ impl Handshakes {
         if refusal == TcpRefusal::Late {
             // TCP health checks connect without sending anything.
             debug!(logger, "incoming handshake was not completed"; "address" => %address);
+        } else if refusal == TcpRefusal::OtherReceiver && local.discovery_handler.is_some() {
+            // A `Member` learns addresses by itself, and has a temporary id while it starts.
+            debug!(logger, "a connection was meant for another member"; "address" => %address);
         } else if self.log_limiter.is_due(address.ip(), format!("{refusal} {claimed}"), now) {
             warn!(logger, "connection refused: {}", refusal.remedy(); "address" => %address,
                 "why" => %refusal, "claimed" => claimed);

@@ -90,7 +90,7 @@ impl Hello {
 
 /// The responder's reply to a hello.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Welcome {
+pub(crate) struct Welcome {
     pub(super) from: NodeId,
     pub(super) verdict: Result<(), TcpRefusal>,
 }

@@ -34,6 +34,7 @@ pub struct Chore {
 #[derive(Debug)]
 #[must_use = "the log cannot make progress until it receives this result"]
 pub struct ChoreDone {
+    pub(super) store: StoreId,
     pub(super) work: Work,
     pub(super) result: Result<(), WalError>,
 }
@@ -88,7 +89,7 @@ impl Chore {
                 snapshot::read_piece(&*self.fs, &self.dir, self.store, file, (at, crc), SCRUB_BYTES)
             }
         };
-        ChoreDone { work: self.work, result }
+        ChoreDone { store: self.store, work: self.work, result }
     }
 }
 

@@ -295,6 +295,10 @@ impl Wal {
     /// [transient](WalError::is_passing). In that case the next [`scrub`](Self::scrub) retries the
     /// task.
     pub fn chore_done(&mut self, done: ChoreDone) -> Result<(), WalError> {
+        if done.store != self.manifest.store {
+            // It is from a store that this one has replaced in the same directory.
+            return Ok(());
+        }
         self.guarded(|log| {
             if let Some(at) = log.out.iter().position(|work| same_kind(work, &done.work)) {
                 log.out.swap_remove(at);

@@ -41,14 +41,16 @@ impl Controller {
             let configured = self.configured_address(peer);
             let address = configured.unwrap_or(peer.location.name());
             // The survivors of a predecessor are expected, unless they have a quorum.
-            if !is_predecessor || peer.has_leader {
+            if !is_predecessor || peer.is_serving {
                 report.warnings.push(format!(
                     "possible split brain: the instance at {address} belongs to another cluster \
                      with this name; stop one of the two clusters, and restart its instances with \
                      empty directories"
                 ));
             }
-            if !is_predecessor && configured.is_some() {
+            // Without founders, a restored store has no voters to wait for.
+            let is_unguarded = peer.is_serving && self.settings.founders.is_empty();
+            if (!is_predecessor || is_unguarded) && configured.is_some() {
                 report.conflict =
                     Some(Conflict { address: address.clone(), lineage: peer.lineage });
             }
@@ -107,6 +109,7 @@ impl Controller {
         let contacts = self.peers.contacts().map(|it| &it.introduction);
         let members =
             contacts.filter(|it| it.stage == Stage::Member && it.may_share(self.lineage()));
+        let members = members.filter(|it| !it.location.name().is_empty());
         for peer in members.filter(|it| !it.founders.is_empty() && it.founders != *founders) {
             warnings.push(format!(
                 "the member at {} names other founders ({}) than this instance: start all \

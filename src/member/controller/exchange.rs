@@ -14,8 +14,9 @@ use crate::{
         introduction::{Introduction, LogPosition, PeerEntry, Stage},
         lifecycle::Lifecycle,
         peers::Responder,
+        rescue,
     },
-    node::Role,
+    node::{Role, Status},
     tcp::{Answer, ProbeError},
 };
 
@@ -33,7 +34,9 @@ impl Controller {
             if let Some(port) = port {
                 request.location.address = SocketAddr::new(source, port).to_string();
             }
-            if let Some(node) = self.node.as_mut().filter(|_| self.lifecycle.is_member()) {
+            // The quorum of a restored cluster that is not in service proves nothing.
+            let is_serving = self.is_serving();
+            if let Some(node) = self.node.as_mut().filter(|_| is_serving) {
                 response.confirmed =
                     request.challenge.filter(|it| node.challenges.receive(*it, now));
             }
@@ -126,7 +129,8 @@ impl Controller {
             lineage: self.lineage(),
             predecessors: status.iter().flat_map(|it| &it.predecessors).copied().collect(),
             succeeded: node.map(|it| it.succeeded.clone()).unwrap_or_default(),
-            has_leader: status.is_some_and(|it| it.leader.is_some()),
+            is_serving: self.is_serving(),
+            cannot_vote: status.is_some_and(rescue::cannot_vote),
             log_end: log_end.unwrap_or_default(),
             peers: entries.map(entry).collect(),
             challenge: match &self.lifecycle {
@@ -145,6 +149,20 @@ impl Controller {
         }
     }
 
+    fn is_serving(&self) -> bool {
+        let is_serving = |it: &Status| it.leader.is_some() && it.waiting.is_none();
+        self.lifecycle.is_member() && self.status().is_some_and(is_serving)
+    }
+
+    /// Returns the configured founders or, without any, those of the other members.
+    pub(super) fn founders(&self) -> &BTreeSet<String> {
+        if self.settings.founders.is_empty() {
+            &self.learned_founders
+        } else {
+            &self.settings.founders
+        }
+    }
+
     fn stage(&self) -> Stage {
         match self.lifecycle {
             Lifecycle::Discovering(_) if self.may_bootstrap => Stage::Empty,
@@ -157,6 +175,9 @@ impl Controller {
     fn learn(&mut self, introduction: Introduction, now: Duration) {
         // Another cluster with the same founders has the same member ids, at other addresses.
         if introduction.may_share(self.lineage()) {
+            if !introduction.founders.is_empty() && introduction.id.is_some() {
+                self.learned_founders.clone_from(&introduction.founders);
+            }
             let lineage = self.lineage();
             let contacts = self.peers.contacts().map(|it| &it.introduction);
             let in_contact =

@@ -102,8 +102,7 @@ impl Controller {
     ) -> Membership<'a> {
         let member = |(&id, is_voter): (&NodeId, bool)| {
             let location = self.directory.get(id);
-            let claim =
-                location.map(|it| it.name()).filter(|it| self.settings.founders.contains(*it));
+            let claim = location.map(|it| it.name()).filter(|it| self.founders().contains(*it));
             MemberState {
                 id,
                 is_voter,
@@ -123,7 +122,8 @@ impl Controller {
         let mut reachable =
             members.iter().filter(|it| it.is_voter && it.is_synced && it.id != status.id);
         let voters_agree = reachable.all(|voter| {
-            self.contact(voter.id).is_some_and(|it| it.founders == self.settings.founders)
+            let founders = self.contact(voter.id).map(|it| &it.founders);
+            founders.is_some_and(|it| it.is_empty() || it == self.founders())
         });
         Membership {
             leader: status.id,
@@ -132,7 +132,7 @@ impl Controller {
                 .applicants(now)
                 .filter(|it| !status.members.contains_key(it))
                 .collect(),
-            founders: self.settings.founders.len(),
+            founders: self.founders().len(),
             may_demote: voters_agree && status.release >= Release::V0_3,
             needs_voters: matches!(status.waiting, Some(Waiting::RestoredVoters { .. })),
         }

@@ -93,7 +93,8 @@ impl Controller {
     fn probe_intervals(&self) -> BTreeMap<String, Duration> {
         let others = self.directory.iter().filter(|it| Some(it.0) != self.id());
         let addresses = others.flat_map(|(id, location)| self.addresses_to_try(id, location));
-        let addresses: BTreeSet<&String> = self.settings.addresses().chain(addresses).collect();
+        let addresses: BTreeSet<&String> =
+            self.founders().iter().chain(&self.settings.seeds).chain(addresses).collect();
         addresses.into_iter().map(|it| (it.clone(), self.probe_interval(it))).collect()
     }
 
@@ -110,7 +111,9 @@ impl Controller {
     }
 
     fn probe_interval(&self, address: &String) -> Duration {
-        let is_founder = self.settings.founders.contains(address);
+        // An instance that has not heard of any founders must assume that its seeds are.
+        let founders = Some(self.founders()).filter(|it| !it.is_empty());
+        let is_founder = founders.unwrap_or(&self.settings.seeds).contains(address);
         let status = self.status().filter(|_| matches!(self.lifecycle, Lifecycle::Active));
         let Some(status) = status else {
             return if is_founder { FOUNDER_SEARCH } else { SEARCH };

@@ -80,6 +80,8 @@ pub(crate) struct Controller {
     /// `false` once the instance has been a member.
     may_bootstrap: bool,
     is_leaving: bool,
+    /// The founders that another member has last listed.
+    learned_founders: BTreeSet<String>,
     /// The conclusions of the latest turn.
     report: Report,
 }
@@ -130,6 +132,7 @@ impl Controller {
             dialed: BTreeMap::new(),
             may_bootstrap: true,
             is_leaving: false,
+            learned_founders: BTreeSet::new(),
             report: Report { waiting: Some(STARTING.to_owned()), ..Report::default() },
         }
     }
@@ -260,9 +263,10 @@ impl Controller {
     }
 
     pub(super) fn set_longest_ttl(&mut self, ttl: Duration) {
+        let limit = self.status().map_or(Duration::ZERO, |it| it.limits.session_ttl_max);
         if let Lifecycle::Rescuing(rescue) = &mut self.lifecycle {
             // A lost member may have opened a session that no survivor knows of.
-            rescue.set_longest_ttl(ttl.max(self.settings.session_ttl));
+            rescue.set_longest_ttl(ttl.max(self.settings.session_ttl.min(limit)));
         }
     }
 

@@ -106,7 +106,9 @@ impl Instance {
             Err(error) => warn!(self.logger, "ignored the saved addresses"; "why" => %error),
         }
         let host = self.resume(now)?;
-        RescueFile::discard_stale(&self.dir, &self.logger)?;
+        if let Err(error) = RescueFile::discard_stale(&self.dir, &self.logger) {
+            warn!(self.logger, "cannot process an earlier rescue request"; "why" => %error);
+        }
         Ok(host)
     }
 
@@ -224,6 +226,9 @@ impl Instance {
         }
         for warning in report.warnings.iter().filter(|it| !self.published.warnings.contains(it)) {
             warn!(self.logger, "{}", warning);
+        }
+        if report.warnings != self.published.warnings {
+            self.client.set_warnings(report.warnings.clone());
         }
         if report.conflict != self.published.conflict {
             self.client.set_conflict(report.conflict.clone());

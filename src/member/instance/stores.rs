@@ -220,7 +220,9 @@ impl Instance {
         // Founders are configured by address, so the controller compares them with the voters.
         let config = config.configured_voters(founders).configured_members([]);
         let host = (self.make_host)((self.configure)(config).build()?, log, restored)?;
+        // The new node has not been told of these.
         self.published.conflict = None;
+        self.published.warnings.clear();
         self.controller.lock().node_started(id, boot, start, now);
         Ok(host)
     }

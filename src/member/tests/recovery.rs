@@ -71,6 +71,9 @@ fn sole_voters_that_become_peers_refuse_clients() {
             member.health().ready.err().filter(|it| it.contains("another history"))
         });
         assert!(member.health().warnings.iter().any(|it| it.contains("split brain")));
+        until("the status has the warning", || {
+            member.client().status().wait().ok()?.warnings.pop()
+        });
     }
     drop(second);
     let second = world.start("empty", &at[1]);
@@ -144,4 +147,30 @@ fn one_survivor_rescues_the_cluster_and_stale_requests_are_refused() {
     assert_eq!(rescuer.get("/a").wait(), Ok(Some("1".into())));
     let again = other.rescue(&at[1..2]);
     assert!(matches!(again, Err(RescueError::AlreadyRescued { .. } | RescueError::NoState)));
+}
+
+#[test]
+fn a_member_without_founders_gives_its_vote_back() {
+    let at: [String; 2] = addresses();
+    let world = World::new(&at[..1]);
+    let founder = world.start("old", &at[0]);
+    let other = World::new(&[]);
+    let learner = other.builder("data", &at[1]).seeds(&at[..1]).start().expect("it has a seed");
+    ready(&[&founder, &learner]);
+    founder.leave(Duration::from_secs(30)).expect("the learner takes the vote");
+
+    let founder = world.builder("new", &at[0]).found_at_once(false).start().expect("it is empty");
+    until("the vote has returned", || (votes(&founder) && !votes(&learner)).then_some(()));
+}
+
+#[test]
+fn unusable_files_of_other_users_do_not_prevent_a_start() {
+    let [address] = addresses();
+    let world = World::new(std::slice::from_ref(&address));
+    world.start("data", &address).put("/a", "1").wait().expect("the cluster works");
+    for name in ["RESCUE", "RESCUE.result"] {
+        fs::create_dir(world.file("data", name)).expect("it is writable");
+    }
+    fs::write(world.file("data", "set-aside.pending"), "text").expect("it is writable");
+    assert_eq!(world.start("data", &address).get("/a").wait(), Ok(Some("1".into())));
 }

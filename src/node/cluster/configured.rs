@@ -40,6 +40,8 @@ pub(in crate::node) struct ConfiguredPeers {
     probes: BTreeMap<NodeId, PeerProbe>,
     /// A conflict that the owner of the node has detected.
     reported: Option<Conflict>,
+    /// Warnings of the owner of the node, which the status passes on.
+    pub(in crate::node) warnings: Vec<String>,
     /// The voters that were last compared with the configuration.
     compared: BTreeSet<NodeId>,
 }
@@ -56,6 +58,11 @@ impl Node {
     #[cfg(any(test, feature = "tcp"))]
     pub(crate) fn set_conflict(&mut self, conflict: Option<Conflict>) {
         self.configured.reported = conflict;
+    }
+
+    #[cfg(feature = "tcp")]
+    pub(crate) fn set_warnings(&mut self, warnings: Vec<String>) {
+        self.configured.warnings = warnings;
     }
 
     /// Once per election timeout, probes the configured members that are not in the cluster.

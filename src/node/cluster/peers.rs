@@ -63,7 +63,7 @@ pub enum StepError {
     #[error(transparent)]
     Misuse(#[from] Misuse),
     /// The node has stopped.
-    #[error("the node has ended: {0}")]
+    #[error("the node has stopped: {0}")]
     Ended(Ended),
 }
 

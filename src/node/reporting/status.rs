@@ -58,6 +58,8 @@ pub struct Status {
     /// Members of another cluster with the same name that contact this member as their peer. They
     /// are rejected. Rename one of the clusters, or give their members distinct addresses.
     pub strangers: BTreeSet<NodeId>,
+    /// The problems that a `Member` has noticed, as in its `Health::warnings`.
+    pub warnings: Vec<String>,
     /// The reason why the node has stopped, if it has.
     pub ended: Option<Ended>,
     /// The result of the last failed state comparison, if it is still relevant.
@@ -342,9 +344,7 @@ pub enum Ended {
     },
     /// A majority of the voters was declared permanently lost, and a rescue has started a new
     /// cluster from the remaining data.
-    #[error(
-        "another cluster has replaced this one after a majority of its voters was declared lost"
-    )]
+    #[error("another cluster has replaced this one, and the instance joins that cluster")]
     Succeeded,
     /// This member is configured with different intervals than the cluster that it joined.
     #[error(transparent)]
@@ -409,6 +409,7 @@ impl Node {
             predecessors: self.namespace.ancestry().predecessors.to_vec(),
             configured: self.config.configured_members.clone(),
             applicants: self.applicants(),
+            warnings: self.configured.warnings.clone(),
             members: self.membership.members.clone(),
             peers: self.peers.clone(),
             belongs: self.identity.takes_part()

@@ -176,8 +176,8 @@ impl Machine {
         let mut rng = self.boot(now);
         let cluster = ClusterId::named(CLUSTER);
         let id = NodeId::new(rng.next() >> 2 | 1).expect("not 0");
-        let mut options = WalOptions::default();
-        options.entropy = [rng.bytes(), rng.bytes()].concat().first_chunk().copied();
+        let entropy = [rng.bytes(), rng.bytes()].concat().first_chunk().copied();
+        let options = WalOptions { entropy, ..WalOptions::default() };
         let (wal, restored) =
             Wal::open_with(Arc::new(self.disk.clone()), Path::new(DATA), cluster, id, options)?;
         let config = Config::restoring(cluster, id, [id], backup.to_vec()).found_at_once(true);

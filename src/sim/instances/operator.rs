@@ -147,7 +147,17 @@ impl Run {
         self.world.checks.voters = 0;
         self.crash(at);
         self.restore(at, &backup)?;
-        self.world.run_for(Duration::from_secs(15))?;
+        self.world.run_for(Duration::from_secs(10))?;
+        // A member that now finds its store damaged must not take the restored cluster's word.
+        let other = (at + 1) % self.world.founders();
+        self.shut_down(other);
+        let copy = self.world.machines[other].disk.image();
+        self.damage_manifest(other)?;
+        self.world.run_for(Duration::from_secs(10))?;
+        if self.world.machines[other].node().is_none() && self.world.founders() == 3 {
+            self.shut_down(other);
+            self.world.machines[other].disk.replace(copy);
+        }
         self.wipe(at);
         Ok(())
     }

@@ -160,17 +160,22 @@ impl Run {
     fn damage_a_store_without_a_quorum(&mut self) -> Result<(), String> {
         let at = self.any_founder();
         (0..self.world.founders()).for_each(|it| self.shut_down(it));
-        let manifest = Path::new(DATA).join(MANIFEST);
-        let disk = self.world.machines[at].disk.clone();
-        let damaged = disk.open(&manifest).and_then(|file| file.write_at(b"damage", 20));
-        damaged.map_err(|error| error.to_string())?;
-        self.report.damaged += 1;
-        self.world.machines[at].starts_at = self.world.now;
+        self.damage_manifest(at)?;
         self.world.run_for(Duration::from_secs(8))?;
         match self.world.waiting(at).is_some_and(|it| it.contains("damaged")) {
             true => Ok(()),
             false => Err("a damaged store was replaced without a quorum".into()),
         }
+    }
+
+    /// Corrupts the store of a machine that is down, and starts it.
+    pub(super) fn damage_manifest(&mut self, at: usize) -> Result<(), String> {
+        let machine = &mut self.world.machines[at];
+        let file = machine.disk.open(&Path::new(DATA).join(MANIFEST));
+        file.and_then(|it| it.write_at(b"damage", 20)).map_err(|error| error.to_string())?;
+        machine.starts_at = self.world.now;
+        self.report.damaged += 1;
+        Ok(())
     }
 
     fn roll_back_a_store(&mut self) -> Result<(), String> {

@@ -162,3 +162,19 @@ fn a_newer_manifest_of_another_length_is_not_damage() {
         assert!(matches!(error, WalError::Version { .. }) && !error.is_damage(), "{error}");
     }
 }
+
+#[test]
+fn a_chore_of_a_replaced_store_does_not_affect_its_successor() {
+    let open = |fs: &crate::wal::MemoryFs, byte| {
+        let options = crate::wal::WalOptions { entropy: Some([byte; 32]), ..Default::default() };
+        let (cluster, id) = (crate::ClusterId::named("a"), crate::NodeId::new(1).expect("not 0"));
+        let fs = std::sync::Arc::new(fs.clone());
+        crate::wal::Wal::open_with(fs, "/data".as_ref(), cluster, id, options).expect("it is new").0
+    };
+    let mut old = open(&crate::wal::MemoryFs::new(), 1);
+    let mut new = open(&crate::wal::MemoryFs::new(), 2);
+    let prepared = old.chore().expect("a new store prepares a spare segment").run();
+    let before = new.status();
+    new.chore_done(prepared).expect("it is ignored");
+    assert_eq!(new.status(), before);
+}
