@@ -46,8 +46,8 @@
 //! |---|---|
 //! | make each instance of a service a cluster member | [`Member`] |
 //! | use a cluster from a process that is not a member | [`Client::connect`] |
-//! | assign ids and addresses yourself, or bring your own transport | [`driver`], with [`tcp`] or a [`Transport`](driver::Transport) |
-//! | drive the sans-IO core from your own loop, with your own storage | the tick-and-ready API in [`node`] |
+//! | assign ids yourself, or bring your own transport | [`driver`], optionally with [`tcp`] |
+//! | drive the sans-IO core from your own loop | the tick-and-ready API in [`node`] |
 //! | serve existing ZooKeeper clients | the `zookeeper` module, or the `quorate serve` command |
 //! | test an application under simulated faults | the `sim` module |
 //!
@@ -66,12 +66,12 @@
 //!   read is confirmed by a quorum.
 //! - A watch reports each change once and in order, with the changes of one transaction together,
 //!   and before any response that reflects them. It can resume on any member. If the history is no
-//!   longer available, it ends with [`Compacted`](node::WatchEnd::Compacted) and never skips events.
+//!   longer available, it ends with [`Compacted`](node::WatchEnd::Compacted), not with a gap.
 //! - A session does not expire before its TTL has passed since its last acknowledged keep-alive was
 //!   sent, provided that clocks drift by less than
 //!   [`max_drift_ppm`](ConfigBuilder::max_drift_ppm). An outage expires no session. Expiry can be
-//!   late by one renewal interval and a tick, by another interval for each leader change, and by the
-//!   length of any outage.
+//!   late by one renewal interval and a tick, by another interval for each leader change, and by
+//!   the length of any outage.
 //! - Each lock and leadership has a fencing token, which increases from holder to holder. A write
 //!   that is guarded by it ([`Check::Czxid`]) is applied only while the lock is still held.
 //! - ACLs, with ZooKeeper's permissions, apply to reads, watches and writes. Quotas limit subtrees.

@@ -153,8 +153,10 @@ impl Client {
     /// Returns a handle to the same node that has `identities` instead of this handle's.
     ///
     /// The application must have authenticated them: the new handle gets their permissions, as do
-    /// the sessions that it opens or attaches. Identities restrict only access to znodes. Any
-    /// handle can change the membership, read the status and take an image.
+    /// the sessions that it opens or attaches. Identities restrict only access to znodes. On a
+    /// member, any handle can change the membership, read the status and take an image. A remote
+    /// client always has the identities of its connection, and must be a superuser to change the
+    /// membership or take an image.
     ///
     /// ```no_run
     /// # fn example(client: quorate::client::Client) -> Result<(), Box<dyn std::error::Error>> {

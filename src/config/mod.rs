@@ -455,7 +455,7 @@ impl ConfigBuilder {
 #[non_exhaustive]
 pub enum ConfigError {
     /// The member is configured as a founder but is not in the list of founders.
-    #[error("member {id} is configured as a founder, so it must be in the list of founders")]
+    #[error("node {id} is not among the founding members: add it to that list, or let it join")]
     NotAFounder {
         /// The id of the member being configured.
         id: NodeId,

@@ -57,7 +57,7 @@ pub(super) enum Verdict {
 #[non_exhaustive]
 pub(crate) enum Rejected {
     /// The message is valid, but this node cannot use it now.
-    #[error("ignored: {0}")]
+    #[error("valid, but not usable now: {0}")]
     Ignored(Ignored),
     /// A correct peer would never send this message.
     #[error("misbehaving peer: {0}")]
@@ -123,7 +123,7 @@ pub(crate) enum Misbehaving {
     #[error("unexpected election priority")]
     Priority,
     /// The message requests a snapshot, which members never do.
-    #[error("unexpected snapshot request")]
+    #[error("the message requests a snapshot, which members never do")]
     RequestSnapshot,
     /// The context is invalid for the message type.
     #[error("unexpected context")]

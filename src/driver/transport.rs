@@ -210,7 +210,8 @@ impl Inbox {
             .call(Call::Remote { remote_queue: Arc::clone(remote_queue), connection_events });
     }
 
-    /// Takes the queued frames, for a custom run loop. Waits up to `timeout` for the first one.
+    /// Takes the received frames, each with its sender, for a custom run loop. Waits up to
+    /// `timeout` for the first one.
     pub fn take_frames(&self, timeout: Duration) -> Vec<(NodeId, Bytes)> {
         self.mailbox.wait(timeout);
         let mut arrivals = Arrivals::default();

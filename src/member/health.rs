@@ -14,7 +14,8 @@ use crate::{
 };
 
 /// The liveness and readiness of an instance. Each `Err` holds the reason as text;
-/// [`check_alive`](Self::check_alive) and [`check_ready`](Self::check_ready) return it as an error type.
+/// [`check_alive`](Self::check_alive) and [`check_ready`](Self::check_ready) return it as an
+/// error type.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Health {

@@ -137,7 +137,7 @@ impl<'a> Membership<'a> {
             let voter = leaving.min_by_key(|it| it.is_synced)?;
             return self.unless_leader(voter, Change::Remove(voter.id));
         }
-        // Only founders may end the wait of a restored cluster: other restores can find learners too.
+        // Only founders may end the wait after a restore: a second restore can find learners too.
         leaving.find(|it| it.is_synced && !self.needs_voters)?;
         let successors = self.learners().filter(|it| it.is_available());
         let successors = successors.filter(|it| !self.duplicates_voter(it));

@@ -105,8 +105,9 @@ mod tests {
         let (results, turns) = mpsc::channel();
         let mut started = None;
         let _ = first.handle().register(|registration| {
-            started =
-                Some(BlockingTask::start(registration.service_waker(), move || finished.recv().unwrap())?);
+            started = Some(BlockingTask::start(registration.service_waker(), move || {
+                finished.recv().unwrap()
+            })?);
             Err(io::ErrorKind::Other.into())
         });
         let blocking_task = started.unwrap();

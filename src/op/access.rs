@@ -132,7 +132,7 @@ impl DigestId {
         &self.user
     }
 
-    /// Returns the password hash, or `x` if it was masked.
+    /// Returns the password hash, or `x` if the ACL was read without [`Rights::ADMIN`].
     pub fn hash(&self) -> &str {
         &self.hash
     }

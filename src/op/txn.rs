@@ -92,7 +92,7 @@ pub enum Field {
     DataLength,
 }
 
-/// A comparison operator, with the znode's value on the left-hand side.
+/// A comparison operator, with the znode's data or stat field on the left-hand side.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 #[non_exhaustive]
 pub enum Relation {

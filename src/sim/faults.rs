@@ -13,7 +13,7 @@ use crate::sim::{Rng, Strengths};
 ///
 /// Kinds marked *lasting* have a random duration of at most [`Faults::outage_max`]. Kinds marked
 /// *destructive* affect only a minority of the members, chosen per seed, because a cluster cannot
-/// survive the loss of a majority's data. The severities given here are the defaults, which
+/// survive the loss of a majority's data. The strengths given here are the defaults, which
 /// [`Strengths`] changes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 #[non_exhaustive]

@@ -54,7 +54,7 @@ impl Renewal {
             let left = left.unwrap_or_default();
             if left < SOON {
                 self.warns_at = now.saturating_add(DAY);
-                warn!(logger, "the certificate expires soon: replace its file with a renewed one";
+                warn!(logger, "the certificate ends soon: replace its file with a renewed one";
                     "days" => left.as_secs() / DAY.as_secs());
             }
         }

@@ -86,7 +86,8 @@ pub(crate) struct Identity {
 pub enum LocalRecordError {
     /// The record is corrupt, or has a version that this release does not support.
     #[error(
-        "the member's local record is damaged, or its version {version} requires another release"
+        "cannot read the member's local record (version {version}): run the release that wrote it, \
+         or replace the store if it is damaged"
     )]
     Malformed {
         /// The version stated in the record.

@@ -44,7 +44,7 @@ pub enum StepError {
     #[error("the frame belongs to another cluster")]
     OtherCluster,
     /// The sender failed the identity check for its member id.
-    #[error("rejected member {from}: {why}")]
+    #[error("rejected a frame from member {from}: {why}")]
     Refused {
         /// The sender.
         from: NodeId,

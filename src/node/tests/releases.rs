@@ -43,8 +43,8 @@ fn what_this_release_cannot_apply_names_the_one_that_can() {
         (raised, Some(next), &remedy[..]),
         (later, Some(Release { major: 0, minor: 7 }), "release 0.7 or later, on the same data"),
         (unknown, Some(Release { major: 2, minor: 1 }), "release 2.1 or later, on the same data"),
-        (unnamed, None, "a command of unknown kind needs a later release"),
-        (own, None, "a command of unknown kind needs a later release"),
+        (unnamed, None, "applying it needs a later release"),
+        (own, None, "applying it needs a later release"),
     ];
     for (entry, release, text) in cases {
         for ended in ended(&entry) {

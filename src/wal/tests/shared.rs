@@ -165,16 +165,17 @@ fn a_newer_manifest_of_another_length_is_not_damage() {
 
 #[test]
 fn a_chore_of_a_replaced_store_does_not_affect_its_successor() {
-    let open = |fs: &crate::wal::MemoryFs, byte| {
-        let options = crate::wal::WalOptions { entropy: Some([byte; 32]), ..Default::default() };
-        let (cluster, id) = (crate::ClusterId::named("a"), crate::NodeId::new(1).expect("not 0"));
-        let fs = std::sync::Arc::new(fs.clone());
-        crate::wal::Wal::open_with(fs, "/data".as_ref(), cluster, id, options).expect("it is new").0
+    use crate::{
+        ClusterId, NodeId, StoreId,
+        wal::{ChoreDone, MemoryFs, Wal, WalOptions, chore::Work},
     };
-    let mut old = open(&crate::wal::MemoryFs::new(), 1);
-    let mut new = open(&crate::wal::MemoryFs::new(), 2);
-    let prepared = old.chore().expect("a new store prepares a spare segment").run();
-    let before = new.status();
-    new.chore_done(prepared).expect("it is ignored");
-    assert_eq!(new.status(), before);
+    let (cluster, id) = (ClusterId::named("a"), NodeId::new(1).expect("not 0"));
+    let fs = std::sync::Arc::new(MemoryFs::new());
+    let opened = Wal::open_with(fs, "/data".as_ref(), cluster, id, WalOptions::default());
+    let (mut wal, _) = opened.expect("the directory is empty");
+    let spares = wal.status().spares;
+    let work = Work::Prepare { name: "spare-1-2.log".into(), length: 1 << 20 };
+    let stale = ChoreDone { store: StoreId::from_bytes([7; 16]), work, result: Ok(()) };
+    wal.chore_done(stale).expect("it is ignored");
+    assert_eq!(wal.status().spares, spares, "the file was set aside with the old store");
 }
