@@ -245,6 +245,8 @@ fn is_damage(error: &MemberError) -> bool {
             ended,
             Ended::RolledBack { .. }
                 | Ended::Forgot { .. }
+                // Raft can notice a rollback before the peers do.
+                | Ended::Consensus { .. }
                 | Ended::DiskFailed { fault: DiskFault::Damaged, .. }
         ),
         _ => false,
@@ -257,3 +259,19 @@ const REPAIRS_MAX: usize = 5;
 const FORGIVE_AFTER: Duration = Duration::from_secs(3_600);
 const REJOIN_DELAY: Duration = Duration::from_millis(100);
 const REJOIN_DOUBLINGS_MAX: u32 = 10;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lost_entries_are_damage_and_other_failures_are_not() {
+        let why = || "durable entries were lost".to_owned();
+        assert!(is_damage(&Ended::Consensus { why: why() }.into()));
+        assert!(!is_damage(&Ended::DiskFailed { fault: DiskFault::Failed, why: why() }.into()));
+        let file = std::path::PathBuf::from("MANIFEST");
+        let denied = WalError::io("open", &file, std::io::ErrorKind::PermissionDenied.into());
+        assert!(!is_damage(&denied.into()));
+        assert!(!is_damage(&WalError::Version { file, found: 9, supported: 1 }.into()));
+    }
+}

@@ -181,9 +181,13 @@ impl Run {
     fn roll_back_a_store(&mut self) -> Result<(), String> {
         let at = self.any();
         let copy = self.world.machines[at].disk.image();
-        self.crash(at);
-        self.heal("the member has restarted")?;
+        if self.rng.below(2) == 0 {
+            self.crash(at);
+            self.heal("the member has restarted")?;
+        }
         self.write(at, "/after-the-copy")?;
+        // The other voters must have the write too, or the rollback could lose it unnoticed.
+        self.world.run_for(Duration::from_secs(1))?;
         self.crash(at);
         self.world.machines[at].disk.replace(copy);
         self.report.damaged += 1;
