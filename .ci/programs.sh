@@ -56,7 +56,7 @@ fi
 
 build=(--workspace --exclude quorate --exclude testkit --all-features)
 cargo build "${build[@]}" --all-targets
-cargo test "${build[@]}" -- "${skipped[@]}"
+cargo test "${build[@]}" --no-fail-fast -- "${skipped[@]}"
 for example in quickstart embed config_watch simulated_app "swarm --seeds 50" \
     "storage_faults --stride 500"; do
     echo "example $example"

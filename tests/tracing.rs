@@ -158,7 +158,7 @@ fn connections_are_told_of_with_member_peer_and_cause() {
     let (own, peer, stranger) = (bind(1, "ours"), bind(2, "ours"), bind(3, "another"));
     peer.connect(NodeId::new(1).unwrap(), own.local_addr()).unwrap();
     until(&["INFO a peer has connected member=1 peer=2 address=127.0.0.1:"]);
-    until(&["INFO connected socket=127.0.0.1:", " member=2 peer=1 address=127.0.0.1:"]);
+    until(&["INFO connected member=2 peer=1 address=127.0.0.1:", " socket=127.0.0.1:"]);
     stranger.connect(NodeId::new(1).unwrap(), own.local_addr()).unwrap();
     until(&["WARN connection refused: give all members the same cluster", "member=1", "why=the "]);
     drop(peer);

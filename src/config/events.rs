@@ -30,11 +30,11 @@ macro_rules! event {
     ($level:ident, $record:ident, $values:ident) => {
         if tracing::enabled!(target: "quorate", tracing::Level::$level) {
             let mut fields = Fields::of($record, $values);
-            let [member, peer, address, leader, term, index, why] =
+            let [member, peer, address, leader, term, index, why, socket] =
                 NAMED.map(|name| fields.take(name));
             tracing::event!(
                 target: "quorate", tracing::Level::$level,
-                member, peer, address, leader, term, index, why,
+                member, peer, address, leader, term, index, why, socket,
                 "{}{fields}", $record.msg()
             );
         }
@@ -109,4 +109,4 @@ impl fmt::Display for Fields {
 }
 
 /// The keys that become event fields. All others are appended to the message.
-const NAMED: [&str; 7] = ["member", "peer", "address", "leader", "term", "index", "why"];
+const NAMED: [&str; 8] = ["member", "peer", "address", "leader", "term", "index", "why", "socket"];
