@@ -52,6 +52,10 @@ if [ "$release" = 0.1 ]; then
     # The first checks that release's own files. The example of the second can crash in glibc,
     # when threads exit while they are being detached.
     skipped=(--skip the_index_names_tests_that_exist --skip kills::)
+else
+    # The command is killed within the TTL of 4 s, and `lock` then waits 1 s to close its session.
+    # The original bound holds only if the session was requested before the server had a leader.
+    sed -i '/lost.elapsed() </s/from_secs(4)/from_secs(5)/' cli/tests/commands.rs
 fi
 
 build=(--workspace --exclude quorate --exclude testkit --all-features)
