@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a test waits for a condition. It only ends a failed test, so it is generous.
+/// The timeout for a condition. It is generous, because only a failing test reaches it.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Waits until `condition` holds. `what` describes it in the panic message.

@@ -174,6 +174,6 @@ fn receive(socket: &mut TcpStream) -> Vec<u8> {
 }
 
 const CLIENTS: usize = 4;
-/// How long a founder listens for an existing cluster. A single server must skip that.
+/// The time limit for a single server to become ready.
 const READY_MAX: Duration = Duration::from_secs(5);
 const PATIENCE: Duration = Duration::from_secs(20);

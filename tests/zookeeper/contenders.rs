@@ -12,7 +12,7 @@ use quorate::{Op, Txn, client::Session, node::Consistency, recipes::Layout};
 
 use crate::cluster::{Cluster, path};
 
-/// What the lock protects, and whether it does.
+/// The shared state under the lock, used to check mutual exclusion.
 #[derive(Default)]
 pub(crate) struct Protected {
     held: AtomicBool,
@@ -60,5 +60,5 @@ pub(crate) async fn session(cluster: &Cluster, at: usize) -> Session {
     cluster.handle(at).open_session(Duration::from_secs(10)).await.expect("a session")
 }
 
-/// How often each contender holds the lock.
+/// The number of times that each contender acquires the lock.
 pub(crate) const ROUNDS: usize = 8;

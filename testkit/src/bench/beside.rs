@@ -19,7 +19,7 @@ pub struct Beside {
     pub other: PathBuf,
     /// The running build.
     pub this: PathBuf,
-    /// How often each program runs.
+    /// The number of runs of each program.
     pub rounds: usize,
     /// Of both programs.
     pub arguments: Vec<String>,
