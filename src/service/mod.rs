@@ -46,7 +46,6 @@ use crate::{
     client::{Client, Completion, Error, state::services::Shutdown},
     path::Path,
     recipes::Layout,
-    request::SubmitError,
     service::{inner::Inner, job::Kind},
 };
 
@@ -303,7 +302,8 @@ impl fmt::Debug for Service {
 }
 
 fn parse_path(path: impl AsRef<str>) -> Result<Path, Error> {
-    Path::new(path.as_ref()).map_err(|error| SubmitError::from(error).into())
+    let path = path.as_ref();
+    Path::new(path).map_err(|cause| Error::InvalidPath { path: path.to_owned(), cause })
 }
 
 /// Makes a call with the parsed path, or returns the parse error as its result.
