@@ -23,7 +23,7 @@ use raft::{
     storage::MemStorage,
 };
 
-use crate::{machine, table::Row};
+use crate::{cpu, table::Row};
 
 /// What one thread needs.
 struct Member {
@@ -98,9 +98,9 @@ pub(crate) fn run(in_flight: usize, time: Duration, dir: Option<&Path>) -> io::R
         thread::sleep(Duration::from_millis(5));
     }
     let (cpu, count, start) =
-        (machine::cpu_of("bare-"), committed.load(Ordering::Relaxed), Instant::now());
+        (cpu::cpu_of("bare-"), committed.load(Ordering::Relaxed), Instant::now());
     thread::sleep(time);
-    let (elapsed, cpu) = (start.elapsed(), machine::cpu_of("bare-") - cpu);
+    let (elapsed, cpu) = (start.elapsed(), cpu::cpu_of("bare-") - cpu);
     let count = committed.load(Ordering::Relaxed) - count;
     stop.store(true, Ordering::Relaxed);
     for thread in threads {

@@ -17,7 +17,7 @@ use quorate::{
 };
 use testkit::random::XorShift;
 
-use crate::{Cluster, KEYS, VALUE_BYTES, machine, measure, table::Row};
+use crate::{Cluster, KEYS, VALUE_BYTES, cpu, measure, table::Row};
 
 /// The keys that are written and read.
 pub(crate) fn paths() -> Vec<Path> {
@@ -197,7 +197,7 @@ struct Measured {
 
 impl Measured {
     fn during(shared: &Shared, time: Duration) -> Self {
-        let cpu = || (machine::cpu_of("quorate-"), machine::cpu_of("client-"));
+        let cpu = || (cpu::cpu_of("quorate-"), cpu::cpu_of("client-"));
         let before = (cpu(), shared.done.load(Ordering::Relaxed), Instant::now());
         shared.warm.store(true, Ordering::Relaxed);
         thread::sleep(time);

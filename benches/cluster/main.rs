@@ -27,7 +27,7 @@ use quorate::{
     wal::OsFs,
 };
 use testkit::bench::{
-    beside, disk, machine, measure,
+    baseline, cpu, disk, measure,
     table::{self, Row},
 };
 
@@ -113,7 +113,7 @@ fn main() -> ExitCode {
 }
 
 fn benchmark() -> Result<(), Box<dyn Error>> {
-    if beside::compare(&["--dir", env!("CARGO_TARGET_TMPDIR")])? {
+    if baseline::compare(&["--dir", env!("CARGO_TARGET_TMPDIR")])? {
         return Ok(());
     }
     let arguments = arguments()?;

@@ -19,7 +19,7 @@ use quorate::{
     CreateMode, Path,
     client::{Client, Completion},
 };
-use testkit::bench::{machine, members, resident};
+use testkit::bench::{cpu, members, resident};
 
 type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 
@@ -81,7 +81,7 @@ fn arguments() -> Outcome<Arguments> {
 
 /// Processor time of the members so far.
 fn cpu() -> Duration {
-    machine::cpu_of("quorate")
+    cpu::cpu_of("quorate")
 }
 
 /// Waits for all answers, with 512 requests under way.

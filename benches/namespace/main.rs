@@ -22,7 +22,7 @@ use quorate::{
     Acl, CreateMode, Grant, List, Op, Path, Principal, Replica, Rights, SessionId, Subject, Txn,
 };
 use testkit::bench::{
-    beside, machine, measure,
+    baseline, cpu, measure,
     resident::resident_bytes,
     table::{self, Row},
 };
@@ -136,7 +136,7 @@ fn main() -> ExitCode {
 }
 
 fn benchmark() -> Result<(), Box<dyn Error>> {
-    if beside::compare(&[])? {
+    if baseline::compare(&[])? {
         return Ok(());
     }
     let arguments = arguments()?;

@@ -86,7 +86,7 @@ fn start() -> Result<Driver, Box<dyn Error>> {
 }
 
 fn machine_cpu() -> Duration {
-    crate::machine::cpu_of("quorate")
+    crate::cpu::cpu_of("quorate")
 }
 
 pub(crate) const SCENARIO: &str = "watch_events";

@@ -9,8 +9,8 @@
     reason = "a benchmark measures time and disks, runs processes"
 )]
 
-mod crowd;
 mod failover;
+mod many_clients;
 mod role;
 
 use std::{
@@ -58,7 +58,7 @@ fn benchmark() -> Result<(), Box<dyn Error>> {
     let words: Vec<String> = std::env::args().skip(1).collect();
     if let [role, rest @ ..] = &words[..] {
         failover::play(role, rest)?;
-        if crowd::play(role, rest)? {
+        if many_clients::play(role, rest)? {
             return Ok(());
         }
     }
@@ -104,7 +104,7 @@ fn run(arguments: &Arguments, dir: &Path) -> Result<(), Box<dyn Error>> {
     }
     let clients = if arguments.quick { 1_000 } else { 10_000 };
     if wants("clients") {
-        crowd::run(dir, clients)?;
+        many_clients::run(dir, clients)?;
     }
     if wants("failover") {
         failover::run(dir, clients)?;

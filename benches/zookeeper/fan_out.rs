@@ -9,7 +9,7 @@ use quorate::zookeeper::{Request, SetDataRequest};
 
 use crate::{
     Size, VALUE_BYTES,
-    crowd::{Crowd, Told},
+    clients::{Crowd, Told},
     load,
     servers::{Cpu, Servers},
     table::Row,

@@ -12,7 +12,7 @@ use testkit::random::XorShift;
 
 use crate::{
     CONNECTIONS, IN_FLIGHT, KEYS, Size, VALUE_BYTES,
-    crowd::{Crowd, Line, Told},
+    clients::{Crowd, Line, Told},
     servers::{Cpu, Servers},
     table::Row,
 };

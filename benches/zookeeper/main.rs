@@ -12,17 +12,17 @@
     reason = "a benchmark measures time and disks, and runs processes"
 )]
 
-mod crowd;
+mod clients;
+mod connection;
 mod fan_out;
 mod load;
 mod memory;
 mod servers;
 mod table;
-mod wire;
 
 use std::{error::Error, fs, path::Path, path::PathBuf, process::ExitCode, time::Duration};
 
-use testkit::bench::{beside, disk, measure};
+use testkit::bench::{baseline, disk, measure};
 
 use crate::{
     load::Load,
@@ -64,7 +64,7 @@ fn main() -> ExitCode {
 }
 
 fn benchmark() -> Result<(), Box<dyn Error>> {
-    if beside::compare(&["--ours", "--dir", env!("CARGO_TARGET_TMPDIR")])? {
+    if baseline::compare(&["--ours", "--dir", env!("CARGO_TARGET_TMPDIR")])? {
         return Ok(());
     }
     let arguments = arguments()?;
@@ -158,7 +158,7 @@ fn arguments() -> Result<Arguments, Box<dyn Error>> {
             "--quick" => this.quick = true,
             "--ours" => this.ours = true,
             "--tls" => {
-                wire::secure()?;
+                connection::secure()?;
                 this.ours = true;
             }
             "--json" => this.json = Some(words.next().ok_or("--json needs a file")?.into()),

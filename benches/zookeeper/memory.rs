@@ -9,7 +9,7 @@ use quorate::zookeeper::Request;
 
 use crate::{
     Size,
-    crowd::{Crowd, Told},
+    clients::{Crowd, Told},
     load::{self, Load},
     servers::Servers,
     table::Row,

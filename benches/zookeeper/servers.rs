@@ -12,7 +12,7 @@ use std::{
 
 use testkit::{example::executable, ports};
 
-use crate::{crowd::Crowd, wire};
+use crate::{clients::Crowd, connection};
 
 /// What serves.
 pub(crate) enum Software {
@@ -87,7 +87,7 @@ impl Servers {
     pub(crate) fn start(software: &Software, dir: &Path) -> Result<Self, Box<dyn Error>> {
         let ports = [(); SERVERS].map(|()| [(); 3].map(|()| ports::port()));
         // The third port of ours is that for clients with TLS.
-        let port = if wire::files().is_some() { 2 } else { 0 };
+        let port = if connection::files().is_some() { 2 } else { 0 };
         let address = |it: &[u16; 3]| SocketAddr::from(([127, 0, 0, 1], it[port]));
         let mut this = Self {
             name: software.name(),
@@ -170,7 +170,7 @@ fn our_command(program: &Path, dir: &Path, id: usize, ports: &[[u16; 3]]) -> Com
         .args(["--peer", &format!("127.0.0.1:{peer}")])
         .args(["--peers", &peers.collect::<Vec<_>>().join(","), "--data"])
         .arg(dir.join("data"));
-    if let Some([certificate, key, authority]) = wire::files() {
+    if let Some([certificate, key, authority]) = connection::files() {
         let secure = format!("127.0.0.1:{}", ports[id - 1][2]);
         command.args(["--secure-client", &secure, "--clients-without-certificate", "yes"]);
         command.arg("--certificate").arg(certificate).arg("--key").arg(key);

@@ -6,10 +6,10 @@
 //! Responses are printed as requests complete. If a request starts with a tag such as `#17`, so
 //! does its response.
 
-mod answerers;
+mod authentication;
 mod requests;
-mod trust;
-mod waits;
+mod wait_reporter;
+mod worker_pool;
 
 use std::{
     collections::BTreeMap,
@@ -22,13 +22,13 @@ use std::{
     time::Duration,
 };
 
-use answerers::WorkerPool;
 use quorate::{
     ClusterId, Config, NodeId,
     client::{self, Client, Completion, LockGuard, Session},
     driver::{Driver, Host, Inbox},
     tcp::{TcpTransport, parse_peers},
 };
+use worker_pool::WorkerPool;
 
 type Failure = Box<dyn Error + Send + Sync>;
 
@@ -49,7 +49,7 @@ fn run() -> Result<(), Failure> {
     })?;
     let poll_interval = Duration::from_millis(100);
     let typing = || quit.recv_timeout(poll_interval) == Err(mpsc::RecvTimeoutError::Timeout);
-    let mut waits = waits::WaitReporter::new(driver.client().clone());
+    let mut waits = wait_reporter::WaitReporter::new(driver.client().clone());
     while driver.is_running() && typing() {
         waits.poll();
     }
@@ -65,7 +65,7 @@ fn start() -> Result<Driver, Failure> {
     let id = id.ok_or("--id must be a positive integer")?;
     let (cluster, peers) = (ClusterId::named("member"), parse_peers(option("--peers")?)?);
     let inbox = Inbox::new();
-    let trust = trust::options(&options)?;
+    let trust = authentication::options(&options)?;
     let transport =
         TcpTransport::bind_with(id, cluster, option("--listen")?, inbox.clone(), trust)?;
     for (peer, address) in peers.iter().filter(|it| *it.0 != id) {

@@ -12,14 +12,14 @@
 //! A failure is shrunk and printed with the command that reproduces it. For example,
 //! `QUORATE_SIM="17 crash:0" cargo run ..` performs only that run.
 
-mod again;
-mod apart;
-mod complaint;
+mod coverage;
 mod instances;
 #[cfg(quorate_mutants)]
 mod mutants;
 mod options;
-mod sum;
+mod reproduce;
+mod totals;
+mod unsurvivable;
 
 use std::{
     env,
@@ -35,9 +35,9 @@ use std::{
 
 use quorate::sim::{Faults, Plan, swarm::Swarm};
 
-use again::Failure;
 use options::Options;
-use sum::Sum;
+use reproduce::Failure;
+use totals::Sum;
 
 fn main() -> ExitCode {
     let mut arguments: Vec<String> = env::args().skip(1).collect();
@@ -71,7 +71,7 @@ fn main() -> ExitCode {
         swarm.faults = Faults::none();
     }
     if let Ok(text) = env::var("QUORATE_SIM") {
-        return again::again(&swarm, &text);
+        return reproduce::again(&swarm, &text);
     }
     let first = options.or("--from", 0);
     let seeds = first..first + options.or("--seeds", 1000);
@@ -83,7 +83,7 @@ fn main() -> ExitCode {
     let (sum, failure) = run(&swarm, seeds.clone(), threads);
     sum.table();
     if let Some(why) = failure {
-        return again::fail(&swarm, &options, why);
+        return reproduce::fail(&swarm, &options, why);
     }
     let calm = options.or("--calm", 0) != 0;
     if let Some(why) = sum.complaint(calm) {
@@ -93,7 +93,7 @@ fn main() -> ExitCode {
     match calm {
         true => ExitCode::SUCCESS,
         false if instances::table(seeds, threads) == ExitCode::FAILURE => ExitCode::FAILURE,
-        false => apart::table(count / APART_SHARE + 1),
+        false => unsurvivable::table(count / APART_SHARE + 1),
     }
 }
 
@@ -109,7 +109,7 @@ fn run(swarm: &Swarm, seeds: Range<u64>, threads: u64) -> (Sum, Option<Failure>)
                     if seed >= seeds.end {
                         return;
                     }
-                    match again::attempt(swarm, &Plan::new(seed)) {
+                    match reproduce::attempt(swarm, &Plan::new(seed)) {
                         Ok(report) => sum.lock().expect("no panic").add(seed, &report),
                         Err(why) => {
                             stop.store(true, Ordering::Relaxed);

@@ -22,8 +22,8 @@ use quorate::{
 };
 
 use crate::{
-    again::{self, Failure},
     options::Options,
+    reproduce::{self, Failure},
 };
 
 /// The detection of a mutant.
@@ -52,16 +52,16 @@ pub(super) fn table(arguments: &[String]) -> ExitCode {
         return ExitCode::FAILURE;
     }
     let chosen = |it: &&Mutant| names.is_empty() || names.iter().any(|name| name == it.name());
-    let (began, mut missed, mut within) = (super::sum::clock(), Vec::new(), 0);
+    let (began, mut missed, mut within) = (super::totals::clock(), Vec::new(), 0);
     // Some mutants cause a panic, which the table reports in one line.
     panic::set_hook(Box::new(|_| {}));
     println!("{:<24} {:>6} {:>6}  {:<16} violation", "mutant", "seeds", "s", "checker");
     for &mutant in Mutant::ALL.iter().filter(chosen) {
-        let started = super::sum::clock();
+        let started = super::totals::clock();
         Mutant::choose(Some(mutant));
         let found = search(mutant, from, from + seeds, threads);
         Mutant::choose(None);
-        let seconds = (super::sum::clock() - started).as_secs_f64();
+        let seconds = (super::totals::clock() - started).as_secs_f64();
         let name = mutant.name();
         match found {
             Some(Found { seed, check, why }) => {
@@ -77,7 +77,7 @@ pub(super) fn table(arguments: &[String]) -> ExitCode {
         }
     }
     let all = Mutant::ALL.iter().filter(chosen).count();
-    let seconds = (super::sum::clock() - began).as_secs_f64();
+    let seconds = (super::totals::clock() - began).as_secs_f64();
     println!(
         "\n{} of {all} caught, {within} by the first 100 seeds; {seconds:.0} s",
         all - missed.len()
@@ -123,7 +123,7 @@ fn run(swarm: &Swarm, mutant: Mutant, seed: u64) -> Result<(), (String, String)>
         let panicked = |_| ("panic".to_owned(), "in a run of instances".to_owned());
         return done.map_err(panicked)?.map_err(|why| ("instances".into(), why)).map(drop);
     }
-    match again::attempt(swarm, &Plan::new(seed)) {
+    match reproduce::attempt(swarm, &Plan::new(seed)) {
         Ok(_) => Ok(()),
         Err(Failure::Broken(violation)) => Err((violation.check, violation.why.into())),
         Err(Failure::Panicked(_, said)) => Err(("panic".into(), said)),

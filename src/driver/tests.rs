@@ -1,13 +1,13 @@
 //! Hosts of one process: with threads around them, and driven by hand.
 
+mod acl;
 pub(crate) mod failures;
 mod gateways;
-mod going;
 mod handles;
 mod idle;
-mod lacking;
 mod leases;
-mod rights;
+mod outages;
+mod resource_exhaustion;
 mod threads;
 
 use std::{

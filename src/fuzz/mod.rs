@@ -6,7 +6,7 @@
 //! for the test that measures their allocations.
 
 #[cfg(feature = "tls")]
-mod greeting;
+mod handshake;
 #[cfg(feature = "zookeeper")]
 mod packets;
 mod readers;
@@ -14,8 +14,8 @@ mod readers;
 mod remote;
 mod samples;
 
-#[cfg(all(any(test, fuzzing), feature = "zookeeper"))]
-mod conversation;
+#[cfg(all(test, feature = "sim"))]
+mod fault_schedule;
 #[cfg(any(test, fuzzing))]
 mod input;
 #[cfg(any(test, fuzzing))]
@@ -32,8 +32,8 @@ mod records;
 mod roles;
 #[cfg(any(test, fuzzing))]
 mod store;
-#[cfg(all(test, feature = "sim"))]
-mod world;
+#[cfg(all(any(test, fuzzing), feature = "zookeeper"))]
+mod zookeeper_client;
 
 pub use readers::{READERS, Reader, Reading};
 
@@ -61,7 +61,7 @@ pub const TARGETS: &[Target] = &[
     target("snapshot", parse::snapshot, parse::snapshot_seeds, (1_000, 30)),
     target("path", parse::path, parse::path_seeds, (10_000, 30)),
     #[cfg(feature = "tls")]
-    target("greeting", greeting::greeting, greeting::seeds, (4_000, 200)),
+    target("greeting", handshake::greeting, handshake::seeds, (4_000, 200)),
     target("log", store::log, store::log_seeds, (2_000, 40)),
     target("manifest", store::manifest, store::manifest_seeds, (2_000, 20)),
     target("open", open::open, open::seeds, (4_000, 100)),
@@ -71,9 +71,9 @@ pub const TARGETS: &[Target] = &[
     target("model", crate::namespace::tests::model::run, model_seeds, (80, 4_000)),
     // A whole cluster per input is too slow for a fuzzer, so this target runs only as a test.
     #[cfg(all(test, feature = "sim"))]
-    target("cluster", world::cluster, world::seeds, (12, 200)),
+    target("cluster", fault_schedule::cluster, fault_schedule::seeds, (12, 200)),
     #[cfg(feature = "zookeeper")]
-    target("zookeeper", conversation::zookeeper, conversation::seeds, (400, 200)),
+    target("zookeeper", zookeeper_client::zookeeper, zookeeper_client::seeds, (400, 200)),
 ];
 
 #[cfg(any(test, fuzzing))]

@@ -112,7 +112,7 @@ pub const READERS: &[Reader] = &[
     #[cfg(feature = "driver")]
     super::remote::REMOTE,
     #[cfg(feature = "tls")]
-    super::greeting::GREETING,
+    super::handshake::GREETING,
     #[cfg(feature = "zookeeper")]
     super::packets::REQUEST,
     #[cfg(feature = "zookeeper")]

@@ -22,7 +22,7 @@ use crate::{
         inject::Undo,
         member::{Member, Process, State, Turned},
         network::Network,
-        outside::{Line, Surroundings, Way},
+        remote_client::{Line, Surroundings, Way},
         rng::mix,
     },
     wal::WalError,

@@ -13,8 +13,8 @@ use crate::{
     id::NodeId,
     node::{Message, Node},
     sim::{
-        Application, Instance, Rng, clock::LocalClock, disk::Disk, network::Line, outside::Outside,
-        rng::mix,
+        Application, Instance, Rng, clock::LocalClock, disk::Disk, network::Line,
+        remote_client::Outside, rng::mix,
     },
     wal::{MemoryFs, Wal, WalOptions},
 };

@@ -100,7 +100,6 @@
 
 mod application;
 mod builder;
-mod by_hand;
 pub mod check;
 mod churn;
 mod clock;
@@ -111,25 +110,26 @@ mod faults;
 mod inject;
 #[cfg(feature = "tcp")]
 mod instances;
+mod manual_faults;
 mod member;
 mod network;
-mod outside;
 mod program;
+mod remote_client;
 mod rng;
 mod search;
-mod strengths;
+mod severity;
 pub mod swarm;
 #[cfg(test)]
 mod tests;
 
 pub use application::{Application, Instance};
 pub use builder::Builder;
-pub use by_hand::{Deed, DeedKind};
 pub use cluster::Cluster;
 pub use faults::{FaultEvent, FaultId, FaultIdError, FaultKind, Faults};
 #[cfg(feature = "tcp")]
 pub use instances::{InstancesReport, run_instances};
+pub use manual_faults::{Deed, DeedKind};
 pub use program::{Program, sleep};
 pub use rng::Rng;
 pub use search::{Plan, PlanError, Violation, search, shrink};
-pub use strengths::{Distribution, Strengths};
+pub use severity::{Distribution, Strengths};

@@ -6,10 +6,10 @@
 )]
 
 mod addresses;
-mod crowds;
+mod authentication;
+mod many_clients;
 mod refusals;
-mod set_up;
-mod trust;
+mod setup;
 
 use std::{
     cell::RefCell,

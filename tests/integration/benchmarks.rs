@@ -7,7 +7,7 @@ use std::{
     sync::OnceLock,
 };
 
-use testkit::bench::beside::{self, Beside};
+use testkit::bench::baseline::{self, Beside};
 
 /// Each program notes its runs in `runs`; `$n` is the number of its own, and `$rows` the file.
 const PROGRAMS: [(&str, &str); 5] = [
@@ -93,7 +93,7 @@ fn a_program_that_measures_nothing_is_named() {
 #[test]
 fn the_command_line_says_what_is_compared() {
     assert!(asked(&["--quick", "--json", "FILE"]).unwrap().is_none());
-    assert!(!beside::compare(&[]).unwrap());
+    assert!(!baseline::compare(&[]).unwrap());
     let beside = asked(&["--only", "write", "--beside", "old"]).unwrap().unwrap();
     assert_eq!((beside.other, beside.rounds), ("old".into(), 6));
     assert_eq!(beside.arguments, ["--common", "--only", "write"]);

@@ -10,8 +10,8 @@ mod faults;
 mod kills;
 mod member;
 #[cfg(all(unix, feature = "sim"))]
-mod outside;
-#[cfg(all(unix, feature = "sim"))]
 mod proxy;
+#[cfg(all(unix, feature = "sim"))]
+mod remote_client;
 #[cfg(feature = "tls")]
 mod trust;

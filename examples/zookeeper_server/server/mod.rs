@@ -10,7 +10,7 @@ mod peers;
 mod restore;
 mod trust;
 mod values;
-#[path = "../../member/waits.rs"]
+#[path = "../../member/wait_reporter.rs"]
 mod waits;
 
 use std::{

@@ -1,18 +1,18 @@
 //! Nodes of one cluster, driven by hand: a network that loses what it is told to, and disks that
 //! hold exactly what was persisted.
 
+mod acl;
+mod additional_leases;
 mod calls;
 mod changes;
-mod configured;
-mod contract;
+mod configured_peers;
 mod cut_tail;
 mod divergence;
 mod entries;
 mod founding;
 mod full_disks;
-mod granted;
-mod hostile;
 mod identity;
+mod invalid_input;
 mod leases;
 mod limits;
 mod members;
@@ -21,11 +21,11 @@ mod reaping;
 mod releases;
 mod reserved;
 mod restores;
-mod rights;
 mod run_loop;
 mod sessions;
 mod snapshots;
 mod transfers;
+mod watch_contract;
 mod watches;
 
 use std::{

@@ -19,6 +19,7 @@
 //! assert!(history.check().is_ok(), "the unanswered write was applied");
 //! ```
 
+mod acl;
 mod committed;
 mod completeness;
 mod election;
@@ -33,7 +34,6 @@ mod moves;
 mod order;
 mod pins;
 mod restore;
-mod rights;
 mod state;
 mod transactions;
 mod watch;
@@ -48,6 +48,7 @@ use crate::{
     wire::{Body, FRAME_BYTES_MAX, Frame},
 };
 
+pub use acl::Leaks;
 pub use exactly_once::ExactlyOnce;
 pub use fifo::Fifo;
 pub use lease::Leases;
@@ -55,7 +56,6 @@ pub use linear::{Linear, Operation, Seen};
 pub use lock::Locks;
 pub use moves::Moves;
 pub(super) use restore::check_restores;
-pub use rights::Leaks;
 pub use transactions::{Test, Told, Transaction, Transactions};
 pub use watch::Watches;
 

@@ -3,17 +3,17 @@
 //!
 //! `cargo run --release --features sim --example swarm -- --seeds 2000` runs it.
 
-mod books;
-mod calm;
-mod contest;
-mod exchange;
-mod fading;
-mod lapse;
+mod abandoned_sessions;
+mod acl;
+mod contender;
+mod expiry;
+mod moving_client;
 mod queue;
+mod records;
+mod responsiveness;
 pub(super) mod services;
 mod subtrees;
-mod traveller;
-mod vault;
+mod transactions;
 mod worker;
 
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
@@ -28,7 +28,7 @@ use crate::{
     sim::{Application, Cluster, DeedKind, FaultKind, Faults, Instance, Plan, Rng, Violation},
 };
 
-use books::Books;
+use records::Books;
 use services::Workload;
 use worker::Worker;
 
@@ -182,7 +182,7 @@ impl Swarm {
         let rot = cluster.fault_counts().contains_key(&FaultKind::MemoryRot);
         if doomed.is_empty() && !rot {
             let live = live(cluster, doomed);
-            calm::check(cluster, &live, rng)?;
+            responsiveness::check(cluster, &live, rng)?;
         }
         books.borrow_mut().close();
         services.stop();
@@ -396,7 +396,7 @@ fn small(config: ConfigBuilder) -> ConfigBuilder {
         log_tail_bytes_max: 16 << 10,
         snapshot_chunk_bytes: 4 << 10,
         history_count_max: 200,
-        container_grace: fading::CONTAINER_GRACE,
+        container_grace: expiry::CONTAINER_GRACE,
         session_pending_bytes_max: SESSION_BYTES_MAX,
         ..Limits::default()
     };

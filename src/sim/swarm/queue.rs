@@ -12,7 +12,7 @@ use crate::{
 
 use super::{
     SESSION_BYTES_MAX,
-    books::{Books, QUEUE},
+    records::{Books, QUEUE},
 };
 
 /// The items of one session.

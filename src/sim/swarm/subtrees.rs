@@ -12,7 +12,7 @@ use crate::{
     sim::Instance,
 };
 
-use super::{books::Books, fading::Lifetime};
+use super::{expiry::Lifetime, records::Books};
 
 /// One member's state in this workload.
 #[derive(Debug, Default)]

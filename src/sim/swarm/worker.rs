@@ -1,6 +1,6 @@
 //! The workload of each member: reads and writes of registers, a queue, locks, and a watch.
 
-mod tenure;
+mod session;
 
 use std::{
     cell::RefCell,
@@ -25,17 +25,17 @@ use crate::{
     },
 };
 
-use self::tenure::Tenure;
+use self::session::Tenure;
 use super::{
-    books::{Books, QUEUE, watch_of},
-    contest::{Contest, Prize},
-    exchange::Exchange,
-    fading::{Fading, LEASED},
-    lapse::Lapses,
+    abandoned_sessions::Lapses,
+    acl::Visitor,
+    contender::{Contest, Prize},
+    expiry::{Fading, LEASED},
+    moving_client::Stay,
     queue::Queue,
+    records::{Books, QUEUE, watch_of},
     subtrees::{PEN, Subtrees},
-    traveller::Stay,
-    vault::Visitor,
+    transactions::Exchange,
 };
 
 #[derive(Debug)]

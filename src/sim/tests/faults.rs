@@ -5,7 +5,7 @@ use std::path::Path as FilePath;
 use bytes::Bytes;
 
 use super::{
-    world::{LONG, Writer, answer, path},
+    manual_faults::{LONG, Writer, answer, path},
     *,
 };
 use crate::{

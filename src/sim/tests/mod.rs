@@ -3,9 +3,9 @@
 mod faults;
 #[cfg(feature = "tcp")]
 mod instances;
+mod manual_faults;
 mod model;
 mod service;
-mod world;
 
 use std::{collections::BTreeMap, time::Duration};
 

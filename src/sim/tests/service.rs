@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{world::path, *};
+use super::{manual_faults::path, *};
 use crate::{
     client::Client,
     config::Limits,

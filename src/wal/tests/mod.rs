@@ -2,8 +2,8 @@
 
 mod crash;
 mod damage;
+mod disk_space;
 mod model;
-mod room;
 mod rules;
 mod shared;
 mod zeroed;

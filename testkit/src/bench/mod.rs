@@ -1,10 +1,10 @@
 //! Measurements and reports that the benchmarks share.
 
-pub mod beside;
+pub mod baseline;
 mod comparison;
+pub mod cpu;
 #[cfg(unix)]
 pub mod disk;
-pub mod machine;
 pub mod measure;
 pub mod members;
 pub mod resident;

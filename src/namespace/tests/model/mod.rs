@@ -1,10 +1,10 @@
 //! A simple reference model of the state machine, built on sorted maps.
 
+mod acl;
 pub(in crate::namespace) mod commands;
 pub(in crate::namespace) mod compare;
 mod lease;
 mod put;
-mod rights;
 mod session;
 mod txn;
 

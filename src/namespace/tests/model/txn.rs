@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Change, Model, Node, acl_of, before, outcome_bytes, rights::resolved};
+use super::{Change, Model, Node, acl::resolved, acl_of, before, outcome_bytes};
 use crate::{
     id::{SessionId, Zxid},
     op::{

@@ -8,7 +8,7 @@ use std::{process::ExitCode, time::Duration};
 
 use quorate::sim::{FaultKind, Faults, Plan, swarm::Swarm};
 
-use crate::again::{Failure, attempt};
+use crate::reproduce::{Failure, attempt};
 
 /// Runs `runs` seeds for each kind, and prints the fault counts or the first failure.
 pub(super) fn table(runs: u64) -> ExitCode {

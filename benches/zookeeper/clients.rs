@@ -11,7 +11,7 @@ use std::{
 use mio::{Events, Interest, Poll, Token};
 use quorate::zookeeper::{ConnectRequest, ConnectResponse, OpCode, Request, Response};
 
-use crate::wire::Wire;
+use crate::connection::Wire;
 
 /// Clients, each with a session of its own.
 pub(crate) struct Crowd {

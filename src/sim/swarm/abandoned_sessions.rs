@@ -10,7 +10,7 @@ use crate::{
     sim::Instance,
 };
 
-use super::books::Books;
+use super::records::Books;
 
 /// The sessions that one member abandons.
 #[derive(Debug, Default)]

@@ -2,7 +2,7 @@
 
 use quorate::sim::FaultKind;
 
-use crate::sum::Sum;
+use crate::totals::Sum;
 
 impl Sum {
     /// Returns the reason why the runs are inconclusive, although none has failed.

@@ -21,11 +21,11 @@ use crate::{
 
 use super::{
     ORPHANS_MAX,
-    contest::Contest,
-    fading::{LEASED, Lifetime},
+    acl::traces,
+    contender::Contest,
+    expiry::{LEASED, Lifetime},
+    moving_client::Journey,
     subtrees,
-    traveller::Journey,
-    vault::traces,
 };
 
 /// The records that outlive the simulated processes.

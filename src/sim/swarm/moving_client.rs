@@ -15,7 +15,7 @@ use crate::{
     sim::Instance,
 };
 
-use super::books::Books;
+use super::records::Books;
 
 /// One member's state for the moving client.
 #[derive(Debug, Default)]

@@ -20,7 +20,7 @@ use crate::{
     sim::{Rng, check::Leaks, rng::mix},
 };
 
-use super::books::Books;
+use super::records::Books;
 
 /// One reader on one member.
 #[derive(Debug)]

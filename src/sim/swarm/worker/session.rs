@@ -15,7 +15,7 @@ use crate::{
     path::Path,
     sim::{
         Instance,
-        swarm::{books::Books, queue::Queue},
+        swarm::{queue::Queue, records::Books},
     },
 };
 

@@ -11,7 +11,7 @@ use crate::{
     sim::Instance,
 };
 
-use super::books::Books;
+use super::records::Books;
 
 /// One member's state in this workload.
 #[derive(Debug, Default)]

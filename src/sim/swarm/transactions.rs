@@ -12,7 +12,7 @@ use crate::{
     },
 };
 
-use super::books::Books;
+use super::records::Books;
 
 /// The transactions in flight.
 #[derive(Debug, Default)]
