@@ -64,10 +64,10 @@ pub(crate) fn run(dir: &Path, count: usize) -> Outcome<()> {
 }
 
 /// Runs a child process until its input is closed. Returns if `role` is not of this scenario.
-pub(crate) fn play(role: &str, rest: &[String]) -> Outcome<()> {
+pub(crate) fn run_role(role: &str, rest: &[String]) -> Outcome<()> {
     match (role, rest) {
-        (MEMBER, [dir, listen, founders]) => play_member(dir, listen, founders)?,
-        (CLIENTS, [count, address]) => play_clients(count.parse()?, address)?,
+        (MEMBER, [dir, listen, founders]) => run_member(dir, listen, founders)?,
+        (CLIENTS, [count, address]) => run_clients(count.parse()?, address)?,
         _ => return Ok(()),
     }
     std::process::exit(0);
@@ -115,7 +115,7 @@ fn wait_for(what: &str, mut holds: impl FnMut() -> Outcome<bool>) -> Outcome<()>
 }
 
 /// Responds to each line of input with a [`Report`].
-fn play_member(dir: &str, listen: &str, founders: &str) -> Outcome<()> {
+fn run_member(dir: &str, listen: &str, founders: &str) -> Outcome<()> {
     let member = Member::builder("bench")
         .data(dir)
         .listen(listen)
@@ -134,7 +134,7 @@ fn play_member(dir: &str, listen: &str, founders: &str) -> Outcome<()> {
 }
 
 /// Opens sessions, and responds to each line of input with the number that are alive.
-fn play_clients(count: usize, address: &str) -> Outcome<()> {
+fn run_clients(count: usize, address: &str) -> Outcome<()> {
     let secret = ClusterSecret::new(CLIENT_SECRET)?;
     let mut opening = Vec::new();
     for _ in 0..count {

@@ -57,8 +57,8 @@ fn main() -> ExitCode {
 fn benchmark() -> Result<(), Box<dyn Error>> {
     let words: Vec<String> = std::env::args().skip(1).collect();
     if let [role, rest @ ..] = &words[..] {
-        failover::play(role, rest)?;
-        if many_clients::play(role, rest)? {
+        failover::run_role(role, rest)?;
+        if many_clients::run_role(role, rest)? {
             return Ok(());
         }
     }

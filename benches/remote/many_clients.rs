@@ -40,7 +40,7 @@ pub(crate) fn run(dir: &Path, count: usize) -> Result<(), Box<dyn Error>> {
 }
 
 /// Plays a part in another process; `false` if this is none.
-pub(crate) fn play(role: &str, rest: &[String]) -> Result<bool, Box<dyn Error>> {
+pub(crate) fn run_role(role: &str, rest: &[String]) -> Result<bool, Box<dyn Error>> {
     let (_member, _clients);
     match (role, rest) {
         ("--member", [dir]) => {

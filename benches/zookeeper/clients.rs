@@ -11,21 +11,21 @@ use std::{
 use mio::{Events, Interest, Poll, Token};
 use quorate::zookeeper::{ConnectRequest, ConnectResponse, OpCode, Request, Response};
 
-use crate::connection::Wire;
+use crate::connection::Connection;
 
 /// Clients, each with a session of its own.
-pub(crate) struct Crowd {
+pub(crate) struct Clients {
     poll: Poll,
-    lines: Vec<Line>,
+    lines: Vec<Client>,
     events: Events,
     buffer: Vec<u8>,
     touched: Vec<usize>,
 }
 
 /// One client.
-pub(crate) struct Line {
+pub(crate) struct Client {
     server: SocketAddr,
-    stream: Wire,
+    stream: Connection,
     opened: bool,
     /// What came and is not read yet.
     input: Vec<u8>,
@@ -36,7 +36,7 @@ pub(crate) struct Line {
 }
 
 /// What a client is told.
-pub(crate) enum Told {
+pub(crate) enum Received {
     /// Its session is open.
     Opened,
     /// The answer to a request of this kind, which was under way since then.
@@ -45,7 +45,7 @@ pub(crate) enum Told {
     Event,
 }
 
-impl Crowd {
+impl Clients {
     /// Clients on these servers in turn, with their sessions.
     pub(crate) fn open(servers: &[SocketAddr], count: usize) -> Result<Self, Box<dyn Error>> {
         let mut this = Self {
@@ -59,12 +59,12 @@ impl Crowd {
         let (mut opened, start) = (0, Instant::now());
         while opened < count {
             while this.lines.len() < count && this.lines.len() < opened + CONNECTING_MAX {
-                let line = Line::connect(servers[this.lines.len() % servers.len()]);
+                let line = Client::connect(servers[this.lines.len() % servers.len()]);
                 this.lines.push(line?);
                 this.register(this.lines.len() - 1)?;
             }
             this.turn(|_, _, told| {
-                opened += usize::from(matches!(told, Told::Opened));
+                opened += usize::from(matches!(told, Received::Opened));
                 Ok(())
             })?;
             if start.elapsed() > OPENING_MAX {
@@ -84,19 +84,19 @@ impl Crowd {
     }
 
     /// As [`ask`](Self::ask), of several requests.
-    pub(crate) fn with(&mut self, client: usize, ask: impl FnOnce(&mut Line)) {
+    pub(crate) fn with(&mut self, client: usize, ask: impl FnOnce(&mut Client)) {
         ask(&mut self.lines[client]);
         self.touched.push(client);
     }
 
     /// Requests that are not answered.
-    pub(crate) fn under_way(&self) -> usize {
+    pub(crate) fn requests_in_flight(&self) -> usize {
         self.lines.iter().map(|it| it.sent.len()).sum()
     }
 
     /// Waits until all is answered.
     pub(crate) fn settle(&mut self) -> Result<(), Box<dyn Error>> {
-        while self.under_way() > 0 {
+        while self.requests_in_flight() > 0 {
             self.turn(|_, _, _| Ok(()))?;
         }
         Ok(())
@@ -106,14 +106,14 @@ impl Crowd {
     pub(crate) fn replace(&mut self, client: usize) -> Result<(), Box<dyn Error>> {
         let server = self.lines[client].server;
         self.poll.registry().deregister(&mut self.lines[client].stream.socket)?;
-        self.lines[client] = Line::connect(server)?;
+        self.lines[client] = Client::connect(server)?;
         self.register(client)
     }
 
     /// Sends what there is, waits until something has come, and takes all of it.
     pub(crate) fn turn(
         &mut self,
-        mut told: impl FnMut(usize, &mut Line, Told) -> Result<(), Box<dyn Error>>,
+        mut told: impl FnMut(usize, &mut Client, Received) -> Result<(), Box<dyn Error>>,
     ) -> Result<(), Box<dyn Error>> {
         for client in std::mem::take(&mut self.touched) {
             self.lines[client].flush()?;
@@ -139,9 +139,9 @@ impl Crowd {
     }
 }
 
-impl Line {
+impl Client {
     fn connect(server: SocketAddr) -> Result<Self, Box<dyn Error>> {
-        let stream = Wire::connect(server)?;
+        let stream = Connection::connect(server)?;
         let (input, mut output) = (Vec::new(), Vec::new());
         packet(&mut output, |out| {
             let hello = ConnectRequest {
@@ -158,7 +158,7 @@ impl Line {
         Ok(Self { server, stream, opened, input, output, sent, xid })
     }
 
-    /// As [`Crowd::ask`]; its latency counts from `since` on.
+    /// As [`Clients::ask`]; its latency counts from `since` on.
     pub(crate) fn ask(&mut self, request: &Request<'_>, since: Instant) {
         self.xid = self.xid.wrapping_add(1).max(1);
         let xid = self.xid;
@@ -184,7 +184,7 @@ impl Line {
     fn read(
         &mut self,
         buffer: &mut [u8],
-        mut told: impl FnMut(&mut Self, Told) -> Result<(), Box<dyn Error>>,
+        mut told: impl FnMut(&mut Self, Received) -> Result<(), Box<dyn Error>>,
     ) -> Result<(), Box<dyn Error>> {
         loop {
             match self.stream.read(buffer) {
@@ -204,7 +204,7 @@ impl Line {
     /// Takes the packets that are there.
     fn take(
         &mut self,
-        told: &mut impl FnMut(&mut Self, Told) -> Result<(), Box<dyn Error>>,
+        told: &mut impl FnMut(&mut Self, Received) -> Result<(), Box<dyn Error>>,
     ) -> Result<(), Box<dyn Error>> {
         let input = std::mem::take(&mut self.input);
         let mut rest = &input[..];
@@ -214,7 +214,7 @@ impl Line {
                 break;
             };
             rest = tail;
-            let understood = self.understand(packet)?;
+            let understood = self.decode_packets(packet)?;
             told(self, understood)?;
         }
         let taken = input.len() - rest.len();
@@ -223,20 +223,20 @@ impl Line {
         Ok(())
     }
 
-    fn understand(&mut self, packet: &[u8]) -> Result<Told, Box<dyn Error>> {
+    fn decode_packets(&mut self, packet: &[u8]) -> Result<Received, Box<dyn Error>> {
         if !self.opened {
             let response = ConnectResponse::decode(packet)?;
             self.opened = response.timeout > 0;
-            return self.opened.then_some(Told::Opened).ok_or_else(|| "no session".into());
+            return self.opened.then_some(Received::Opened).ok_or_else(|| "no session".into());
         }
         if packet.starts_with(&EVENT_XID.to_be_bytes()) {
             Response::decode(None, packet)?;
-            return Ok(Told::Event);
+            return Ok(Received::Event);
         }
         let (op, since) = self.sent.pop_front().ok_or("an answer to nothing")?;
         let (header, _) = Response::decode(Some(op), packet)?;
         match header.err {
-            0 => Ok(Told::Answer(op, since)),
+            0 => Ok(Received::Answer(op, since)),
             err => Err(format!("{op:?} was answered with error {err}").into()),
         }
     }

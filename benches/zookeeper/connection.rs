@@ -16,9 +16,9 @@ use rustls::{
 use testkit::certificates::Authority;
 
 /// What all connections and servers use from its making on.
-static TRUST: OnceLock<Trust> = OnceLock::new();
+static TLS_FILES: OnceLock<TlsFiles> = OnceLock::new();
 
-struct Trust {
+struct TlsFiles {
     /// Keeps the files.
     _authority: Authority,
     files: [PathBuf; 3],
@@ -36,31 +36,31 @@ pub(crate) fn secure() -> Result<(), Box<dyn std::error::Error>> {
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_no_client_auth();
-    TRUST.get_or_init(|| Trust { _authority: authority, files, config: Arc::new(config) });
+    TLS_FILES.get_or_init(|| TlsFiles { _authority: authority, files, config: Arc::new(config) });
     Ok(())
 }
 
 /// The server's certificate, its key, and the authority's, if TLS is used.
 pub(crate) fn files() -> Option<&'static [PathBuf; 3]> {
-    TRUST.get().map(|it| &it.files)
+    TLS_FILES.get().map(|it| &it.files)
 }
 
-pub(crate) struct Wire {
+pub(crate) struct Connection {
     pub(crate) socket: TcpStream,
     tls: Option<ClientConnection>,
 }
 
-impl Wire {
+impl Connection {
     pub(crate) fn connect(server: SocketAddr) -> io::Result<Self> {
         let socket = TcpStream::connect(server)?;
         let _ = socket.set_nodelay(true);
         let name = || ServerName::try_from("localhost").expect("a name");
-        let tls = TRUST.get().map(|it| ClientConnection::new(Arc::clone(&it.config), name()));
+        let tls = TLS_FILES.get().map(|it| ClientConnection::new(Arc::clone(&it.config), name()));
         Ok(Self { socket, tls: tls.transpose().map_err(io::Error::other)? })
     }
 }
 
-impl Read for Wire {
+impl Read for Connection {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let Some(tls) = &mut self.tls else { return self.socket.read(buffer) };
         loop {
@@ -80,7 +80,7 @@ impl Read for Wire {
     }
 }
 
-impl Write for Wire {
+impl Write for Connection {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let Some(tls) = &mut self.tls else { return self.socket.write(bytes) };
         let count = tls.writer().write(bytes)?;

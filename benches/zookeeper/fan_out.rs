@@ -9,7 +9,7 @@ use quorate::zookeeper::{Request, SetDataRequest};
 
 use crate::{
     Size, VALUE_BYTES,
-    clients::{Crowd, Told},
+    clients::{Clients, Received},
     load,
     servers::{Cpu, Servers},
     table::Row,
@@ -17,35 +17,35 @@ use crate::{
 
 /// Every session watches one node, which changes; again and again. Arming is not measured.
 pub(crate) fn run(servers: &Servers, size: Size) -> Result<Row, Box<dyn Error>> {
-    let mut crowd = Crowd::open(servers.addresses(), size.sessions)?;
-    load::create_all(&mut crowd, &[WATCHED.to_owned()])?;
+    let mut clients = Clients::open(servers.addresses(), size.sessions)?;
+    load::create_all(&mut clients, &[WATCHED.to_owned()])?;
     let (mut samples, mut elapsed, mut cost) = (Vec::new(), Duration::ZERO, Cpu::default());
     for _ in 0..size.rounds {
-        for some in 0..crowd.len().div_ceil(ARMED_AT_ONCE) {
+        for some in 0..clients.len().div_ceil(ARMED_AT_ONCE) {
             let first = some * ARMED_AT_ONCE;
-            for client in first..(first + ARMED_AT_ONCE).min(crowd.len()) {
-                crowd.ask(client, &load::get(WATCHED, true));
+            for client in first..(first + ARMED_AT_ONCE).min(clients.len()) {
+                clients.ask(client, &load::get(WATCHED, true));
             }
-            crowd.settle()?;
+            clients.settle()?;
         }
         let (before, start, mut told) = (servers.cpu()?, Instant::now(), 0);
         let data = Some(&[8; VALUE_BYTES][..]);
-        crowd.ask(0, &Request::SetData(SetDataRequest { path: WATCHED, data, version: -1 }));
-        while told < crowd.len() {
-            crowd.turn(|_, _, event| {
-                if matches!(event, Told::Event) {
+        clients.ask(0, &Request::SetData(SetDataRequest { path: WATCHED, data, version: -1 }));
+        while told < clients.len() {
+            clients.turn(|_, _, event| {
+                if matches!(event, Received::Event) {
                     told += 1;
                     samples.push(u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX));
                 }
                 Ok(())
             })?;
             if start.elapsed() > EVENTS_MAX {
-                return Err(format!("{told} of {} events came", crowd.len()).into());
+                return Err(format!("{told} of {} events came", clients.len()).into());
             }
         }
         elapsed += start.elapsed();
         cost = cost.plus(servers.cpu()?.since(before));
-        crowd.settle()?;
+        clients.settle()?;
     }
     Ok(Row::new("fan_out", servers.name(), (elapsed, cost), &mut samples))
 }

@@ -12,7 +12,7 @@ use testkit::random::XorShift;
 
 use crate::{
     CONNECTIONS, IN_FLIGHT, KEYS, Size, VALUE_BYTES,
-    clients::{Crowd, Line, Told},
+    clients::{Client, Clients, Received},
     servers::{Cpu, Servers},
     table::Row,
 };
@@ -56,7 +56,7 @@ impl Load {
         }
     }
 
-    fn ask(self, line: &mut Line, client: usize, draw: &mut XorShift) {
+    fn ask(self, line: &mut Client, client: usize, draw: &mut XorShift) {
         let now = Instant::now();
         let data = Some(&[9; VALUE_BYTES][..]);
         let key = key(draw.next_u64() % KEYS as u64);
@@ -129,19 +129,19 @@ impl Counted {
 
 /// A window of one kind of request on every connection.
 pub(crate) fn run(servers: &Servers, load: Load, size: Size) -> Result<Row, Box<dyn Error>> {
-    let mut crowd = Crowd::open(servers.addresses(), CONNECTIONS)?;
+    let mut clients = Clients::open(servers.addresses(), CONNECTIONS)?;
     if load == Load::Create {
         let parents: Vec<String> = (0..CONNECTIONS).map(|it| format!("/load-{it}")).collect();
-        create_all(&mut crowd, &parents)?;
+        create_all(&mut clients, &parents)?;
     }
     let mut draw = XorShift(0x9e37_79b9_7f4a_7c15);
     let mut counted = Counted::new(size);
-    for client in (0..crowd.len()).cycle().take(load.in_flight()) {
-        crowd.with(client, |line| load.ask(line, client, &mut draw));
+    for client in (0..clients.len()).cycle().take(load.in_flight()) {
+        clients.with(client, |line| load.ask(line, client, &mut draw));
     }
     loop {
-        crowd.turn(|client, line, told| {
-            if let Told::Answer(op, since) = told {
+        clients.turn(|client, line, told| {
+            if let Received::Answer(op, since) = told {
                 if load.is_done_by(op) {
                     counted.add(since);
                     load.ask(line, client, &mut draw);
@@ -150,7 +150,7 @@ pub(crate) fn run(servers: &Servers, load: Load, size: Size) -> Result<Row, Box<
             Ok(())
         })?;
         if let Some(row) = counted.ends(servers, load.name())? {
-            crowd.settle()?;
+            clients.settle()?;
             return Ok(row);
         }
     }
@@ -158,26 +158,26 @@ pub(crate) fn run(servers: &Servers, load: Load, size: Size) -> Result<Row, Box<
 
 /// Connections that open a session, close it, and are followed by others.
 pub(crate) fn sessions(servers: &Servers, size: Size) -> Result<Row, Box<dyn Error>> {
-    let mut crowd = Crowd::open(servers.addresses(), SESSIONS_AT_ONCE)?;
-    let mut since = vec![Instant::now(); crowd.len()];
+    let mut clients = Clients::open(servers.addresses(), SESSIONS_AT_ONCE)?;
+    let mut since = vec![Instant::now(); clients.len()];
     let mut counted = Counted::new(size);
-    for client in 0..crowd.len() {
-        crowd.ask(client, &Request::CloseSession);
+    for client in 0..clients.len() {
+        clients.ask(client, &Request::CloseSession);
     }
     let mut over = Vec::new();
     loop {
-        crowd.turn(|client, line, told| {
+        clients.turn(|client, line, told| {
             match told {
-                Told::Opened => line.ask(&Request::CloseSession, since[client]),
-                Told::Answer(..) => over.push(client),
-                Told::Event => {}
+                Received::Opened => line.ask(&Request::CloseSession, since[client]),
+                Received::Answer(..) => over.push(client),
+                Received::Event => {}
             }
             Ok(())
         })?;
         for client in over.drain(..) {
             counted.add(since[client]);
             since[client] = Instant::now();
-            crowd.replace(client)?;
+            clients.replace(client)?;
         }
         if let Some(row) = counted.ends(servers, "session")? {
             return Ok(row);
@@ -188,16 +188,16 @@ pub(crate) fn sessions(servers: &Servers, size: Size) -> Result<Row, Box<dyn Err
 /// Makes the nodes that are set and read.
 pub(crate) fn create_keys(servers: &Servers) -> Result<(), Box<dyn Error>> {
     let keys: Vec<String> = (0..KEYS as u64).map(key).collect();
-    create_all(&mut Crowd::open(servers.addresses(), CONNECTIONS)?, &keys)
+    create_all(&mut Clients::open(servers.addresses(), CONNECTIONS)?, &keys)
 }
 
 /// Makes all these nodes.
-pub(crate) fn create_all(crowd: &mut Crowd, paths: &[String]) -> Result<(), Box<dyn Error>> {
+pub(crate) fn create_all(clients: &mut Clients, paths: &[String]) -> Result<(), Box<dyn Error>> {
     for some in paths.chunks(IN_FLIGHT) {
         for (n, path) in some.iter().enumerate() {
-            crowd.ask(n % crowd.len(), &create(path));
+            clients.ask(n % clients.len(), &create(path));
         }
-        crowd.settle()?;
+        clients.settle()?;
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use quorate::zookeeper::Request;
 
 use crate::{
     Size,
-    clients::{Crowd, Told},
+    clients::{Clients, Received},
     load::{self, Load},
     servers::Servers,
     table::Row,
@@ -20,10 +20,10 @@ use crate::{
 pub(crate) fn run(servers: &Servers, size: Size) -> Result<Row, Box<dyn Error>> {
     // The ends of logs and histories that are kept have bounds, and are full from here on.
     load::run(servers, Load::Set, size)?;
-    let mut crowd = Crowd::open(servers.addresses(), 3)?;
+    let mut clients = Clients::open(servers.addresses(), 3)?;
     let parents: Vec<String> =
         (0..size.nodes / CHILDREN).map(|it| format!("/many-{it:04}")).collect();
-    load::create_all(&mut crowd, &parents)?;
+    load::create_all(&mut clients, &parents)?;
     let before = servers.memory_bytes()?;
     // A transaction is a part of a parent's children.
     let mut left =
@@ -32,14 +32,14 @@ pub(crate) fn run(servers: &Servers, size: Size) -> Result<Row, Box<dyn Error>> 
         let (parent, first) = left.next()?;
         Some((0..TXN_OPS).map(|n| format!("{parent}/node-{:04}", first + n)).collect())
     };
-    for client in 0..crowd.len() * TXNS_UNDER_WAY {
+    for client in 0..clients.len() * TXNS_UNDER_WAY {
         if let Some(paths) = next() {
-            crowd.ask(client % crowd.len(), &multi(&paths));
+            clients.ask(client % clients.len(), &multi(&paths));
         }
     }
-    while crowd.under_way() > 0 {
-        crowd.turn(|_, line, told| {
-            if let (Told::Answer(..), Some(paths)) = (told, next()) {
+    while clients.requests_in_flight() > 0 {
+        clients.turn(|_, line, told| {
+            if let (Received::Answer(..), Some(paths)) = (told, next()) {
                 line.ask(&multi(&paths), Instant::now());
             }
             Ok(())

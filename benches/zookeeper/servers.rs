@@ -12,7 +12,7 @@ use std::{
 
 use testkit::{example::executable, ports};
 
-use crate::{clients::Crowd, connection};
+use crate::{clients::Clients, connection};
 
 /// What serves.
 pub(crate) enum Software {
@@ -107,7 +107,7 @@ impl Servers {
             this.processes.push(command.spawn()?);
         }
         let start = Instant::now();
-        while let Err(error) = Crowd::open(&this.addresses, SERVERS) {
+        while let Err(error) = Clients::open(&this.addresses, SERVERS) {
             if start.elapsed() > STARTING_MAX {
                 return Err(format!("{} does not serve: {error}", this.name).into());
             }

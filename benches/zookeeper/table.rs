@@ -25,7 +25,7 @@ pub(crate) struct Row {
 }
 
 /// What is aimed at, as a share of Apache's.
-struct Aim {
+struct Target {
     scenario: &'static str,
     what: &'static str,
     of: fn(&Row) -> f64,
@@ -124,7 +124,7 @@ impl Row {
 
 /// Prints how ours stand beside Apache's, and whether that is what is aimed at.
 pub(crate) fn compare(rows: &[Row]) {
-    for Aim { scenario, what, of, bound } in &AIMS {
+    for Target { scenario, what, of, bound } in &AIMS {
         let find = |software| {
             let row = rows.iter().find(|it| it.scenario == *scenario && it.software == software);
             row.map(of)
@@ -148,19 +148,19 @@ pub(crate) fn write_json(path: &Path, rows: &[Row]) -> io::Result<()> {
     fs::write(path, format!("[\n{}\n]\n", rows.join(",\n")))
 }
 
-const AIMS: [Aim; 7] = [
-    Aim { scenario: "set", what: "ops/s", of: OPS, bound: Bound::AtLeast(3.0) },
-    Aim { scenario: "set", what: "server CPU an op", of: CPU, bound: Bound::AtMost(1.0 / 4.0) },
-    Aim { scenario: "get", what: "ops/s", of: OPS, bound: Bound::AtLeast(3.0) },
-    Aim { scenario: "get", what: "server CPU an op", of: CPU, bound: Bound::AtMost(1.0 / 3.0) },
-    Aim { scenario: "session", what: "ops/s", of: OPS, bound: Bound::AtLeast(3.0) },
-    Aim {
+const AIMS: [Target; 7] = [
+    Target { scenario: "set", what: "ops/s", of: OPS, bound: Bound::AtLeast(3.0) },
+    Target { scenario: "set", what: "server CPU an op", of: CPU, bound: Bound::AtMost(1.0 / 4.0) },
+    Target { scenario: "get", what: "ops/s", of: OPS, bound: Bound::AtLeast(3.0) },
+    Target { scenario: "get", what: "server CPU an op", of: CPU, bound: Bound::AtMost(1.0 / 3.0) },
+    Target { scenario: "session", what: "ops/s", of: OPS, bound: Bound::AtLeast(3.0) },
+    Target {
         scenario: "fan_out",
         what: "server CPU an event",
         of: CPU,
         bound: Bound::AtMost(1.0 / 3.0),
     },
-    Aim { scenario: "memory", what: "bytes a node", of: BYTES, bound: Bound::AtMost(2.0 / 3.0) },
+    Target { scenario: "memory", what: "bytes a node", of: BYTES, bound: Bound::AtMost(2.0 / 3.0) },
 ];
 const OPS: fn(&Row) -> f64 = |row| row.ops_per_s;
 const CPU: fn(&Row) -> f64 = |row| row.cpu_us_per_op;

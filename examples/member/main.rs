@@ -65,9 +65,9 @@ fn start() -> Result<Driver, Failure> {
     let id = id.ok_or("--id must be a positive integer")?;
     let (cluster, peers) = (ClusterId::named("member"), parse_peers(option("--peers")?)?);
     let inbox = Inbox::new();
-    let trust = authentication::options(&options)?;
+    let tcp_options = authentication::options(&options)?;
     let transport =
-        TcpTransport::bind_with(id, cluster, option("--listen")?, inbox.clone(), trust)?;
+        TcpTransport::bind_with(id, cluster, option("--listen")?, inbox.clone(), tcp_options)?;
     for (peer, address) in peers.iter().filter(|it| *it.0 != id) {
         transport.connect(*peer, address)?;
     }
@@ -81,14 +81,14 @@ struct Console {
     opening: Option<Completion<Session>>,
     session: Option<Session>,
     locks: Arc<Mutex<BTreeMap<String, LockGuard>>>,
-    answerers: WorkerPool,
+    workers: WorkerPool,
 }
 
 impl Console {
     fn new(client: Client) -> Self {
         let opening = Some(client.open_session(TTL));
-        let answerers = WorkerPool::new();
-        Self { client, opening, session: None, locks: Arc::default(), answerers }
+        let workers = WorkerPool::new();
+        Self { client, opening, session: None, locks: Arc::default(), workers }
     }
 
     /// Handles one line of input. Returns `false` if the console should exit.
@@ -101,7 +101,7 @@ impl Console {
             ["quit"] => return false,
             _ => self.submit(&id, &words).unwrap_or_else(|why| Box::new(|| Err(why))),
         };
-        self.answerers.run(Box::new(move || answer(&id, wait())))
+        self.workers.run(Box::new(move || answer(&id, wait())))
     }
 
     /// Returns the console's session, and opens a new one if the previous one has ended.

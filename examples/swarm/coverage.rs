@@ -2,11 +2,11 @@
 
 use quorate::sim::FaultKind;
 
-use crate::totals::Sum;
+use crate::totals::Totals;
 
-impl Sum {
+impl Totals {
     /// Returns the reason why the runs are inconclusive, although none has failed.
-    pub(super) fn complaint(&self, calm: bool) -> Option<&'static str> {
+    pub(super) fn coverage_gap(&self, calm: bool) -> Option<&'static str> {
         match () {
             () if !calm && !self.covers_all_faults() => {
                 Some("inconclusive: at least one kind of fault was never injected")

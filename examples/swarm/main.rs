@@ -37,7 +37,7 @@ use quorate::sim::{Faults, Plan, swarm::Swarm};
 
 use options::Options;
 use reproduce::Failure;
-use totals::Sum;
+use totals::Totals;
 
 fn main() -> ExitCode {
     let mut arguments: Vec<String> = env::args().skip(1).collect();
@@ -71,7 +71,7 @@ fn main() -> ExitCode {
         swarm.faults = Faults::none();
     }
     if let Ok(text) = env::var("QUORATE_SIM") {
-        return reproduce::again(&swarm, &text);
+        return reproduce::replay(&swarm, &text);
     }
     let first = options.or("--from", 0);
     let seeds = first..first + options.or("--seeds", 1000);
@@ -80,27 +80,27 @@ fn main() -> ExitCode {
     if only_instances {
         return instances::table(seeds, threads);
     }
-    let (sum, failure) = run(&swarm, seeds.clone(), threads);
-    sum.table();
+    let (totals, failure) = run(&swarm, seeds.clone(), threads);
+    totals.table();
     if let Some(why) = failure {
         return reproduce::fail(&swarm, &options, why);
     }
     let calm = options.or("--calm", 0) != 0;
-    if let Some(why) = sum.complaint(calm) {
+    if let Some(why) = totals.coverage_gap(calm) {
         println!("{why}");
         return ExitCode::FAILURE;
     }
     match calm {
         true => ExitCode::SUCCESS,
         false if instances::table(seeds, threads) == ExitCode::FAILURE => ExitCode::FAILURE,
-        false => unsurvivable::table(count / APART_SHARE + 1),
+        false => unsurvivable::table(count / SEEDS_PER_UNSURVIVABLE_RUN + 1),
     }
 }
 
 /// Runs the seeds until one fails.
-fn run(swarm: &Swarm, seeds: Range<u64>, threads: u64) -> (Sum, Option<Failure>) {
+fn run(swarm: &Swarm, seeds: Range<u64>, threads: u64) -> (Totals, Option<Failure>) {
     let (next, stop) = (AtomicU64::new(seeds.start), AtomicBool::new(false));
-    let (sum, failure) = (Mutex::new(Sum::of(seeds.end - seeds.start)), Mutex::new(None));
+    let (totals, failure) = (Mutex::new(Totals::of(seeds.end - seeds.start)), Mutex::new(None));
     thread::scope(|scope| {
         for _ in 0..threads {
             scope.spawn(|| {
@@ -110,22 +110,22 @@ fn run(swarm: &Swarm, seeds: Range<u64>, threads: u64) -> (Sum, Option<Failure>)
                         return;
                     }
                     match reproduce::attempt(swarm, &Plan::new(seed)) {
-                        Ok(report) => sum.lock().expect("no panic").add(seed, &report),
+                        Ok(report) => totals.lock().expect("no panic").add(seed, &report),
                         Err(why) => {
                             stop.store(true, Ordering::Relaxed);
                             *failure.lock().expect("no panic") = Some(why);
                         }
                     }
-                    sum.lock().expect("no panic").progress();
+                    totals.lock().expect("no panic").progress();
                 }
             });
         }
     });
-    (sum.into_inner().expect("no panic"), failure.into_inner().expect("no panic"))
+    (totals.into_inner().expect("no panic"), failure.into_inner().expect("no panic"))
 }
 
 /// Each kind of fault that the swarm never injects gets one run per this many seeds.
-const APART_SHARE: u64 = 100;
+const SEEDS_PER_UNSURVIVABLE_RUN: u64 = 100;
 const OPTIONS: [&str; 8] = [
     "--seeds",
     "--from",

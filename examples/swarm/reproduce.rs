@@ -43,7 +43,7 @@ pub(super) fn attempt(swarm: &Swarm, plan: &Plan) -> Result<Report, Failure> {
 }
 
 /// Reproduces a run from the plan that a violation printed.
-pub(super) fn again(swarm: &Swarm, text: &str) -> ExitCode {
+pub(super) fn replay(swarm: &Swarm, text: &str) -> ExitCode {
     let plan = text.parse().map_err(|error: PlanError| error.to_string());
     match plan.and_then(|plan| swarm.run(&plan).map_err(|violation| violation.to_string())) {
         Ok(report) => {

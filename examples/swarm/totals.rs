@@ -8,7 +8,7 @@ use std::{
 use quorate::sim::{FaultKind, swarm::Report};
 
 /// The totals of many runs.
-pub(super) struct Sum {
+pub(super) struct Totals {
     /// The number of planned runs.
     all: u64,
     started: Instant,
@@ -21,7 +21,7 @@ pub(super) struct Sum {
     pub(super) stuck: u64,
 }
 
-impl Sum {
+impl Totals {
     pub(super) fn of(all: u64) -> Self {
         let (started, never) = (clock(), (Duration::ZERO, 0));
         let (slowest_leader, slowest) = (never, never);

@@ -24,7 +24,7 @@ use crate::{
 
 pub(super) struct Members {
     pub(super) all: BTreeMap<NodeId, Member>,
-    lives: BTreeMap<NodeId, Life>,
+    lives: BTreeMap<NodeId, Recording>,
     network: VecDeque<(NodeId, NodeId, Bytes)>,
     /// The member that is partitioned from all others.
     pub(super) cut_off: Option<NodeId>,
@@ -45,15 +45,15 @@ pub(super) struct Member {
 /// The initial disk of a node and its inputs since, except requests. Replaying them reproduces the
 /// node.
 #[derive(Clone, Debug)]
-pub(super) struct Life {
+pub(super) struct Recording {
     member: NodeId,
     disk: Disk,
-    inputs: Vec<Feed>,
+    inputs: Vec<NodeInput>,
 }
 
 /// An input of a node.
 #[derive(Clone, Debug)]
-pub(super) enum Feed {
+pub(super) enum NodeInput {
     Tick(Duration),
     Frame(NodeId, Bytes),
     Campaign,
@@ -141,15 +141,15 @@ impl Member {
     }
 
     /// Feeds and drains the node. Returns whether it accepted the input, and the frames it sent.
-    pub(super) fn feed(&mut self, input: &Feed) -> (bool, Vec<(NodeId, Bytes)>) {
+    pub(super) fn feed(&mut self, input: &NodeInput) -> (bool, Vec<(NodeId, Bytes)>) {
         let taken = match input {
-            Feed::Tick(mono) => {
+            NodeInput::Tick(mono) => {
                 let now = Now { mono: *mono, wall_ms: mono.as_millis() as u64 };
                 assert_eq!(self.node.tick(now), Ok(()), "it was drained");
                 true
             }
-            Feed::Frame(from, bytes) => self.node.step(*from, bytes.clone()).is_ok(),
-            Feed::Campaign => {
+            NodeInput::Frame(from, bytes) => self.node.step(*from, bytes.clone()).is_ok(),
+            NodeInput::Campaign => {
                 self.node.campaign();
                 true
             }
@@ -158,7 +158,7 @@ impl Member {
     }
 }
 
-impl Life {
+impl Recording {
     pub(super) fn again(&self) -> Member {
         let (mut member, _) = Member::start(self.member, self.disk.clone());
         self.inputs.iter().for_each(|input| drop(member.feed(input)));
@@ -200,14 +200,14 @@ impl Members {
 
     fn start(&mut self, member: NodeId, disk: Disk) {
         self.network.retain(|(from, to, _)| *from != member && *to != member);
-        self.lives.insert(member, Life { member, disk: disk.clone(), inputs: Vec::new() });
+        self.lives.insert(member, Recording { member, disk: disk.clone(), inputs: Vec::new() });
         let (started, messages) = Member::start(member, disk);
         self.all.insert(member, started);
         self.send(member, messages);
     }
 
     /// Returns a member's initial disk and its inputs since.
-    pub(super) fn life(&self, member: NodeId) -> Life {
+    pub(super) fn life(&self, member: NodeId) -> Recording {
         self.lives[&member].clone()
     }
 
@@ -218,7 +218,7 @@ impl Members {
         }
     }
 
-    fn feed(&mut self, member: NodeId, input: Feed) {
+    fn feed(&mut self, member: NodeId, input: NodeInput) {
         let fed = self.all.get_mut(&member).map(|it| it.feed(&input));
         self.lives.get_mut(&member).into_iter().for_each(|life| life.inputs.push(input.clone()));
         self.send(member, fed.map(|(_, messages)| messages).unwrap_or_default());
@@ -241,7 +241,7 @@ impl Members {
         for _ in 0..ticks {
             self.settle();
             for member in self.ids() {
-                self.feed(member, Feed::Tick(self.now));
+                self.feed(member, NodeInput::Tick(self.now));
             }
             self.now += TICK;
             self.settle();
@@ -261,7 +261,7 @@ impl Members {
 
     /// Makes a member campaign without waiting for its election timeout.
     pub(super) fn campaign(&mut self, member: NodeId) {
-        self.feed(member, Feed::Campaign);
+        self.feed(member, NodeInput::Campaign);
         self.settle();
     }
 
@@ -277,7 +277,7 @@ impl Members {
                 Frame::decode(&bytes, usize::MAX).is_ok_and(|frame| lose(&frame))
             });
             if !cut && !lost {
-                self.feed(to, Feed::Frame(from, bytes));
+                self.feed(to, NodeInput::Frame(from, bytes));
             }
         }
     }

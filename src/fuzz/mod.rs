@@ -124,9 +124,9 @@ mod tests {
     takes_mutated_inputs! { zookeeper }
 
     /// Tells the input that a target failed on.
-    struct Told<'a>(&'a [u8]);
+    struct PrintInputOnPanic<'a>(&'a [u8]);
 
-    impl Drop for Told<'_> {
+    impl Drop for PrintInputOnPanic<'_> {
         fn drop(&mut self) {
             if std::thread::panicking() {
                 println!("the input: {:?}", self.0);
@@ -139,7 +139,7 @@ mod tests {
     fn mutated_inputs(target: &Target) {
         let Target { name, run, seeds, inputs, random_max } = target;
         let run = |input: &[u8]| {
-            let _told = Told(input);
+            let _told = PrintInputOnPanic(input);
             run(input);
         };
         let mut known = seeds();

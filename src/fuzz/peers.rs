@@ -4,9 +4,9 @@ use std::sync::OnceLock;
 
 use super::{
     input::Input,
-    members::{Feed, Member, Members, TICK, id},
+    members::{Member, Members, NodeInput, TICK, id},
     records,
-    roles::{ROLES, Scene, scene},
+    roles::{ROLES, RoleFixture, role_fixture},
     samples,
 };
 use crate::{
@@ -19,8 +19,8 @@ use crate::{
 /// the term and commit index must not decrease, and a rejected message must have no effect.
 pub(super) fn peer_message(data: &[u8]) {
     let mut input = Input::new(data);
-    let scene = scene(input.below(ROLES));
-    let (mut target, mut now, mut refused) = (scene.life.again(), scene.now, true);
+    let role_fixture = role_fixture(input.below(ROLES));
+    let (mut target, mut now, mut refused) = (role_fixture.life.again(), role_fixture.now, true);
     let mut before = target.node.status();
     for _ in 0..MESSAGES_MAX {
         if input.is_spent() {
@@ -28,9 +28,9 @@ pub(super) fn peer_message(data: &[u8]) {
         }
         if input.below(8) == 0 {
             now += TICK;
-            target.feed(&Feed::Tick(now));
+            target.feed(&NodeInput::Tick(now));
         } else {
-            let (taken, _) = target.feed(&message(scene, &before, &mut input));
+            let (taken, _) = target.feed(&message(role_fixture, &before, &mut input));
             refused &= !taken;
         }
         let after = target.node.status();
@@ -41,20 +41,21 @@ pub(super) fn peer_message(data: &[u8]) {
         before = after;
     }
     if refused {
-        comes_back(scene, target);
+        comes_back(role_fixture, target);
     }
 }
 
 /// Checks that a member that rejected every message rejoins its peers and catches up.
-fn comes_back(scene: &Scene, target: Member) {
-    let mut members = Members::started(scene.later.clone());
-    members.now = scene.now + TICK * MESSAGES_MAX as u32;
-    members.all.insert(scene.member, target);
+fn comes_back(role_fixture: &RoleFixture, target: Member) {
+    let mut members = Members::started(role_fixture.later.clone());
+    members.now = role_fixture.now + TICK * MESSAGES_MAX as u32;
+    members.all.insert(role_fixture.member, target);
     members.run(1);
-    members.campaign(scene.peers[0].0);
-    let there = |it: &Members| it.exists(scene.member, "/after") || scene.member.as_u64() > 3;
+    members.campaign(role_fixture.peers[0].0);
+    let there =
+        |it: &Members| it.exists(role_fixture.member, "/after") || role_fixture.member.as_u64() > 3;
     members.run_until(400, "after refusals alone it is as before", there);
-    assert_eq!(members.all[&scene.member].node.ended(), None);
+    assert_eq!(members.all[&role_fixture.member].node.ended(), None);
 }
 
 pub(super) fn seeds() -> Vec<Vec<u8>> {
@@ -70,15 +71,15 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
 }
 
 /// Generates the next message for a member with this status.
-fn message(scene: &Scene, status: &Status, input: &mut Input) -> Feed {
+fn message(role_fixture: &RoleFixture, status: &Status, input: &mut Input) -> NodeInput {
     let mut frame = real_frames()[usize::from(input.short()) % real_frames().len()].clone();
     // The sender is usually a peer, and otherwise the member itself or an unknown id.
     let (from, incarnation) = match input.below(16) {
-        0 => (scene.member, status.incarnation),
+        0 => (role_fixture.member, status.incarnation),
         1 => (id(9), frame.incarnation),
-        at => scene.peers[at % scene.peers.len()],
+        at => role_fixture.peers[at % role_fixture.peers.len()],
     };
-    (frame.from, frame.to, frame.incarnation) = (from, scene.member, incarnation);
+    (frame.from, frame.to, frame.incarnation) = (from, role_fixture.member, incarnation);
     if let Body::Raft(message) = &mut frame.body {
         fit(message, status, input.below(4));
     }
@@ -93,7 +94,7 @@ fn message(scene: &Scene, status: &Status, input: &mut Input) -> Feed {
         0 => input.byte(),
         _ => head[6],
     };
-    Feed::Frame(from, samples::sealed(head, kind.into(), &body))
+    NodeInput::Frame(from, samples::sealed(head, kind.into(), &body))
 }
 
 /// Adjusts a real message so that it may match the term and the log of its receiver.

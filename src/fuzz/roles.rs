@@ -2,7 +2,7 @@
 
 use std::{array, collections::BTreeMap, sync::OnceLock, time::Duration};
 
-use super::members::{Disk, Life, Members, id};
+use super::members::{Disk, Members, Recording, id};
 use crate::{
     id::{Incarnation, NodeId},
     node::Request,
@@ -11,9 +11,9 @@ use crate::{
 
 /// The history that put a member in its role, and the state that its peers reached without it.
 #[derive(Debug)]
-pub(super) struct Scene {
+pub(super) struct RoleFixture {
     pub(super) member: NodeId,
-    pub(super) life: Life,
+    pub(super) life: Recording,
     /// The time at which the member has its role.
     pub(super) now: Duration,
     /// The peers' incarnations, as the member knows them.
@@ -23,13 +23,13 @@ pub(super) struct Scene {
 }
 
 /// Returns the scene for `role`, which must be below [`ROLES`].
-pub(super) fn scene(role: usize) -> &'static Scene {
-    static SCENES: OnceLock<[OnceLock<Scene>; ROLES]> = OnceLock::new();
+pub(super) fn role_fixture(role: usize) -> &'static RoleFixture {
+    static SCENES: OnceLock<[OnceLock<RoleFixture>; ROLES]> = OnceLock::new();
     let scenes = SCENES.get_or_init(|| array::from_fn(|_| OnceLock::new()));
-    scenes[role].get_or_init(|| Scene::new(role))
+    scenes[role].get_or_init(|| RoleFixture::new(role))
 }
 
-impl Scene {
+impl RoleFixture {
     fn new(role: usize) -> Self {
         let (mut members, member) = in_role(role);
         let life = members.life(member);

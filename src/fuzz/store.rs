@@ -38,8 +38,8 @@ pub(super) fn log_seeds() -> Vec<Vec<u8>> {
 /// Mutates the manifest and the hard state, keeping their checksums valid. The store must open with
 /// the written entries or return an error, and give the same result when opened again.
 pub(super) fn manifest(data: &[u8]) {
-    static STORE: OnceLock<Voted> = OnceLock::new();
-    let Voted { fs, written, last, segment, at } = STORE.get_or_init(Voted::new);
+    static STORE: OnceLock<VoteOnlyStore> = OnceLock::new();
+    let VoteOnlyStore { fs, written, last, segment, at } = STORE.get_or_init(VoteOnlyStore::new);
     let (fs, mut input) = (fs.fork(), Input::new(data));
     let mut touched = [false; 2];
     while !input.is_spent() {
@@ -83,7 +83,7 @@ pub(super) fn manifest_seeds() -> Vec<Vec<u8>> {
 }
 
 /// A store whose last batch is one sector with only a hard state.
-struct Voted {
+struct VoteOnlyStore {
     fs: MemoryFs,
     written: &'static [LogEntry],
     last: HardState,
@@ -92,7 +92,7 @@ struct Voted {
     at: usize,
 }
 
-impl Voted {
+impl VoteOnlyStore {
     fn new() -> Self {
         let ((fs, written), last) = (real_store(), HardState::new(2, 1, 11));
         match open(&fs) {
@@ -174,7 +174,7 @@ mod tests {
     /// A batch that was sealed anew is read, or the target would try checksums alone.
     #[test]
     fn a_sealed_hard_state_is_read() {
-        let Voted { fs, segment, at, .. } = Voted::new();
+        let VoteOnlyStore { fs, segment, at, .. } = VoteOnlyStore::new();
         // The term stands after the commit: 24 bytes of a record begin at 64.
         edit_batch(&fs, &segment, at, &mut Input::new(&[9, 3, 77, 0]));
         let (_, restored) = open(&fs).expect("all checksums hold");

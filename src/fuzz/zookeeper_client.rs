@@ -8,7 +8,7 @@ use super::{
     packets::{framed, hello, round_trips},
 };
 use crate::{
-    client::{Gateway, Told},
+    client::{Gateway, GatewayEvent},
     config::Config,
     driver::{Host, Inbox, Log, MemoryNetwork},
     id::{ClusterId, Secret},
@@ -34,43 +34,43 @@ pub(super) fn zookeeper(data: &[u8]) {
 fn converse(script: &[u8]) {
     let mut server = Server::new();
     let mut input = Input::new(script);
-    let mut guest = Guest::new(server.connection());
+    let mut client_side = FuzzedClient::new(server.connection());
     for _ in 0..STEPS_MAX {
         if input.is_spent() {
             break;
         }
         match input.below(8) {
             0 => {
-                guest.is_wild = true;
+                client_side.is_malformed = true;
                 let bytes = input.bytes(64);
-                server.feed(&mut guest, &bytes, &mut input);
+                server.feed(&mut client_side, &bytes, &mut input);
             }
             1 => {
                 let op = OpCode::ALL[input.below(OpCode::ALL.len())].number();
                 let packet = [&[0; 4][..], &op.to_be_bytes(), &input.bytes(48)].concat();
-                server.send(&mut guest, packet, &mut input);
+                server.send(&mut client_side, packet, &mut input);
             }
             2 | 3 => {
                 let packet = changed_request(&mut input);
-                server.send(&mut guest, packet, &mut input);
+                server.send(&mut client_side, packet, &mut input);
             }
             4 => {
                 let (session, mut packet) = (i64::from(input.byte() % 3), Vec::new());
                 // The first connection's secret is 3, and its session 1.
                 let secret = u128::from(input.byte() % 4).to_le_bytes();
                 hello(session, &secret).encode(&mut packet);
-                server.send(&mut guest, packet, &mut input);
+                server.send(&mut client_side, packet, &mut input);
             }
-            5 => server.run(&mut guest, Duration::from_millis(input.short().into())),
-            6 => server.take(&mut guest, input.byte()),
+            5 => server.run(&mut client_side, Duration::from_millis(input.short().into())),
+            6 => server.take(&mut client_side, input.byte()),
             _ => {
-                server.leave(&mut guest);
-                guest = Guest::new(server.connection());
+                server.leave(&mut client_side);
+                client_side = FuzzedClient::new(server.connection());
             }
         }
-        assert!(guest.connection.pending() <= REQUESTS_MAX, "too many pending requests");
+        assert!(client_side.connection.pending() <= REQUESTS_MAX, "too many pending requests");
     }
-    server.leave(&mut guest);
+    server.leave(&mut client_side);
     server.serves_another();
 }
 
@@ -108,7 +108,7 @@ struct Server {
 }
 
 /// The client side of a connection.
-struct Guest {
+struct FuzzedClient {
     id: u64,
     connection: Connection,
     /// The xid and the opcode of each sent packet. The first is the handshake.
@@ -117,7 +117,7 @@ struct Guest {
     greeted: bool,
     received: Vec<u8>,
     /// Whether the client has sent malformed or incomplete packets, so responses are unpredictable.
-    is_wild: bool,
+    is_malformed: bool,
 }
 
 impl Server {
@@ -145,7 +145,7 @@ impl Server {
         let (watches, options) = (Watches::default(), Arc::new(options));
         let now = Duration::ZERO;
         let mut server = Self { host, gateway, watches, options, now, next: 1 };
-        let mut nobody = Guest::new(server.connection());
+        let mut nobody = FuzzedClient::new(server.connection());
         server.run(&mut nobody, ELECTION);
         server
     }
@@ -159,47 +159,47 @@ impl Server {
     }
 
     /// Sends a length-prefixed packet with a new xid.
-    fn send(&mut self, guest: &mut Guest, mut packet: Vec<u8>, input: &mut Input) {
-        let first = guest.sent.is_empty() && !guest.greeted;
+    fn send(&mut self, client_side: &mut FuzzedClient, mut packet: Vec<u8>, input: &mut Input) {
+        let first = client_side.sent.is_empty() && !client_side.greeted;
         if let Some((number, rest)) = packet.split_first_chunk_mut().filter(|_| !first) {
-            guest.numbers += 1;
-            *number = guest.numbers.to_be_bytes();
+            client_side.numbers += 1;
+            *number = client_side.numbers.to_be_bytes();
             let op = rest.first_chunk().map_or(0, |op| i32::from_be_bytes(*op));
-            guest.sent.push_back((guest.numbers, op));
+            client_side.sent.push_back((client_side.numbers, op));
         } else {
-            guest.sent.push_back((0, 0));
+            client_side.sent.push_back((0, 0));
         }
-        self.feed(guest, &framed(&packet), input);
+        self.feed(client_side, &framed(&packet), input);
     }
 
     /// Feeds bytes in fragments. Bytes that are not accepted wait until the node has responded.
-    fn feed(&mut self, guest: &mut Guest, bytes: &[u8], input: &mut Input) {
+    fn feed(&mut self, client_side: &mut FuzzedClient, bytes: &[u8], input: &mut Input) {
         let piece = 1 + usize::from(input.byte());
         for piece in bytes.chunks(piece) {
             let mut patience = 0;
-            while !guest.connection.wants_input() {
-                if guest.connection.is_over() || patience == TURNS_MAX {
-                    guest.is_wild = true;
+            while !client_side.connection.wants_input() {
+                if client_side.connection.is_over() || patience == TURNS_MAX {
+                    client_side.is_malformed = true;
                     return;
                 }
                 patience += 1;
-                self.take(guest, u8::MAX);
-                self.run(guest, Duration::from_millis(60));
+                self.take(client_side, u8::MAX);
+                self.run(client_side, Duration::from_millis(60));
             }
-            guest.connection.receive(piece, &mut self.watches, self.now);
+            client_side.connection.receive(piece, &mut self.watches, self.now);
         }
     }
 
     /// Runs the node and ticks the connection for `time`.
-    fn run(&mut self, guest: &mut Guest, time: Duration) {
+    fn run(&mut self, client_side: &mut FuzzedClient, time: Duration) {
         let until = self.now + time;
         for _ in 0..TURNS_MAX {
-            guest.connection.tick(self.now);
-            let (id, mut asks) = (guest.id, Vec::new());
-            guest.connection.take_asks(|ask| asks.push((id, ask)));
+            client_side.connection.tick(self.now);
+            let (id, mut asks) = (client_side.id, Vec::new());
+            client_side.connection.take_asks(|ask| asks.push((id, ask)));
             self.gateway.send(asks);
             let turn = self.host.turn(Now { mono: self.now, wall_ms: 1_000 });
-            self.tell(guest);
+            self.tell(client_side);
             if !turn.more {
                 if turn.next_tick > until {
                     break;
@@ -209,76 +209,76 @@ impl Server {
         }
     }
 
-    fn tell(&mut self, guest: &mut Guest) {
+    fn tell(&mut self, client_side: &mut FuzzedClient) {
         let mut all = Vec::new();
         self.gateway.take(&mut all);
         for told in all {
             match told {
-                Told::Guest(id, answer) if id == guest.id => {
-                    guest.connection.answer(answer, &mut self.watches, self.now);
+                GatewayEvent::Guest(id, answer) if id == client_side.id => {
+                    client_side.connection.answer(answer, &mut self.watches, self.now);
                 }
                 // This belongs to a closed connection.
-                Told::Guest(..) => {}
-                Told::Changes(changes) => {
+                GatewayEvent::Guest(..) => {}
+                GatewayEvent::Changes(changes) => {
                     for event in &changes.events {
                         self.watches.fire(event, |id, kind, path| {
-                            assert_eq!(id, guest.id, "a watch of a connection that is gone");
-                            guest.connection.event((kind, path), event);
+                            assert_eq!(id, client_side.id, "a watch of a connection that is gone");
+                            client_side.connection.event((kind, path), event);
                         });
                     }
                 }
-                Told::Gone(error) => panic!("the node is gone: {error}"),
+                GatewayEvent::Gone(error) => panic!("the node is gone: {error}"),
             }
         }
     }
 
     /// Reads some of the available bytes, and checks each complete packet.
-    fn take(&mut self, guest: &mut Guest, count: u8) {
+    fn take(&mut self, client_side: &mut FuzzedClient, count: u8) {
         let mut left = if count == u8::MAX { usize::MAX } else { count.into() };
-        while left > 0 && !guest.connection.output().is_empty() {
-            let front = guest.connection.output();
+        while left > 0 && !client_side.connection.output().is_empty() {
+            let front = client_side.connection.output();
             let front = front[..front.len().min(left)].to_vec();
             left -= front.len();
-            guest.received.extend_from_slice(&front);
-            guest.connection.sent(front.len(), &mut self.watches, self.now);
+            client_side.received.extend_from_slice(&front);
+            client_side.connection.sent(front.len(), &mut self.watches, self.now);
         }
-        guest.look();
+        client_side.look();
     }
 
     /// Closes the connection, as a listener does when the socket closes.
-    fn leave(&mut self, guest: &mut Guest) {
-        guest.connection.abort();
-        self.run(guest, Duration::ZERO);
-        self.watches.leave(guest.id);
+    fn leave(&mut self, client_side: &mut FuzzedClient) {
+        client_side.connection.abort();
+        self.run(client_side, Duration::ZERO);
+        self.watches.leave(client_side.id);
     }
 
     /// Checks that a well-behaved client is served.
     fn serves_another(&mut self) {
-        let (mut guest, mut packet) = (Guest::new(self.connection()), Vec::new());
+        let (mut client_side, mut packet) = (FuzzedClient::new(self.connection()), Vec::new());
         let mut input = Input::new(&[]);
         hello(0, &[0; 16]).encode(&mut packet);
-        self.send(&mut guest, packet, &mut input);
+        self.send(&mut client_side, packet, &mut input);
         let sync = requests().into_iter().filter(|it| it.op() == OpCode::Sync);
         for request in sync {
             let mut packet = Vec::new();
             request.encode(0, &mut packet);
-            self.send(&mut guest, packet, &mut input);
+            self.send(&mut client_side, packet, &mut input);
         }
         for _ in 0..PATIENCE {
-            self.run(&mut guest, TICK);
-            self.take(&mut guest, u8::MAX);
-            if guest.greeted && guest.sent.is_empty() {
+            self.run(&mut client_side, TICK);
+            self.take(&mut client_side, u8::MAX);
+            if client_side.greeted && client_side.sent.is_empty() {
                 return;
             }
         }
-        panic!("no response to {:?}", guest.sent);
+        panic!("no response to {:?}", client_side.sent);
     }
 }
 
-impl Guest {
+impl FuzzedClient {
     fn new((id, connection): (u64, Connection)) -> Self {
         let (sent, received) = (VecDeque::new(), Vec::new());
-        Self { id, connection, sent, numbers: 0, greeted: false, received, is_wild: false }
+        Self { id, connection, sent, numbers: 0, greeted: false, received, is_malformed: false }
     }
 
     /// Checks that each packet decodes, and that responses are in request order.
@@ -290,7 +290,7 @@ impl Guest {
             };
             let packet = packet.to_vec();
             self.received.drain(..4 + packet.len());
-            if !self.is_wild {
+            if !self.is_malformed {
                 self.check(&packet);
             }
         }

@@ -22,7 +22,7 @@ use crate::{
         inject::Undo,
         member::{Member, Process, State, Turned},
         network::Network,
-        remote_client::{Line, Surroundings, Way},
+        remote_client::{Connection, Direction, Environment},
         rng::mix,
     },
     wal::WalError,
@@ -201,16 +201,16 @@ impl Cluster {
         let Self { members, network, .. } = self;
         let clock = members[at].clock.clone();
         let passes = |to: NodeId, way| match way {
-            Way::There => network.passes((own, to)),
-            Way::Back => network.passes((to, own)),
+            Direction::ToMember => network.passes((own, to)),
+            Direction::ToClient => network.passes((to, own)),
         };
-        let mut connection_event = |line: &Line, connection_event| {
+        let mut connection_event = |line: &Connection, connection_event| {
             let member = members.iter_mut().find(|it| it.id == line.to);
             if let Some(process) = member.and_then(Member::process_mut) {
                 process.connection_events(now, &line.remote_queue, (line.number, connection_event));
             }
         };
-        let told = outside.run(&mut Surroundings {
+        let told = outside.run(&mut Environment {
             now,
             own,
             shown: clock.show(now).mono,

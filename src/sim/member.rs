@@ -14,7 +14,7 @@ use crate::{
     node::{Message, Node},
     sim::{
         Application, Instance, Rng, clock::LocalClock, disk::Disk, network::Line,
-        remote_client::Outside, rng::mix,
+        remote_client::RemoteClient, rng::mix,
     },
     wal::{MemoryFs, Wal, WalOptions},
 };
@@ -59,7 +59,7 @@ pub(super) struct Process {
     client: Client,
     application: Box<dyn Application>,
     /// The application's remote client, if it does not use the local member.
-    pub(super) outside: Option<Box<Outside>>,
+    pub(super) outside: Option<Box<RemoteClient>>,
     rng: Rng,
     line: Line,
     chores: VecDeque<(Duration, BackgroundTask)>,
@@ -133,7 +133,7 @@ impl Member {
         let writer = self.disk_thread.then(|| host.simulated_writer()).flatten();
         let client = host.client();
         let mut outside =
-            || Outside::new(self.clock.handle(), Rng::new(rng.next()), now, self.lives);
+            || RemoteClient::new(self.clock.handle(), Rng::new(rng.next()), now, self.lives);
         let outside = if is_remote { Some(Box::new(outside())) } else { None };
         // Opening the store takes no time, unless the disk is slow.
         let opened = if self.disk.is_slow() { now + self.disk.busy() } else { now };
@@ -254,7 +254,7 @@ impl Member {
                 up.turn_at = up.turn_at.min(now + HOP);
             }
             if let Some(outside) = &mut up.outside {
-                outside.hurry(now);
+                outside.wake(now);
             }
         }
     }
@@ -302,7 +302,7 @@ impl Process {
 
     /// Returns the remote client to the process after it has run. `told` is whether its handles may
     /// have been notified.
-    pub(super) fn give_back(&mut self, outside: Box<Outside>, now: Duration, told: bool) {
+    pub(super) fn give_back(&mut self, outside: Box<RemoteClient>, now: Duration, told: bool) {
         self.outside = Some(outside);
         if told {
             self.poll_at = now;

@@ -7,7 +7,7 @@ use std::{
     sync::OnceLock,
 };
 
-use testkit::bench::baseline::{self, Beside};
+use testkit::bench::baseline::{self, Baseline};
 
 /// Each program notes its runs in `runs`; `$n` is the number of its own, and `$rows` the file.
 const PROGRAMS: [(&str, &str); 5] = [
@@ -55,17 +55,17 @@ fn program(name: &str) -> PathBuf {
     folder.join(name)
 }
 
-fn asked(words: &[&str]) -> Result<Option<Beside>, String> {
+fn asked(words: &[&str]) -> Result<Option<Baseline>, String> {
     let words = words.iter().map(|&it| it.to_owned());
-    Beside::from_words(program("new"), &["--common"], words).map_err(|error| error.to_string())
+    Baseline::from_words(program("new"), &["--common"], words).map_err(|error| error.to_string())
 }
 
 #[test]
 fn programs_run_in_turn_and_are_compared_pair_by_pair() {
     let old = program("old").display().to_string();
-    let beside = asked(&["--quick", "--beside", &old, "--rounds", "7"]).unwrap().unwrap();
+    let baseline = asked(&["--quick", "--beside", &old, "--rounds", "7"]).unwrap().unwrap();
     let mut out = Vec::new();
-    beside.run(&mut out).unwrap();
+    baseline.run(&mut out).unwrap();
     let out = String::from_utf8(out).unwrap();
     let table: Vec<&str> = out.lines().filter(|it| !it.starts_with("round ")).collect();
     assert_eq!(table, COMPARISON.lines().collect::<Vec<_>>());
@@ -80,8 +80,8 @@ fn programs_run_in_turn_and_are_compared_pair_by_pair() {
 fn a_program_that_measures_nothing_is_named() {
     let error = |name: &str| {
         let path = program(name).display().to_string();
-        let beside = asked(&["--beside", &path]).unwrap().unwrap();
-        let error = beside.run(&mut Vec::new()).unwrap_err().to_string();
+        let baseline = asked(&["--beside", &path]).unwrap().unwrap();
+        let error = baseline.run(&mut Vec::new()).unwrap_err().to_string();
         error.replace(&path, name)
     };
     assert_eq!(error("failing"), "failing failed: exit status: 3");
@@ -94,9 +94,9 @@ fn a_program_that_measures_nothing_is_named() {
 fn the_command_line_says_what_is_compared() {
     assert!(asked(&["--quick", "--json", "FILE"]).unwrap().is_none());
     assert!(!baseline::compare(&[]).unwrap());
-    let beside = asked(&["--only", "write", "--beside", "old"]).unwrap().unwrap();
-    assert_eq!((beside.other, beside.rounds), ("old".into(), 6));
-    assert_eq!(beside.arguments, ["--common", "--only", "write"]);
+    let baseline = asked(&["--only", "write", "--beside", "old"]).unwrap().unwrap();
+    assert_eq!((baseline.other, baseline.rounds), ("old".into(), 6));
+    assert_eq!(baseline.arguments, ["--common", "--only", "write"]);
     assert_eq!(asked(&["--beside"]).unwrap_err(), "--beside needs a program");
     let error = asked(&["--beside", "old", "--rounds", "0"]).unwrap_err();
     assert_eq!(error, "--rounds needs a number above 0");

@@ -48,7 +48,7 @@ struct Cluster {
     now: Duration,
     outputs: Vec<(NodeId, Output)>,
     /// Steps until the power fails, in the middle of whatever then happens.
-    fuse: u64,
+    steps_left: u64,
     boots: u64,
     disks: Disks,
     /// Writes that shared an fsync with the one before.
@@ -70,7 +70,7 @@ impl Cluster {
             network: VecDeque::new(),
             now: Duration::from_secs(1),
             outputs: Vec::new(),
-            fuse: u64::MAX,
+            steps_left: u64::MAX,
             boots: 0,
             disks,
             shared: 0,
@@ -116,9 +116,9 @@ impl Cluster {
     }
 
     /// Whether the power has failed.
-    fn burn(&mut self) -> bool {
-        self.fuse = self.fuse.saturating_sub(1);
-        self.fuse == 0
+    fn count_step(&mut self) -> bool {
+        self.steps_left = self.steps_left.saturating_sub(1);
+        self.steps_left == 0
     }
 
     fn drain(&mut self, id: NodeId) {
@@ -126,7 +126,7 @@ impl Cluster {
             self.write(id);
         }
         loop {
-            if self.burn() {
+            if self.count_step() {
                 return;
             }
             let member = self.members.get_mut(&id).expect("a member");
@@ -179,7 +179,7 @@ impl Cluster {
         for id in ids() {
             self.drain(id);
         }
-        while self.fuse > 0 {
+        while self.steps_left > 0 {
             let Some((from, to, bytes)) = self.network.pop_front() else {
                 break;
             };
@@ -195,7 +195,7 @@ impl Cluster {
             self.settle();
             self.now += Duration::from_millis(50);
             for id in ids() {
-                if self.fuse == 0 {
+                if self.steps_left == 0 {
                     return;
                 }
                 let now = Now { mono: self.now, wall_ms: 1 };
@@ -223,7 +223,7 @@ impl Cluster {
 }
 
 /// Creates sequential nodes of one session, each once, until the power fails.
-fn write_until_dark(
+fn write_until_power_loss(
     cluster: &mut Cluster,
     at: NodeId,
     session: SessionId,
@@ -236,8 +236,8 @@ fn write_until_dark(
             member.fs.arm(&[Fault::LieSync(1)]);
         }
     }
-    cluster.fuse = 50 + cluster.draw.below(1_500);
-    while cluster.fuse > 0 {
+    cluster.steps_left = 50 + cluster.draw.below(1_500);
+    while cluster.steps_left > 0 {
         for _ in 0..cluster.draw.below(6) {
             let create = Op::Create {
                 path: prefix.clone(),
@@ -280,7 +280,7 @@ fn power_cuts(seed: u64, disks: Disks) -> Result<(usize, u64), String> {
     let mut submitted = 0;
     for round in 0..5 {
         cluster.start_all();
-        cluster.fuse = u64::MAX;
+        cluster.steps_left = u64::MAX;
         let leader = cluster.elect();
         check(&mut cluster, &acknowledged, submitted)?;
         if round % 2 == 1 {
@@ -299,13 +299,13 @@ fn power_cuts(seed: u64, disks: Disks) -> Result<(usize, u64), String> {
         });
         let session = session.unwrap_or_else(|| panic!("a session at {at}, led by {leader}"));
         let prefix = Path::sequential_prefix(&format!("/r{round}-")).expect("valid");
-        let (more, count) = write_until_dark(&mut cluster, at, session.session, &prefix);
+        let (more, count) = write_until_power_loss(&mut cluster, at, session.session, &prefix);
         acknowledged.extend(more);
         submitted += count;
         cluster.cut_power();
     }
     cluster.start_all();
-    cluster.fuse = u64::MAX;
+    cluster.steps_left = u64::MAX;
     cluster.elect();
     check(&mut cluster, &acknowledged, submitted)?;
     assert_eq!(cluster.shared > 0, disks == Disks::Behind);

@@ -19,7 +19,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use testkit::{example::executable, ports, random::XorShift};
 
 use crate::{
-    member::{PATIENCE, Process, Requests, Said, Start, answer, seed},
+    member::{Output, PATIENCE, Process, Requests, Start, answer, seed},
     proxy::{Link, Wire},
 };
 
@@ -60,7 +60,7 @@ fn histories_are_right(trust: Vec<String>) {
         }
         world.progress(30);
         let fault = order[round % FAULTS.len()];
-        let member = world.befall(fault);
+        let member = world.inject(fault);
         println!("{round}: {fault:?} of node {} after {:.1?}", member + 1, started.elapsed());
     }
     world.progress(100);
@@ -110,7 +110,7 @@ const FAULTS: [Fault; 7] = [
 struct World {
     random: XorShift,
     /// Before their data: whoever loses it says so.
-    seats: Vec<Seat>,
+    slots: Vec<Slot>,
     executable: PathBuf,
     data: tempfile::TempDir,
     /// What members prove to each other, as options.
@@ -118,10 +118,10 @@ struct World {
     addresses: Vec<String>,
     /// From each member to each other one; none to itself.
     links: Vec<Vec<Option<Link>>>,
-    lines: Receiver<Said>,
-    sender: Sender<Said>,
+    lines: Receiver<Output>,
+    sender: Sender<Output>,
     next: u64,
-    asked: BTreeMap<u64, (usize, Ask)>,
+    asked: BTreeMap<u64, (usize, Request)>,
     answers: BTreeMap<u64, Result<String, String>>,
     linear: Linear,
     /// The version that a register was seen with last.
@@ -135,11 +135,11 @@ struct World {
 }
 
 /// A member, its process, and what its client is about.
-struct Seat {
+struct Slot {
     process: Option<Process>,
     stopped: bool,
     /// Before then it is left alone: it refused something.
-    rests: Instant,
+    retry_at: Instant,
     lock: Lock,
 }
 
@@ -152,7 +152,7 @@ enum Lock {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Ask {
+enum Request {
     /// On a register: what it is called in the history.
     Register(usize, usize, Operation),
     Lock,
@@ -169,15 +169,15 @@ impl World {
         let link = |from, to: usize| (from != to).then(|| Link::to(&addresses[to]));
         let links = (0..3).map(|from| (0..3).map(|to| link(from, to)).collect()).collect();
         let (sender, lines) = channel();
-        let seat =
-            |_| Seat { process: None, stopped: false, rests: Instant::now(), lock: Lock::Idle };
+        let slot =
+            |_| Slot { process: None, stopped: false, retry_at: Instant::now(), lock: Lock::Idle };
         let mut world = Self {
             random: XorShift(seed),
             executable: executable("member"),
             data: tempfile::tempdir().expect("a directory"),
             trust,
             links,
-            seats: (0..3).map(seat).collect(),
+            slots: (0..3).map(slot).collect(),
             addresses,
             lines,
             sender,
@@ -194,7 +194,7 @@ impl World {
         };
         (0..3).for_each(|it| world.spawn(it));
         for path in ["create /r root", "create /f none"] {
-            world.insist(0, path);
+            world.retry(0, path);
         }
         world
     }
@@ -216,12 +216,12 @@ impl World {
             trust: &self.trust,
             said: self.sender.clone(),
         });
-        let seat = &mut self.seats[member];
-        (seat.process, seat.lock, seat.rests) = (Some(process), Lock::Idle, Instant::now());
+        let slot = &mut self.slots[member];
+        (slot.process, slot.lock, slot.retry_at) = (Some(process), Lock::Idle, Instant::now());
     }
 
     /// Something befalls a member for a while, and then it is well again.
-    fn befall(&mut self, fault: Fault) -> usize {
+    fn inject(&mut self, fault: Fault) -> usize {
         let member = match fault {
             Fault::StoppedHolder => self.holder(),
             Fault::StoppedLeader => self.leader(),
@@ -264,7 +264,7 @@ impl World {
     /// A holder is stopped; once another one holds the lock, it goes on and finds a fenced write
     /// to do, by the token that it had.
     fn stop_holder(&mut self, member: usize) {
-        let Lock::Held(token) = self.seats[member].lock else {
+        let Lock::Held(token) = self.slots[member].lock else {
             panic!("it was found to hold the lock");
         };
         self.signal(member, Signal::STOP);
@@ -273,26 +273,26 @@ impl World {
             self.step();
             assert!(since.elapsed() < PATIENCE, "nobody gets the lock of a stopped holder");
         }
-        let id = self.ask(member, "fenced /f {} /lock", Ask::Stale);
+        let id = self.ask(member, "fenced /f {} /lock", Request::Stale);
         self.signal(member, Signal::CONT);
         let refused = self.wait_for(id).expect_err("its lock is another's");
         println!("the stopped holder is told: {refused}");
         self.stale += 1;
-        let now = self.insist(member, "get /f");
+        let now = self.retry(member, "get /f");
         let data = now.split(' ').next().expect("data");
         assert_ne!(data, id.to_string(), "a stale holder has written: {now}");
     }
 
     fn signal(&mut self, member: usize, signal: Signal) {
-        let seat = &mut self.seats[member];
-        let process = seat.process.as_ref().expect("alive");
+        let slot = &mut self.slots[member];
+        let process = slot.process.as_ref().expect("alive");
         kill_process(Pid::from_child(&process.child), signal).expect("its own child");
-        seat.stopped = signal == Signal::STOP;
+        slot.stopped = signal == Signal::STOP;
     }
 
     /// What it had answered before it died still counts; nobody knows what became of the rest.
     fn kill(&mut self, member: usize) {
-        let mut dead = self.seats[member].process.take().expect("alive");
+        let mut dead = self.slots[member].process.take().expect("alive");
         dead.child.kill().expect("its own child");
         dead.child.wait().expect("its own child");
         loop {
@@ -306,41 +306,41 @@ impl World {
         self.asked.retain(|_, it| it.0 != member);
     }
 
-    fn ask(&mut self, member: usize, what: &str, ask: Ask) -> u64 {
+    fn ask(&mut self, member: usize, what: &str, ask: Request) -> u64 {
         let id = self.next;
         self.next += 1;
-        let process = self.seats[member].process.as_mut().expect("alive");
+        let process = self.slots[member].process.as_mut().expect("alive");
         let asked = process.ask(id, &what.replace("{}", &id.to_string()));
         asked.expect("a process takes requests");
         self.asked.insert(id, (member, ask));
         id
     }
 
-    fn hear(&mut self, said: &Said) {
+    fn hear(&mut self, said: &Output) {
         let member = said.member;
         assert!(!said.line.is_empty(), "node {} ended by itself", member + 1);
         let (id, result) = answer(&said.line);
         let (_, ask) = self.asked.remove(&id).expect("it was asked");
         if result.is_err() {
-            self.seats[member].rests = Instant::now() + Duration::from_millis(30);
+            self.slots[member].retry_at = Instant::now() + Duration::from_millis(30);
         }
         self.answered += usize::from(result.is_ok());
         match (ask, result) {
-            (Ask::Register(entry, register, operation), result) => {
+            (Request::Register(entry, register, operation), result) => {
                 self.hear_of_register(entry, register, operation, &result);
             }
-            (Ask::Lock, Ok(text)) => {
+            (Request::Lock, Ok(text)) => {
                 let token = number(&text, "token=");
                 assert!(self.tokens.insert(token), "two holders by one token, {token}");
-                self.seats[member].lock = Lock::Held(token);
+                self.slots[member].lock = Lock::Held(token);
             }
-            (Ask::Lock, Err(_)) => self.seats[member].lock = Lock::Idle,
-            (Ask::Fenced(token), Ok(text)) => {
+            (Request::Lock, Err(_)) => self.slots[member].lock = Lock::Idle,
+            (Request::Fenced(token), Ok(text)) => {
                 self.locks.wrote(Zxid::new(number(&text, "zxid=")), Zxid::new(token));
                 self.fenced += 1;
             }
-            (Ask::Fenced(_), Err(_)) => {}
-            (Ask::Stale | Ask::Other, result) => {
+            (Request::Fenced(_), Err(_)) => {}
+            (Request::Stale | Request::Other, result) => {
                 self.answers.insert(id, result);
             }
         }
@@ -378,28 +378,29 @@ impl World {
     /// Keeps something under way at each member that goes on, and takes what was answered.
     fn step(&mut self) {
         for member in 0..3 {
-            let seat = &self.seats[member];
-            if seat.process.is_none() || seat.stopped || seat.rests > Instant::now() {
+            let slot = &self.slots[member];
+            if slot.process.is_none() || slot.stopped || slot.retry_at > Instant::now() {
                 continue;
             }
-            let (lock, moves) = (seat.lock, self.draw(8) == 0);
+            let (lock, moves) = (slot.lock, self.draw(8) == 0);
             match lock {
                 Lock::Idle => {
-                    self.seats[member].lock = Lock::Asked;
-                    self.ask(member, "lock /lock", Ask::Lock);
+                    self.slots[member].lock = Lock::Asked;
+                    self.ask(member, "lock /lock", Request::Lock);
                 }
                 // It holds for a while, so that some are stopped while they hold.
                 Lock::Held(token) if moves => {
                     if self.draw(2) == 0 {
-                        self.ask(member, "fenced /f {} /lock", Ask::Fenced(token));
+                        self.ask(member, "fenced /f {} /lock", Request::Fenced(token));
                     } else {
-                        self.seats[member].lock = Lock::Idle;
-                        self.ask(member, "unlock /lock", Ask::Other);
+                        self.slots[member].lock = Lock::Idle;
+                        self.ask(member, "unlock /lock", Request::Other);
                     }
                 }
                 Lock::Held(_) | Lock::Asked => {}
             }
-            let busy = |it: &&(usize, Ask)| it.0 == member && matches!(it.1, Ask::Register(..));
+            let busy =
+                |it: &&(usize, Request)| it.0 == member && matches!(it.1, Request::Register(..));
             if self.asked.values().filter(busy).count() < WINDOW {
                 self.use_register(member);
             }
@@ -420,7 +421,7 @@ impl World {
             _ => (Operation::Delete { expected }, format!("delete /r/{register} {version}")),
         };
         let entry = self.linear.begin(register as u64, operation);
-        self.ask(member, &what, Ask::Register(entry, register, operation));
+        self.ask(member, &what, Request::Register(entry, register, operation));
     }
 
     /// Until so much more was done.
@@ -450,8 +451,8 @@ impl World {
         let since = Instant::now();
         loop {
             let last = self.tokens.last().copied();
-            let holds = |seat: &Seat| last.is_some_and(|it| seat.lock == Lock::Held(it));
-            if let Some(member) = self.seats.iter().position(holds) {
+            let holds = |slot: &Slot| last.is_some_and(|it| slot.lock == Lock::Held(it));
+            if let Some(member) = self.slots.iter().position(holds) {
                 return member;
             }
             self.step();
@@ -464,7 +465,7 @@ impl World {
         let since = Instant::now();
         loop {
             for member in 0..3 {
-                if self.insist(member, "status").starts_with("Leader") {
+                if self.retry(member, "status").starts_with("Leader") {
                     return member;
                 }
             }
@@ -478,9 +479,9 @@ impl World {
         while !self.asked.is_empty() {
             // Whoever waits for the lock gets it only when the others let go.
             for member in 0..3 {
-                if let Lock::Held(_) = self.seats[member].lock {
-                    self.seats[member].lock = Lock::Idle;
-                    self.ask(member, "unlock /lock", Ask::Other);
+                if let Lock::Held(_) = self.slots[member].lock {
+                    self.slots[member].lock = Lock::Idle;
+                    self.ask(member, "unlock /lock", Request::Other);
                 }
             }
             self.listen();
@@ -496,7 +497,7 @@ impl World {
 
 impl Requests for World {
     fn request(&mut self, member: usize, what: &str) -> u64 {
-        self.ask(member, what, Ask::Other)
+        self.ask(member, what, Request::Other)
     }
 
     fn listen(&mut self) {

@@ -10,7 +10,7 @@ use std::{
 
 use testkit::{example::executable, ports, random::XorShift};
 
-use crate::member::{PATIENCE, Process, Requests, Said, Start, answer, seed};
+use crate::member::{Output, PATIENCE, Process, Requests, Start, answer, seed};
 
 #[test]
 fn nothing_acknowledged_is_lost_or_doubled_while_processes_are_killed() {
@@ -54,13 +54,13 @@ struct World {
     peers: String,
     addresses: Vec<String>,
     members: Vec<Option<Member>>,
-    lines: Receiver<Said>,
-    sender: Sender<Said>,
+    lines: Receiver<Output>,
+    sender: Sender<Output>,
     next: u64,
     /// Requests that are under way.
-    asked: BTreeMap<u64, (usize, Ask)>,
+    asked: BTreeMap<u64, (usize, Request)>,
     /// What became of each write, by the number that is its data.
-    writes: BTreeMap<u64, Fate>,
+    writes: BTreeMap<u64, Outcome>,
     acked: usize,
     /// Fencing tokens in the order in which their holders were seen.
     tokens: Vec<u64>,
@@ -68,14 +68,14 @@ struct World {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Ask {
+enum Request {
     Write,
     Lock,
     Other,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Fate {
+enum Outcome {
     Acknowledged(String),
     Refused,
     Unknown,
@@ -84,7 +84,7 @@ enum Fate {
 struct Member {
     process: Process,
     /// Before then it is left alone: it refused something.
-    rests: Instant,
+    retry_at: Instant,
     locks: bool,
     holds: bool,
 }
@@ -111,7 +111,7 @@ impl World {
             answers: BTreeMap::new(),
         };
         (0..3).for_each(|it| world.spawn(it));
-        world.insist(0, "create /w root");
+        world.retry(0, "create /w root");
         world
     }
 
@@ -128,8 +128,8 @@ impl World {
             trust: &[],
             said: self.sender.clone(),
         });
-        let (rests, locks, holds) = (Instant::now(), false, false);
-        self.members[member] = Some(Member { process, rests, locks, holds });
+        let (retry_at, locks, holds) = (Instant::now(), false, false);
+        self.members[member] = Some(Member { process, retry_at, locks, holds });
     }
 
     /// What it had answered before it died still counts; nobody knows what became of the rest.
@@ -139,7 +139,7 @@ impl World {
         dead.process.child.wait().expect("its own child");
         loop {
             let said = self.lines.recv_timeout(PATIENCE).expect("its pipe closes");
-            let Said { member: from, life, line } = said;
+            let Output { member: from, life, line } = said;
             if from == member && line.is_empty() {
                 assert_eq!(
                     life,
@@ -154,12 +154,12 @@ impl World {
         self.asked.retain(|_, it| it.0 != member);
     }
 
-    fn ask(&mut self, member: usize, what: &str, ask: Ask) -> u64 {
+    fn ask(&mut self, member: usize, what: &str, ask: Request) -> u64 {
         let id = self.next;
         self.next += 1;
         let text = what.replace("{}", &id.to_string());
-        if ask == Ask::Write {
-            self.writes.insert(id, Fate::Unknown);
+        if ask == Request::Write {
+            self.writes.insert(id, Outcome::Unknown);
         }
         let alive = self.members[member].as_mut().expect("alive");
         alive.process.ask(id, &text).expect("node takes requests");
@@ -172,27 +172,27 @@ impl World {
         let (id, result) = answer(line);
         let (_, ask) = self.asked.remove(&id).expect("it was asked");
         if let (Err(_), Some(alive)) = (&result, &mut self.members[member]) {
-            alive.rests = Instant::now() + Duration::from_millis(20);
+            alive.retry_at = Instant::now() + Duration::from_millis(20);
         }
         match (ask, result) {
-            (Ask::Write, Ok(text)) => {
+            (Request::Write, Ok(text)) => {
                 let path = text.split(' ').next().expect("a path").to_owned();
-                self.writes.insert(id, Fate::Acknowledged(path));
+                self.writes.insert(id, Outcome::Acknowledged(path));
                 self.acked += 1;
             }
-            (Ask::Write, Err(why)) if !why.starts_with("unknown") => {
-                self.writes.insert(id, Fate::Refused);
+            (Request::Write, Err(why)) if !why.starts_with("unknown") => {
+                self.writes.insert(id, Outcome::Refused);
             }
-            (Ask::Write, Err(_)) => {}
-            (Ask::Lock, Ok(text)) => {
+            (Request::Write, Err(_)) => {}
+            (Request::Lock, Ok(text)) => {
                 let token = text.strip_prefix("token=").and_then(|it| it.parse().ok());
                 self.tokens.push(token.expect("a token"));
                 if let Some(alive) = &mut self.members[member] {
                     alive.holds = true;
                 }
             }
-            (Ask::Lock, Err(_)) => self.unlocked(member),
-            (Ask::Other, result) => {
+            (Request::Lock, Err(_)) => self.unlocked(member),
+            (Request::Other, result) => {
                 self.answers.insert(id, result);
             }
         }
@@ -211,19 +211,19 @@ impl World {
             let Some(process) = &mut self.members[member] else {
                 continue;
             };
-            if process.rests > Instant::now() {
+            if process.retry_at > Instant::now() {
                 continue;
             }
             // It holds for a while, so that some are killed while they hold.
             if pause == 0 && std::mem::take(&mut process.holds) {
                 process.locks = false;
-                self.ask(member, "unlock /lock", Ask::Other);
+                self.ask(member, "unlock /lock", Request::Other);
             } else if !std::mem::replace(&mut process.locks, true) {
-                self.ask(member, "lock /lock", Ask::Lock);
+                self.ask(member, "lock /lock", Request::Lock);
             }
-            let count = |it: &&(usize, Ask)| **it == (member, Ask::Write);
+            let count = |it: &&(usize, Request)| **it == (member, Request::Write);
             for _ in self.asked.values().filter(count).count()..WINDOW {
-                self.ask(member, "create /w/n- {} sequential", Ask::Write);
+                self.ask(member, "create /w/n- {} sequential", Request::Write);
             }
         }
         self.listen();
@@ -258,7 +258,7 @@ impl World {
         let since = Instant::now();
         loop {
             for member in 0..3 {
-                if self.insist(member, "status").starts_with("Leader") {
+                if self.retry(member, "status").starts_with("Leader") {
                     return member;
                 }
             }
@@ -275,7 +275,7 @@ impl World {
             for member in 0..3 {
                 let process = self.members[member].as_mut();
                 if process.is_some_and(|it| std::mem::take(&mut it.holds)) {
-                    self.ask(member, "unlock /lock", Ask::Other);
+                    self.ask(member, "unlock /lock", Request::Other);
                 }
             }
             self.listen();
@@ -297,26 +297,26 @@ impl World {
         for (write, fate) in &self.writes {
             let found = seen.remove(write);
             match fate {
-                Fate::Acknowledged(path) => assert_eq!(found, Some(path), "write {write}"),
-                Fate::Refused => assert_eq!(found, None, "write {write} was refused"),
-                Fate::Unknown => {}
+                Outcome::Acknowledged(path) => assert_eq!(found, Some(path), "write {write}"),
+                Outcome::Refused => assert_eq!(found, None, "write {write} was refused"),
+                Outcome::Unknown => {}
             }
         }
         assert!(seen.is_empty(), "nobody asked for {seen:?}");
         let grows = self.tokens.windows(2).all(|it| it[0] < it[1]);
         assert!(grows, "fencing tokens grow: {:?}", self.tokens);
-        let unknown = self.writes.values().filter(|it| **it == Fate::Unknown).count();
+        let unknown = self.writes.values().filter(|it| **it == Outcome::Unknown).count();
         (self.acked, unknown)
     }
 
     /// The nodes below `/w` as a member shows them, its reads behind a barrier.
     fn tree(&mut self, member: usize) -> BTreeMap<String, String> {
-        let names = self.insist(member, "ls /w");
+        let names = self.retry(member, "ls /w");
         let mut nodes = BTreeMap::new();
         for page in names.split(' ').skip(1).collect::<Vec<_>>().chunks(1_000) {
             let get = |name: &&str| (format!("/w/{name}"), format!("get /w/{name}"));
             let asked: Vec<_> = page.iter().map(get).collect();
-            let ids = asked.into_iter().map(|it| (self.ask(member, &it.1, Ask::Other), it.0));
+            let ids = asked.into_iter().map(|it| (self.ask(member, &it.1, Request::Other), it.0));
             for (id, path) in ids.collect::<Vec<_>>() {
                 let node = self.wait_for(id).expect("a listed node is there");
                 nodes.insert(path, node);
@@ -332,13 +332,14 @@ impl World {
 
 impl Requests for World {
     fn request(&mut self, member: usize, what: &str) -> u64 {
-        self.ask(member, what, Ask::Other)
+        self.ask(member, what, Request::Other)
     }
 
     fn listen(&mut self) {
-        if let Ok(Said { member, line, .. }) = self.lines.recv_timeout(Duration::from_millis(10)) {
+        if let Ok(Output { member, line, .. }) = self.lines.recv_timeout(Duration::from_millis(10))
+        {
             self.hear(member, &line);
-            while let Ok(Said { member, line, .. }) = self.lines.try_recv() {
+            while let Ok(Output { member, line, .. }) = self.lines.try_recv() {
                 self.hear(member, &line);
             }
         }

@@ -11,7 +11,7 @@ use std::{
 };
 
 /// What a member said: which one, in which life, and the line; an empty one when its pipe closes.
-pub(crate) struct Said {
+pub(crate) struct Output {
     pub(crate) member: usize,
     pub(crate) life: u64,
     pub(crate) line: String,
@@ -35,7 +35,7 @@ pub(crate) struct Start<'a> {
     pub(crate) data: &'a Path,
     /// Options that say what members prove to each other.
     pub(crate) trust: &'a [String],
-    pub(crate) said: Sender<Said>,
+    pub(crate) said: Sender<Output>,
 }
 
 impl Process {
@@ -55,11 +55,11 @@ impl Process {
         let stdout = BufReader::new(child.stdout.take().expect("piped"));
         thread::spawn(move || {
             for line in stdout.lines().map_while(Result::ok) {
-                if said.send(Said { member, life, line }).is_err() {
+                if said.send(Output { member, life, line }).is_err() {
                     break;
                 }
             }
-            let _ = said.send(Said { member, life, line: String::new() });
+            let _ = said.send(Output { member, life, line: String::new() });
         });
         Self { child, stdin, life }
     }
@@ -110,7 +110,7 @@ pub(crate) trait Requests {
     }
 
     /// Repeats an idempotent request until it succeeds.
-    fn insist(&mut self, member: usize, what: &str) -> String {
+    fn retry(&mut self, member: usize, what: &str) -> String {
         testkit::wait::until_ok(what, || {
             let id = self.request(member, what);
             match self.wait_for(id) {
@@ -129,7 +129,7 @@ pub(crate) trait Requests {
         loop {
             let ids = [0, 1, 2].map(|member| self.request(member, "checksum"));
             for (member, id) in ids.into_iter().enumerate() {
-                let state = self.wait_for(id).unwrap_or_else(|_| self.insist(member, "checksum"));
+                let state = self.wait_for(id).unwrap_or_else(|_| self.retry(member, "checksum"));
                 let (index, checksum) = state.split_once(' ').expect("an index and a checksum");
                 let all = reported.entry(index.to_owned()).or_default();
                 all[member] = Some(checksum.to_owned());

@@ -70,11 +70,11 @@ fn join(one: &TcpStream, other: &TcpStream, state: &Arc<AtomicU8>) {
 
 fn carry(mut from: TcpStream, mut to: TcpStream, state: &AtomicU8) {
     let mut bytes = vec![0; 64 << 10];
-    let _ = from.set_read_timeout(Some(GLANCE));
+    let _ = from.set_read_timeout(Some(POLL_INTERVAL));
     let _ = to.set_nodelay(true);
     while !is(state, Wire::Cut) {
         if is(state, Wire::Held) {
-            thread::sleep(GLANCE);
+            thread::sleep(POLL_INTERVAL);
             continue;
         }
         let length = match from.read(&mut bytes) {
@@ -87,7 +87,7 @@ fn carry(mut from: TcpStream, mut to: TcpStream, state: &AtomicU8) {
         };
         // What was read just before the wire was held waits, too.
         while is(state, Wire::Held) {
-            thread::sleep(GLANCE);
+            thread::sleep(POLL_INTERVAL);
         }
         if is(state, Wire::Cut) || to.write_all(&bytes[..length]).is_err() {
             break;
@@ -97,4 +97,4 @@ fn carry(mut from: TcpStream, mut to: TcpStream, state: &AtomicU8) {
     let _ = to.shutdown(Shutdown::Both);
 }
 
-const GLANCE: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);

@@ -22,7 +22,7 @@ use tempfile::TempDir;
 use testkit::{example::executable, ports, random::XorShift};
 
 use crate::{
-    member::{Process, Said, Start, seed},
+    member::{Output, Process, Start, seed},
     proxy::{Link, Wire},
 };
 
@@ -36,7 +36,7 @@ struct Cluster {
     /// Where members and clients reach each member.
     peers: String,
     lives: u64,
-    said: (Sender<Said>, Receiver<Said>),
+    said: (Sender<Output>, Receiver<Output>),
 }
 
 impl Cluster {

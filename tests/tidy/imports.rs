@@ -25,7 +25,7 @@ const ROWS: [&[&str]; 16] = [
 ];
 
 /// What a module must not know although its row would allow it.
-const STRANGERS: [(&str, &[&str]); 6] = [
+const FORBIDDEN_IMPORTS: [(&str, &[&str]); 6] = [
     ("consensus", &["path", "op", "command"]),
     ("namespace", &["wire"]),
     ("recipes", &["wire"]),
@@ -104,7 +104,8 @@ pub(super) fn rows(file: &Source, root: &Root) -> Vec<Finding> {
         if is_link && module != own && !is_sans_io {
             finding(line, format!("the link is sans-IO and must not import `{module}`"));
         }
-        let strange = STRANGERS.iter().any(|(who, whom)| *who == own && whom.contains(&module));
+        let strange =
+            FORBIDDEN_IMPORTS.iter().any(|(who, whom)| *who == own && whom.contains(&module));
         if module != own && (strange || (their_row >= own_row && own_row > 0)) {
             finding(
                 line,

@@ -156,7 +156,7 @@ fn programs_print_the_sentence_of_an_error() {
 #[test]
 fn the_manual_tells_of_each_end_refusal_and_wait() {
     let page = files("docs", &["problems.md"]).pop().expect("it is in the manual");
-    report(core().iter().flat_map(|file| manual::untold(file, &page.text)).collect());
+    report(core().iter().flat_map(|file| manual::undocumented(file, &page.text)).collect());
 }
 
 #[test]

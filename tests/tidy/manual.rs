@@ -3,7 +3,7 @@
 use crate::{Finding, source::Source};
 
 /// Enums of which each variant is told to people, as an end, a refusal or a wait.
-const TOLD: [&str; 18] = [
+const DOCUMENTED_ENUMS: [&str; 18] = [
     "MemberError",
     "RescueError",
     "Waiting",
@@ -25,14 +25,18 @@ const TOLD: [&str; 18] = [
 ];
 
 /// Variants that `page` does not name: a row names the enum, or the table's head does.
-pub(super) fn untold(file: &Source, page: &str) -> Vec<Finding> {
+pub(super) fn undocumented(file: &Source, page: &str) -> Vec<Finding> {
     let mut found = Vec::new();
     for at in 0..file.tokens.len() {
         let name = file.word(at + 2);
-        if [file.word(at), file.word(at + 1)] != ["pub", "enum"] || !TOLD.contains(&name) {
+        if [file.word(at), file.word(at + 1)] != ["pub", "enum"]
+            || !DOCUMENTED_ENUMS.contains(&name)
+        {
             continue;
         }
-        for variant in variants(file, at + 3).into_iter().filter(|it| !tells(page, name, it.1)) {
+        for variant in
+            variants(file, at + 3).into_iter().filter(|it| !documents_variant(page, name, it.1))
+        {
             let (line, variant) = variant;
             let what = format!("docs/problems.md has no row for `{name}::{variant}`");
             found.push(Finding { file: file.path.clone(), line, what });
@@ -61,7 +65,7 @@ fn variants(file: &Source, open: usize) -> Vec<(usize, &str)> {
     found
 }
 
-fn tells(page: &str, name: &str, variant: &str) -> bool {
+fn documents_variant(page: &str, name: &str, variant: &str) -> bool {
     let shown = [format!("`{variant}`"), format!("::{variant}`")];
     let has_name = |text: &str| {
         let (opens, leads) = (format!("`{name}`"), format!("`{name}::"));
@@ -78,8 +82,8 @@ fn tells(page: &str, name: &str, variant: &str) -> bool {
 fn an_end_without_a_row_is_found() {
     let file = Source::new("x.rs", "pub enum Ended { #[error(\"Gone\")] Gone, Lost { Id: u8 } }");
     let page = "| `Other` |\n| `Lost` |\n\n| `Ended` |\n| `Gone` |\n";
-    let found = untold(&file, page);
+    let found = undocumented(&file, page);
     assert_eq!(found.len(), 1, "{found:?}");
     assert!(found[0].what.contains("`Ended::Lost`"));
-    assert!(untold(&file, "`Ended::Gone`, `Lost`").is_empty());
+    assert!(undocumented(&file, "`Ended::Gone`, `Lost`").is_empty());
 }

@@ -6,7 +6,7 @@ use super::*;
 
 struct Churn {
     cluster: Cluster,
-    draw: Draw,
+    draw: Random,
     late: BTreeMap<(u64, u64), (u64, u64, RaftMessage)>,
     number: u64,
     next_id: u64,
@@ -46,7 +46,7 @@ fn run_all(slow: bool) -> Seen {
     let mut all = Seen::default();
     for seed in 1..=SEEDS as u64 {
         let mut churn = Churn::new(seed);
-        churn.cluster.slow = slow.then_some(Draw(XorShift(seed | 1 << 32)));
+        churn.cluster.slow = slow.then_some(Random(XorShift(seed | 1 << 32)));
         let seen = churn.run();
         all.behind += seen.behind;
         all.leaders += seen.leaders;
@@ -77,7 +77,7 @@ impl Churn {
     fn new(seed: u64) -> Self {
         Self {
             cluster: Cluster::new(&[1, 2, 3], &[]),
-            draw: Draw(XorShift(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)),
+            draw: Random(XorShift(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)),
             late: BTreeMap::new(),
             number: 0,
             next_id: 4,

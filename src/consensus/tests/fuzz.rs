@@ -85,7 +85,7 @@ fn f2_messages_without_the_tail_never_panic() {
 /// Steps messages until so many came while the node was in its role.
 fn hammer(seed: u64, make: fn() -> Consensus, in_role: fn(&Consensus) -> bool) {
     count_panics();
-    let mut draw = Draw(XorShift(0x9e37_79b9 + seed));
+    let mut draw = Random(XorShift(0x9e37_79b9 + seed));
     let real = real_messages();
     let mut node = make();
     let (mut stepped, mut accepted) = (0, 0u64);
@@ -113,7 +113,7 @@ fn hammer(seed: u64, make: fn() -> Consensus, in_role: fn(&Consensus) -> bool) {
 const MESSAGES: u64 = if cfg!(debug_assertions) { 10_000 } else { 100_000 };
 
 /// What the node's own loop does between messages.
-fn own_input(draw: &mut Draw, node: &mut Consensus) {
+fn own_input(draw: &mut Random, node: &mut Consensus) {
     match draw.below(24) {
         0..8 => {
             let before = node.term();
@@ -152,7 +152,7 @@ fn own_input(draw: &mut Draw, node: &mut Consensus) {
     }
 }
 
-fn draw_message(draw: &mut Draw, node: &Consensus, real: &[RaftMessage]) -> RaftMessage {
+fn draw_message(draw: &mut Random, node: &Consensus, real: &[RaftMessage]) -> RaftMessage {
     let mut message = if draw.below(3) == 0 {
         RaftMessage {
             kind: KINDS[draw.below(10) as usize],
@@ -185,7 +185,7 @@ fn shift(message: &mut RaftMessage, node: &Consensus) {
     }
 }
 
-fn mutate(draw: &mut Draw, message: &mut RaftMessage, node: &Consensus) {
+fn mutate(draw: &mut Random, message: &mut RaftMessage, node: &Consensus) {
     let number = match draw.below(8) {
         0 => 0,
         1 => u64::MAX - draw.below(2),
@@ -257,7 +257,7 @@ pub(super) fn lossy_run(seed: u64) -> Vec<Bytes> {
 /// Three voters for some ticks, over a network that loses a tenth and delays the rest, cuts one
 /// off now and then, and moves the leadership; all must agree in the end.
 fn run(seed: u64, ticks: u64, mut saw: impl FnMut(u64, u64, &RaftMessage)) {
-    let mut draw = Draw(XorShift(seed.wrapping_mul(0x1234_5678_9abc_def1) | 1));
+    let mut draw = Random(XorShift(seed.wrapping_mul(0x1234_5678_9abc_def1) | 1));
     let mut cluster = Cluster::new(&[1, 2, 3], &[]);
     let mut late: BTreeMap<(u64, u64), (u64, u64, RaftMessage)> = BTreeMap::new();
     let mut number = 0;

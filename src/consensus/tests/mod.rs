@@ -35,7 +35,7 @@ pub(super) struct Cluster {
     pub(super) reads: Vec<(u64, [u8; 16], u64)>,
     pub(super) changes: Vec<(u64, u64, AppliedChange)>,
     /// How long writes stay out: until `persist_some` by this draw, or no time at all.
-    pub(super) slow: Option<Draw>,
+    pub(super) slow: Option<Random>,
 }
 
 pub(super) struct Member {
@@ -383,9 +383,9 @@ impl Member {
 }
 
 /// A small generator, so that runs repeat.
-pub(super) struct Draw(pub(super) XorShift);
+pub(super) struct Random(pub(super) XorShift);
 
-impl Draw {
+impl Random {
     pub(super) fn next(&mut self) -> u64 {
         self.0.next_u64().wrapping_mul(0x2545_f491_4f6c_dd1d)
     }

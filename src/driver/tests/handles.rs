@@ -90,9 +90,9 @@ fn founders_are_named_once() {
     assert_eq!(twice.err(), Some(ConfigError::NamedTwice { id: id(2) }));
 }
 
-struct Panics(AtomicBool);
+struct PanickingWaker(AtomicBool);
 
-impl Wake for Panics {
+impl Wake for PanickingWaker {
     fn wake(self: Arc<Self>) {
         self.0.store(true, Ordering::SeqCst);
         panic!("on purpose: a waker of an application");
@@ -103,7 +103,7 @@ impl Wake for Panics {
 fn a_waker_that_panics_leaves_the_node_alone() {
     let mut trio = Trio::new();
     let client = trio.client(1);
-    let panics = Arc::new(Panics(AtomicBool::new(false)));
+    let panics = Arc::new(PanickingWaker(AtomicBool::new(false)));
     let waker = Waker::from(Arc::clone(&panics));
     let mut write: Completion<_> = client.create(&path("/a"), "", CreateMode::Persistent);
     let poll = Future::poll(std::pin::Pin::new(&mut write), &mut Context::from_waker(&waker));
@@ -120,7 +120,7 @@ fn a_waker_of_a_stream_that_panics_leaves_the_node_alone() {
     let watch = client.watch(Filter::Subtree(path("/")), None);
     let mut watcher = trio.wait(watch).expect("armed");
     let mut observation = client.observe(&path("/election"));
-    let panics = [(); 3].map(|()| Arc::new(Panics(AtomicBool::new(false))));
+    let panics = [(); 3].map(|()| Arc::new(PanickingWaker(AtomicBool::new(false))));
     let wakers = panics.clone().map(Waker::from);
     assert!(watcher.poll_next(&mut Context::from_waker(&wakers[0])).is_pending());
     let next = std::pin::pin!(observation.next_async());
@@ -138,9 +138,9 @@ fn a_waker_of_a_stream_that_panics_leaves_the_node_alone() {
 }
 
 /// Looks at the tree in the very moment in which it is woken.
-struct Looks(Client, Mutex<Option<Zxid>>);
+struct ReadingWaker(Client, Mutex<Option<Zxid>>);
 
-impl Wake for Looks {
+impl Wake for ReadingWaker {
     fn wake(self: Arc<Self>) {
         let view = self.0.view().try_take().map(|view| view.expect("the node lives").zxid());
         *self.1.lock().unwrap() = view;
@@ -157,7 +157,7 @@ fn a_view_has_what_its_client_was_told() {
         // From here on views are published.
         let view = client.view();
         trio.wait(view).expect("the node lives");
-        let looks = Arc::new(Looks(client.clone(), Mutex::default()));
+        let looks = Arc::new(ReadingWaker(client.clone(), Mutex::default()));
         let waker = Waker::from(Arc::clone(&looks));
         assert!(watcher.poll_next(&mut Context::from_waker(&waker)).is_pending());
         drop(client.create(&path(&format!("/{n}")), "", CreateMode::Persistent));

@@ -12,14 +12,14 @@ use crate::request::Endpoint;
 const MS: Duration = Duration::from_millis(1);
 const TICK: Duration = Duration::from_millis(10);
 
-struct Sleepers {
+struct IdleHosts {
     trio: Trio,
     wake_at: [Duration; 3],
     /// At how many moments each was awake.
     wakes: [u32; 3],
 }
 
-impl Sleepers {
+impl IdleHosts {
     fn new(trio: Trio) -> Self {
         Self { trio, wake_at: [Duration::ZERO; 3], wakes: [0; 3] }
     }
@@ -63,7 +63,7 @@ fn host_of(trio: &mut Trio, n: u64) -> &mut Host {
 
 #[test]
 fn an_idle_member_wakes_once_for_each_heartbeat() {
-    let mut all = Sleepers::new(Trio::new());
+    let mut all = IdleHosts::new(Trio::new());
     all.run(100);
     all.wakes = [0; 3];
     all.run(1_000);
@@ -73,7 +73,7 @@ fn an_idle_member_wakes_once_for_each_heartbeat() {
 #[test]
 fn members_that_sleep_miss_their_leader_as_soon_as_those_that_do_not() {
     let [awake, asleep] = [true, false].map(|is_kept_awake| {
-        let mut all = Sleepers::new(Trio::new());
+        let mut all = IdleHosts::new(Trio::new());
         let leader = all.trio.leader();
         all.run(100);
         all.trio.hosts[leader as usize - 1] = None;
@@ -96,7 +96,7 @@ fn a_session_ends_at_the_same_moment_whenever_its_leader_wakes() {
         trio.wait(session.create(&mine, "", CreateMode::Ephemeral)).expect("made");
         trio.hosts[other as usize - 1] = None;
         let (zxid, mut ms) = (host_of(&mut trio, leader).node().zxid(), 0);
-        Sleepers::new(trio).until(|trio| {
+        IdleHosts::new(trio).until(|trio| {
             ms += 1;
             if ms % woken_each_ms == 0 {
                 trio.client(leader).mailbox().request_turn();
@@ -112,7 +112,7 @@ fn a_session_ends_at_the_same_moment_whenever_its_leader_wakes() {
 #[test]
 fn the_first_tick_after_an_entry_has_the_true_time() {
     for ms in 100..120 {
-        let mut all = Sleepers::new(Trio::new());
+        let mut all = IdleHosts::new(Trio::new());
         let leader = all.trio.leader();
         all.run(ms);
         let write = all.trio.client(leader % 3 + 1).create(&path("/a"), "", CreateMode::Persistent);
@@ -126,16 +126,16 @@ fn the_first_tick_after_an_entry_has_the_true_time() {
 
 #[test]
 fn an_alarm_that_is_set_while_the_member_sleeps_is_a_tick_late_at_most() {
-    struct Rung(AtomicBool);
-    impl Wake for Rung {
+    struct WakeFlag(AtomicBool);
+    impl Wake for WakeFlag {
         fn wake(self: Arc<Self>) {
             self.0.store(true, Ordering::SeqCst);
         }
     }
-    let mut all = Sleepers::new(Trio::new());
+    let mut all = IdleHosts::new(Trio::new());
     for ms in 1..50 {
         all.run(60 + ms * 7 % 20);
-        let rung = Arc::new(Rung(AtomicBool::new(false)));
+        let rung = Arc::new(WakeFlag(AtomicBool::new(false)));
         let waker = Waker::from(Arc::clone(&rung));
         let mut sleep = pin!(all.trio.client(1).sleep(MS * ms));
         assert!(sleep.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());

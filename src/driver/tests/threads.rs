@@ -21,13 +21,13 @@ use crate::{
 
 /// A disk in memory whose syncs wait as long as it is told to, and panic when it is told to.
 #[derive(Clone, Debug, Default)]
-struct OddFs {
+struct FaultyFs {
     disk: MemoryFs,
-    oddity: Arc<Oddity>,
+    oddity: Arc<Fault>,
 }
 
 #[derive(Default)]
-struct Oddity {
+struct Fault {
     stalled: Gate<bool>,
     goes_on: Condvar,
     waited: AtomicU64,
@@ -37,19 +37,19 @@ struct Oddity {
     loop_is_away: AtomicBool,
 }
 
-impl fmt::Debug for Oddity {
+impl fmt::Debug for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Oddity")
     }
 }
 
 #[derive(Debug)]
-struct OddFile {
+struct FaultyFile {
     file: Box<dyn FsFile>,
-    oddity: Arc<Oddity>,
+    oddity: Arc<Fault>,
 }
 
-impl OddFs {
+impl FaultyFs {
     fn stall(&self, stalled: bool) {
         *self.oddity.stalled.lock() = stalled;
         self.oddity.goes_on.notify_all();
@@ -57,11 +57,11 @@ impl OddFs {
 
     fn wrap(&self, file: io::Result<Box<dyn FsFile>>) -> io::Result<Box<dyn FsFile>> {
         let oddity = Arc::clone(&self.oddity);
-        Ok(Box::new(OddFile { file: file?, oddity }))
+        Ok(Box::new(FaultyFile { file: file?, oddity }))
     }
 }
 
-impl Fs for OddFs {
+impl Fs for FaultyFs {
     fn create_dir(&self, dir: &FsPath) -> io::Result<()> {
         self.disk.create_dir(dir)
     }
@@ -95,7 +95,7 @@ impl Fs for OddFs {
     }
 }
 
-impl FsFile for OddFile {
+impl FsFile for FaultyFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         self.file.read_at(buffer, offset)
     }
@@ -124,9 +124,9 @@ impl FsFile for OddFile {
 }
 
 /// Three drivers, each with a thread for its disk.
-fn on_odd_disks() -> (Vec<Driver>, [OddFs; 3]) {
+fn on_odd_disks() -> (Vec<Driver>, [FaultyFs; 3]) {
     let (board, ids) = (MemoryNetwork::new(), [1, 2, 3].map(id));
-    let disks = [(); 3].map(|()| OddFs::default());
+    let disks = [(); 3].map(|()| FaultyFs::default());
     let drivers = ids.map(|id| {
         let config = Config::founding(ClusterId::named("trio"), id, ids)
             .tick_interval(Duration::from_millis(10))
@@ -255,9 +255,9 @@ fn a_disk_thread_that_panics_ends_its_node() {
 }
 
 /// A transport that notes on which thread the loop runs.
-struct Nowhere(Arc<Oddity>);
+struct NullTransport(Arc<Fault>);
 
-impl Transport for Nowhere {
+impl Transport for NullTransport {
     fn send(&mut self, _: crate::node::Message) {}
 
     fn flush(&mut self) {
@@ -270,11 +270,11 @@ fn is_loops_thread() -> bool {
 }
 
 /// A member that is alone, and a disk that is odd to the thread of its loop.
-fn odd_to_the_loop() -> (Driver, OddFs) {
-    let (cluster, disk, inbox) = (ClusterId::named("alone"), OddFs::default(), Inbox::new());
+fn odd_to_the_loop() -> (Driver, FaultyFs) {
+    let (cluster, disk, inbox) = (ClusterId::named("alone"), FaultyFs::default(), Inbox::new());
     disk.oddity.only_on_loop.store(true, Ordering::SeqCst);
     let config = Config::founding(cluster, id(1), [id(1)]).found_at_once(true);
-    let line = Nowhere(Arc::clone(&disk.oddity));
+    let line = NullTransport(Arc::clone(&disk.oddity));
     let opened = Log::open(Arc::new(disk.clone()), FsPath::new("/data"), cluster, id(1));
     let (log, restored) = opened.expect("it opens");
     let host = Host::new(config.build().expect("in range"), log, restored, line, inbox);
@@ -282,7 +282,7 @@ fn odd_to_the_loop() -> (Driver, OddFs) {
 }
 
 /// Writes one after the other until the loop's thread is stuck in one, and gives that.
-fn stall_lone_write(client: &Client, disk: &OddFs) -> Completion<Written> {
+fn stall_lone_write(client: &Client, disk: &FaultyFs) -> Completion<Written> {
     let waited = || disk.oddity.waited.load(Ordering::SeqCst);
     let before = waited();
     disk.stall(true);
@@ -354,9 +354,9 @@ fn the_loop_of_a_member_with_readers_waits_for_no_write() {
 }
 
 /// A line that panics when it is told to.
-struct OddTransport(MemoryTransport, Arc<AtomicBool>);
+struct FaultyTransport(MemoryTransport, Arc<AtomicBool>);
 
-impl Transport for OddTransport {
+impl Transport for FaultyTransport {
     fn send(&mut self, message: crate::node::Message) {
         assert!(!self.1.load(Ordering::SeqCst), "the transport's code has a bug");
         self.0.send(message);
@@ -381,7 +381,7 @@ fn a_panic_in_an_embedders_transport_answers_everybody_who_waits() {
         let restored = Restored::new(StoreId::from_bytes([n as u8; 16]), boot);
         let config = config.build().expect("in range");
         let panics = if n == 1 { Arc::clone(&panics) } else { Arc::default() };
-        let host = Host::new(config, Log::Memory, restored, OddTransport(line, panics), inbox);
+        let host = Host::new(config, Log::Memory, restored, FaultyTransport(line, panics), inbox);
         Driver::spawn(host.expect("it opens")).expect("threads")
     });
     let client = drivers[0].client();

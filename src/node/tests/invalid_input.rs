@@ -13,9 +13,9 @@ use crate::wire::{
     Body, Chunk, FRAME_BYTES_MAX, Forward, Hello, Pin, RaftMessage, Refusal, SnapshotMeta,
 };
 
-struct Draw(XorShift);
+struct Random(XorShift);
 
-impl Draw {
+impl Random {
     fn next(&mut self, n: u64) -> u64 {
         self.0.below(n)
     }
@@ -87,7 +87,7 @@ fn real_frames() -> Vec<Frame> {
     frames
 }
 
-fn mutate_raft(draw: &mut Draw, message: &mut RaftMessage) {
+fn mutate_raft(draw: &mut Random, message: &mut RaftMessage) {
     match draw.next(14) {
         0 => message.kind = draw.next(25) as u32,
         1 => message.term = draw.number(message.term),
@@ -125,7 +125,7 @@ fn mutate_raft(draw: &mut Draw, message: &mut RaftMessage) {
     }
 }
 
-fn mutate(draw: &mut Draw, body: &mut Body) {
+fn mutate(draw: &mut Random, body: &mut Body) {
     match body {
         Body::Raft(message) => mutate_raft(draw, message),
         Body::Forward(Forward { commands, .. }) => *commands = draw.bytes(60),
@@ -234,7 +234,7 @@ fn hundred_thousand_mutated_frames_in_every_role_and_no_panic() {
         hook(info);
     }));
     let frames = real_frames();
-    let mut draw = Draw(XorShift(0x1234_5678_9abc_def1));
+    let mut draw = Random(XorShift(0x1234_5678_9abc_def1));
     let (mut fed, mut taken, mut renewed) = (0, 0, 0);
     let mut roles = std::collections::BTreeMap::new();
     let mut cluster = subjects();

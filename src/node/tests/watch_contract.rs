@@ -81,14 +81,14 @@ impl Reader {
 }
 
 /// What happened to readers in a bad time for their cluster, and what truly was.
-struct Storm {
+struct FaultRun {
     readers: Vec<Reader>,
     /// Each transaction's events, as the history of a member has them.
     truth: Vec<(u64, Vec<Event>)>,
     progress: usize,
 }
 
-impl Storm {
+impl FaultRun {
     fn new(seed: u64) -> Self {
         let mut cluster = super::snapshots::cluster();
         let mut random = SplitMix(seed);
@@ -248,7 +248,7 @@ impl Storm {
 /// Later transactions come later, and what one did comes in the order in which it did it.
 #[test]
 fn ordered() {
-    let storm = Storm::new(1);
+    let storm = FaultRun::new(1);
     for reader in &storm.readers {
         for pair in reader.told.windows(2) {
             let marks = pair[0].1.is_empty() || pair[1].1.is_empty();
@@ -265,7 +265,7 @@ fn ordered() {
 /// Nothing is told twice, wherever the reader went.
 #[test]
 fn unique() {
-    let storm = Storm::new(2);
+    let storm = FaultRun::new(2);
     for reader in &storm.readers {
         let all: Vec<_> = reader.told.iter().flat_map(|it| &it.1).collect();
         let key = |event: &Event| (event.zxid, event.path.to_string(), format!("{:?}", event.kind));
@@ -277,7 +277,7 @@ fn unique() {
 /// Nothing is left out between the first and the last.
 #[test]
 fn reliable() {
-    let storm = Storm::new(3);
+    let storm = FaultRun::new(3);
     for reader in &storm.readers {
         let told = reader.told.iter().flat_map(|it| &it.1);
         let expected = storm.expected(reader);
@@ -289,7 +289,7 @@ fn reliable() {
 /// What one transaction did is told at once, or not at all.
 #[test]
 fn atomic() {
-    let storm = Storm::new(4);
+    let storm = FaultRun::new(4);
     let mut several = 0;
     for reader in &storm.readers {
         let expected: BTreeMap<u64, Vec<Event>> = storm.expected(reader).into_iter().collect();
@@ -304,7 +304,7 @@ fn atomic() {
 /// A watch that goes on at another member, from the last zxid that was told, goes on with the next.
 #[test]
 fn resumable() {
-    let storm = Storm::new(5);
+    let storm = FaultRun::new(5);
     let mut resumed = 0;
     for reader in &storm.readers {
         let expected = storm.expected(reader);
@@ -321,7 +321,7 @@ fn resumable() {
 /// Where a watch says how far it has come, all up to there was told before, and nothing after.
 #[test]
 fn bookmarkable() {
-    let storm = Storm::new(6);
+    let storm = FaultRun::new(6);
     assert!(storm.progress > 10, "{}", storm.progress);
     for reader in &storm.readers {
         let expected = storm.expected(reader);

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use super::{WakeCounter, path, remote::Outside};
+use super::{WakeCounter, path, remote::RemoteClient};
 use crate::{
     client::{Client, notify::unless},
     op::{Filter, Op},
@@ -28,14 +28,14 @@ struct Counts {
 }
 
 struct Harness {
-    world: Outside,
+    world: RemoteClient,
     service: Service,
     wakes: Arc<WakeCounter>,
 }
 
 impl Harness {
-    fn new(client: fn(&Outside) -> Client) -> Self {
-        let mut world = Outside::new();
+    fn new(client: fn(&RemoteClient) -> Client) -> Self {
+        let mut world = RemoteClient::new();
         let admin = world.trio.client(1);
         let mut limits = world.wait(admin.status()).unwrap().limits;
         limits.container_grace = Duration::from_millis(100);
@@ -101,7 +101,7 @@ impl std::task::Wake for TaskWaker {
     }
 }
 
-fn check_all_calls(client: fn(&Outside) -> Client) {
+fn check_all_calls(client: fn(&RemoteClient) -> Client) {
     let mut harness = Harness::new(client);
     let start = harness.counts();
     harness.check("put, get and delete", async |service| {

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use super::{path, remote::Outside};
+use super::{path, remote::RemoteClient};
 use crate::{
     client::{Acquire, LockGuard, Session},
     op::{Acl, CreateMode, Grant, Identities, Op, Principal, Rights},
@@ -10,12 +10,12 @@ use crate::{
     remote::ServerPayload,
 };
 
-fn open_session(world: &mut Outside, member: u64) -> Session {
+fn open_session(world: &mut RemoteClient, member: u64) -> Session {
     let opened = world.trio.client(member).open_session(Duration::from_secs(60));
     world.wait(opened).unwrap()
 }
 
-fn enqueue(world: &mut Outside, session: &Session) -> Acquire<LockGuard> {
+fn enqueue(world: &mut RemoteClient, session: &Session) -> Acquire<LockGuard> {
     let acquire = session.lock(&path("/lock"));
     world.until("its position is known", |_| acquire.ahead());
     acquire
@@ -23,7 +23,7 @@ fn enqueue(world: &mut Outside, session: &Session) -> Acquire<LockGuard> {
 
 #[test]
 fn waiters_of_several_hosts_get_the_lock_in_order() {
-    let mut world = Outside::new();
+    let mut world = RemoteClient::new();
     let sessions = [open_session(&mut world, 1), open_session(&mut world, 2), world.session(60)];
     let mut holder = world.lock(&sessions[0]);
     let mut waiters = VecDeque::new();
@@ -48,7 +48,7 @@ fn waiters_of_several_hosts_get_the_lock_in_order() {
 
 #[test]
 fn a_handover_does_not_list_the_queue() {
-    let mut world = Outside::new();
+    let mut world = RemoteClient::new();
     let session = world.session(60);
     let mut holder = world.lock(&session);
     let mut waiters: VecDeque<_> = (0..20).map(|_| enqueue(&mut world, &session)).collect();
@@ -74,7 +74,7 @@ fn a_handover_does_not_list_the_queue() {
 /// No event reports a contender whose znode this host may not read.
 #[test]
 fn a_contender_that_an_acl_hides_is_not_overtaken() {
-    let mut world = Outside::new();
+    let mut world = RemoteClient::new();
     let session = open_session(&mut world, 1);
     let mut holder = world.lock(&session);
     let earlier = [(); 3].map(|()| enqueue(&mut world, &session));
@@ -103,7 +103,7 @@ fn a_contender_that_an_acl_hides_is_not_overtaken() {
 /// The shared queue gets no event for the new contender's own znode, and stalls.
 #[test]
 fn a_waiter_learns_that_it_may_no_longer_read_the_queue() {
-    let mut world = Outside::new();
+    let mut world = RemoteClient::new();
     let session = open_session(&mut world, 1);
     let _holder = world.lock(&session);
     let _earlier = [(); 3].map(|()| enqueue(&mut world, &session));
@@ -118,7 +118,7 @@ fn a_waiter_learns_that_it_may_no_longer_read_the_queue() {
 
 #[test]
 fn a_cancelled_waiter_is_deleted_once_that_is_permitted_again() {
-    let mut world = Outside::new();
+    let mut world = RemoteClient::new();
     let session = open_session(&mut world, 1);
     let holder = world.lock(&session);
     let cancelled = enqueue(&mut world, &session);
@@ -135,7 +135,7 @@ fn a_cancelled_waiter_is_deleted_once_that_is_permitted_again() {
 
 #[test]
 fn a_lock_needs_no_permission_on_ancestors_that_exist() {
-    let mut world = Outside::new();
+    let mut world = RemoteClient::new();
     let session = open_session(&mut world, 1);
     world.wait(session.create(&path("/team"), "", CreateMode::Persistent)).unwrap();
     let read_only = Acl::new([Grant { principal: Principal::World, rights: Rights::READ }]);

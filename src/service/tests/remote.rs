@@ -40,11 +40,11 @@ fn held(state: State) -> bool {
 }
 
 /// A client outside the cluster, with a connection to one of three members.
-pub(super) struct Outside {
+pub(super) struct RemoteClient {
     pub(super) trio: Trio,
     pub(super) host: RemoteHost,
     pub(super) client: Client,
-    line: Option<Line>,
+    line: Option<Connection>,
     lines: u64,
     /// Members that it may be connected to, the next one first.
     members: Vec<u64>,
@@ -56,13 +56,13 @@ pub(super) struct Outside {
     pub(super) told: Vec<ServerMessage>,
 }
 
-struct Line {
+struct Connection {
     member: u64,
     number: u64,
     remote_queue: Arc<RemoteQueue>,
 }
 
-impl Outside {
+impl RemoteClient {
     pub(super) fn new() -> Self {
         Self::of(Trio::new())
     }
@@ -90,7 +90,7 @@ impl Outside {
         *self.trio.now.lock().unwrap()
     }
 
-    fn connection_events(&self, line: &Line, connection_events: Vec<ConnectionEvent>) {
+    fn connection_events(&self, line: &Connection, connection_events: Vec<ConnectionEvent>) {
         if let Some(host) = &self.trio.hosts[line.member as usize - 1] {
             let (remote_queue, number) = (Arc::clone(&line.remote_queue), line.number);
             let connection_events = connection_events
@@ -116,7 +116,7 @@ impl Outside {
         self.members.push(member);
         self.lines += 1;
         let remote_queue = Arc::new(RemoteQueue::new(self.lines, || {}));
-        let line = Line { member, number: self.lines, remote_queue };
+        let line = Connection { member, number: self.lines, remote_queue };
         self.connection_events(&line, vec![ConnectionEvent::Connected(self.who.clone())]);
         self.host.connected();
         self.line = Some(line);
@@ -126,7 +126,7 @@ impl Outside {
         self.trio.step();
         let now = self.now();
         self.host.begin_turn(now);
-        let is_over = |it: &Line| {
+        let is_over = |it: &Connection| {
             it.remote_queue.is_over() || self.trio.hosts[it.member as usize - 1].is_none()
         };
         if self.line.as_ref().is_some_and(is_over) || self.host.leaves().is_some() {
@@ -198,7 +198,7 @@ impl Outside {
 
 #[test]
 fn handles_do_outside_what_they_do_at_a_member() {
-    let mut out = Outside::new();
+    let mut out = RemoteClient::new();
     let (client, node) = (out.client.clone(), path("/a"));
     let made = out.wait(client.create(&node, "1", CreateMode::Persistent)).expect("a leader");
     assert_eq!(made.path(), Some(&node));
@@ -229,7 +229,7 @@ fn handles_do_outside_what_they_do_at_a_member() {
 
 #[test]
 fn what_cannot_cross_is_refused_and_says_what_to_use() {
-    let mut out = Outside::new();
+    let mut out = RemoteClient::new();
     let client = out.client.clone();
     let refused = out.wait(client.view()).expect_err("it is elsewhere").to_string();
     assert!(refused.contains("read znodes"), "{refused}");
@@ -242,7 +242,7 @@ fn what_cannot_cross_is_refused_and_says_what_to_use() {
 
 #[test]
 fn a_member_tells_how_it_is_and_gives_its_image_to_a_superuser() {
-    let mut out = Outside::new();
+    let mut out = RemoteClient::new();
     let client = out.client.clone();
     for name in ["/a", "/b", "/c"] {
         let data = vec![7; 900_000];
@@ -278,7 +278,7 @@ fn a_member_tells_how_it_is_and_gives_its_image_to_a_superuser() {
 /// Then it matters most how it is.
 #[test]
 fn a_member_without_a_leader_tells_how_it_is() {
-    let mut out = Outside::new();
+    let mut out = RemoteClient::new();
     let leader = out.trio.leader();
     for n in 1..=3 {
         if n != leader % 3 + 1 {
@@ -293,7 +293,7 @@ fn a_member_without_a_leader_tells_how_it_is() {
 
 #[test]
 fn a_watch_and_what_is_followed_go_on_at_the_next_member() {
-    let mut out = Outside::new();
+    let mut out = RemoteClient::new();
     let client = out.client.clone();
     for name in ["/t", "/t/a", "/t/b"] {
         out.wait(client.create(&path(name), "1", CreateMode::Persistent)).expect("a leader");
@@ -329,7 +329,7 @@ fn a_watch_and_what_is_followed_go_on_at_the_next_member() {
 /// A value of any size that a transaction may have, also where the znode has to be made.
 #[test]
 fn a_value_is_sent_once() {
-    let mut out = Outside::new();
+    let mut out = RemoteClient::new();
     let service = Service::new(out.client.clone());
     for byte in [1, 2] {
         let value = vec![byte; 1_000_000];
@@ -341,7 +341,7 @@ fn a_value_is_sent_once() {
 /// Run 1: the member dies after the commit and before the reply.
 #[test]
 fn run_1_an_answer_that_was_lost_comes_from_the_next_member() {
-    let mut out = Outside::new();
+    let mut out = RemoteClient::new();
     let session = out.session(6);
     out.wait(session.create(&path("/q"), "", CreateMode::Persistent)).expect("it lives");
     out.loses = |tell| matches!(tell.what, ServerPayload::Reply { .. });
@@ -365,7 +365,7 @@ fn run_1_an_answer_that_was_lost_comes_from_the_next_member() {
 /// Run 2: the line swallows everything without a reset.
 #[test]
 fn run_2_a_guard_is_not_held_for_longer_than_its_session_lives() {
-    let mut out = Outside::new();
+    let mut out = RemoteClient::new();
     let session = out.session(4);
     let lock = out.lock(&session);
     let other = out.trio.session(2);
@@ -388,7 +388,7 @@ fn run_2_a_guard_is_not_held_for_longer_than_its_session_lives() {
 /// Run 3: the client's member is cut off.
 #[test]
 fn run_3_a_member_without_a_majority_is_left_in_time() {
-    let mut out = Outside::new();
+    let mut out = RemoteClient::new();
     let session = out.session(6);
     let at = out.line.as_ref().expect("it is connected").member;
     for other in (1..=3).filter(|it| *it != at) {
@@ -406,7 +406,7 @@ fn run_3_a_member_without_a_majority_is_left_in_time() {
 /// Run 5: it learns how far it has come while nothing happens that it looks for.
 #[test]
 fn run_5_a_quiet_watch_outlives_its_member_and_the_history() {
-    let mut out = Outside::new();
+    let mut out = RemoteClient::new();
     let client = out.client.clone();
     for name in ["/quiet", "/busy"] {
         out.wait(client.create(&path(name), "", CreateMode::Persistent)).expect("a leader");
@@ -432,7 +432,7 @@ fn run_5_a_quiet_watch_outlives_its_member_and_the_history() {
 /// Run 6: answers to attach are lost three times, and then somebody else has the session.
 #[test]
 fn run_6_a_link_knows_its_own_lost_attempts_from_a_rival() {
-    let mut out = Outside::new();
+    let mut out = RemoteClient::new();
     let session = out.session(30);
     out.loses = |tell| matches!(tell.what, ServerPayload::Attached(_));
     for _ in 0..3 {
@@ -456,7 +456,7 @@ fn run_6_a_link_knows_its_own_lost_attempts_from_a_rival() {
 /// Run 7: write 5 is refused, with four behind it.
 #[test]
 fn run_7_nothing_behind_a_refused_write_takes_effect() {
-    let mut out = Outside::new();
+    let mut out = RemoteClient::new();
     let session = out.session(6);
     let create = |name: &str, size: usize| {
         session.create(&path(name), vec![1; size], CreateMode::Persistent)
@@ -483,7 +483,7 @@ fn run_7_nothing_behind_a_refused_write_takes_effect() {
 #[test]
 fn run_12_a_full_disk_answers_again_and_is_left_for_what_is_new() {
     let (mut trio, disks) = on_disks();
-    let (leader, mut out) = (trio.leader(), Outside::of(trio));
+    let (leader, mut out) = (trio.leader(), RemoteClient::of(trio));
     out.members = [leader % 3 + 1, leader, (leader + 1) % 3 + 1].into();
     let session = out.session(6);
     out.loses = |tell| matches!(tell.what, ServerPayload::Reply { .. });
@@ -501,7 +501,7 @@ fn run_12_a_full_disk_answers_again_and_is_left_for_what_is_new() {
 
 #[test]
 fn a_plain_write_that_may_have_left_is_not_repeated() {
-    let mut out = Outside::new();
+    let mut out = RemoteClient::new();
     let client = out.client.clone();
     out.run(Duration::from_secs(1));
     out.swallows = true;
@@ -519,7 +519,7 @@ fn a_plain_write_that_may_have_left_is_not_repeated() {
 
 #[test]
 fn a_client_that_finds_nobody_says_whom_it_tried() {
-    let mut out = Outside::new();
+    let mut out = RemoteClient::new();
     out.trio.hosts.iter_mut().for_each(|host| drop(host.take()));
     out.step();
     out.host.disconnected(Some("10.0.0.1:7001: nobody listens there".into()));
@@ -530,11 +530,14 @@ fn a_client_that_finds_nobody_says_whom_it_tried() {
 
 #[test]
 fn whatever_a_client_sends_its_member_goes_on() {
-    let mut out = Outside::new();
+    let mut out = RemoteClient::new();
     let client = out.client.clone();
     out.wait(client.create(&path("/a"), "1", CreateMode::Persistent)).expect("a leader");
-    let line =
-        Line { member: 1, number: 1, remote_queue: Arc::new(RemoteQueue::new(1 << 40, || {})) };
+    let line = Connection {
+        member: 1,
+        number: 1,
+        remote_queue: Arc::new(RemoteQueue::new(1 << 40, || {})),
+    };
     out.connection_events(&line, vec![ConnectionEvent::Connected(Identities::none())]);
     let mut draw = testkit::random::XorShift(0x9e37_79b9_7f4a_7c15);
     let mut below = |n: usize| draw.index(n);

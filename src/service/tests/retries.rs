@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{path, remote::Outside};
+use super::{path, remote::RemoteClient};
 use crate::{
     client::Error,
     driver::tests::Trio,
@@ -13,7 +13,7 @@ use crate::{
 
 #[test]
 fn a_remote_client_with_more_watches_than_its_rate_limit_moves_to_another_member() {
-    let mut world = Outside::of(Trio::configured(|config| config.session_rate(100, 5)));
+    let mut world = RemoteClient::of(Trio::configured(|config| config.session_rate(100, 5)));
     let session = world.session(30);
     let _guards: Vec<_> = (0..20)
         .map(|number| {
@@ -46,7 +46,7 @@ fn waiters_whose_watches_exceed_the_rate_limit_do_not_starve_writes() {
 
 #[test]
 fn a_burst_of_contenders_leaves_room_to_close_the_session() {
-    let mut world = Outside::new();
+    let mut world = RemoteClient::new();
     let session = world.session(30);
     let _waiters: Vec<_> = (0..9_000).map(|_| session.lock(&path("/"))).collect();
     while world.host.turn(world.client.now()).more {}
@@ -55,7 +55,7 @@ fn a_burst_of_contenders_leaves_room_to_close_the_session() {
 
 #[test]
 fn a_remote_client_refuses_a_transaction_that_no_member_can_decode() {
-    let mut world = Outside::new();
+    let mut world = RemoteClient::new();
     let session = world.session(30);
     let txn = Txn::all(vec![Op::Exists { path: path("/") }; 70_000]);
     let error = world.wait(session.txn(txn)).unwrap_err();

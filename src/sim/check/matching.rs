@@ -13,7 +13,7 @@ use crate::{
 #[derive(Debug, Default)]
 pub(super) struct Matching {
     entries: BTreeMap<(u64, u64), Content>,
-    looked: BTreeMap<NodeId, Looked>,
+    looked: BTreeMap<NodeId, LastChecked>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -25,7 +25,7 @@ struct Content {
 
 /// The state of a member's log when it was last checked.
 #[derive(Clone, Copy, Debug, Default)]
-struct Looked {
+struct LastChecked {
     life: u64,
     term: u64,
     commit: u64,
@@ -42,7 +42,7 @@ impl Matching {
         seen: &BasicStatus,
         node: &Node,
     ) -> Result<(), String> {
-        let now = Looked { life, term: seen.term, commit: seen.commit, last: seen.last_index };
+        let now = LastChecked { life, term: seen.term, commit: seen.commit, last: seen.last_index };
         let before = self.looked.insert(id, now).unwrap_or_default();
         let known = match (before.life == life, before.term == seen.term) {
             (false, _) => 0,

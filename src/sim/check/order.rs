@@ -40,14 +40,14 @@ pub(super) fn order<S: Clone + Eq + Hash>(
 struct Search<'a> {
     spans: &'a [Span],
     /// The requests and responses. The first element is a sentinel.
-    places: Vec<Place>,
+    places: Vec<Event>,
     /// The number of remaining responses.
     ends: usize,
     best: usize,
 }
 
 #[derive(Clone, Copy)]
-struct Place {
+struct Event {
     operation: usize,
     begins: bool,
     /// For a request, the position of its response.
@@ -64,12 +64,12 @@ impl<'a> Search<'a> {
             moments.extend(span.ended.map(|ended| (ended, at, false)));
         }
         moments.sort_unstable();
-        let mark = Place { operation: usize::MAX, begins: false, end: None, next: 1, before: 0 };
+        let mark = Event { operation: usize::MAX, begins: false, end: None, next: 1, before: 0 };
         let mut places = vec![mark];
         let mut began = vec![0; spans.len()];
         for (_, operation, begins) in moments {
             let at = places.len();
-            places.push(Place { operation, begins, end: None, next: at + 1, before: at - 1 });
+            places.push(Event { operation, begins, end: None, next: at + 1, before: at - 1 });
             match begins {
                 true => began[operation] = at,
                 false => places[began[operation]].end = Some(at),
@@ -131,7 +131,7 @@ impl<'a> Search<'a> {
 
     fn take_out(&mut self, begin: usize) {
         for at in [Some(begin), self.places[begin].end].into_iter().flatten() {
-            let Place { next, before, .. } = self.places[at];
+            let Event { next, before, .. } = self.places[at];
             self.places[before].next = next;
             if let Some(next) = self.places.get_mut(next) {
                 next.before = before;
@@ -142,7 +142,7 @@ impl<'a> Search<'a> {
 
     fn put_back(&mut self, begin: usize) {
         for at in [self.places[begin].end, Some(begin)].into_iter().flatten() {
-            let Place { next, before, .. } = self.places[at];
+            let Event { next, before, .. } = self.places[at];
             self.places[before].next = at;
             if let Some(next) = self.places.get_mut(next) {
                 next.before = at;

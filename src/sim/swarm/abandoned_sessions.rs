@@ -10,17 +10,17 @@ use crate::{
     sim::Instance,
 };
 
-use super::records::Books;
+use super::records::Records;
 
 /// The sessions that one member abandons.
 #[derive(Debug, Default)]
-pub(super) struct Lapses {
+pub(super) struct AbandonedSessions {
     opening: Option<Completion<Session>>,
 }
 
-impl Lapses {
+impl AbandonedSessions {
     /// Opens a session. A longer TTL accumulates more clock drift.
-    pub(super) fn ask(&mut self, at: &mut Instance<'_>) {
+    pub(super) fn submit(&mut self, at: &mut Instance<'_>) {
         if self.opening.is_none() {
             let ttl = at.rng.between(TTL_MIN, TTL_MAX);
             self.opening = Some(at.client.open_session(ttl));
@@ -28,7 +28,7 @@ impl Lapses {
     }
 
     /// Abandons the opened session, and records its promised deadline.
-    pub(super) fn poll(&mut self, books: &mut Books, at: &Instance<'_>) {
+    pub(super) fn poll(&mut self, records: &mut Records, at: &Instance<'_>) {
         let Some(mut opening) = self.opening.take() else {
             return;
         };
@@ -37,8 +37,8 @@ impl Lapses {
             Some(Ok(session)) => {
                 let (lease, until, ttl) = (session.id().lease(), session.until(), session.ttl());
                 session.leave();
-                books.lapses.promised(lease, at.node, at.life, until);
-                books.lapsing.push((lease, ttl));
+                records.abandoned.promised(lease, at.node, at.life, until);
+                records.newly_abandoned.push((lease, ttl));
             }
             Some(Err(_)) => {}
         }

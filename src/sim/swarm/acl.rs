@@ -20,25 +20,25 @@ use crate::{
     sim::{Rng, check::Leaks, rng::mix},
 };
 
-use super::records::Books;
+use super::records::Records;
 
 /// One reader on one member.
 #[derive(Debug)]
-pub(super) struct Visitor {
+pub(super) struct AclReader {
     name: &'static str,
     reads: Vec<(Path, Completion<crate::client::Answer>)>,
     /// Pending writes that the ACL must deny.
-    thefts: Vec<Completion<Written>>,
+    denied_writes: Vec<Completion<Written>>,
     /// Pending replacements by the keeper.
     writes: Vec<Completion<Written>>,
     watch: Option<(Path, Result<Watcher, Completion<Watcher>>)>,
 }
 
-impl Visitor {
+impl AclReader {
     /// Creates the reader with this number.
     pub(super) fn new(number: u64) -> Self {
         let name = READERS[(number % READERS.len() as u64) as usize];
-        Self { name, reads: Vec::new(), thefts: Vec::new(), writes: Vec::new(), watch: None }
+        Self { name, reads: Vec::new(), denied_writes: Vec::new(), writes: Vec::new(), watch: None }
     }
 
     /// Returns the reader's identities.
@@ -48,51 +48,54 @@ impl Visitor {
     }
 
     /// Makes a random request, with the reader's identities or in a session that it now owns.
-    pub(super) fn ask(
+    pub(super) fn submit(
         &mut self,
         client: &Client,
         session: Option<&Session>,
-        books: &mut Books,
+        records: &mut Records,
         rng: &mut Rng,
     ) {
         if client.is_remote() {
             // A remote client cannot act as several identities at once.
             return;
         }
-        let (number, as_reader) = (rng.below(VAULTS), client.with_identities(self.identities()));
-        let vault = vault(number);
+        let (number, as_reader) =
+            (rng.below(PROTECTED_ZNODES), client.with_identities(self.identities()));
+        let protected_path = protected_path(number);
         match rng.below(10) {
-            0..3 if self.writes.len() < OUT_MAX => {
-                let keeper = client.with_identities(Identities::superuser());
-                self.writes.push(keeper.txn(self.replace(number, books, rng)));
+            0..3 if self.writes.len() < IN_FLIGHT_MAX => {
+                let owner = client.with_identities(Identities::superuser());
+                self.writes.push(owner.txn(self.replace(number, records, rng)));
             }
-            3 if self.thefts.len() < OUT_MAX => self.thefts.push(match rng.below(3) {
-                0 => as_reader.set(&vault, STOLEN, None),
-                1 => as_reader.txn(Txn::all([
-                    Op::Exists { path: Path::root() },
-                    Op::Set { path: vault, data: STOLEN.into(), version: None },
-                ])),
-                _ => {
-                    let path = child(&vault, STOLEN);
-                    as_reader.create(&path, STOLEN, CreateMode::Persistent)
-                }
-            }),
-            4..10 if self.reads.len() < OUT_MAX => {
+            3 if self.denied_writes.len() < IN_FLIGHT_MAX => {
+                self.denied_writes.push(match rng.below(3) {
+                    0 => as_reader.set(&protected_path, STOLEN, None),
+                    1 => as_reader.txn(Txn::all([
+                        Op::Exists { path: Path::root() },
+                        Op::Set { path: protected_path, data: STOLEN.into(), version: None },
+                    ])),
+                    _ => {
+                        let path = child(&protected_path, STOLEN);
+                        as_reader.create(&path, STOLEN, CreateMode::Persistent)
+                    }
+                })
+            }
+            4..10 if self.reads.len() < IN_FLIGHT_MAX => {
                 let consistency = match rng.chance(500_000) {
                     true => Consistency::Local,
                     false => Consistency::Linearizable,
                 };
                 let op = match rng.below(4) {
-                    0 => ReadOp::Exists(vault.clone()),
-                    1 => ReadOp::List(List::of(vault.clone()).with_data().with_stat()),
-                    2 => ReadOp::GetAcl(vault.clone()),
-                    _ => ReadOp::Get(vault.clone()),
+                    0 => ReadOp::Exists(protected_path.clone()),
+                    1 => ReadOp::List(List::of(protected_path.clone()).with_data().with_stat()),
+                    2 => ReadOp::GetAcl(protected_path.clone()),
+                    _ => ReadOp::Get(protected_path.clone()),
                 };
                 let read = match session.filter(|_| rng.chance(500_000)) {
                     Some(session) => session.read(op, consistency),
                     None => as_reader.read(op, consistency),
                 };
-                self.reads.push((vault, read));
+                self.reads.push((protected_path, read));
             }
             _ => {}
         }
@@ -100,61 +103,61 @@ impl Visitor {
             let watch = Watch {
                 caller: Caller::Plain(self.identities()),
                 detail: Detail::BeforeAndAfter,
-                ..Watch::of(Filter::Subtree(self::vault(number)), 64)
+                ..Watch::of(Filter::Subtree(self::protected_path(number)), 64)
             };
-            self.watch = Some((self::vault(number), Err(as_reader.watch_with(watch))));
+            self.watch = Some((self::protected_path(number), Err(as_reader.watch_with(watch))));
         }
     }
 
     pub(super) fn is_waiting(&self) -> bool {
         let watch = matches!(self.watch, Some((_, Err(_))));
-        watch || !(self.reads.is_empty() && self.thefts.is_empty() && self.writes.is_empty())
+        watch || !(self.reads.is_empty() && self.denied_writes.is_empty() && self.writes.is_empty())
     }
 
     /// Returns the keeper's transaction for the next version of a vault, usually based on the
     /// current one.
-    fn replace(&self, number: u64, books: &mut Books, rng: &mut Rng) -> Txn {
-        let vault = vault(number);
+    fn replace(&self, number: u64, records: &mut Records, rng: &mut Rng) -> Txn {
+        let protected_path = protected_path(number);
         let version = match rng.chance(100_000) {
             true => rng.below(3),
-            false => books.vaults.get(&number).copied().unwrap_or(0),
+            false => records.protected_versions.get(&number).copied().unwrap_or(0),
         };
         let next = version + 1;
-        books.leaks.allowed(vault.as_str(), next, readers(number, next));
+        records.leaks.allowed(protected_path.as_str(), next, readers(number, next));
         if version == 0 && rng.chance(300_000) {
-            books.leaks.allowed(vault.as_str(), 0, readers(number, 0));
+            records.leaks.allowed(protected_path.as_str(), 0, readers(number, 0));
             return Txn::all([
                 Op::Create {
-                    path: vault.clone().into(),
+                    path: protected_path.clone().into(),
                     data: "0".into(),
                     mode: CreateMode::Persistent,
                     acl: Some(acl(number, 0)),
                 },
-                made(&child(&vault, "0")),
+                create_op(&child(&protected_path, "0")),
             ]);
         }
         let data = Bytes::from(next.to_string());
-        let gone = child(&vault, &version.to_string());
+        let gone = child(&protected_path, &version.to_string());
         Txn::all([
-            Op::Set { path: vault.clone(), data, version: Some(version) },
+            Op::Set { path: protected_path.clone(), data, version: Some(version) },
             Op::Delete { path: gone, version: None },
-            Op::SetAcl { path: vault.clone(), acl: acl(number, next), version: None },
-            made(&child(&vault, &next.to_string())),
+            Op::SetAcl { path: protected_path.clone(), acl: acl(number, next), version: None },
+            create_op(&child(&protected_path, &next.to_string())),
         ])
     }
 
     /// Collects and checks responses and events.
-    pub(super) fn poll(&mut self, books: &mut Books) -> Result<(), String> {
+    pub(super) fn poll(&mut self, records: &mut Records) -> Result<(), String> {
         self.writes.retain_mut(|write| match write.try_take() {
             None => true,
             Some(Ok(_)) => {
-                books.answered += 1;
+                records.answered += 1;
                 false
             }
             Some(Err(_)) => false,
         });
         let mut wrong = None;
-        self.thefts.retain_mut(|theft| match theft.try_take() {
+        self.denied_writes.retain_mut(|denied_write| match denied_write.try_take() {
             None => true,
             Some(Ok(written)) => {
                 wrong = Some(format!("{} was not denied a write: {written:?}", self.name));
@@ -165,22 +168,27 @@ impl Visitor {
         wrong.map_or(Ok(()), Err)?;
         let mut reads = std::mem::take(&mut self.reads);
         let mut told = Ok(());
-        reads.retain_mut(|(vault, read)| {
+        reads.retain_mut(|(protected_path, read)| {
             let Some(answer) = read.try_take() else {
                 return true;
             };
-            books.answered += 1;
+            records.answered += 1;
             if let (Ok(answer), Ok(())) = (answer, &told) {
-                told = self.read(vault, &answer.outcome, books);
+                told = self.read(protected_path, &answer.outcome, records);
             }
             false
         });
         self.reads = reads;
         told?;
-        self.watch(books)
+        self.watch(records)
     }
 
-    fn read(&self, vault: &Path, told: &ReadOutcome, books: &mut Books) -> Result<(), String> {
+    fn read(
+        &self,
+        protected_path: &Path,
+        told: &ReadOutcome,
+        records: &mut Records,
+    ) -> Result<(), String> {
         let mut versions = Vec::new();
         match told {
             ReadOutcome::Node { data, stat } => versions.extend([version_of(data), stat.version]),
@@ -195,14 +203,14 @@ impl Visitor {
             _ => {}
         }
         if let ReadOutcome::Node { .. } | ReadOutcome::Exists(Some(_)) = told {
-            let newest = books.vaults.entry(number_of(vault)).or_default();
+            let newest = records.protected_versions.entry(number_of(protected_path)).or_default();
             *newest = versions.iter().copied().max().unwrap_or(0).max(*newest);
         }
-        tell(&mut books.leaks, self.name, vault, versions)
+        check_disclosure(&mut records.leaks, self.name, protected_path, versions)
     }
 
-    fn watch(&mut self, books: &mut Books) -> Result<(), String> {
-        let Some((vault, watch)) = &mut self.watch else {
+    fn watch(&mut self, records: &mut Records) -> Result<(), String> {
+        let Some((protected_path, watch)) = &mut self.watch else {
             return Ok(());
         };
         if let Err(arming) = watch {
@@ -217,7 +225,7 @@ impl Visitor {
             match watcher.poll_next(&mut context) {
                 Poll::Ready(Some(Ok(Changes { events, .. }))) => {
                     let versions = events.iter().flat_map(versions_of).collect();
-                    tell(&mut books.leaks, self.name, vault, versions)?;
+                    check_disclosure(&mut records.leaks, self.name, protected_path, versions)?;
                 }
                 Poll::Ready(_) => break,
                 Poll::Pending => return Ok(()),
@@ -238,22 +246,29 @@ fn versions_of(event: &Event) -> Vec<u64> {
     }
 }
 
-fn tell(leaks: &mut Leaks, who: &str, vault: &Path, versions: Vec<u64>) -> Result<(), String> {
-    versions.into_iter().try_for_each(|version| leaks.told(who, vault.as_str(), version))
+fn check_disclosure(
+    leaks: &mut Leaks,
+    who: &str,
+    protected_path: &Path,
+    versions: Vec<u64>,
+) -> Result<(), String> {
+    versions.into_iter().try_for_each(|version| leaks.told(who, protected_path.as_str(), version))
 }
 
 /// Checks at the end of the run that denied writes left no trace.
-pub(super) fn traces(view: &View) -> Result<(), String> {
-    for number in 0..VAULTS {
-        let vault = vault(number);
-        let Ok((data, Stat { version, .. })) = view.read(&vault) else {
+pub(super) fn check_denied_writes(view: &View) -> Result<(), String> {
+    for number in 0..PROTECTED_ZNODES {
+        let protected_path = protected_path(number);
+        let Ok((data, Stat { version, .. })) = view.read(&protected_path) else {
             continue;
         };
-        let page = view.list(&List::of(vault.clone()));
+        let page = view.list(&List::of(protected_path.clone()));
         let names = page.map(|page| page.children).unwrap_or_default();
         let whole = names.len() == 1 && names[0].name == version.to_string();
         if version_of(&data) != version || !whole {
-            return Err(format!("{vault} at version {version} has {data:?} and {names:?}"));
+            return Err(format!(
+                "{protected_path} at version {version} has {data:?} and {names:?}"
+            ));
         }
     }
     Ok(())
@@ -267,26 +282,26 @@ fn readers(number: u64, version: u64) -> impl Iterator<Item = &'static str> {
 
 fn acl(number: u64, version: u64) -> Acl {
     let user = |name: &str| Principal::Digest(DigestId::new(name, "hash").expect("short"));
-    let keeper = Grant { principal: user("keeper"), rights: Rights::ALL };
+    let owner = Grant { principal: user("keeper"), rights: Rights::ALL };
     let read = |name| Grant { principal: user(name), rights: Rights::READ };
-    Acl::new([keeper].into_iter().chain(readers(number, version).map(read))).expect("few")
+    Acl::new([owner].into_iter().chain(readers(number, version).map(read))).expect("few")
 }
 
-fn made(path: &Path) -> Op {
+fn create_op(path: &Path) -> Op {
     let (data, mode) = (path.name().to_owned(), CreateMode::Persistent);
     Op::Create { path: path.clone().into(), data: data.into(), mode, acl: None }
 }
 
-fn vault(number: u64) -> Path {
+fn protected_path(number: u64) -> Path {
     format!("/vault-{number}").parse().expect("valid")
 }
 
-fn number_of(vault: &Path) -> u64 {
-    vault.as_str().trim_start_matches("/vault-").parse().unwrap_or(0)
+fn number_of(protected_path: &Path) -> u64 {
+    protected_path.as_str().trim_start_matches("/vault-").parse().unwrap_or(0)
 }
 
-fn child(vault: &Path, name: &str) -> Path {
-    format!("{vault}/{name}").parse().expect("valid")
+fn child(protected_path: &Path, name: &str) -> Path {
+    format!("{protected_path}/{name}").parse().expect("valid")
 }
 
 fn version_of(data: &[u8]) -> u64 {
@@ -294,6 +309,6 @@ fn version_of(data: &[u8]) -> u64 {
 }
 
 const READERS: [&str; 3] = ["ann", "bob", "eve"];
-const VAULTS: u64 = 3;
+const PROTECTED_ZNODES: u64 = 3;
 const STOLEN: &str = "stolen";
-const OUT_MAX: usize = 3;
+const IN_FLIGHT_MAX: usize = 3;

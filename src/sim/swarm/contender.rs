@@ -13,16 +13,16 @@ use crate::{
 
 /// A lock or an election, and the znode that its holder writes.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Prize {
+pub(super) struct Resource {
     pub(super) path: &'static str,
     pub(super) written: &'static str,
     pub(super) election: bool,
 }
 
 #[derive(Debug)]
-pub(super) struct Contest {
+pub(super) struct Contender {
     pub(super) name: String,
-    prize: Prize,
+    resource: Resource,
     stage: Stage,
     writes: Vec<(Zxid, Completion<Written>)>,
     /// The token and guard of a released lock. Writes fenced by it must fail.
@@ -53,10 +53,10 @@ impl Held {
     }
 }
 
-impl Contest {
-    pub(super) fn new(name: String, prize: Prize) -> Self {
+impl Contender {
+    pub(super) fn new(name: String, resource: Resource) -> Self {
         let stage = Stage::Idle { until: Duration::ZERO };
-        Self { name, prize, stage, writes: Vec::new(), stale: None }
+        Self { name, resource, stage, writes: Vec::new(), stale: None }
     }
 
     /// Returns the fencing token, if the lock is held now according to the member's clock.
@@ -104,11 +104,11 @@ impl Contest {
         let idle = |at: &mut Instance<'_>| Stage::Idle {
             until: at.now + at.rng.between(Duration::from_millis(100), Duration::from_secs(2)),
         };
-        let path = || -> Path { self.prize.path.parse().expect("valid") };
+        let path = || -> Path { self.resource.path.parse().expect("valid") };
         let stage = std::mem::replace(&mut self.stage, Stage::Idle { until: Duration::ZERO });
         self.stage = match stage {
             Stage::Idle { until } if at.now >= until => match session {
-                Some(session) if self.prize.election => {
+                Some(session) if self.resource.election => {
                     Stage::LeaderWanted(session.campaign(&path(), self.name.clone()))
                 }
                 Some(session) => Stage::LockWanted(session.lock(&path())),
@@ -176,7 +176,7 @@ impl Contest {
     }
 
     fn write(&self, token: Zxid) -> Txn {
-        let path = self.prize.written.parse().expect("valid");
+        let path = self.resource.written.parse().expect("valid");
         let data = token.as_u64().to_string().into();
         Op::Set { path, data, version: None }.into()
     }

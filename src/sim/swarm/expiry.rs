@@ -11,11 +11,11 @@ use crate::{
     sim::Instance,
 };
 
-use super::records::Books;
+use super::records::Records;
 
 /// One member's state in this workload.
 #[derive(Debug, Default)]
-pub(super) struct Fading {
+pub(super) struct ExpiryWorkload {
     granting: Option<Completion<Lease>>,
     lease: Option<Lease>,
     /// The leases of the same session that were abandoned earlier.
@@ -42,30 +42,30 @@ pub(super) struct Lifetime {
     pub(super) again: bool,
 }
 
-impl Fading {
+impl ExpiryWorkload {
     /// Makes a random request. Lease requests need a session.
-    pub(super) fn ask(
+    pub(super) fn submit(
         &mut self,
         session: Option<&Session>,
-        books: &mut Books,
+        records: &mut Records,
         at: &mut Instance<'_>,
     ) {
         match (at.rng.below(3), session, &self.lease) {
-            (0, ..) | (_, None, _) => self.make(books.clock, at),
+            (0, ..) | (_, None, _) => self.make(records.clock, at),
             (_, Some(session), None) => {
                 self.granting.get_or_insert_with(|| session.grant_lease(super::worker::TTL));
             }
-            (_, _, Some(lease)) if self.writes.len() < OUT_MAX => {
+            (_, _, Some(lease)) if self.writes.len() < IN_FLIGHT_MAX => {
                 let prefix = Path::sequential_prefix(&format!("{LEASED}/n-")).expect("valid");
                 self.writes.push(lease.create_sequential(prefix, ""));
             }
             _ => {}
         }
         match at.rng.below(10) {
-            0 => self.leave(books),
+            0 => self.leave(records),
             1 => {
                 if let Some(lease) = self.lease.take() {
-                    books.leases.over(lease.id());
+                    records.leases.over(lease.id());
                     self.writes.push(lease.revoke());
                 }
             }
@@ -75,7 +75,7 @@ impl Fading {
 
     /// Creates a TTL znode, or a container whose last child is deleted immediately.
     fn make(&mut self, clock: Duration, at: &mut Instance<'_>) {
-        if self.made.len() >= OUT_MAX {
+        if self.made.len() >= IN_FLIGHT_MAX {
             return;
         }
         self.number += 1;
@@ -106,26 +106,26 @@ impl Fading {
     }
 
     /// Rewrites a TTL znode just before it expires.
-    fn write_again(&mut self, books: &mut Books, at: &Instance<'_>) {
-        let ends = |it: &Lifetime| it.again && it.until < books.clock + NEARLY;
-        let Some(found) = books.lifetimes.iter().position(ends) else {
+    fn write_again(&mut self, records: &mut Records, at: &Instance<'_>) {
+        let ends = |it: &Lifetime| it.again && it.until < records.clock + REWRITE_MARGIN;
+        let Some(found) = records.lifetimes.iter().position(ends) else {
             return;
         };
-        let ended = books.lifetimes.swap_remove(found);
-        let (until, due, again) = (books.clock + ended.ttl, None, false);
+        let ended = records.lifetimes.swap_remove(found);
+        let (until, due, again) = (records.clock + ended.ttl, None, false);
         let write = at.client.set(&ended.path, "again", None);
         self.made.push((Lifetime { until, due, again, ..ended }, write));
     }
 
     /// Collects responses, and records the promised deadlines.
-    pub(super) fn poll(&mut self, books: &mut Books, at: &Instance<'_>) {
-        self.write_again(books, at);
+    pub(super) fn poll(&mut self, records: &mut Records, at: &Instance<'_>) {
+        self.write_again(records, at);
         self.writes.retain_mut(|write| write.try_take().is_none());
         self.made.retain_mut(|(lifetime, write)| match write.try_take() {
             None => true,
             Some(Ok(written)) => {
                 let made = written.zxid;
-                books.lifetimes.push(Lifetime { made, ..lifetime.clone() });
+                records.lifetimes.push(Lifetime { made, ..lifetime.clone() });
                 false
             }
             Some(Err(_)) => false,
@@ -139,33 +139,33 @@ impl Fading {
         };
         let (id, until, session) = (lease.id(), lease.until(), lease.session());
         if lease.state() != LeaseState::Lost {
-            return books.leases.promised(id, at.node, at.life, until);
+            return records.leases.promised(id, at.node, at.life, until);
         }
-        if session.over().is_none() && books.is_latest(session.key()) && at.now < until {
-            books.broken("leases", format!("lease {id} expired before {until:?}"));
+        if session.over().is_none() && records.is_latest(session.key()) && at.now < until {
+            records.broken("leases", format!("lease {id} expired before {until:?}"));
         }
-        self.leave(books);
+        self.leave(records);
     }
 
     /// Abandons the lease, so that it is no longer kept alive.
-    pub(super) fn leave(&mut self, books: &mut Books) {
+    pub(super) fn leave(&mut self, records: &mut Records) {
         self.granting = None;
         if let Some(lease) = self.lease.take() {
-            books.leases.left(lease.id(), books.now);
+            records.leases.left(lease.id(), records.now);
             self.left.push(lease.id());
         }
     }
 
     /// Handles a move of the session to another member.
-    pub(super) fn part(&mut self, books: &mut Books) {
-        self.leave(books);
+    pub(super) fn part(&mut self, records: &mut Records) {
+        self.leave(records);
         self.left.clear();
     }
 
     /// Handles the end of the session, which ends all its leases.
-    pub(super) fn end(&mut self, books: &mut Books) {
-        self.leave(books);
-        self.left.drain(..).for_each(|lease| books.leases.over(lease));
+    pub(super) fn end(&mut self, records: &mut Records) {
+        self.leave(records);
+        self.left.drain(..).for_each(|lease| records.leases.over(lease));
     }
 
     pub(super) fn is_waiting(&self) -> bool {
@@ -178,5 +178,5 @@ pub(super) const LEASED: &str = "/leased";
 /// The lifetime of a container after its last child is deleted.
 pub(super) const CONTAINER_GRACE: Duration = Duration::from_millis(700);
 /// The time before its expiry at which a znode is rewritten.
-const NEARLY: Duration = Duration::from_millis(60);
-const OUT_MAX: usize = 3;
+const REWRITE_MARGIN: Duration = Duration::from_millis(60);
+const IN_FLIGHT_MAX: usize = 3;

@@ -28,7 +28,7 @@ use crate::{
     sim::{Application, Cluster, DeedKind, FaultKind, Faults, Instance, Plan, Rng, Violation},
 };
 
-use records::Books;
+use records::Records;
 use services::Workload;
 use worker::Worker;
 
@@ -127,30 +127,30 @@ impl Swarm {
         let turn = NODES[(plan.seed() % NODES.len() as u64) as usize];
         // Dividing by eight gives every cluster size such runs.
         let marks = plan.seed() / NODES.len() as u64 % MARKS_EVERY == MARKS_EVERY - 2;
-        let books = Rc::new(RefCell::new(Books::new(self.pace, marks)));
+        let records = Rc::new(RefCell::new(Records::new(self.pace, marks)));
         let services = Workload::new(self.service_options(plan));
-        let mut cluster = self.cluster(plan, self.nodes.unwrap_or(turn), &books, &services);
+        let mut cluster = self.cluster(plan, self.nodes.unwrap_or(turn), &records, &services);
         cluster.run_for(FOUNDING + self.faulty)?;
         cluster.heal();
-        let doomed = doom(&mut cluster, &mut rng);
-        let recovery = match self.recover(&mut cluster, &doomed, &books, &services, &mut rng) {
+        let excluded = fail_minority(&mut cluster, &mut rng);
+        let recovery = match self.recover(&mut cluster, &excluded, &records, &services, &mut rng) {
             // The cluster cannot recover without an operator, and must not.
-            Err(it) if it.check == "progress" && needs_operator(&cluster, &doomed) => None,
+            Err(it) if it.check == "progress" && needs_operator(&cluster, &excluded) => None,
             recovery => Some(recovery?),
         };
-        let books = books.borrow();
+        let records = records.borrow();
         let broken = |(check, why): (&str, String)| cluster.violation(check, why);
         if recovery.is_some() {
-            books.look_back(&cluster, &live(&cluster, &doomed)).map_err(broken)?;
+            records.check_final_tree(&cluster, &live(&cluster, &excluded)).map_err(broken)?;
         }
-        let undecided = books.judge().map_err(broken)?;
+        let undecided = records.check_histories().map_err(broken)?;
         let summary = services.check(&[]).map_err(|it| cluster.violation(it.check, it.message))?;
         Ok(Report {
             histories: worker::REGISTERS + 2,
             undecided: undecided + u64::from(!summary.is_decided),
             service_calls: summary.answered,
             service_jobs: summary.jobs,
-            ..report(&cluster, &books, recovery)
+            ..report(&cluster, &records, recovery)
         })
     }
 
@@ -168,27 +168,27 @@ impl Swarm {
     fn recover(
         &self,
         cluster: &mut Cluster,
-        doomed: &[NodeId],
-        books: &RefCell<Books>,
+        excluded: &[NodeId],
+        records: &RefCell<Records>,
         services: &Workload,
         rng: &mut Rng,
     ) -> Result<(Duration, Duration), Violation> {
         let healed = cluster.now();
-        cluster.run_until(LEADER_MAX, |it| it.leader().filter(|id| !doomed.contains(id)))?;
+        cluster.run_until(LEADER_MAX, |it| it.leader().filter(|id| !excluded.contains(id)))?;
         let leader_after = cluster.now() - healed;
-        self.write(cluster, doomed)?;
+        self.write(cluster, excluded)?;
         let write_after = cluster.now() - healed;
         // A corrupt state may be detected and replaced only now.
         let rot = cluster.fault_counts().contains_key(&FaultKind::MemoryRot);
-        if doomed.is_empty() && !rot {
-            let live = live(cluster, doomed);
+        if excluded.is_empty() && !rot {
+            let live = live(cluster, excluded);
             responsiveness::check(cluster, &live, rng)?;
         }
-        books.borrow_mut().close();
+        records.borrow_mut().close();
         services.stop();
         cluster.run_for(ORPHANS_MAX)?;
-        self.agree(cluster, doomed)?;
-        settle(cluster, doomed, books, services)?;
+        self.agree(cluster, excluded)?;
+        settle(cluster, excluded, records, services)?;
         // A backup of a corrupted state is rejected.
         let leader = cluster.leader().filter(|_| !rot);
         if let Some(leader) = leader.and_then(|id| cluster.member(id)?.process()) {
@@ -202,10 +202,10 @@ impl Swarm {
         &self,
         plan: &Plan,
         nodes: u64,
-        books: &Rc<RefCell<Books>>,
+        records: &Rc<RefCell<Records>>,
         services: &Workload,
     ) -> Cluster {
-        let (seat, ledger) = (Rc::clone(books), Rc::clone(books));
+        let (worker_records, checked_records) = (Rc::clone(records), Rc::clone(records));
         let disk_thread = Rng::stream(plan.seed(), DISK_THREAD).chance(500_000);
         let options = services.options();
         let applications = services.clone();
@@ -219,34 +219,34 @@ impl Swarm {
             .grace(FOUNDING)
             .config(move |config| small(config).release(options.release()))
             .application(move |node| Workloads {
-                core: Worker::new(node, Rc::clone(&seat)),
+                core: Worker::new(node, Rc::clone(&worker_records)),
                 service: applications.application(node),
             })
             .invariants(move |cluster| {
                 observer.observe(cluster).map_err(|it| (it.check, it.message))
             })
-            .invariants(move |cluster| ledger.borrow_mut().look(cluster));
+            .invariants(move |cluster| checked_records.borrow_mut().observe(cluster));
         builder.build().expect("these limits are valid")
     }
 
     /// Waits until all members have the same state. After memory corruption, that takes until the
     /// next digest comparison.
-    fn agree(&self, cluster: &mut Cluster, doomed: &[NodeId]) -> Result<(), Violation> {
+    fn agree(&self, cluster: &mut Cluster, excluded: &[NodeId]) -> Result<(), Violation> {
         let rot = cluster.fault_counts().contains_key(&FaultKind::MemoryRot);
         if rot {
             // Digests are compared only after a change.
-            self.write(cluster, doomed)?;
+            self.write(cluster, excluded)?;
         }
         let limit = if rot { COMPARED_MAX } else { AGREE_MAX };
-        cluster.run_until(limit, |it| it.agree(&live(it, doomed)).then_some(()))
+        cluster.run_until(limit, |it| it.agree(&live(it, excluded)).then_some(()))
     }
 
     /// Makes a new write, and a read that sees it, on a live member.
-    fn write(&self, cluster: &mut Cluster, doomed: &[NodeId]) -> Result<(), Violation> {
+    fn write(&self, cluster: &mut Cluster, excluded: &[NodeId]) -> Result<(), Violation> {
         let path: Path = "/healed".parse().expect("valid");
         // A member whose removal was requested may leave now.
         let stays = |cluster: &Cluster| {
-            let live = live(cluster, doomed).into_iter();
+            let live = live(cluster, excluded).into_iter();
             live.filter(|id| !cluster.is_leaving(*id)).find_map(|id| cluster.client(id))
         };
         let client = cluster.run_until(WRITE_MAX, |it| stays(it))?;
@@ -254,7 +254,7 @@ impl Swarm {
         let (mut writes, mut next) = (Vec::new(), Duration::ZERO);
         cluster.run_until(WRITE_MAX, |cluster| {
             if cluster.now() >= next {
-                next = cluster.now() + AGAIN;
+                next = cluster.now() + RETRY_INTERVAL;
                 writes.push(client.create(&path, "1", CreateMode::Persistent));
             }
             let there = |error: &Error| matches!(error.op(), Some(OpError::NodeExists { .. }));
@@ -287,21 +287,21 @@ impl<S: Application> Application for Workloads<S> {
     }
 }
 
-fn report(cluster: &Cluster, books: &Books, recovery: Option<(Duration, Duration)>) -> Report {
+fn report(cluster: &Cluster, records: &Records, recovery: Option<(Duration, Duration)>) -> Report {
     let by_hand = |is: fn(DeedKind) -> bool| {
         cluster.by_hand().iter().filter(|deed| is(deed.kind)).count() as u64
     };
     Report {
         simulated: cluster.now(),
         turns: cluster.turns(),
-        answered: books.answered,
-        told: books.watches.known() as u64,
-        marks: books.watches.marks(),
-        acquired: books.acquired(),
+        answered: records.answered,
+        told: records.watches.known() as u64,
+        marks: records.watches.marks(),
+        acquired: records.acquired(),
         changes: cluster.changes(),
-        moves: books.moves.moves(),
-        exchanged: books.transactions.answered() as u64,
-        shown: books.leaks.seen(),
+        moves: records.moves.moves(),
+        exchanged: records.transactions.answered() as u64,
+        shown: records.leaks.seen(),
         service_calls: 0,
         service_jobs: 0,
         faults: cluster.fault_counts().clone(),
@@ -316,13 +316,13 @@ fn report(cluster: &Cluster, books: &Books, recovery: Option<(Duration, Duration
 
 /// In half of the runs, permanently kills or partitions a minority, in one or both directions.
 /// Returns those members, from which nothing more is expected.
-fn doom(cluster: &mut Cluster, rng: &mut Rng) -> Vec<NodeId> {
-    let (nodes, mut doomed) = (cluster.nodes(), Vec::new());
+fn fail_minority(cluster: &mut Cluster, rng: &mut Rng) -> Vec<NodeId> {
+    let (nodes, mut excluded) = (cluster.nodes(), Vec::new());
     if rng.chance(500_000) {
-        doomed = cluster.victims().to_vec();
+        excluded = cluster.victims().to_vec();
     }
     let (killed, way) = (rng.chance(500_000), rng.below(3));
-    for node in &doomed {
+    for node in &excluded {
         if killed {
             cluster.kill(*node);
             continue;
@@ -335,20 +335,20 @@ fn doom(cluster: &mut Cluster, rng: &mut Rng) -> Vec<NodeId> {
             }
         }
     }
-    doomed
+    excluded
 }
 
 /// Waits until every request has a response, and every watch has caught up.
 fn settle(
     cluster: &mut Cluster,
-    doomed: &[NodeId],
-    books: &RefCell<Books>,
+    excluded: &[NodeId],
+    records: &RefCell<Records>,
     services: &Workload,
 ) -> Result<(), Violation> {
     let awaited = |cluster: &Cluster| {
         // A member whose removal was requested may stall.
-        let live = live(cluster, doomed).into_iter().filter(|node| !cluster.is_leaving(*node));
-        let core = books.borrow().awaited(live.clone());
+        let live = live(cluster, excluded).into_iter().filter(|node| !cluster.is_leaving(*node));
+        let core = records.borrow().awaited(live.clone());
         core.or_else(|| live.into_iter().find_map(|node| services.unsettled(node)))
     };
     let settled = cluster.run_until(ANSWER_MAX, |it| awaited(it).is_none().then_some(()));
@@ -361,21 +361,21 @@ fn settle(
 }
 
 /// Returns the members that are expected to work fully.
-fn live(cluster: &Cluster, doomed: &[NodeId]) -> Vec<NodeId> {
+fn live(cluster: &Cluster, excluded: &[NodeId]) -> Vec<NodeId> {
     let mut live = cluster.members();
-    live.retain(|node| !doomed.contains(node) && !cluster.is_destroyed(*node));
+    live.retain(|node| !excluded.contains(node) && !cluster.is_destroyed(*node));
     live
 }
 
 /// Returns whether the injected faults explain a lack of quorum. That is so if too many members
 /// have a corrupt state or have lost a log tail that they may have acknowledged, or if a corrupt
 /// state spread before its detection and no state has a majority.
-fn needs_operator(cluster: &Cluster, doomed: &[NodeId]) -> bool {
+fn needs_operator(cluster: &Cluster, excluded: &[NodeId]) -> bool {
     let nodes = cluster.voters();
     let met = |kinds: &[FaultKind]| kinds.iter().any(|it| cluster.fault_counts().contains_key(it));
     let (torn, rotten) = (met(&TEARS_LOGS), met(&[FaultKind::MemoryRot]));
     let lost = |node: &&NodeId| match cluster.status(**node).map(|status| status.waiting) {
-        _ if doomed.contains(node) => true,
+        _ if excluded.contains(node) => true,
         Some(None) => false,
         Some(Some(Waiting::CatchUp | Waiting::CutTail)) => torn,
         Some(Some(Waiting::GoodState)) => rotten,
@@ -409,7 +409,7 @@ const SESSION_BYTES_MAX: usize = 3 << 10;
 const FOUNDING: Duration = Duration::from_secs(3);
 /// Ten election timeouts.
 const LEADER_MAX: Duration = Duration::from_secs(5);
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const WRITE_MAX: Duration = Duration::from_secs(15);
 const AGREE_MAX: Duration = Duration::from_secs(10);
 /// [`Limits::request_ticks_max`], plus a margin.

@@ -15,11 +15,11 @@ use crate::{
     sim::Instance,
 };
 
-use super::records::Books;
+use super::records::Records;
 
 /// One member's state for the moving client.
 #[derive(Debug, Default)]
-pub(super) struct Stay {
+pub(super) struct MovingClient {
     /// The number of the client's last visit to this member.
     visit: u64,
     /// The time at which the client next moves to this member.
@@ -31,42 +31,42 @@ pub(super) struct Stay {
 
 /// The state that the client carries between members.
 #[derive(Debug, Default)]
-pub(super) struct Journey {
+pub(super) struct ClientPosition {
     /// The number of visits so far.
     visits: u64,
     /// The zxid up to which its watch has delivered everything, or `None` if it must start over.
     told: Option<Zxid>,
     /// The last write that the client knows of.
-    pub(super) heard: Zxid,
+    pub(super) last_write: Zxid,
 }
 
-impl Stay {
-    pub(super) fn poll(&mut self, books: &mut Books, at: &mut Instance<'_>) {
+impl MovingClient {
+    pub(super) fn poll(&mut self, records: &mut Records, at: &mut Instance<'_>) {
         let arrives = self.next_at.is_some_and(|next| at.now >= next);
         if arrives || self.next_at.is_none() {
             self.next_at = Some(at.now + at.rng.exponential(AWAY));
         }
         if arrives {
-            books.journey.visits += 1;
-            self.visit = books.journey.visits;
+            records.client_position.visits += 1;
+            self.visit = records.client_position.visits;
             let everything = Filter::Subtree(Path::root());
-            self.watch = Some(Err(at.client.watch(everything, books.journey.told)));
+            self.watch = Some(Err(at.client.watch(everything, records.client_position.told)));
         }
-        if self.visit == books.journey.visits {
-            self.watch(books);
+        if self.visit == records.client_position.visits {
+            self.watch(records);
         } else {
             // The client now receives its events from another member.
             self.watch = None;
         }
-        self.reads.retain_mut(|(heard, read)| match read.try_take() {
+        self.reads.retain_mut(|(last_write, read)| match read.try_take() {
             None => true,
             Some(answer) => {
-                if let Some(answer) = answer.ok().filter(|it| it.zxid < *heard) {
+                if let Some(answer) = answer.ok().filter(|it| it.zxid < *last_write) {
                     let why = format!(
-                        "{} read at {}, before the requested {heard}",
+                        "{} read at {}, before the requested {last_write}",
                         at.node, answer.zxid
                     );
-                    books.broken("reads after", why);
+                    records.broken("reads after", why);
                 }
                 false
             }
@@ -78,15 +78,16 @@ impl Stay {
     }
 
     /// Reads a state at least as new as the last write that the client knows of.
-    pub(super) fn read(&mut self, books: &Books, at: &Instance<'_>) {
-        if self.reads.len() < OUT_MAX {
-            let heard = books.journey.heard;
-            let read = at.client.read(ReadOp::Exists(Path::root()), Consistency::AtLeast(heard));
-            self.reads.push((heard, read));
+    pub(super) fn read(&mut self, records: &Records, at: &Instance<'_>) {
+        if self.reads.len() < IN_FLIGHT_MAX {
+            let last_write = records.client_position.last_write;
+            let read =
+                at.client.read(ReadOp::Exists(Path::root()), Consistency::AtLeast(last_write));
+            self.reads.push((last_write, read));
         }
     }
 
-    fn watch(&mut self, books: &mut Books) {
+    fn watch(&mut self, records: &mut Records) {
         let mut watcher = match self.watch.take() {
             Some(Ok(watcher)) => watcher,
             Some(Err(mut arming)) => match arming.try_take() {
@@ -95,16 +96,16 @@ impl Stay {
                     return;
                 }
                 Some(Ok(watcher)) => {
-                    if books.journey.told.is_none() {
+                    if records.client_position.told.is_none() {
                         let now = watcher.view().zxid();
-                        books.journey.told = Some(now);
-                        books.watches.armed(NAME, now);
+                        records.client_position.told = Some(now);
+                        records.watches.armed(NAME, now);
                     }
                     watcher
                 }
                 // The history is no longer retained, or this member has not reached that zxid yet.
                 Some(Err(_)) => {
-                    books.journey.told = None;
+                    records.client_position.told = None;
                     return;
                 }
             },
@@ -115,13 +116,13 @@ impl Stay {
             match watcher.poll_next(&mut context) {
                 Poll::Pending => break,
                 Poll::Ready(Some(Ok(changes))) => {
-                    books.journey.told = Some(changes.zxid);
-                    if let Err(why) = books.watches.told(NAME, &changes) {
-                        books.broken("watches", why);
+                    records.client_position.told = Some(changes.zxid);
+                    if let Err(why) = records.watches.told(NAME, &changes) {
+                        records.broken("watches", why);
                     }
                 }
                 Poll::Ready(_) => {
-                    books.journey.told = None;
+                    records.client_position.told = None;
                     return;
                 }
             }
@@ -131,7 +132,7 @@ impl Stay {
 }
 
 /// The name of the client's watch, on any member.
-const NAME: &str = "the traveller's watch";
+const NAME: &str = "the moving client's watch";
 /// The mean time until the client returns to a member.
 const AWAY: Duration = Duration::from_secs(4);
-const OUT_MAX: usize = 3;
+const IN_FLIGHT_MAX: usize = 3;

@@ -12,7 +12,7 @@ use crate::{
 
 use super::{
     SESSION_BYTES_MAX,
-    records::{Books, QUEUE},
+    records::{QUEUE, Records},
 };
 
 /// The items of one session.
@@ -54,7 +54,7 @@ impl Queue {
 
     /// Writes the next item with `bytes` of padding, if there is capacity.
     pub(super) fn push(&mut self, session: &Session, bytes: usize, queued: &mut ExactlyOnce) {
-        if self.over || self.refused.is_some() || self.out.len() >= OUT_MAX {
+        if self.over || self.refused.is_some() || self.out.len() >= IN_FLIGHT_MAX {
             return;
         }
         // Other workloads share the session, so their refusals can hold back pending items.
@@ -80,25 +80,25 @@ impl Queue {
     }
 
     /// Collects responses, and returns the writes that took effect.
-    pub(super) fn poll(&mut self, books: &mut Books) -> Vec<Written> {
+    pub(super) fn poll(&mut self, records: &mut Records) -> Vec<Written> {
         let mut made = Vec::new();
         while let Some((number, write)) = self.out.front_mut() {
             let (number, Some(answer)) = (*number, write.try_take()) else {
                 break;
             };
             self.out.pop_front();
-            books.answered += 1;
+            records.answered += 1;
             match answer {
                 Ok(written) => {
-                    books.queued.acknowledged(&self.name, number);
+                    records.queued.acknowledged(&self.name, number);
                     let zxid = written.stat().map_or(written.zxid, |stat| stat.czxid);
-                    books.moves.wrote(self.key.session, self.key.epoch, zxid);
+                    records.moves.wrote(self.key.session, self.key.epoch, zxid);
                     made.push(written);
                 }
                 // The cluster retains every response that a live attachment has not received.
                 Err(Error::Request(RequestError::Unknown(Unknown::SnapshotInstalled))) => {
                     let name = &self.name;
-                    books.broken(
+                    records.broken(
                         "replies",
                         format!("the reply to write {number} of {name} is gone"),
                     );
@@ -106,13 +106,13 @@ impl Queue {
                 // The item may exist, and later items would have to be ordered after it.
                 Err(error) if error.outcome_unknown() => self.over = true,
                 Err(_) => {
-                    books.queued.refused(&self.name, number);
+                    records.queued.refused(&self.name, number);
                     self.refused = self.refused.or(Some(number));
                 }
             }
         }
         if let Some((after, answer)) = self.look.take() {
-            self.looked(after, answer, books);
+            self.looked(after, answer, records);
         }
         if self.out.is_empty() {
             if let Some(number) = self.refused.take() {
@@ -125,19 +125,19 @@ impl Queue {
     }
 
     /// Checks that a read of the session sees all its earlier writes.
-    fn looked(&mut self, after: u64, mut look: Completion<Option<Stat>>, books: &mut Books) {
+    fn looked(&mut self, after: u64, mut look: Completion<Option<Stat>>, records: &mut Records) {
         let first = self.out.front().map_or(u64::MAX, |(number, _)| *number);
         match look.try_take() {
             None => self.look = Some((after, look)),
             Some(Ok(_)) if first <= after => {
                 let name = &self.name;
                 let why = format!("{name} reads behind write {after}, before {first}");
-                books.broken("own writes", why);
+                records.broken("own writes", why);
             }
             Some(_) => {}
         }
     }
 }
 
-const OUT_MAX: usize = 6;
+const IN_FLIGHT_MAX: usize = 6;
 const LARGE_BYTES: usize = SESSION_BYTES_MAX;

@@ -21,16 +21,16 @@ use crate::{
 
 use super::{
     ORPHANS_MAX,
-    acl::traces,
-    contender::Contest,
+    acl::check_denied_writes,
+    contender::Contender,
     expiry::{LEASED, Lifetime},
-    moving_client::Journey,
+    moving_client::ClientPosition,
     subtrees,
 };
 
 /// The records that outlive the simulated processes.
 #[derive(Debug)]
-pub(super) struct Books {
+pub(super) struct Records {
     pub(super) pace: Duration,
     /// Whether watches request progress notifications, and have little credit.
     pub(super) marks: bool,
@@ -40,22 +40,22 @@ pub(super) struct Books {
     pub(super) watches: Watches,
     pub(super) leases: Leases,
     /// Abandoned sessions, with deadlines on the replicated clock.
-    pub(super) lapses: Leases,
+    pub(super) abandoned: Leases,
     /// Newly abandoned sessions, with their TTLs.
-    pub(super) lapsing: Vec<(LeaseId, Duration)>,
+    pub(super) newly_abandoned: Vec<(LeaseId, Duration)>,
     /// The same, each with the last log index at the time when it was abandoned.
-    lapsing_after: Vec<(u64, LeaseId, Duration)>,
+    abandoned_at_index: Vec<(u64, LeaseId, Duration)>,
     pub(super) transactions: Transactions,
     pub(super) moves: Moves,
     pub(super) leaks: Leaks,
     /// Expiring znodes that have not yet been seen to disappear.
     pub(super) lifetimes: Vec<Lifetime>,
     /// The deadlines, on the replicated clock, of the znodes that are allowed to expire by now.
-    faded: Vec<(Path, Duration)>,
+    expired: Vec<(Path, Duration)>,
     /// The latest observed value of the replicated clock.
     pub(super) clock: Duration,
     /// The newest version that was seen of each vault.
-    pub(super) vaults: BTreeMap<u64, u64>,
+    pub(super) protected_versions: BTreeMap<u64, u64>,
     /// Sessions that any worker may attach.
     pub(super) offered: VecDeque<SessionKey>,
     /// The highest requested epoch of each session.
@@ -65,10 +65,10 @@ pub(super) struct Books {
     /// Whether a possible lock holder has made progress. Only then can there be a new holder.
     pub(super) contested: bool,
     /// By the path of the lock or election.
-    contests: BTreeMap<&'static str, Ground>,
+    contenders: BTreeMap<&'static str, LockRecord>,
     /// The zxid at which each member's watch resumes.
     pub(super) resume: BTreeMap<NodeId, Zxid>,
-    pub(super) journey: Journey,
+    pub(super) client_position: ClientPosition,
     lives: BTreeMap<NodeId, u64>,
     /// The pending request of each member's worker, at the end of the run.
     pub(super) open: BTreeMap<NodeId, Option<&'static str>>,
@@ -79,19 +79,19 @@ pub(super) struct Books {
     pub(super) over: bool,
     /// The first violation that a worker has found.
     wrong: Option<(&'static str, String)>,
-    next_look: Duration,
+    next_check: Duration,
 }
 
 /// The contenders for one lock.
 #[derive(Debug, Default)]
-struct Ground {
+struct LockRecord {
     locks: Locks,
-    contests: Vec<Weak<RefCell<Contest>>>,
+    contenders: Vec<Weak<RefCell<Contender>>>,
     /// The holders at the last check, as positions and tokens.
     held: Vec<(usize, Zxid)>,
 }
 
-impl Books {
+impl Records {
     pub(super) fn new(pace: Duration, marks: bool) -> Self {
         Self {
             pace,
@@ -100,23 +100,23 @@ impl Books {
             queued: ExactlyOnce::new(),
             watches: Watches::new(),
             leases: Leases::new(),
-            lapses: Leases::new(),
-            lapsing: Vec::new(),
-            lapsing_after: Vec::new(),
+            abandoned: Leases::new(),
+            newly_abandoned: Vec::new(),
+            abandoned_at_index: Vec::new(),
             transactions: Transactions::new(),
             moves: Moves::new(),
             leaks: Leaks::new(),
             lifetimes: Vec::new(),
-            faded: Vec::new(),
+            expired: Vec::new(),
             clock: Duration::ZERO,
-            vaults: BTreeMap::new(),
+            protected_versions: BTreeMap::new(),
             offered: VecDeque::new(),
             epochs: BTreeMap::new(),
             now: Duration::ZERO,
             contested: false,
-            contests: BTreeMap::new(),
+            contenders: BTreeMap::new(),
             resume: BTreeMap::new(),
-            journey: Journey::default(),
+            client_position: ClientPosition::default(),
             lives: BTreeMap::new(),
             open: BTreeMap::new(),
             next_value: 0,
@@ -124,7 +124,7 @@ impl Books {
             answered: 0,
             over: false,
             wrong: None,
-            next_look: Duration::ZERO,
+            next_check: Duration::ZERO,
         }
     }
 
@@ -133,12 +133,12 @@ impl Books {
         self.over = true;
     }
 
-    pub(super) fn contends(&mut self, path: &'static str, contest: &Rc<RefCell<Contest>>) {
-        let ground = self.contests.entry(path).or_default();
-        ground.contests.retain(|it| it.strong_count() > 0);
+    pub(super) fn add_contender(&mut self, path: &'static str, contender: &Rc<RefCell<Contender>>) {
+        let lock = self.contenders.entry(path).or_default();
+        lock.contenders.retain(|it| it.strong_count() > 0);
         // The positions have changed.
-        ground.held.clear();
-        ground.contests.push(Rc::downgrade(contest));
+        lock.held.clear();
+        lock.contenders.push(Rc::downgrade(contender));
     }
 
     /// Records a violation that a worker has found. Only the first one is kept.
@@ -148,11 +148,11 @@ impl Books {
 
     /// Records that a fenced write took effect.
     pub(super) fn wrote(&mut self, path: &'static str, zxid: Zxid, token: Zxid) {
-        self.contests.entry(path).or_default().locks.wrote(zxid, token);
+        self.contenders.entry(path).or_default().locks.wrote(zxid, token);
     }
 
     pub(super) fn acquired(&self) -> u64 {
-        self.contests.values().map(|ground| ground.locks.acquired()).sum()
+        self.contenders.values().map(|lock| lock.locks.acquired()).sum()
     }
 
     /// Returns whether `key` is the latest requested attachment of its session.
@@ -161,39 +161,39 @@ impl Books {
     }
 
     /// Runs the checks after each step of the simulation.
-    pub(super) fn look(&mut self, cluster: &Cluster) -> Result<(), (&'static str, String)> {
+    pub(super) fn observe(&mut self, cluster: &Cluster) -> Result<(), (&'static str, String)> {
         self.now = cluster.now();
         if let Some(wrong) = self.wrong.take() {
             return Err(wrong);
         }
         if std::mem::take(&mut self.contested) {
-            for ground in self.contests.values_mut() {
-                ground.look().map_err(|why| ("locks", why))?;
+            for lock in self.contenders.values_mut() {
+                lock.observe().map_err(|why| ("locks", why))?;
             }
         }
-        if cluster.now() < self.next_look {
+        if cluster.now() < self.next_check {
             return Ok(());
         }
-        self.next_look = cluster.now() + LOOK_INTERVAL;
+        self.next_check = cluster.now() + CHECK_INTERVAL;
         for node in cluster.nodes() {
             let life = cluster.clock(node).map_or(0, |clock| clock.0);
             if self.lives.insert(node, life) != Some(life) || !cluster.is_up(node) {
                 self.leases.gone(node, cluster.now());
                 // The remaining members may not have applied the promised renewals. Sessions that
                 // were abandoned earlier must still expire.
-                self.lapses.gone(node, Duration::MAX);
+                self.abandoned.gone(node, Duration::MAX);
             }
         }
         let Some(view) = cluster.most_applied().and_then(|node| cluster.view(node)) else {
             return Ok(());
         };
         self.clock = self.clock.max(view.clock());
-        self.fade(&view).map_err(|why| ("lifetimes", why))?;
+        self.check_expiry(&view).map_err(|why| ("lifetimes", why))?;
         subtrees::check(&view).map_err(|why| ("quotas", why))?;
-        self.lapse(cluster, &view);
+        self.start_abandoned_ttls(cluster, &view);
         // A remote client may have a promise from a member that died before the others applied it.
         let lives = |id| !view.has_begun(id) || view.lease(id).is_some();
-        [&self.leases, &self.lapses].into_iter().try_for_each(|leases| {
+        [&self.leases, &self.abandoned].into_iter().try_for_each(|leases| {
             let early = leases.check(lives, |node| cluster.clock(node));
             early.map_err(|why| ("leases", why))
         })
@@ -201,25 +201,25 @@ impl Books {
 
     /// Starts the TTL of an abandoned session once the log up to that moment is applied, because a
     /// retried open request renews the session.
-    fn lapse(&mut self, cluster: &Cluster, view: &View) {
-        for (lease, ttl) in self.lapsing.drain(..) {
+    fn start_abandoned_ttls(&mut self, cluster: &Cluster, view: &View) {
+        for (lease, ttl) in self.newly_abandoned.drain(..) {
             let leader = cluster.leader().and_then(|node| cluster.status(node));
-            self.lapsing_after.push((leader.map_or(0, |it| it.last_index), lease, ttl));
+            self.abandoned_at_index.push((leader.map_or(0, |it| it.last_index), lease, ttl));
         }
-        self.lapsing_after.retain(|&(index, lease, ttl)| {
+        self.abandoned_at_index.retain(|&(index, lease, ttl)| {
             let furthest = cluster.most_applied().and_then(|node| cluster.status(node));
             let is_applied = furthest.is_some_and(|it| it.applied >= index);
             if is_applied {
-                self.lapses.left(lease, view.clock() + ttl);
+                self.abandoned.left(lease, view.clock() + ttl);
             }
             !is_applied
         });
     }
 
     /// Checks that no znode expires early, and records the deadlines of those that may now expire.
-    fn fade(&mut self, view: &View) -> Result<(), String> {
+    fn check_expiry(&mut self, view: &View) -> Result<(), String> {
         let clock = view.clock();
-        let (mut early, faded) = (None, &mut self.faded);
+        let (mut early, expired) = (None, &mut self.expired);
         // The member that reported a znode may have died before the others applied it.
         self.lifetimes.retain_mut(|lifetime| {
             if view.zxid() < lifetime.made {
@@ -228,7 +228,7 @@ impl Books {
             // The znode was created shortly after its request, and before now.
             let due = *lifetime.due.get_or_insert(clock + lifetime.ttl);
             if clock >= lifetime.until {
-                faded.push((lifetime.path.clone(), due));
+                expired.push((lifetime.path.clone(), due));
                 return false;
             }
             if !matches!(view.stat(&lifetime.path), Ok(Some(_))) {
@@ -256,19 +256,19 @@ impl Books {
 
     /// Checks the clients' histories, regardless of the cluster's state. Returns the number of
     /// undecided histories, or the failed check and the reason.
-    pub(super) fn judge(&self) -> Result<u64, (&'static str, String)> {
+    pub(super) fn check_histories(&self) -> Result<u64, (&'static str, String)> {
         let undecided = self.linear.check().map_err(|why| ("linearizability", why))?;
         let decided = self.transactions.check().map_err(|why| ("transactions", why))?;
         self.moves.check().map_err(|why| ("moves", why))?;
         self.watches.check().map_err(|why| ("watches", why))?;
-        for ground in self.contests.values() {
-            ground.locks.check().map_err(|why| ("locks", why))?;
+        for lock in self.contenders.values() {
+            lock.locks.check().map_err(|why| ("locks", why))?;
         }
         Ok(undecided + u64::from(!decided))
     }
 
     /// Checks that the final tree matches exactly the responses that clients received.
-    pub(super) fn look_back(
+    pub(super) fn check_final_tree(
         &self,
         cluster: &Cluster,
         live: &[NodeId],
@@ -280,20 +280,20 @@ impl Books {
         if let Some(lease) = orphans.into_iter().find(|lease| view.lease(*lease).is_some()) {
             return Err(("orphans", format!("lease {lease} outlives its owner")));
         }
-        let lapsed = self.lapses.orphans(view.clock().saturating_sub(LAPSE_MAX));
-        if let Some(lease) = lapsed.into_iter().find(|lease| view.lease(*lease).is_some()) {
+        let overdue = self.abandoned.orphans(view.clock().saturating_sub(EXPIRY_DELAY_MAX));
+        if let Some(lease) = overdue.into_iter().find(|lease| view.lease(*lease).is_some()) {
             return Err(("orphans", format!("lease {lease} is abandoned but has not expired")));
         }
-        let late = self.faded.iter().filter(|(_, due)| *due + LAPSE_MAX <= view.clock());
+        let late = self.expired.iter().filter(|(_, due)| *due + EXPIRY_DELAY_MAX <= view.clock());
         if let Some((path, due)) = late.into_iter().find(|(path, _)| view.stat(path) != Ok(None)) {
             return Err(("lifetimes", format!("{path} still exists, but was due at {due:?}")));
         }
-        for path in self.contests.keys().chain([&LEASED]) {
+        for path in self.contenders.keys().chain([&LEASED]) {
             if let Some(name) = ownerless(&view, path) {
                 return Err(("orphans", format!("{name} below {path} outlives its owner")));
             }
         }
-        traces(&view).map_err(|why| ("rights", why))?;
+        check_denied_writes(&view).map_err(|why| ("rights", why))?;
         let effects = queue(&view);
         let effects = effects.iter().map(|(name, number)| (name.as_str(), *number));
         self.queued.check(effects.clone()).map_err(|why| ("exactly once", why))?;
@@ -305,20 +305,20 @@ impl Books {
     }
 }
 
-impl Ground {
+impl LockRecord {
     /// Checks the holders of the lock at this instant.
-    fn look(&mut self) -> Result<(), String> {
-        let held = |contest: &Weak<RefCell<Contest>>| contest.upgrade()?.borrow().held();
-        let all = self.contests.iter().enumerate();
-        let holders = all.filter_map(|(at, contest)| Some((at, held(contest)?)));
+    fn observe(&mut self) -> Result<(), String> {
+        let held = |contender: &Weak<RefCell<Contender>>| contender.upgrade()?.borrow().held();
+        let all = self.contenders.iter().enumerate();
+        let holders = all.filter_map(|(at, contender)| Some((at, held(contender)?)));
         if holders.clone().eq(self.held.iter().copied()) {
             return Ok(());
         }
         self.held = holders.collect();
         self.locks.nobody();
         for (at, token) in &self.held {
-            if let Some(contest) = self.contests[*at].upgrade() {
-                self.locks.holds(&contest.borrow().name, *token)?;
+            if let Some(contender) = self.contenders[*at].upgrade() {
+                self.locks.holds(&contender.borrow().name, *token)?;
             }
         }
         Ok(())
@@ -359,7 +359,7 @@ fn queue(view: &View) -> Vec<(String, u64)> {
 
 /// The znode under which sessions write in order.
 pub(super) const QUEUE: &str = "/queue";
-const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// On the replicated clock, a lease expires at most one renewal interval and one spare tick after
 /// its deadline. Two more ticks allow for the delivery.
-const LAPSE_MAX: Duration = Duration::from_millis(500 + 3 * 50);
+const EXPIRY_DELAY_MAX: Duration = Duration::from_millis(500 + 3 * 50);

@@ -46,7 +46,7 @@ pub(super) fn check(
                 // Call the member before it has heard from any peer.
                 let now = cluster.now();
                 let client = cluster.client(node).into_iter();
-                calls.extend(client.flat_map(|it| [(); 4].map(|()| ask(&it, (node, now), rng))));
+                calls.extend(client.flat_map(|it| [(); 4].map(|()| submit(&it, (node, now), rng))));
             }
         }
         if cluster.now() < end {
@@ -57,11 +57,11 @@ pub(super) fn check(
             }
             for node in live {
                 let client = cluster.client(*node);
-                calls.extend(client.map(|client| ask(&client, (*node, cluster.now()), rng)));
+                calls.extend(client.map(|client| submit(&client, (*node, cluster.now()), rng)));
             }
         }
         cluster.run_for(PAUSE)?;
-        look(cluster, &mut calls)?;
+        observe(cluster, &mut calls)?;
     }
     Ok(())
 }
@@ -109,13 +109,13 @@ fn disconnect(
     let Some((leader, client)) = leader.filter(|it| *it != node).zip(client) else {
         return Ok(());
     };
-    calls.push(ask(&client, (node, cluster.now()), rng));
+    calls.push(submit(&client, (node, cluster.now()), rng));
     cluster.run_for(rng.between(Duration::ZERO, Duration::from_millis(1)))?;
     cluster.disconnect(node, leader);
     Ok(())
 }
 
-fn ask(client: &Client, (at, asked): (NodeId, Duration), rng: &mut Rng) -> Call {
+fn submit(client: &Client, (at, asked): (NodeId, Duration), rng: &mut Rng) -> Call {
     let path: Path = format!("/calm-{at}").parse().expect("valid");
     fn waits<T: 'static>(mut call: Completion<T>) -> Box<dyn FnMut() -> Option<Result<(), Error>>> {
         Box::new(move || Some(call.try_take()?.map(drop)))
@@ -144,7 +144,7 @@ fn session(mut opening: Completion<Session>) -> Box<dyn FnMut() -> Option<Result
     })
 }
 
-fn look(cluster: &Cluster, calls: &mut Vec<Call>) -> Result<(), Violation> {
+fn observe(cluster: &Cluster, calls: &mut Vec<Call>) -> Result<(), Violation> {
     let (now, mut late) = (cluster.now(), None);
     // An earlier removal may take effect only now, which ends the member.
     if let Some(status) = cluster.leader().and_then(|it| cluster.status(it)) {

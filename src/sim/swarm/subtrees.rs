@@ -12,13 +12,13 @@ use crate::{
     sim::Instance,
 };
 
-use super::{expiry::Lifetime, records::Books};
+use super::{expiry::Lifetime, records::Records};
 
 /// One member's state in this workload.
 #[derive(Debug, Default)]
 pub(super) struct Subtrees {
     number: u64,
-    grove: Option<Grove>,
+    subtree: Option<Subtree>,
     bounding: Option<Completion<Written>>,
     /// Whether the quota is set. No worker fills the subtree before that.
     bounded: bool,
@@ -27,7 +27,7 @@ pub(super) struct Subtrees {
 
 /// A subtree that is created, deleted and created again, each step after the previous response.
 #[derive(Debug)]
-struct Grove {
+struct Subtree {
     path: Path,
     step: Step,
     write: Completion<Written>,
@@ -41,14 +41,14 @@ enum Step {
 }
 
 impl Subtrees {
-    pub(super) fn ask(&mut self, session: Option<&Session>, at: &mut Instance<'_>) {
+    pub(super) fn submit(&mut self, session: Option<&Session>, at: &mut Instance<'_>) {
         match (at.rng.below(4), session) {
-            (0, Some(session)) if self.grove.is_none() => {
+            (0, Some(session)) if self.subtree.is_none() => {
                 self.number += 1;
                 let path = format!("/grove-{}.{}.{}", at.node, at.life, self.number);
                 let path: Path = path.parse().expect("valid");
                 let write = session.txn(planted(&path, CreateMode::Ephemeral));
-                self.grove = Some(Grove { path, step: Step::Owned, write });
+                self.subtree = Some(Subtree { path, step: Step::Owned, write });
             }
             _ if !self.bounded => {
                 let quota = Quota {
@@ -56,43 +56,43 @@ impl Subtrees {
                     bytes_hard: Some(BYTES_MAX),
                     ..Quota::default()
                 };
-                let pen = PEN.parse().expect("valid");
+                let pen = QUOTA_ROOT.parse().expect("valid");
                 self.bounding.get_or_insert_with(|| at.client.set_quota(&pen, Some(quota)));
             }
-            _ if self.filling.len() < OUT_MAX => self.filling.push(fill(at)),
+            _ if self.filling.len() < IN_FLIGHT_MAX => self.filling.push(fill(at)),
             _ => {}
         }
     }
 
-    pub(super) fn poll(&mut self, books: &mut Books, client: &Client) {
+    pub(super) fn poll(&mut self, records: &mut Records, client: &Client) {
         if let Some(answer) = self.bounding.as_mut().and_then(Completion::try_take) {
             (self.bounding, self.bounded) = (None, answer.is_ok());
         }
         self.filling.retain_mut(|write| write.try_take().is_none());
-        let Some(mut grove) = self.grove.take() else {
+        let Some(mut subtree) = self.subtree.take() else {
             return;
         };
-        let written = match grove.write.try_take() {
+        let written = match subtree.write.try_take() {
             None => {
-                self.grove = Some(grove);
+                self.subtree = Some(subtree);
                 return;
             }
             Some(Err(_)) => return,
             Some(Ok(written)) => written,
         };
-        (grove.step, grove.write) = match grove.step {
-            Step::Owned => (Step::Deleted, client.delete_tree(&grove.path)),
+        (subtree.step, subtree.write) = match subtree.step {
+            Step::Owned => (Step::Deleted, client.delete_tree(&subtree.path)),
             Step::Deleted => {
-                (Step::Remade, client.txn(planted(&grove.path, CreateMode::Persistent)))
+                (Step::Remade, client.txn(planted(&subtree.path, CreateMode::Persistent)))
             }
             // The znode no longer has an owner, whatever happens to the session.
-            Step::Remade => return books.lifetimes.push(stays(&grove.path, written.zxid)),
+            Step::Remade => return records.lifetimes.push(stays(&subtree.path, written.zxid)),
         };
-        self.grove = Some(grove);
+        self.subtree = Some(subtree);
     }
 
     pub(super) fn is_waiting(&self) -> bool {
-        self.grove.is_some() || self.bounding.is_some() || !self.filling.is_empty()
+        self.subtree.is_some() || self.bounding.is_some() || !self.filling.is_empty()
     }
 }
 
@@ -107,18 +107,18 @@ fn planted(path: &Path, mode: CreateMode) -> Txn {
     Txn::all([create(path, CreateMode::Persistent), create(&tree_of(path), mode)])
 }
 
-fn tree_of(grove: &Path) -> Path {
-    format!("{grove}/tree").parse().expect("valid")
+fn tree_of(subtree: &Path) -> Path {
+    format!("{subtree}/tree").parse().expect("valid")
 }
 
-fn stays(grove: &Path, made: Zxid) -> Lifetime {
-    let path = tree_of(grove);
+fn stays(subtree: &Path, made: Zxid) -> Lifetime {
+    let path = tree_of(subtree);
     Lifetime { path, until: FOR_EVER, ttl: FOR_EVER, made, due: None, again: false }
 }
 
 /// Creates, deletes or rewrites a child.
 fn fill(at: &mut Instance<'_>) -> Completion<Written> {
-    let child = format!("{PEN}/{}", at.rng.below(2 * CHILDREN_MAX));
+    let child = format!("{QUOTA_ROOT}/{}", at.rng.below(2 * CHILDREN_MAX));
     let child: Path = child.parse().expect("valid");
     let data = "x".repeat(at.rng.below(BYTES_MAX) as usize);
     match at.rng.below(5) {
@@ -130,7 +130,7 @@ fn fill(at: &mut Instance<'_>) -> Completion<Written> {
 
 /// Checks that the usage of the subtree is counted correctly, and is within its quota.
 pub(super) fn check(view: &View) -> Result<(), String> {
-    let pen: Path = PEN.parse().expect("valid");
+    let pen: Path = QUOTA_ROOT.parse().expect("valid");
     let Ok(Some((quota, usage))) = view.quota(&pen) else {
         return Ok(());
     };
@@ -140,20 +140,22 @@ pub(super) fn check(view: &View) -> Result<(), String> {
     let data = children.iter().filter_map(|child| child.data.as_ref()).map(|data| data.len());
     let (nodes, bytes) = (1 + children.len() as u64, (own + data.sum::<usize>()) as u64);
     if (usage.nodes, usage.bytes) != (nodes, bytes) {
-        return Err(format!("{PEN} has {nodes} znodes and {bytes} bytes, but counts {usage:?}"));
+        return Err(format!(
+            "{QUOTA_ROOT} has {nodes} znodes and {bytes} bytes, but counts {usage:?}"
+        ));
     }
     if quota.nodes_hard.is_some_and(|max| nodes > max)
         || quota.bytes_hard.is_some_and(|max| bytes > max)
     {
-        return Err(format!("{PEN} has {nodes} znodes and {bytes} bytes, with {quota:?}"));
+        return Err(format!("{QUOTA_ROOT} has {nodes} znodes and {bytes} bytes, with {quota:?}"));
     }
     Ok(())
 }
 
 /// The znode with the quota.
-pub(super) const PEN: &str = "/pen";
+pub(super) const QUOTA_ROOT: &str = "/pen";
 const CHILDREN_MAX: u64 = 5;
 const BYTES_MAX: u64 = 40;
 /// Longer than any run.
 const FOR_EVER: Duration = Duration::from_secs(1 << 30);
-const OUT_MAX: usize = 2;
+const IN_FLIGHT_MAX: usize = 2;

@@ -12,29 +12,29 @@ use crate::{
     },
 };
 
-use super::records::Books;
+use super::records::Records;
 
 /// The transactions in flight.
 #[derive(Debug, Default)]
-pub(super) struct Exchange {
+pub(super) struct TxnWorkload {
     out: Vec<(usize, Completion<Written>)>,
 }
 
-impl Exchange {
+impl TxnWorkload {
     /// Submits a transaction, with or without a session.
-    pub(super) fn ask(
+    pub(super) fn submit(
         &mut self,
         client: &Client,
         session: Option<&Session>,
-        books: &mut Books,
+        records: &mut Records,
         rng: &mut Rng,
     ) {
-        if self.out.len() >= OUT_MAX {
+        if self.out.len() >= IN_FLIGHT_MAX {
             return;
         }
-        let transaction = draw(books, rng);
+        let transaction = draw(records, rng);
         let txn = submitted(&transaction);
-        let entry = books.transactions.begin(transaction);
+        let entry = records.transactions.begin(transaction);
         let write = match session {
             Some(session) => session.txn(txn),
             None => client.txn(txn),
@@ -47,19 +47,19 @@ impl Exchange {
     }
 
     /// Collects responses, and returns the transactions that took effect.
-    pub(super) fn poll(&mut self, books: &mut Books) -> Vec<Written> {
+    pub(super) fn poll(&mut self, records: &mut Records) -> Vec<Written> {
         let mut made = Vec::new();
         self.out.retain_mut(|(entry, write)| {
             let Some(answer) = write.try_take() else {
                 return true;
             };
-            books.answered += 1;
+            records.answered += 1;
             match &answer {
-                Ok(written) => books.transactions.end(*entry, done(&written.outcome)),
-                Err(error) if error.outcome_unknown() => books.transactions.end(*entry, None),
+                Ok(written) => records.transactions.end(*entry, done(&written.outcome)),
+                Err(error) if error.outcome_unknown() => records.transactions.end(*entry, None),
                 Err(error) => match refused(error) {
-                    Some(told) => books.transactions.end(*entry, Some(told)),
-                    None => books.transactions.refused(*entry),
+                    Some(told) => records.transactions.end(*entry, Some(told)),
+                    None => records.transactions.refused(*entry),
                 },
             }
             made.extend(answer);
@@ -70,12 +70,12 @@ impl Exchange {
 }
 
 /// Generates a transaction, usually over two znodes, and often with the correct versions.
-fn draw(books: &mut Books, rng: &mut Rng) -> Transaction {
+fn draw(records: &mut Records, rng: &mut Rng) -> Transaction {
     let (one, other) = (rng.below(NODES) as usize, rng.below(NODES) as usize);
     let version = |rng: &mut Rng| rng.below(4);
     let mut value = || {
-        books.next_value += 1;
-        books.next_value
+        records.next_value += 1;
+        records.next_value
     };
     let set = |value| Operation::Set { value, expected: None };
     match rng.below(10) {
@@ -174,4 +174,4 @@ fn refused(error: &Error) -> Option<Told> {
 }
 
 const NODES: u64 = 4;
-const OUT_MAX: usize = 2;
+const IN_FLIGHT_MAX: usize = 2;

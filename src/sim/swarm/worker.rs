@@ -25,17 +25,17 @@ use crate::{
     },
 };
 
-use self::session::Tenure;
+use self::session::SessionState;
 use super::{
-    abandoned_sessions::Lapses,
-    acl::Visitor,
-    contender::{Contest, Prize},
-    expiry::{Fading, LEASED},
-    moving_client::Stay,
+    abandoned_sessions::AbandonedSessions,
+    acl::AclReader,
+    contender::{Contender, Resource},
+    expiry::{ExpiryWorkload, LEASED},
+    moving_client::MovingClient,
     queue::Queue,
-    records::{Books, QUEUE, watch_of},
-    subtrees::{PEN, Subtrees},
-    transactions::Exchange,
+    records::{QUEUE, Records, watch_of},
+    subtrees::{QUOTA_ROOT, Subtrees},
+    transactions::TxnWorkload,
 };
 
 #[derive(Debug)]
@@ -43,13 +43,13 @@ pub(super) struct Worker {
     node: NodeId,
     /// The name of the worker's watch.
     name: String,
-    books: Rc<RefCell<Books>>,
+    records: Rc<RefCell<Records>>,
     setup: Vec<Completion<Written>>,
     ready: bool,
     next_at: Duration,
-    session: Tenure,
+    session: SessionState,
     /// The last request of a session before it was closed.
-    farewell: Option<(Completion<Written>, Session)>,
+    last_request: Option<(Completion<Written>, Session)>,
     sessions: u64,
     /// Pending writes, each with its register.
     writes: Vec<(usize, u64, Completion<Written>)>,
@@ -57,13 +57,13 @@ pub(super) struct Worker {
     local: Vec<Completion<Answer>>,
     local_zxid: Zxid,
     queue: Option<Queue>,
-    contests: Vec<(Prize, Rc<RefCell<Contest>>)>,
+    contenders: Vec<(Resource, Rc<RefCell<Contender>>)>,
     watch: Watching,
-    exchange: Exchange,
-    visitor: Visitor,
-    stay: Stay,
-    lapses: Lapses,
-    fading: Fading,
+    txn_workload: TxnWorkload,
+    acl_reader: AclReader,
+    moving_client: MovingClient,
+    abandoned: AbandonedSessions,
+    expiry: ExpiryWorkload,
     subtrees: Subtrees,
     /// Views requested after an event, each with the minimum zxid that it must reflect.
     views: Vec<(Zxid, Completion<View>)>,
@@ -80,29 +80,29 @@ enum Watching {
 }
 
 impl Worker {
-    pub(super) fn new(node: NodeId, books: Rc<RefCell<Books>>) -> Self {
+    pub(super) fn new(node: NodeId, records: Rc<RefCell<Records>>) -> Self {
         Self {
             node,
             name: watch_of(node),
-            books,
+            records,
             setup: Vec::new(),
             ready: false,
             next_at: Duration::ZERO,
-            session: Tenure::None,
-            farewell: None,
+            session: SessionState::None,
+            last_request: None,
             sessions: 0,
             writes: Vec::new(),
             reads: Vec::new(),
             local: Vec::new(),
             local_zxid: Zxid::ZERO,
             queue: None,
-            contests: Vec::new(),
+            contenders: Vec::new(),
             watch: Watching::Not,
-            exchange: Exchange::default(),
-            visitor: Visitor::new(node.as_u64()),
-            stay: Stay::default(),
-            lapses: Lapses::default(),
-            fading: Fading::default(),
+            txn_workload: TxnWorkload::default(),
+            acl_reader: AclReader::new(node.as_u64()),
+            moving_client: MovingClient::default(),
+            abandoned: AbandonedSessions::default(),
+            expiry: ExpiryWorkload::default(),
             subtrees: Subtrees::default(),
             views: Vec::new(),
             own_watch: None,
@@ -112,8 +112,9 @@ impl Worker {
     /// Creates the parent znodes, unless another worker already has.
     fn set_up(&mut self, at: &mut Instance<'_>) {
         if self.setup.is_empty() {
-            let paths =
-                [QUEUE, LEASED, PEN].into_iter().chain(PRIZES.iter().map(|prize| prize.written));
+            let paths = [QUEUE, LEASED, QUOTA_ROOT]
+                .into_iter()
+                .chain(RESOURCES.iter().map(|resource| resource.written));
             let create = |text: &str| {
                 let path: Path = text.parse().expect("valid");
                 at.client.create(&path, "0", CreateMode::Persistent)
@@ -133,23 +134,23 @@ impl Worker {
             self.setup.clear();
         } else if self.setup.is_empty() {
             self.ready = true;
-            for prize in PRIZES {
+            for resource in RESOURCES {
                 let name = format!("{}.{}", at.node, at.life);
-                let contest = Rc::new(RefCell::new(Contest::new(name, prize)));
-                self.books.borrow_mut().contends(prize.path, &contest);
-                self.contests.push((prize, contest));
+                let contender = Rc::new(RefCell::new(Contender::new(name, resource)));
+                self.records.borrow_mut().add_contender(resource.path, &contender);
+                self.contenders.push((resource, contender));
             }
         }
     }
 
     fn watch(&mut self, at: &mut Instance<'_>) {
-        let mut books = self.books.borrow_mut();
+        let mut records = self.records.borrow_mut();
         let mut context = Context::from_waker(Waker::noop());
         self.watch = match std::mem::replace(&mut self.watch, Watching::Not) {
             Watching::Not => {
-                let from = books.resume.get(&self.node).copied();
+                let from = records.resume.get(&self.node).copied();
                 let filter = Filter::Subtree(Path::root());
-                let arming = match books.marks {
+                let arming = match records.marks {
                     true => {
                         let progress_ticks = NonZeroU32::new(MARK_TICKS);
                         let watch = Watch { from, progress_ticks, ..Watch::of(filter, CREDIT) };
@@ -163,12 +164,12 @@ impl Worker {
                 None => Watching::Arming(arming, from),
                 Some(Ok(watcher)) => {
                     let now = watcher.view().zxid();
-                    books.watches.armed(&self.name, from.unwrap_or(now));
+                    records.watches.armed(&self.name, from.unwrap_or(now));
                     Watching::On(Box::new(watcher), now)
                 }
                 Some(Err(_)) => {
                     // The zxid to resume from is no longer retained, or not reached yet.
-                    books.resume.remove(&self.node);
+                    records.resume.remove(&self.node);
                     Watching::Not
                 }
             },
@@ -176,20 +177,20 @@ impl Worker {
                 match watcher.poll_next(&mut context) {
                     Poll::Pending => break Watching::On(watcher, current),
                     Poll::Ready(Some(Ok(changes))) => {
-                        books.resume.insert(self.node, changes.zxid);
-                        if let Err(why) = books.watches.told(&self.name, &changes) {
-                            books.broken("watches", why);
+                        records.resume.insert(self.node, changes.zxid);
+                        if let Err(why) = records.watches.told(&self.name, &changes) {
+                            records.broken("watches", why);
                         }
-                        if self.views.len() < OUT_MAX && at.rng.chance(50_000) {
+                        if self.views.len() < IN_FLIGHT_MAX && at.rng.chance(50_000) {
                             self.views.push((changes.zxid, at.client.view()));
                         }
                         // This is ordered after any credit that was just returned.
-                        if books.marks && at.rng.chance(200_000) {
+                        if records.marks && at.rng.chance(200_000) {
                             watcher.ask_progress();
                         }
                     }
                     Poll::Ready(_) => {
-                        books.resume.remove(&self.node);
+                        records.resume.remove(&self.node);
                         break Watching::Not;
                     }
                 }
@@ -198,44 +199,46 @@ impl Worker {
     }
 
     /// Checks that the watch delivered a write before this member's response to it.
-    fn shown(&self, books: &mut Books, written: &Written) {
+    fn shown(&self, records: &mut Records, written: &Written) {
         let zxid = match &written.outcome {
             Outcome::Set { stat } => stat.mzxid,
             Outcome::Created { stat, .. } => stat.czxid,
             _ => return,
         };
-        books.watches.acknowledged(zxid);
-        books.journey.heard = books.journey.heard.max(zxid);
+        records.watches.acknowledged(zxid);
+        records.client_position.last_write = records.client_position.last_write.max(zxid);
         let caught_up = match &self.watch {
             // A watch without credit delivers later.
-            _ if books.marks => false,
-            Watching::On(_, current) => books.resume.get(&self.node).is_some_and(|it| it > current),
+            _ if records.marks => false,
+            Watching::On(_, current) => {
+                records.resume.get(&self.node).is_some_and(|it| it > current)
+            }
             _ => false,
         };
         if caught_up {
-            if let Err(why) = books.watches.shown(&self.name, zxid) {
-                books.broken("events first", why);
+            if let Err(why) = records.watches.shown(&self.name, zxid) {
+                records.broken("events first", why);
             }
         }
     }
 
     fn take_answers(&mut self) {
-        let books = Rc::clone(&self.books);
-        let books = &mut *books.borrow_mut();
+        let records = Rc::clone(&self.records);
+        let records = &mut *records.borrow_mut();
         let mut written = Vec::new();
         self.writes.retain_mut(|(entry, register, write)| {
             let Some(answer) = write.try_take() else {
                 return true;
             };
-            books.answered += 1;
+            records.answered += 1;
             match seen(answer.as_ref().map(|written| match &written.outcome {
                 Outcome::Set { stat } => Seen::Set(stat.version),
                 _ => Seen::Done,
             })) {
-                Some(seen) => books.linear.end(*entry, seen),
-                None => books.linear.refused(*entry),
+                Some(seen) => records.linear.end(*entry, seen),
+                None => records.linear.refused(*entry),
             }
-            books.fresh = *register;
+            records.fresh = *register;
             written.extend(answer);
             false
         });
@@ -243,12 +246,12 @@ impl Worker {
             let Some(answer) = read.try_take() else {
                 return true;
             };
-            books.answered += 1;
+            records.answered += 1;
             let number = |data: &[u8]| String::from_utf8_lossy(data).parse().unwrap_or(u64::MAX);
             let found = |(data, stat): &(Bytes, Stat)| Seen::Found(number(data), stat.version);
             match seen(answer.as_ref().map(found)) {
-                Some(Seen::Unknown) | None => books.linear.refused(*entry),
-                Some(seen) => books.linear.end(*entry, seen),
+                Some(Seen::Unknown) | None => records.linear.refused(*entry),
+                Some(seen) => records.linear.end(*entry, seen),
             }
             false
         });
@@ -256,12 +259,12 @@ impl Worker {
             let Some(answer) = read.try_take() else {
                 return true;
             };
-            books.answered += 1;
+            records.answered += 1;
             if let Ok(answer) = answer {
                 if answer.zxid < self.local_zxid {
                     let (then, now) = (self.local_zxid, answer.zxid);
                     let why = format!("reads at {} go back: {then}, {now}", self.node);
-                    books.broken("local reads", why);
+                    records.broken("local reads", why);
                 }
                 self.local_zxid = self.local_zxid.max(answer.zxid);
             }
@@ -273,73 +276,73 @@ impl Worker {
             };
             if let Some(view) = answer.ok().filter(|view| view.zxid() < *told) {
                 let why = format!("{told} was delivered, but the view is at {}", view.zxid());
-                books.broken("views", why);
+                records.broken("views", why);
             }
             false
         });
         if let Some(queue) = &mut self.queue {
-            written.extend(queue.poll(books));
+            written.extend(queue.poll(records));
         }
-        written.extend(self.exchange.poll(books));
-        if let Err(why) = self.visitor.poll(books) {
-            books.broken("rights", why);
+        written.extend(self.txn_workload.poll(records));
+        if let Err(why) = self.acl_reader.poll(records) {
+            records.broken("rights", why);
         }
         for written in written {
-            self.shown(books, &written);
+            self.shown(records, &written);
         }
     }
 
     /// Makes a random request.
-    fn ask(&mut self, at: &mut Instance<'_>) {
-        let mut books = self.books.borrow_mut();
-        if books.over {
+    fn submit(&mut self, at: &mut Instance<'_>) {
+        let mut records = self.records.borrow_mut();
+        if records.over {
             return;
         }
         let register = at.rng.below(REGISTERS);
         let path: Path = format!("/register-{register}").parse().expect("valid");
         let what = at.rng.below(100);
         let session = match &self.session {
-            Tenure::Open(session, _) => Some(session),
+            SessionState::Open(session, _) => Some(session),
             _ => None,
         };
         match what {
-            0..30 if self.reads.len() < OUT_MAX => {
+            0..30 if self.reads.len() < IN_FLIGHT_MAX => {
                 // A stale read is most likely to miss the latest write of any worker.
-                let register = if at.rng.chance(500_000) { books.fresh } else { register };
+                let register = if at.rng.chance(500_000) { records.fresh } else { register };
                 let path: Path = format!("/register-{register}").parse().expect("valid");
-                let entry = books.linear.begin(register, Operation::Read);
+                let entry = records.linear.begin(register, Operation::Read);
                 self.reads.push((entry, at.client.get(&path, Consistency::Linearizable)));
             }
-            30..34 => self.stay.read(&books, at),
-            34..40 if self.local.len() < OUT_MAX => {
+            30..34 => self.moving_client.read(&records, at),
+            34..40 if self.local.len() < IN_FLIGHT_MAX => {
                 self.local.push(at.client.read(ReadOp::Exists(path), Consistency::Local));
             }
             40..57 => {
                 if let (Some(queue), Some(session)) = (&mut self.queue, session) {
                     match what {
-                        40 => queue.push_large(session, &mut books.queued),
-                        _ => queue.push(session, 0, &mut books.queued),
+                        40 => queue.push_large(session, &mut records.queued),
+                        _ => queue.push(session, 0, &mut records.queued),
                     }
                 }
             }
-            57..59 => self.lapses.ask(at),
-            59 => self.subtrees.ask(session, at),
+            57..59 => self.abandoned.submit(at),
+            59 => self.subtrees.submit(session, at),
             60..68 => {
                 let session = session.filter(|_| at.rng.chance(500_000));
-                self.exchange.ask(at.client, session, &mut books, at.rng);
+                self.txn_workload.submit(at.client, session, &mut records, at.rng);
             }
-            68..71 => self.fading.ask(session, &mut books, at),
-            71..78 => self.visitor.ask(at.client, session, &mut books, at.rng),
-            78..100 if self.writes.len() < OUT_MAX => {
-                books.next_value += 1;
-                let value = books.next_value;
+            68..71 => self.expiry.submit(session, &mut records, at),
+            71..78 => self.acl_reader.submit(at.client, session, &mut records, at.rng),
+            78..100 if self.writes.len() < IN_FLIGHT_MAX => {
+                records.next_value += 1;
+                let value = records.next_value;
                 let expected = at.rng.chance(400_000).then(|| at.rng.below(4));
                 let operation = match at.rng.below(100) {
                     0..15 => Operation::Create { value },
                     15..20 => Operation::Delete { expected },
                     _ => Operation::Set { value, expected },
                 };
-                let entry = books.linear.begin(register, operation);
+                let entry = records.linear.begin(register, operation);
                 // With or without a session.
                 let session = session.filter(|_| at.rng.chance(500_000));
                 let (data, mode) = (value.to_string(), CreateMode::Persistent);
@@ -361,9 +364,9 @@ impl Worker {
 impl Application for Worker {
     fn poll(&mut self, at: &mut Instance<'_>) {
         self.work(at);
-        let mut books = self.books.borrow_mut();
-        if books.over {
-            books.open.insert(self.node, self.awaited());
+        let mut records = self.records.borrow_mut();
+        if records.over {
+            records.open.insert(self.node, self.awaited());
         }
     }
 }
@@ -371,25 +374,25 @@ impl Application for Worker {
 impl Worker {
     /// Describes the pending request, if any.
     fn awaited(&self) -> Option<&'static str> {
-        let mut contests = self.contests.iter();
+        let mut contenders = self.contenders.iter();
         let queue = || self.queue.as_ref().is_some_and(Queue::is_waiting);
         match () {
             () if !self.ready => Some("the parent znodes"),
             () if !self.writes.is_empty() => Some("a write"),
             () if !self.reads.is_empty() => Some("a read"),
             () if !self.local.is_empty() => Some("a local read"),
-            () if matches!(self.session, Tenure::Opening(..)) => Some("a session"),
-            () if matches!(self.session, Tenure::Attaching(_)) => Some("an attachment"),
+            () if matches!(self.session, SessionState::Opening(..)) => Some("a session"),
+            () if matches!(self.session, SessionState::Attaching(_)) => Some("an attachment"),
             () if queue() => Some("a place in the queue"),
-            () if self.exchange.is_waiting() => Some("a transaction"),
-            () if self.visitor.is_waiting() => Some("a request under an ACL"),
-            () if self.stay.is_waiting() => Some("a read with a minimum zxid"),
-            () if self.fading.is_waiting() => Some("a lease or an expiring znode"),
+            () if self.txn_workload.is_waiting() => Some("a transaction"),
+            () if self.acl_reader.is_waiting() => Some("a request under an ACL"),
+            () if self.moving_client.is_waiting() => Some("a read with a minimum zxid"),
+            () if self.expiry.is_waiting() => Some("a lease or an expiring znode"),
             () if self.subtrees.is_waiting() => Some("a subtree"),
-            () if self.lapses.is_waiting() => Some("a session to abandon"),
+            () if self.abandoned.is_waiting() => Some("a session to abandon"),
             () if matches!(self.own_watch, Some(Err(_))) => Some("a watch of its session"),
             () if !matches!(self.watch, Watching::On(..)) => Some("a watch"),
-            () => contests.find_map(|(_, it)| it.borrow().awaited()),
+            () => contenders.find_map(|(_, it)| it.borrow().awaited()),
         }
     }
 
@@ -397,11 +400,11 @@ impl Worker {
         self.watch(at);
         self.watch_in_session();
         {
-            let mut books = self.books.borrow_mut();
-            self.stay.poll(&mut books, at);
-            self.lapses.poll(&mut books, at);
-            self.fading.poll(&mut books, at);
-            self.subtrees.poll(&mut books, at.client);
+            let mut records = self.records.borrow_mut();
+            self.moving_client.poll(&mut records, at);
+            self.abandoned.poll(&mut records, at);
+            self.expiry.poll(&mut records, at);
+            self.subtrees.poll(&mut records, at.client);
         }
         self.take_answers();
         self.keep_session(at);
@@ -409,23 +412,23 @@ impl Worker {
             return self.set_up(at);
         }
         let session = match &self.session {
-            Tenure::Open(session, _) => Some(session),
+            SessionState::Open(session, _) => Some(session),
             _ => None,
         };
-        let over = self.books.borrow().over;
-        for (prize, contest) in &self.contests {
-            let mut contest = contest.borrow_mut();
-            let done = contest.poll(session.filter(|_| !over), at);
-            if contest.may_hold() {
-                self.books.borrow_mut().contested = true;
+        let over = self.records.borrow().over;
+        for (resource, contender) in &self.contenders {
+            let mut contender = contender.borrow_mut();
+            let done = contender.poll(session.filter(|_| !over), at);
+            if contender.may_hold() {
+                self.records.borrow_mut().contested = true;
             }
             for (zxid, token) in done {
-                self.books.borrow_mut().wrote(prize.path, zxid, token);
+                self.records.borrow_mut().wrote(resource.path, zxid, token);
             }
         }
         if at.now >= self.next_at {
-            self.ask(at);
-            let pace = self.books.borrow().pace;
+            self.submit(at);
+            let pace = self.records.borrow().pace;
             self.next_at = at.now + at.rng.exponential(pace);
         }
     }
@@ -446,12 +449,12 @@ fn seen(answer: Result<Seen, &Error>) -> Option<Seen> {
     }
 }
 
-const PRIZES: [Prize; 2] = [
-    Prize { path: "/lock", written: "/by-holder", election: false },
-    Prize { path: "/election", written: "/by-leader", election: true },
+const RESOURCES: [Resource; 2] = [
+    Resource { path: "/lock", written: "/by-holder", election: false },
+    Resource { path: "/election", written: "/by-leader", election: true },
 ];
 pub(super) const REGISTERS: u64 = 5;
-const OUT_MAX: usize = 6;
+const IN_FLIGHT_MAX: usize = 6;
 /// The credit of a watch that requests progress notifications.
 const CREDIT: u32 = 8;
 const MARK_TICKS: u32 = 4;

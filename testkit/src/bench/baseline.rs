@@ -14,7 +14,7 @@ use super::comparison::{self, Pair, Run};
 
 /// Two programs, and how they are run.
 #[derive(Debug)]
-pub struct Beside {
+pub struct Baseline {
     /// The build to compare with.
     pub other: PathBuf,
     /// The running build.
@@ -29,13 +29,13 @@ pub struct Beside {
 /// both programs; those of the command line come later, and win.
 pub fn compare(common: &[&str]) -> Result<bool, Box<dyn Error>> {
     let this = std::env::current_exe()?;
-    match Beside::from_words(this, common, std::env::args().skip(1))? {
-        Some(beside) => beside.run(&mut std::io::stdout()).map(|()| true),
+    match Baseline::from_words(this, common, std::env::args().skip(1))? {
+        Some(baseline) => baseline.run(&mut std::io::stdout()).map(|()| true),
         None => Ok(false),
     }
 }
 
-impl Beside {
+impl Baseline {
     /// What the words of a command line ask for: nothing, without `--beside`.
     pub fn from_words(
         this: PathBuf,

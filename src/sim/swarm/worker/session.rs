@@ -15,12 +15,12 @@ use crate::{
     path::Path,
     sim::{
         Instance,
-        swarm::{queue::Queue, records::Books},
+        swarm::{queue::Queue, records::Records},
     },
 };
 
 #[derive(Debug)]
-pub(super) enum Tenure {
+pub(super) enum SessionState {
     None,
     /// The open requests (one, or two with the same secret), and the resulting session.
     Opening(Vec<Completion<Session>>, Option<Session>),
@@ -31,65 +31,65 @@ pub(super) enum Tenure {
 
 impl Worker {
     /// Checks that the last request before a session was closed has a definite outcome.
-    pub(super) fn hear_farewell(&mut self, books: &mut Books, now: Duration) {
-        let Some((last, session)) = &mut self.farewell else { return };
+    pub(super) fn check_last_request(&mut self, records: &mut Records, now: Duration) {
+        let Some((last, session)) = &mut self.last_request else { return };
         let Some(result) = last.try_take() else { return };
         let ended = Error::Request(RequestError::Unknown(Unknown::SessionEnded));
         let lived = now < session.until() && session.over() != Some(Detach::Moved);
         if lived && result.is_err_and(|it| it == ended) {
             let id = session.id();
-            books.broken("answers", format!("session {id} was closed before its last response"));
+            records.broken("answers", format!("session {id} was closed before its last response"));
         }
-        self.farewell = None;
+        self.last_request = None;
     }
 
     pub(super) fn keep_session(&mut self, at: &mut Instance<'_>) {
-        let books = Rc::clone(&self.books);
-        let books = &mut *books.borrow_mut();
-        self.hear_farewell(books, at.now);
-        self.session = match std::mem::replace(&mut self.session, Tenure::None) {
-            Tenure::None if books.over => Tenure::None,
-            Tenure::None => self.seek_session(books, at),
-            Tenure::Opening(asked, got) => self.open((asked, got), books, at),
-            Tenure::Attaching(mut attaching) => match attaching.try_take() {
-                None => Tenure::Attaching(attaching),
-                Some(Err(_)) => Tenure::None,
+        let records = Rc::clone(&self.records);
+        let records = &mut *records.borrow_mut();
+        self.check_last_request(records, at.now);
+        self.session = match std::mem::replace(&mut self.session, SessionState::None) {
+            SessionState::None if records.over => SessionState::None,
+            SessionState::None => self.seek_session(records, at),
+            SessionState::Opening(asked, got) => self.open((asked, got), records, at),
+            SessionState::Attaching(mut attaching) => match attaching.try_take() {
+                None => SessionState::Attaching(attaching),
+                Some(Err(_)) => SessionState::None,
                 // Do not close the session before the deadline promised to its previous owner.
-                Some(Ok(session)) => self.opened(session, books.now + TTL + TTL / 10, at),
+                Some(Ok(session)) => self.opened(session, records.now + TTL + TTL / 10, at),
             },
-            Tenure::Open(session, since) => self.hold_session((session, since), books, at),
+            SessionState::Open(session, since) => self.hold_session((session, since), records, at),
         };
     }
 
     /// Opens a new session, or attaches one that another worker holds or has abandoned.
-    fn seek_session(&self, books: &mut Books, at: &mut Instance<'_>) -> Tenure {
+    fn seek_session(&self, records: &mut Records, at: &mut Instance<'_>) -> SessionState {
         // A remote client takes its identity from its connection.
         let client = match at.client.is_remote() {
             true => at.client.clone(),
-            false => at.client.with_identities(self.visitor.identities()),
+            false => at.client.with_identities(self.acl_reader.identities()),
         };
-        let Some(key) = books.offered.pop_front() else {
+        let Some(key) = records.offered.pop_front() else {
             if at.client.is_remote() && at.rng.chance(700_000) {
-                return Tenure::Opening(vec![client.open_session(TTL)], None);
+                return SessionState::Opening(vec![client.open_session(TTL)], None);
             }
             let times = if at.rng.chance(300_000) { 2 } else { 1 };
             let secret = Secret::from_bytes(at.rng.bytes());
             let asked = (0..times).map(|_| client.open_session_with(secret, TTL));
-            return Tenure::Opening(asked.collect(), None);
+            return SessionState::Opening(asked.collect(), None);
         };
         let epoch = key.epoch + 1;
-        let asked = books.epochs.entry(key.session).or_default();
+        let asked = records.epochs.entry(key.session).or_default();
         *asked = epoch.max(*asked);
-        Tenure::Attaching(client.attach(SessionKey::new(key.session, key.secret, epoch)))
+        SessionState::Attaching(client.attach(SessionKey::new(key.session, key.secret, epoch)))
     }
 
     /// Checks that two open requests with the same secret yield the same session.
     fn open(
         &mut self,
         (mut asked, mut got): (Vec<Completion<Session>>, Option<Session>),
-        books: &mut Books,
+        records: &mut Records,
         at: &Instance<'_>,
-    ) -> Tenure {
+    ) -> SessionState {
         asked.retain_mut(|opening| {
             let session = match opening.try_take() {
                 None => return true,
@@ -100,72 +100,72 @@ impl Worker {
             let lives = got.as_ref().filter(|it| it.over().is_none());
             if let Some(other) = lives.filter(|it| it.id() != session.id()) {
                 let why = format!("{} and {} have the same secret", other.id(), session.id());
-                books.broken("openings", why);
+                records.broken("openings", why);
             }
             got = Some(session);
             false
         });
         match got {
-            got if !asked.is_empty() => Tenure::Opening(asked, got),
-            Some(session) => self.opened(session, books.now, at),
-            None => Tenure::None,
+            got if !asked.is_empty() => SessionState::Opening(asked, got),
+            Some(session) => self.opened(session, records.now, at),
+            None => SessionState::None,
         }
     }
 
-    fn opened(&mut self, session: Session, since: Duration, at: &Instance<'_>) -> Tenure {
+    fn opened(&mut self, session: Session, since: Duration, at: &Instance<'_>) -> SessionState {
         self.sessions += 1;
         let name = format!("{}.{}.{}", at.node, at.life, self.sessions);
         self.queue = Some(Queue::new(name, session.key()));
         let filter = Filter::Node("/register-0".parse().expect("valid"));
         self.own_watch = Some(Err(session.watch(filter, None)));
-        Tenure::Open(session, since)
+        SessionState::Open(session, since)
     }
 
     fn hold_session(
         &mut self,
         (session, since): (Session, Duration),
-        books: &mut Books,
+        records: &mut Records,
         at: &mut Instance<'_>,
-    ) -> Tenure {
+    ) -> SessionState {
         let (over, key) = (session.over(), session.key());
-        let latest = books.is_latest(key);
+        let latest = records.is_latest(key);
         if latest && over == Some(Detach::Expired) && at.now < session.until() {
             let (id, until) = (session.id(), session.until());
-            books.broken("leases", format!("session {id} expired before {until:?}"));
+            records.broken("leases", format!("session {id} expired before {until:?}"));
         }
         // All sessions close at the end. A previous owner may have left a contender behind, which
         // would block the others for as long as the session lives.
-        let ends = books.over && self.queue.as_ref().is_none_or(|it| !it.is_waiting());
-        let closes = (at.rng.chance(300) && !books.over || ends) && books.now >= since;
-        let leaves = at.rng.chance(150) && !books.over;
+        let ends = records.over && self.queue.as_ref().is_none_or(|it| !it.is_waiting());
+        let closes = (at.rng.chance(300) && !records.over || ends) && records.now >= since;
+        let leaves = at.rng.chance(150) && !records.over;
         if over.is_none() && leaves {
-            books.offered.push_back(key);
+            records.offered.push_back(key);
             // A worker that continues to use the session must be fenced off.
             if at.rng.chance(500_000) {
                 session.leave();
-                self.fading.part(books);
+                self.expiry.part(records);
                 self.forget_session();
-                return Tenure::None;
+                return SessionState::None;
             }
         }
         if over.is_some() || closes {
             if over == Some(Detach::Moved) {
-                self.fading.part(books);
+                self.expiry.part(records);
             } else {
-                self.fading.end(books);
-                books.leases.over(session.id().lease());
+                self.expiry.end(records);
+                records.leases.over(session.id().lease());
             }
             // The session is closed or has expired. The locks detect that on their own.
             let last = session.txn(Op::Exists { path: Path::root() }.into());
-            self.farewell = Some((last, session.clone()));
+            self.last_request = Some((last, session.clone()));
             drop(session.close());
             self.forget_session();
-            return Tenure::None;
+            return SessionState::None;
         }
         if latest {
-            books.leases.promised(session.id().lease(), at.node, at.life, session.until());
+            records.leases.promised(session.id().lease(), at.node, at.life, session.until());
         }
-        Tenure::Open(session, since)
+        SessionState::Open(session, since)
     }
 
     fn forget_session(&mut self) {
@@ -175,7 +175,8 @@ impl Worker {
 
     /// Records the events of the session's watch, which must precede a later attachment's writes.
     pub(super) fn watch_in_session(&mut self) {
-        let (Some(watch), Tenure::Open(session, _)) = (self.own_watch.take(), &self.session) else {
+        let (Some(watch), SessionState::Open(session, _)) = (self.own_watch.take(), &self.session)
+        else {
             return;
         };
         let mut watcher = match watch {
@@ -189,13 +190,13 @@ impl Worker {
                 Some(Err(_)) => return,
             },
         };
-        let (mut books, key) = (self.books.borrow_mut(), session.key());
+        let (mut records, key) = (self.records.borrow_mut(), session.key());
         let mut context = Context::from_waker(Waker::noop());
         loop {
             match watcher.poll_next(&mut context) {
                 Poll::Pending => break,
                 Poll::Ready(Some(Ok(changes))) => {
-                    books.moves.told(key.session, key.epoch, changes.zxid);
+                    records.moves.told(key.session, key.epoch, changes.zxid);
                 }
                 Poll::Ready(_) => return,
             }
