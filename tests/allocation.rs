@@ -1,10 +1,12 @@
-//! What reads foreign bytes allocates at most four times as many, and 1 MiB, however they lie, or
-//! 16 MiB, if they are a transaction of many operations; what reads a whole state or a log gets the
-//! state itself, and has bounds of its own. So has a connection of a ZooKeeper client, five times:
-//! it is tried with a node that never answers, and keeps beside what it has read the places of all
-//! the answers that it owes.
+//! Bounds on the allocations of decoders of untrusted input.
 //!
-//! A binary of its own, with one test: the allocator counts for the whole process.
+//! A decoder may allocate four times the size of its input plus 1 MiB, whatever lengths the input
+//! claims, or plus 16 MiB for a transaction of many operations. Readers of a whole state or log
+//! return the state itself, and have their own bounds. A ZooKeeper connection may allocate five
+//! times its input: it is tested with a node that never responds, so it also keeps a slot for each
+//! pending response.
+//!
+//! This is a separate binary with one test, because the allocator counts for the whole process.
 #![cfg(all(feature = "sim", feature = "wal"))]
 
 use peak_alloc::PeakAlloc;
@@ -33,7 +35,7 @@ fn decoders_allocate_a_few_times_their_input_and_a_mebibyte() {
             }
             check(reader, (reader.read)(&input));
         }
-        // Where the mebibyte is not what counts.
+        // These inputs are large enough that the constant 1 MiB does not dominate.
         for &bytes in DENSE_BYTES {
             (reader.dense)(bytes).into_iter().for_each(|it| check(reader, it));
         }

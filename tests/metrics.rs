@@ -1,4 +1,4 @@
-//! What an exporter of the application gets to see of running members.
+//! Tests the metrics that running members publish to the application's exporter.
 
 #![expect(clippy::unwrap_used, reason = "a failed setup fails the test")]
 
@@ -17,13 +17,13 @@ use metrics::{
 use quorate::{CreateMode, Member, client::Error, node::SubmitError};
 use testkit::{cluster::drivers, ports, wait};
 
-/// Keeps the last value of each series, and how many a histogram has had.
+/// An exporter that keeps the last value of each series, and the sample count of each histogram.
 #[derive(Clone, Default)]
 struct Exporter(Arc<Mutex<Seen>>);
 
 #[derive(Default)]
 struct Seen {
-    /// Kind and unit by name.
+    /// The kind and unit of each metric, by name.
     described: BTreeMap<String, (&'static str, Unit)>,
     values: BTreeMap<Key, f64>,
 }
@@ -31,7 +31,7 @@ struct Seen {
 struct Series(Exporter, Key);
 
 impl Exporter {
-    /// The one of this process.
+    /// Returns the exporter of this process.
     fn installed() -> &'static Self {
         static EXPORTER: OnceLock<Exporter> = OnceLock::new();
         EXPORTER.get_or_init(|| {
@@ -41,7 +41,7 @@ impl Exporter {
         })
     }
 
-    /// What a member has published, as `name{label=value}` without the member's own label.
+    /// Returns a member's value of a series, given as `name{label=value}` without the member label.
     fn value(&self, member: impl Display, series: &str) -> f64 {
         let seen = self.0.lock().unwrap();
         let of = |key: &Key| {
@@ -60,7 +60,7 @@ impl Exporter {
         wait::until(what, || holds(self));
     }
 
-    /// Which of these members says that it leads.
+    /// Returns the member that reports being the leader.
     fn leader(&self, members: RangeInclusive<u64>) -> u64 {
         let leads = |id: &u64| self.value(*id, "quorate_role{role=leader}") == 1.0;
         self.until("one leads", |_| members.clone().any(|id| leads(&id)));
@@ -233,7 +233,7 @@ fn an_instance_publishes_while_it_waits_and_retires_the_series_of_an_old_id() {
     assert_eq!(peers, BTreeSet::from(["other".to_owned()]));
 }
 
-/// `docs/observing.md` has a row for each: name, kind, unit, labels.
+/// `docs/observing.md` must list the name, kind, unit and labels of each metric.
 #[test]
 fn the_manual_lists_what_is_published() {
     let (exporter, data) = (Exporter::installed(), tempfile::tempdir().unwrap());

@@ -1,4 +1,4 @@
-//! What a subscriber of `tracing` is told of running members, which were given no logger.
+//! Tests the events that a `tracing` subscriber receives from members that have no logger.
 
 #![expect(clippy::unwrap_used, reason = "a failed setup fails the test")]
 
@@ -59,7 +59,7 @@ impl Subscriber for Lines {
 }
 
 impl Lines {
-    /// What was said since the last call, at this level or a more severe one.
+    /// Returns the events since the last call that have at least this severity.
     fn take(&self, level: Level) -> Vec<String> {
         let lines = std::mem::take(&mut *self.0.lock().unwrap());
         lines

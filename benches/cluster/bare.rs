@@ -1,5 +1,5 @@
-//! The limit that raft-rs itself sets: three `RawNode`s, a thread each, messages encoded and
-//! decoded and nothing else; once in memory, once with the same bytes written and synced.
+//! A baseline of raft-rs alone: three `RawNode`s with one thread each, which only encode and decode
+//! messages. It runs once in memory, and once with the same bytes written and synced.
 
 use std::{
     fs::File,
@@ -25,7 +25,7 @@ use raft::{
 
 use crate::{cpu, table::Row};
 
-/// What one thread needs.
+/// The state of one node's thread.
 struct Member {
     raw: RawNode<MemStorage>,
     inbox: Receiver<Vec<u8>>,
@@ -37,7 +37,7 @@ struct Member {
     proposed: u64,
 }
 
-/// A file of zeros that is overwritten again and again.
+/// A preallocated file that is overwritten cyclically.
 struct Log {
     file: File,
     at: u64,
@@ -70,7 +70,7 @@ impl Log {
     }
 }
 
-/// Runs the three nodes for `time` with `in_flight` proposals under way.
+/// Runs the three nodes for `time`, with `in_flight` concurrent proposals.
 pub(crate) fn run(in_flight: usize, time: Duration, dir: Option<&Path>) -> io::Result<Row> {
     let stop = Arc::new(AtomicBool::new(false));
     let committed = Arc::new(AtomicU64::new(0));
@@ -151,7 +151,7 @@ impl Member {
         self.raw.step(message).map_err(io::Error::other)
     }
 
-    /// Keeps the window full: all entries that are due in one message.
+    /// Fills the window of proposals, with all new entries in one message.
     fn propose(&mut self) {
         if self.raw.raft.state != StateRole::Leader {
             return;
@@ -240,6 +240,6 @@ fn raw_node(id: u64) -> RawNode<MemStorage> {
     RawNode::new(&config, storage, &logger).expect("a valid set-up")
 }
 
-/// What a record of the log adds to its data.
+/// The overhead of a log record, in bytes.
 const RECORD_HEAD: usize = 40;
 const LOG_BYTES: u64 = 64 << 20;

@@ -1,4 +1,4 @@
-//! Clients that keep a window of requests under way.
+//! Clients that keep a fixed number of requests in flight.
 
 use std::{
     collections::VecDeque,
@@ -19,28 +19,28 @@ use testkit::random::XorShift;
 
 use crate::{Cluster, KEYS, VALUE_BYTES, cpu, measure, table::Row};
 
-/// The keys that are written and read.
+/// Returns the paths that are written and read.
 pub(crate) fn paths() -> Vec<Path> {
     let paths = (0..KEYS).map(|n| Path::new(&format!("/key-{n:05}")));
     paths.collect::<Result<_, _>>().expect("valid paths")
 }
 
-/// What the threads of one scenario share.
+/// The state that the threads of a scenario share.
 #[derive(Default)]
 struct Shared {
     stop: AtomicBool,
-    /// From here on it is measured.
+    /// Whether the warm-up is over and the measurement has begun.
     warm: AtomicBool,
     done: AtomicU64,
 }
 
-/// One thread's callers, each with so many requests under way.
+/// The callers of one thread, each with a fixed number of requests in flight.
 struct Window<T, F> {
     callers: Vec<Caller<T, F>>,
     each: usize,
 }
 
-/// A session, or a handle, and its requests that are under way, oldest first.
+/// A session or client handle, and its requests in flight, oldest first.
 struct Caller<T, F> {
     submit: F,
     under_way: VecDeque<(Completion<T>, Instant)>,
@@ -52,7 +52,7 @@ impl<T, F: FnMut(usize) -> Completion<T>> Caller<T, F> {
         self.under_way.push_back(((self.submit)(draw.index(KEYS)), start));
     }
 
-    /// Waits for the oldest answer, and asks again.
+    /// Waits for the oldest response, and sends a new request.
     fn turn(&mut self, draw: &mut XorShift, samples: &mut Vec<u64>) -> Result<(), Error> {
         if let Some((completion, start)) = self.under_way.pop_front() {
             completion.wait()?;
@@ -72,7 +72,7 @@ impl<T, F: FnMut(usize) -> Completion<T>> Window<T, F> {
         self.callers.push(Caller { submit, under_way: VecDeque::new() });
     }
 
-    /// Takes the answers that are there, and asks again for each; waits for one if there is none.
+    /// Replaces each completed request with a new one. Waits for a response if none has arrived.
     fn turn(&mut self, draw: &mut XorShift, samples: &mut Vec<u64>) -> Result<u64, Error> {
         let mut taken = 0;
         for caller in &mut self.callers {
@@ -92,7 +92,8 @@ impl<T, F: FnMut(usize) -> Completion<T>> Window<T, F> {
     }
 }
 
-/// Writes of `count` in flight: one session on the leader, or 64 sessions over all members.
+/// Measures `count` concurrent writes, from one session on the leader or 64 sessions on all
+/// members.
 pub(crate) fn writes(
     cluster: &Cluster,
     count: usize,
@@ -113,7 +114,7 @@ pub(crate) fn writes(
     measure("write", windows, count, time, on_disk)
 }
 
-/// Linearizable reads of `count` in flight, over all members.
+/// Measures `count` concurrent linearizable reads, spread over all members.
 pub(crate) fn linearizable_reads(
     cluster: &Cluster,
     count: usize,
@@ -133,7 +134,7 @@ pub(crate) fn linearizable_reads(
     measure("linearizable_read", windows, count, time, on_disk)
 }
 
-/// One thread reads from views that are at most one turn old, while 10,000 writes/s run.
+/// Measures one thread that reads from views at most one turn old, during 10,000 writes per second.
 pub(crate) fn local_reads(
     cluster: &Cluster,
     time: Duration,
@@ -187,7 +188,7 @@ fn spawn_paced_writer(
     thread::Builder::new().name("client-writer".into()).spawn(body)
 }
 
-/// What was counted while it was measured.
+/// The counts of the measured interval.
 struct Measured {
     done: u64,
     elapsed: Duration,
@@ -233,7 +234,7 @@ impl Measured {
     }
 }
 
-/// Runs the windows, each on a thread of its own, and measures them when they are warm.
+/// Runs each window on its own thread, and measures them after the warm-up.
 fn measure<T, F>(
     scenario: &'static str,
     windows: Vec<Window<T, F>>,

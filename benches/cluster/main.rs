@@ -1,5 +1,6 @@
-//! Three members in one process: encoded and decoded messages, the real namespace, 256-byte values
-//! on 10,000 keys; in memory and on disk; beside the limit that raft-rs itself sets.
+//! Benchmarks three members in one process, in memory and on disk, and compares them with raft-rs
+//! alone. Messages are encoded and decoded, and the real namespace holds 10,000 values of 256
+//! bytes.
 //!
 //! `cargo bench --bench cluster -- [--quick] [--seconds N] [--json FILE] [--dir DIR]
 //! [--only SCENARIO,..] [--storage memory|wal] [--in-flight N] [--beside PROGRAM [--rounds N]]`
@@ -37,17 +38,17 @@ pub(crate) const KEYS: usize = 10_000;
 
 struct Arguments {
     quick: bool,
-    /// For each scenario. A log takes its files again after its first 128 MiB.
+    /// The duration of each scenario. The log starts to reuse its files after the first 128 MiB.
     seconds: Option<u64>,
     json: Option<PathBuf>,
     dir: PathBuf,
-    /// All, if none is named.
+    /// The scenarios to run, or all of them if this is empty.
     only: Vec<String>,
     storage: Option<String>,
     in_flight: Option<usize>,
 }
 
-/// Three running members and what they stand on.
+/// Three running members and their resources.
 pub(crate) struct Cluster {
     drivers: Vec<Driver>,
     pub(crate) leader: usize,

@@ -1,4 +1,4 @@
-//! What members cost when they are quiet, when they run for long, and when they hold much.
+//! Measures the resource use of members that are idle, run for a long time, or hold a large state.
 //!
 //! `cargo bench --bench growth -- [--quick] [--only SCENARIO,..] [--minutes N] [--dir DIR]`
 
@@ -49,11 +49,12 @@ fn benchmark() -> Outcome {
         "sessions" => size::sessions(dir, 100_000 / part as usize),
         "watches" => size::watches(dir, 1_000_000 / part as usize),
         "znodes" => size::znodes(dir, 10_000_000 / part as usize),
-        other => Err(format!("there is no scenario {other}; there are {SCENARIOS}").into()),
+        other => Err(format!("unknown scenario {other}: must be in {SCENARIOS}").into()),
     }
 }
 
-/// What another scenario has freed would hide what this one takes.
+/// Runs a scenario in a new process, because memory that another scenario freed would hide its
+/// allocations.
 fn in_a_process(scenario: &str) -> Outcome {
     let mut command = Command::new(std::env::current_exe()?);
     let status = command.args(std::env::args().skip(1)).args(["--only", scenario]).status()?;
@@ -79,12 +80,12 @@ fn arguments() -> Outcome<Arguments> {
     Ok(this)
 }
 
-/// Processor time of the members so far.
+/// Returns the CPU time that the members have used.
 fn cpu() -> Duration {
     cpu::cpu_of("quorate")
 }
 
-/// Waits for all answers, with 512 requests under way.
+/// Sends the requests, 512 at a time, and waits for all responses.
 fn pipeline<T>(requests: impl Iterator<Item = Completion<T>>, mut take: impl FnMut(T)) -> Outcome {
     let (mut requests, mut under_way) = (requests.fuse(), VecDeque::new());
     loop {
@@ -94,7 +95,7 @@ fn pipeline<T>(requests: impl Iterator<Item = Completion<T>>, mut take: impl FnM
     }
 }
 
-/// The path of a znode; each thousandth one is the parent of those that follow.
+/// Returns the path of a znode. Every thousandth znode is the parent of the following ones.
 fn path(number: usize) -> Path {
     let text = match (number / 1_000, number % 1_000) {
         (parent, 0) => format!("/d{parent:05}"),
@@ -103,7 +104,7 @@ fn path(number: usize) -> Path {
     text.parse().expect("it is a path")
 }
 
-/// The paths of the first znodes, without end and in no order.
+/// Returns an endless, unordered sequence of the paths of the first `znodes` znodes.
 fn any_paths(znodes: usize) -> impl Iterator<Item = Path> {
     let draw = |n: u64| (n.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as usize;
     (0..).map(move |n| path(draw(n) % znodes))

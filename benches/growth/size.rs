@@ -1,4 +1,4 @@
-//! One member that holds ten times as much, and ten times as much again.
+//! Measures one member while its state grows by factors of ten.
 
 use std::{ops::Range, path::Path, thread, time::Duration};
 
@@ -17,12 +17,12 @@ pub(crate) fn sessions(dir: &Path, most: usize) -> Outcome {
     })
 }
 
-/// Each watches a path of its own, which nobody writes.
+/// Measures watches, each on its own path that is never written.
 pub(crate) fn watches(dir: &Path, most: usize) -> Outcome {
     let mut watchers = Vec::new();
     grow("watches", dir, most, |client, numbers| {
         let watch = |n| client.watch(Filter::Node(path(ZNODES + n)), None);
-        // The member has one of its own, and a million is the limit.
+        // The limit is one million watches, and the member uses one itself.
         pipeline(numbers.filter(|n| *n > 0).map(watch), |it| watchers.push(it))?;
         Ok(0)
     })
@@ -35,7 +35,8 @@ pub(crate) fn znodes(dir: &Path, most: usize) -> Outcome {
     })
 }
 
-/// `add` makes the things with these numbers, and says how many znodes it has made in all.
+/// Measures each size. `add` creates the items with the given numbers, and returns the total number
+/// of znodes that it has created.
 fn grow(
     what: &str,
     dir: &Path,
@@ -45,7 +46,7 @@ fn grow(
     let members = members(dir, 1)?;
     let client = members[0].client();
     create(client, 0..ZNODES, VALUE)?;
-    // Fills the history and the log's tail, which would count as growth.
+    // Fill the history and the log tail first, so that they do not count as growth.
     (0..3).try_for_each(|_| set_us(client, ZNODES).map(drop))?;
     println!(
         "{what:>10} {:>12} {:>11} {:>9} {:>8}",
@@ -64,10 +65,11 @@ fn grow(
     Ok(())
 }
 
-/// The share of a processor that it takes without requests, and without a snapshot to write.
+/// Returns the member's CPU use, in percent of a core, with no requests and no snapshot in
+/// progress.
 fn quiet_percent(dir: &Path) -> Outcome<f64> {
     let is_staged = |path: &Path| path.extension().is_some_and(|it| it == "tmp");
-    // Each session is renewed once in this time.
+    // Each session is renewed once in this interval.
     let time = TTL / 3;
     loop {
         let was_staging = any_file(dir, is_staged)?;
@@ -89,7 +91,7 @@ fn any_file(dir: &Path, is_it: fn(&Path) -> bool) -> Outcome<bool> {
     Ok(false)
 }
 
-/// Processor time of a set of any of the znodes.
+/// Returns the CPU time of a write to a random znode, in microseconds.
 fn set_us(client: &Client, znodes: usize) -> Outcome<f64> {
     let session = client.open_session(Duration::from_secs(60)).wait()?;
     let before = cpu();
@@ -98,6 +100,6 @@ fn set_us(client: &Client, znodes: usize) -> Outcome<f64> {
 }
 
 const VALUE: &[u8] = &[7; 64];
-/// There from the beginning.
+/// The initial number of znodes.
 const ZNODES: usize = 10_000;
 const SETS: usize = 250_000;

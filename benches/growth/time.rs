@@ -1,4 +1,4 @@
-//! Three members that do the same for a long time.
+//! Measures three members under a constant load for a long time.
 
 use std::{
     path::Path,
@@ -13,7 +13,8 @@ use crate::{
     resident::resident_bytes,
 };
 
-/// Nothing, with some data at rest; then a hundred sessions of 10 s that only live.
+/// Measures an idle cluster that holds some data, and then the same with 100 idle sessions with a
+/// TTL of 10 s.
 pub(crate) fn quiet(dir: &Path, time: Duration) -> Outcome {
     let members = members(dir, MEMBERS)?;
     let client = members[leader(&members)?].client();
@@ -34,7 +35,7 @@ pub(crate) fn quiet(dir: &Path, time: Duration) -> Outcome {
     Ok(())
 }
 
-/// Ten writes each 10 ms; a row for each sixth of the time.
+/// Makes ten writes every 10 ms, and prints a row for each sixth of `time`.
 pub(crate) fn steady(dir: &Path, time: Duration) -> Outcome {
     let members = members(dir, MEMBERS)?;
     let client = members[leader(&members)?].client();

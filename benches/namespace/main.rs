@@ -1,5 +1,5 @@
-//! The state machine alone: no log, no codec, one thread; 256-byte values in directories of 1,000.
-//! Then one write that 100,000 watches of a running node look at.
+//! Benchmarks the state machine on one thread, without a log or a codec, with 256-byte values and
+//! 1,000 children per parent. Also measures a write that matches 100,000 watches of a running node.
 //!
 //! `cargo bench --bench namespace -- [--quick] [--huge] [--value-bytes N] [--json FILE]
 //! [--only SCENARIO,..] [--beside PROGRAM [--rounds N]]`
@@ -31,19 +31,19 @@ use testkit::random::SplitMix;
 const BENCH: &str = "namespace";
 static VALUE: OnceLock<Vec<u8>> = OnceLock::new();
 const DIRECTORY: usize = 1_000;
-/// Operations that are timed together.
+/// The number of operations that are timed together.
 const BATCH: usize = 64;
 
 struct Arguments {
     quick: bool,
     huge: bool,
     json: Option<PathBuf>,
-    /// All, if none is named.
+    /// The scenarios to run, or all of them if this is empty.
     only: Vec<String>,
 }
 
 impl Arguments {
-    /// Of each scenario.
+    /// Returns the duration of each scenario.
     fn time(&self) -> Duration {
         Duration::from_millis(if self.quick { 150 } else { 2_000 })
     }
@@ -53,7 +53,7 @@ impl Arguments {
     }
 }
 
-/// A full tree, and the session that writes.
+/// A populated tree, and the session that writes to it.
 struct Bench<'a> {
     arguments: &'a Arguments,
     replica: Replica,
@@ -84,7 +84,7 @@ impl<'a> Bench<'a> {
 
     fn apply(&mut self, txn: Txn) {
         self.seq += 1;
-        assert!(self.replica.apply(self.session, self.seq, txn), "what is asked for is possible");
+        assert!(self.replica.apply(self.session, self.seq, txn), "the operation must succeed");
     }
 
     /// Returns a random path.
@@ -92,8 +92,8 @@ impl<'a> Bench<'a> {
         self.paths[self.draw.below(self.paths.len() as u64) as usize].clone()
     }
 
-    /// Runs `op` for a while and adds its row, compared with the row `ratio_to`, if there is one;
-    /// does nothing if the scenario is not asked for.
+    /// Measures `op` and adds its row, with a ratio to the row `ratio_to` if that exists. Does
+    /// nothing if the scenario is not selected.
     fn measure(
         &mut self,
         scenario: &'static str,
@@ -141,7 +141,7 @@ fn benchmark() -> Result<(), Box<dyn Error>> {
     }
     let arguments = arguments()?;
     let most = if arguments.quick { 100_000 } else { 1_000_000 };
-    // First of all: what earlier runs gave back would hide what this one takes.
+    // This runs first, because memory that other scenarios freed would hide its allocations.
     if arguments.only.is_empty() {
         bytes_per_node(most, &arguments)?;
     }
@@ -190,7 +190,7 @@ fn arguments() -> Result<Arguments, Box<dyn Error>> {
 }
 
 fn run(mut bench: Bench<'_>) -> Vec<Row> {
-    // Kept: an allocator takes seconds to sort out what it would free, during the next scenario.
+    // Keep the map alive. The allocator would spend seconds of the next scenario on freeing it.
     let _map = bench.arguments.wants("hash_map_set").then(|| hash_map(&mut bench));
     bench.measure("set_tree", "hash_map_set", |state| {
         let path = state.any();
@@ -257,7 +257,7 @@ fn run(mut bench: Bench<'_>) -> Vec<Row> {
     bench.rows
 }
 
-/// Prints what a node takes in memory beyond its data: by the pages that the process has.
+/// Prints the memory overhead per znode, excluding its data, based on the resident set size.
 fn bytes_per_node(nodes: usize, arguments: &Arguments) -> Result<(), Box<dyn Error>> {
     let before = resident_bytes()?;
     let mut bench = Bench::new(nodes, arguments)?;
@@ -272,7 +272,7 @@ fn bytes_per_node(nodes: usize, arguments: &Arguments) -> Result<(), Box<dyn Err
     Ok(())
 }
 
-/// The least that a tree costs: a map from paths to values, and sets of children, without views.
+/// Measures a baseline without views: a hash map from paths to values, and sets of children.
 fn hash_map(bench: &mut Bench<'_>) -> impl Sized + use<> {
     let mut values: HashMap<String, (Vec<u8>, u64)> = HashMap::new();
     let mut children: HashMap<String, BTreeSet<String>> = HashMap::new();
@@ -291,7 +291,7 @@ fn hash_map(bench: &mut Bench<'_>) -> impl Sized + use<> {
     (values, children)
 }
 
-/// As long as a list may be, and open to everybody.
+/// Returns an ACL of the maximum length that allows all access.
 fn long_list() -> Acl {
     let subject = |n| Subject::new(&format!("CN=somebody {n}, O=somewhere")).expect("short");
     let others = (1..64).map(|n| Principal::X509(subject(n)));

@@ -1,4 +1,4 @@
-//! One write that many watches look at, through a node, its driver and a client's handles.
+//! Measures a write that matches many watches, through a node, its driver and the client handles.
 
 use std::{
     error::Error,
@@ -14,14 +14,14 @@ use quorate::{
 
 use crate::{measure, table::Row};
 
-/// Writes for a while; each counts as done when every watcher has taken its event.
+/// Writes repeatedly for `time`. A write is complete when every watcher has received its event.
 pub(crate) fn fan_out(watches: usize, time: Duration) -> Result<Row, Box<dyn Error>> {
     let driver = start()?;
     let client = driver.client();
     let hot: Path = "/hot".parse()?;
     client.create(&hot, "", CreateMode::Persistent).wait()?;
     let mut watchers = Vec::with_capacity(watches);
-    // No more at once than an inbox has room for.
+    // Register the watches in batches that fit into the inbox.
     while watchers.len() < watches {
         let some = 10_000.min(watches - watchers.len());
         let arm = |_| client.watch(Filter::Node(hot.clone()), None);
@@ -54,7 +54,7 @@ pub(crate) fn fan_out(watches: usize, time: Duration) -> Result<Row, Box<dyn Err
     })
 }
 
-/// From the moment before the write to the last event taken.
+/// Measures the time from before the write until the last event is received.
 fn write_and_take(
     client: &Client,
     path: &Path,
@@ -63,9 +63,9 @@ fn write_and_take(
     let start = Instant::now();
     let written = client.set(path, "x", None);
     for watcher in watchers {
-        let changes = watcher.next().ok_or("the watch is over")??;
+        let changes = watcher.next().ok_or("the watch has ended")??;
         if changes.events.len() != 1 {
-            return Err(format!("one event was due, not {}", changes.events.len()).into());
+            return Err(format!("expected one event, got {}", changes.events.len()).into());
         }
     }
     let took = start.elapsed();
@@ -73,7 +73,7 @@ fn write_and_take(
     Ok(took)
 }
 
-/// A member that is a cluster of its own, in memory.
+/// Starts a single-member cluster in memory.
 fn start() -> Result<Driver, Box<dyn Error>> {
     let id = NodeId::new(1).ok_or("1 is an id")?;
     let config =

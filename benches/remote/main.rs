@@ -1,6 +1,6 @@
-//! Clients outside the cluster beside handles of a member: one write under way, and many; then ten
-//! thousand clients that are connected to one member (`clients`), and that move when it is killed
-//! (`failover`).
+//! Compares remote clients with the handles of a member, with one write in flight and with many.
+//! Also measures 10,000 clients that are connected to one member (`clients`), and their failover
+//! when it is killed (`failover`).
 //!
 //! `cargo bench --bench remote -- [--quick] [--dir DIR] [--only SCENARIO,..]`
 
@@ -41,7 +41,7 @@ struct Arguments {
     only: Vec<String>,
 }
 
-/// What is asked again and again.
+/// The kind of request that is repeated.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Load {
     Write,
@@ -87,7 +87,7 @@ fn run(arguments: &Arguments, dir: &Path) -> Result<(), Box<dyn Error>> {
         );
         for (name, load) in [("write", Load::Write), ("local_read", Load::LocalRead)] {
             for in_flight in if wants(name) { &[1, 512][..] } else { &[] } {
-                // In turn, so that whatever else the machine does meets both.
+                // Alternate between the two, so that background load affects both equally.
                 let mut best = [(0.0_f64, f64::MAX); 2];
                 for _ in 0..3 {
                     for (client, best) in [&inside, &outside].into_iter().zip(&mut best) {
@@ -121,7 +121,7 @@ fn write_keys(client: &Client) -> Result<Vec<quorate::Path>, Box<dyn Error>> {
     Ok(paths)
 }
 
-/// Operations a second, and the median of their times in microseconds.
+/// Returns the operations per second, and the median latency in microseconds.
 fn measured(
     session: &Session,
     paths: &[quorate::Path],

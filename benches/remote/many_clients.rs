@@ -1,5 +1,5 @@
-//! What thousands of connected clients cost one member. It has a process of its own, and the
-//! clients have several.
+//! Measures the cost of thousands of connected clients to one member. The member runs in its own
+//! process, and the clients in several others.
 
 use std::{
     error::Error,
@@ -13,7 +13,8 @@ use quorate::client::Client;
 
 use crate::role::{CLIENTS_PER_PROCESS, Role};
 
-/// Connects so many clients, each with a session, and prints what the member's process needs.
+/// Connects `count` clients with one session each, and prints the resource use of the member's
+/// process.
 pub(crate) fn run(dir: &Path, count: usize) -> Result<(), Box<dyn Error>> {
     let dir = dir.join("crowd").display().to_string();
     let (member, address) = Role::start("--member", &[&dir])?;
@@ -39,7 +40,7 @@ pub(crate) fn run(dir: &Path, count: usize) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Plays a part in another process; `false` if this is none.
+/// Runs the role of a child process. Returns `false` if `role` is not of this scenario.
 pub(crate) fn run_role(role: &str, rest: &[String]) -> Result<bool, Box<dyn Error>> {
     let (_member, _clients);
     match (role, rest) {
@@ -61,18 +62,18 @@ pub(crate) fn run_role(role: &str, rest: &[String]) -> Result<bool, Box<dyn Erro
         _ => return Ok(false),
     }
     std::io::stdout().flush()?;
-    // Until whoever started this has ended.
+    // Run until the parent process exits.
     std::io::stdin().read_to_end(&mut Vec::new())?;
     std::process::exit(0);
 }
 
-/// Resident bytes of a process, and the seconds of processor time that it has taken.
+/// Returns the resident bytes of a process, and its CPU time in seconds.
 fn used(process: u32) -> Result<(f64, f64), Box<dyn Error>> {
     let stat = fs::read_to_string(format!("/proc/{process}/stat"))?;
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split(' ').collect();
     let number = |at: usize| fields.get(at).and_then(|it| it.parse::<f64>().ok());
-    let ticks = number(12).zip(number(13)).ok_or("/proc has another form")?;
-    let pages = number(22).ok_or("/proc has another form")?;
+    let ticks = number(12).zip(number(13)).ok_or("unexpected format in /proc")?;
+    let pages = number(22).ok_or("unexpected format in /proc")?;
     Ok((pages * 4_096.0, (ticks.0 + ticks.1) / 100.0))
 }
 

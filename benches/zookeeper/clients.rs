@@ -1,4 +1,4 @@
-//! Many clients on one thread: sockets that block nobody, and the project's own codec.
+//! Many ZooKeeper clients on one thread, with non-blocking sockets and this crate's codec.
 
 use std::{
     collections::VecDeque,
@@ -27,26 +27,26 @@ pub(crate) struct Client {
     server: SocketAddr,
     stream: Connection,
     opened: bool,
-    /// What came and is not read yet.
+    /// Received bytes that have not been decoded yet.
     input: Vec<u8>,
     output: Vec<u8>,
-    /// What was asked and when, oldest first.
+    /// The opcode and send time of each request in flight, oldest first.
     sent: VecDeque<(OpCode, Instant)>,
     xid: i32,
 }
 
-/// What a client is told.
+/// A packet that a client has received.
 pub(crate) enum Received {
-    /// Its session is open.
+    /// The session is open.
     Opened,
-    /// The answer to a request of this kind, which was under way since then.
+    /// The response to a request with this opcode, which was sent at this time.
     Answer(OpCode, Instant),
     /// A watch has fired.
     Event,
 }
 
 impl Clients {
-    /// Clients on these servers in turn, with their sessions.
+    /// Connects `count` clients to the servers, round-robin, and opens their sessions.
     pub(crate) fn open(servers: &[SocketAddr], count: usize) -> Result<Self, Box<dyn Error>> {
         let mut this = Self {
             poll: Poll::new()?,
@@ -55,7 +55,7 @@ impl Clients {
             buffer: vec![0; 256 << 10],
             touched: Vec::new(),
         };
-        // Not all at once: a server has room for so many that it has not accepted.
+        // Connect in batches, because a server's listen backlog is limited.
         let (mut opened, start) = (0, Instant::now());
         while opened < count {
             while this.lines.len() < count && this.lines.len() < opened + CONNECTING_MAX {
@@ -78,23 +78,23 @@ impl Clients {
         self.lines.len()
     }
 
-    /// Puts a request behind those of the client that are under way; it leaves with the next turn.
+    /// Queues a request of a client. The next turn sends it.
     pub(crate) fn ask(&mut self, client: usize, request: &Request<'_>) {
         self.with(client, |line| line.ask(request, Instant::now()));
     }
 
-    /// As [`ask`](Self::ask), of several requests.
+    /// Like [`ask`](Self::ask), but for several requests.
     pub(crate) fn with(&mut self, client: usize, ask: impl FnOnce(&mut Client)) {
         ask(&mut self.lines[client]);
         self.touched.push(client);
     }
 
-    /// Requests that are not answered.
+    /// Returns the number of requests without a response.
     pub(crate) fn requests_in_flight(&self) -> usize {
         self.lines.iter().map(|it| it.sent.len()).sum()
     }
 
-    /// Waits until all is answered.
+    /// Waits until every request has a response.
     pub(crate) fn settle(&mut self) -> Result<(), Box<dyn Error>> {
         while self.requests_in_flight() > 0 {
             self.turn(|_, _, _| Ok(()))?;
@@ -102,7 +102,7 @@ impl Clients {
         Ok(())
     }
 
-    /// A new connection and session in place of a client's old ones.
+    /// Replaces a client's connection and session with new ones.
     pub(crate) fn replace(&mut self, client: usize) -> Result<(), Box<dyn Error>> {
         let server = self.lines[client].server;
         self.poll.registry().deregister(&mut self.lines[client].stream.socket)?;
@@ -110,7 +110,7 @@ impl Clients {
         self.register(client)
     }
 
-    /// Sends what there is, waits until something has come, and takes all of it.
+    /// Sends the queued requests, waits for input, and handles all received packets.
     pub(crate) fn turn(
         &mut self,
         mut told: impl FnMut(usize, &mut Client, Received) -> Result<(), Box<dyn Error>>,
@@ -158,7 +158,7 @@ impl Client {
         Ok(Self { server, stream, opened, input, output, sent, xid })
     }
 
-    /// As [`Clients::ask`]; its latency counts from `since` on.
+    /// Like [`Clients::ask`], but measures the latency from `since`.
     pub(crate) fn ask(&mut self, request: &Request<'_>, since: Instant) {
         self.xid = self.xid.wrapping_add(1).max(1);
         let xid = self.xid;
@@ -171,7 +171,7 @@ impl Client {
         while written < self.output.len() {
             match self.stream.write(&self.output[written..]) {
                 Ok(count) => written += count,
-                // A connection that is not made yet is as one that is full.
+                // Treat a socket that is still connecting like one whose send buffer is full.
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 Err(error) if error.kind() == ErrorKind::NotConnected => break,
                 Err(error) => return Err(error.into()),
@@ -188,7 +188,7 @@ impl Client {
     ) -> Result<(), Box<dyn Error>> {
         loop {
             match self.stream.read(buffer) {
-                // After a close that is to be expected.
+                // This is expected after the session was closed.
                 Ok(0) if self.opened && self.sent.is_empty() => return Ok(()),
                 Ok(0) => return Err("a server has closed a connection".into()),
                 Ok(count) => {
@@ -201,7 +201,7 @@ impl Client {
         }
     }
 
-    /// Takes the packets that are there.
+    /// Decodes the complete packets in the input.
     fn take(
         &mut self,
         told: &mut impl FnMut(&mut Self, Received) -> Result<(), Box<dyn Error>>,
@@ -233,16 +233,16 @@ impl Client {
             Response::decode(None, packet)?;
             return Ok(Received::Event);
         }
-        let (op, since) = self.sent.pop_front().ok_or("an answer to nothing")?;
+        let (op, since) = self.sent.pop_front().ok_or("received a response without a request")?;
         let (header, _) = Response::decode(Some(op), packet)?;
         match header.err {
             0 => Ok(Received::Answer(op, since)),
-            err => Err(format!("{op:?} was answered with error {err}").into()),
+            err => Err(format!("{op:?} failed with error {err}").into()),
         }
     }
 }
 
-/// A packet behind its length.
+/// Writes a length-prefixed packet.
 fn packet(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     out.extend_from_slice(&[0; 4]);
@@ -251,7 +251,7 @@ fn packet(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     out[start..start + 4].copy_from_slice(&length.to_be_bytes());
 }
 
-/// Sessions that are opened at once.
+/// The number of sessions that are opened concurrently.
 const CONNECTING_MAX: usize = 256;
 const OPENING_MAX: Duration = Duration::from_secs(60);
 const SESSION_TIMEOUT_MS: i32 = 40_000;

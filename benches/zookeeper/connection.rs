@@ -1,4 +1,4 @@
-//! A client's connection: plain, or with TLS once there are certificates.
+//! A client's connection, with or without TLS.
 
 use std::{
     io::{self, ErrorKind, Read, Write},
@@ -15,17 +15,17 @@ use rustls::{
 };
 use testkit::certificates::Authority;
 
-/// What all connections and servers use from its making on.
+/// Once this is set, all new connections and servers use TLS.
 static TLS_FILES: OnceLock<TlsFiles> = OnceLock::new();
 
 struct TlsFiles {
-    /// Keeps the files.
+    /// Keeps the temporary files alive.
     _authority: Authority,
     files: [PathBuf; 3],
     config: Arc<ClientConfig>,
 }
 
-/// Lets the servers and their clients use TLS.
+/// Enables TLS for the servers and their clients.
 #[allow(deprecated, reason = "only some releases of rustls say so")]
 pub(crate) fn secure() -> Result<(), Box<dyn std::error::Error>> {
     let authority = Authority::new();
@@ -40,7 +40,8 @@ pub(crate) fn secure() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// The server's certificate, its key, and the authority's, if TLS is used.
+/// Returns the paths of the server's certificate, its key and the CA certificate, if TLS is
+/// enabled.
 pub(crate) fn files() -> Option<&'static [PathBuf; 3]> {
     TLS_FILES.get().map(|it| &it.files)
 }
@@ -88,13 +89,13 @@ impl Write for Connection {
         if count == 0 { Err(ErrorKind::WouldBlock.into()) } else { Ok(count) }
     }
 
-    /// Sends what is sealed, as far as the socket takes it.
+    /// Writes encrypted data until the socket would block.
     fn flush(&mut self) -> io::Result<()> {
         let Some(tls) = &mut self.tls else { return Ok(()) };
         while tls.wants_write() {
             match tls.write_tls(&mut self.socket) {
                 Ok(_) => {}
-                // It is tried again when the socket says that it takes more.
+                // The write is retried when the socket becomes writable.
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 Err(error) if error.kind() == ErrorKind::NotConnected => break,
                 Err(error) => return Err(error),

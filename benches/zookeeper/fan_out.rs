@@ -1,4 +1,4 @@
-//! One change, and many sessions that watch the node.
+//! Measures one write to a znode that many sessions watch.
 
 use std::{
     error::Error,
@@ -15,7 +15,7 @@ use crate::{
     table::Row,
 };
 
-/// Every session watches one node, which changes; again and again. Arming is not measured.
+/// Repeatedly changes a znode that every session watches. Setting the watches is not measured.
 pub(crate) fn run(servers: &Servers, size: Size) -> Result<Row, Box<dyn Error>> {
     let mut clients = Clients::open(servers.addresses(), size.sessions)?;
     load::create_all(&mut clients, &[WATCHED.to_owned()])?;
@@ -40,7 +40,7 @@ pub(crate) fn run(servers: &Servers, size: Size) -> Result<Row, Box<dyn Error>> 
                 Ok(())
             })?;
             if start.elapsed() > EVENTS_MAX {
-                return Err(format!("{told} of {} events came", clients.len()).into());
+                return Err(format!("{told} of {} events arrived", clients.len()).into());
             }
         }
         elapsed += start.elapsed();
@@ -51,6 +51,6 @@ pub(crate) fn run(servers: &Servers, size: Size) -> Result<Row, Box<dyn Error>> 
 }
 
 const WATCHED: &str = "/watched";
-/// Requests under way while the watches are armed.
+/// The number of requests in flight while the watches are set.
 const ARMED_AT_ONCE: usize = 512;
 const EVENTS_MAX: Duration = Duration::from_secs(30);

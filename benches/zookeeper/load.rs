@@ -1,4 +1,4 @@
-//! Clients that keep a window of requests under way.
+//! Clients that keep a fixed number of requests in flight.
 
 use std::{
     error::Error,
@@ -17,22 +17,22 @@ use crate::{
     table::Row,
 };
 
-/// What the clients ask for.
+/// The kind of request that the clients send.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Load {
     Get,
-    /// A get behind a sync, which are one operation.
+    /// A sync followed by a get, counted as one operation.
     SyncGet,
     Set,
-    /// One, or one for each connection, at a time.
+    /// Writes with one in flight, either in total or per connection.
     Set1,
     Set64,
     Create,
 }
 
 impl Load {
-    /// First what leaves the tree as it is: a JIT gets warm by it. Creates last, or what they leave
-    /// to be written as a snapshot would be measured with the others.
+    /// The loads in running order. Those that do not grow the tree come first, and warm up the JIT.
+    /// Creates come last, so that the snapshots that they cause do not affect the others.
     pub(crate) const ALL: [Self; 6] =
         [Self::Get, Self::SyncGet, Self::Set1, Self::Set64, Self::Set, Self::Create];
 
@@ -47,7 +47,7 @@ impl Load {
         }
     }
 
-    /// Requests that are under way at once.
+    /// Returns the number of concurrent requests.
     fn in_flight(self) -> usize {
         match self {
             Self::Set1 => 1,
@@ -77,18 +77,18 @@ impl Load {
         }
     }
 
-    /// Whether this answer is the last one of an operation.
+    /// Returns whether a response with this opcode completes an operation.
     fn is_done_by(self, op: OpCode) -> bool {
         self != Self::SyncGet || op == OpCode::GetData
     }
 }
 
-/// What was counted while it was measured.
+/// The counts of the measured interval.
 struct Counted {
     start: Instant,
     warm: Duration,
     time: Duration,
-    /// When the measured time has begun, and what it had cost before.
+    /// The start of the measured interval, and the CPU use until then.
     begun: Option<(Instant, Cpu)>,
     samples: Vec<u64>,
 }
@@ -106,7 +106,7 @@ impl Counted {
         }
     }
 
-    /// Whether it is time to end; then there is a row.
+    /// Returns the result row once the measured interval is over.
     fn ends(
         &mut self,
         servers: &Servers,
@@ -127,7 +127,7 @@ impl Counted {
     }
 }
 
-/// A window of one kind of request on every connection.
+/// Measures one kind of request, with a window of them on every connection.
 pub(crate) fn run(servers: &Servers, load: Load, size: Size) -> Result<Row, Box<dyn Error>> {
     let mut clients = Clients::open(servers.addresses(), CONNECTIONS)?;
     if load == Load::Create {
@@ -156,7 +156,7 @@ pub(crate) fn run(servers: &Servers, load: Load, size: Size) -> Result<Row, Box<
     }
 }
 
-/// Connections that open a session, close it, and are followed by others.
+/// Measures connections that open a session, close it, and are replaced by new ones.
 pub(crate) fn sessions(servers: &Servers, size: Size) -> Result<Row, Box<dyn Error>> {
     let mut clients = Clients::open(servers.addresses(), SESSIONS_AT_ONCE)?;
     let mut since = vec![Instant::now(); clients.len()];
@@ -185,13 +185,13 @@ pub(crate) fn sessions(servers: &Servers, size: Size) -> Result<Row, Box<dyn Err
     }
 }
 
-/// Makes the nodes that are set and read.
+/// Creates the znodes that are written and read.
 pub(crate) fn create_keys(servers: &Servers) -> Result<(), Box<dyn Error>> {
     let keys: Vec<String> = (0..KEYS as u64).map(key).collect();
     create_all(&mut Clients::open(servers.addresses(), CONNECTIONS)?, &keys)
 }
 
-/// Makes all these nodes.
+/// Creates a znode at each path.
 pub(crate) fn create_all(clients: &mut Clients, paths: &[String]) -> Result<(), Box<dyn Error>> {
     for some in paths.chunks(IN_FLIGHT) {
         for (n, path) in some.iter().enumerate() {

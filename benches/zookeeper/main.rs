@@ -1,11 +1,11 @@
-//! Three servers on loopback for ZooKeeper's clients, durable, with 256-byte values: ours, and
-//! Apache's beside them where Debian's package and Java are there.
+//! Benchmarks three durable servers on loopback through the ZooKeeper protocol, with 256-byte
+//! values. Also benchmarks Apache ZooKeeper, if Debian's package and Java are installed.
 //!
 //! `cargo bench --features zookeeper --bench zookeeper -- [--quick] [--json FILE] [--dir DIR]
 //! [--only SCENARIO,..] [--server PROGRAM] [--ours] [--tls] [--beside PROGRAM [--rounds N]]`
 //!
-//! `--server` names another build of `examples/zookeeper_server`, `--ours` leaves Apache's out, and
-//! `--tls` gives TLS to all connections of ours, which are measured alone then.
+//! `--server` selects another build of `examples/zookeeper_server`, and `--ours` skips Apache
+//! ZooKeeper. `--tls` uses TLS on all connections, and also skips Apache ZooKeeper.
 
 #![expect(
     clippy::disallowed_methods,
@@ -32,7 +32,7 @@ use crate::{
 
 pub(crate) const VALUE_BYTES: usize = 256;
 pub(crate) const KEYS: usize = 10_000;
-/// Connections of the load, over all servers, and requests under way on them in all.
+/// The number of connections over all servers, and the total number of requests in flight on them.
 const CONNECTIONS: usize = 64;
 const IN_FLIGHT: usize = 512;
 
@@ -41,15 +41,15 @@ struct Arguments {
     ours: bool,
     json: Option<PathBuf>,
     dir: PathBuf,
-    /// All, if none is named.
+    /// The scenarios to run, or all of them if this is empty.
     only: Vec<String>,
     server: Option<PathBuf>,
 }
 
-/// How much is done.
+/// The size of a run.
 #[derive(Clone, Copy)]
 struct Size {
-    /// Of each load, and before it what is not measured: the time for a JIT to get warm.
+    /// The measured time of each load, and the time before it in which the JIT warms up.
     time: Duration,
     warm: Duration,
     sessions: usize,
@@ -101,7 +101,9 @@ fn run(arguments: &Arguments, dir: &Path) -> Result<Vec<Row>, Box<dyn Error>> {
     match servers::apache() {
         _ if arguments.ours => {}
         Some(apache) => software.push(apache),
-        None => println!("only our rows: there is no Java, or no zookeeper package of Debian's"),
+        None => {
+            println!("skipping Apache ZooKeeper: Java or Debian's zookeeper package is missing")
+        }
     }
     let mut rows = Vec::new();
     table::head();

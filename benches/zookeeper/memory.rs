@@ -1,4 +1,4 @@
-//! What a server needs for many nodes.
+//! Measures a server's memory use per znode.
 
 use std::{
     error::Error,
@@ -15,17 +15,16 @@ use crate::{
     table::Row,
 };
 
-/// Makes nodes with values, and says by how much what lives on a server's heap has grown, on
-/// average.
+/// Creates znodes with values, and reports the mean growth of the servers' live heaps.
 pub(crate) fn run(servers: &Servers, size: Size) -> Result<Row, Box<dyn Error>> {
-    // The ends of logs and histories that are kept have bounds, and are full from here on.
+    // Fill the log tails and the histories first. They are bounded, and do not grow afterwards.
     load::run(servers, Load::Set, size)?;
     let mut clients = Clients::open(servers.addresses(), 3)?;
     let parents: Vec<String> =
         (0..size.nodes / CHILDREN).map(|it| format!("/many-{it:04}")).collect();
     load::create_all(&mut clients, &parents)?;
     let before = servers.memory_bytes()?;
-    // A transaction is a part of a parent's children.
+    // Each transaction creates some of the children of one parent.
     let mut left =
         parents.iter().flat_map(|it| (0..CHILDREN / TXN_OPS).map(move |part| (it, part * TXN_OPS)));
     let mut next = || -> Option<Vec<String>> {
@@ -45,7 +44,7 @@ pub(crate) fn run(servers: &Servers, size: Size) -> Result<Row, Box<dyn Error>> 
             Ok(())
         })?;
     }
-    // Snapshots that are under way need memory, too, and are soon done.
+    // Wait for snapshots in progress, which also use memory.
     std::thread::sleep(SETTLE);
     let after = servers.memory_bytes()?;
     let [live, resident] = [0, 1].map(|it| (after[it] - before[it]) / size.nodes as f64);

@@ -1,4 +1,5 @@
-//! Three servers as processes of their own, so that what they cost is apart from the load.
+//! Three servers in separate processes, so that their resource use is separate from the load
+//! generator's.
 
 use std::{
     error::Error,
@@ -14,11 +15,11 @@ use testkit::{example::executable, ports};
 
 use crate::{clients::Clients, connection};
 
-/// What serves.
+/// A server implementation.
 pub(crate) enum Software {
     /// This build of `examples/zookeeper_server`.
     Ours(PathBuf),
-    /// Debian's ZooKeeper: the class path.
+    /// Debian's Apache ZooKeeper, with its class path.
     Apache(String),
 }
 
@@ -31,7 +32,7 @@ impl Software {
     }
 }
 
-/// Ours, built as the benchmark is, or the program that is given.
+/// Returns the given program, or builds the quorate server with the benchmark's profile.
 pub(crate) fn ours(given: Option<&Path>) -> Result<Software, Box<dyn Error>> {
     if let Some(program) = given {
         return Ok(Software::Ours(program.to_owned()));
@@ -39,7 +40,7 @@ pub(crate) fn ours(given: Option<&Path>) -> Result<Software, Box<dyn Error>> {
     Ok(Software::Ours(executable("zookeeper_server")))
 }
 
-/// Apache's, where Java and Debian's packages are.
+/// Returns Apache ZooKeeper, if Java and Debian's packages are installed.
 pub(crate) fn apache() -> Option<Software> {
     let java = Command::new("java").arg("-version").stderr(Stdio::null()).status();
     let jars = JARS.map(|jar| format!("/usr/share/java/{jar}.jar"));
@@ -47,7 +48,7 @@ pub(crate) fn apache() -> Option<Software> {
     there.then(|| Software::Apache(jars.join(":")))
 }
 
-/// Three servers. Dropping it ends them.
+/// Three servers, which are killed when this is dropped.
 pub(crate) struct Servers {
     name: &'static str,
     dir: PathBuf,
@@ -55,8 +56,7 @@ pub(crate) struct Servers {
     processes: Vec<Child>,
 }
 
-/// Processor time, of the servers and of this process; and how often a thread of a server gave way
-/// to another one.
+/// The CPU time of the servers and of this process, and the context switches of the servers.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Cpu {
     pub(crate) servers: Duration,
@@ -83,10 +83,10 @@ impl Cpu {
 }
 
 impl Servers {
-    /// Starts them on free ports, and waits until each serves.
+    /// Starts the servers on free ports, and waits until each accepts clients.
     pub(crate) fn start(software: &Software, dir: &Path) -> Result<Self, Box<dyn Error>> {
         let ports = [(); SERVERS].map(|()| [(); 3].map(|()| ports::port()));
-        // The third port of ours is that for clients with TLS.
+        // The third port of a quorate server is for TLS clients.
         let port = if connection::files().is_some() { 2 } else { 0 };
         let address = |it: &[u16; 3]| SocketAddr::from(([127, 0, 0, 1], it[port]));
         let mut this = Self {
@@ -124,7 +124,7 @@ impl Servers {
         &self.addresses
     }
 
-    /// What all have cost so far, user and system.
+    /// Returns the user and system CPU time used so far.
     pub(crate) fn cpu(&self) -> io::Result<Cpu> {
         let mut cpu = Cpu { clients: cpu_of("self")?, ..Cpu::default() };
         for process in &self.processes {
@@ -134,8 +134,9 @@ impl Servers {
         Ok(cpu)
     }
 
-    /// Bytes of memory that a server holds, on average: what lives on its heap, where the JDK's
-    /// tools, or gdb for ours, are there to ask, else what is resident; and what is resident.
+    /// Returns the mean memory use of a server in bytes: its live heap, and its resident set. The
+    /// live heap needs the JDK's tools, or gdb for quorate; without them, both values are the
+    /// resident set.
     pub(crate) fn memory_bytes(&self) -> Result<[f64; 2], Box<dyn Error>> {
         let mut bytes = [0.0; 2];
         for (id, process) in (1..).zip(&self.processes) {
@@ -154,7 +155,7 @@ impl Servers {
 impl Drop for Servers {
     fn drop(&mut self) {
         for process in &mut self.processes {
-            // It may have ended by itself.
+            // It may have exited already.
             let _ = process.kill();
             let _ = process.wait();
         }
@@ -179,7 +180,7 @@ fn our_command(program: &Path, dir: &Path, id: usize, ports: &[[u16; 3]]) -> Com
     command
 }
 
-/// As the package starts it, but for room on the heap and for many connections from one host.
+/// Returns the command of the Debian package, with a larger heap and more connections per host.
 fn apache_command(jars: &str, dir: &Path, id: usize, ports: &[[u16; 3]]) -> io::Result<Command> {
     let data = dir.join("data");
     fs::create_dir_all(&data)?;
@@ -204,20 +205,20 @@ fn apache_command(jars: &str, dir: &Path, id: usize, ports: &[[u16; 3]]) -> io::
     Ok(command)
 }
 
-/// User and system time of a process, as Linux counts it: in hundredths of a second.
+/// Returns the user and system time of a process. Linux reports it in hundredths of a second.
 fn cpu_of(process: &str) -> io::Result<Duration> {
     let stat = fs::read_to_string(format!("/proc/{process}/stat"))?;
-    // The name stands in parentheses, and may hold anything.
+    // The command name is in parentheses, and may contain any character.
     let fields = stat.rsplit(") ").next().unwrap_or_default().split(' ').skip(11).take(2);
     let ticks: u64 = fields.filter_map(|it| it.parse::<u64>().ok()).sum();
     Ok(Duration::from_millis(ticks * 10))
 }
 
-/// Switches between the threads of a process, and to others.
+/// Returns the number of context switches of all threads of a process.
 fn switches_of(process: u32) -> io::Result<u64> {
     let mut switches = 0;
     for thread in fs::read_dir(format!("/proc/{process}/task"))? {
-        // A thread may end meanwhile.
+        // The thread may have exited since the directory was listed.
         let status = fs::read_to_string(thread?.path().join("status")).unwrap_or_default();
         let counts = status.lines().filter(|line| line.contains("_ctxt_switches:"));
         let counts = counts.filter_map(|line| line.split_whitespace().nth(1)?.parse::<u64>().ok());
@@ -233,7 +234,7 @@ fn resident(process: u32) -> Result<f64, Box<dyn Error>> {
     Ok(kib * 1024.0)
 }
 
-/// What lives on a JVM's heap: it collects its garbage first.
+/// Returns the live heap of a JVM, after a garbage collection.
 fn live_heap(process: u32) -> Option<f64> {
     let histogram = Command::new("jmap").args(["-histo:live", &process.to_string()]).output();
     let histogram = String::from_utf8(histogram.ok()?.stdout).ok()?;
@@ -241,24 +242,24 @@ fn live_heap(process: u32) -> Option<f64> {
     total.split_whitespace().nth(1)?.parse().ok()
 }
 
-/// What is allocated and not freed, as the C library tells on the standard error when it is asked.
+/// Returns the allocated bytes, which `malloc_stats` prints to the standard error of the process.
 fn live_malloc(process: u32, log: &Path) -> Option<f64> {
     let id = process.to_string();
-    // Whoever stops a process in the middle of an allocation waits for ever.
+    // The call deadlocks if gdb stops the process inside an allocation.
     let asked = Command::new("timeout")
         .args(["20", "gdb", "--batch", "-p", &id, "-ex", "call (void)malloc_stats()"])
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .status();
     let log = asked.ok().filter(|it| it.success()).and_then(|_| fs::read_to_string(log).ok())?;
-    // The last one is of all arenas.
+    // The last figure is the total of all arenas.
     let total = log.lines().rev().find_map(|it| it.strip_prefix("in use bytes"))?;
     total.trim_start_matches([' ', '=']).parse().ok()
 }
 
 const SERVERS: usize = 3;
 const STARTING_MAX: Duration = Duration::from_secs(30);
-/// Of Debian's packages libzookeeper-java and what it depends on.
+/// The JARs of Debian's libzookeeper-java and its dependencies.
 const JARS: [&str; 6] = [
     "zookeeper",
     "slf4j-simple",

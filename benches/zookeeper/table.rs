@@ -1,4 +1,4 @@
-//! Rows of results: as a table for people, as JSON for programs.
+//! Benchmark results, as a table and as JSON.
 
 use std::{fs, io, path::Path, time::Duration};
 
@@ -7,24 +7,24 @@ use crate::{
     servers::Cpu,
 };
 
-/// One line of the table; what a scenario does not measure is not a number.
+/// One row of the table. Values that a scenario does not measure are NaN.
 pub(crate) struct Row {
     pub(crate) scenario: &'static str,
     pub(crate) software: &'static str,
     pub(crate) ops_per_s: f64,
     pub(crate) p50_us: f64,
     pub(crate) p99_us: f64,
-    /// Of the processes of all three servers together.
+    /// The CPU time of all three servers together.
     pub(crate) cpu_us_per_op: f64,
-    /// Between threads, of all servers.
+    /// The context switches of all servers.
     pub(crate) switches_per_op: f64,
-    /// Of the load generator.
+    /// The CPU time of the load generator.
     pub(crate) client_cpu_us_per_op: f64,
-    /// Of one server, a node.
+    /// The memory per znode on one server.
     pub(crate) memory_bytes: f64,
 }
 
-/// What is aimed at, as a share of Apache's.
+/// A performance target, as a ratio to Apache ZooKeeper.
 struct Target {
     scenario: &'static str,
     what: &'static str,
@@ -37,7 +37,7 @@ enum Bound {
     AtMost(f64),
 }
 
-/// Prints the head of the table.
+/// Prints the table header.
 pub(crate) fn head() {
     println!(
         "{:<10} {:<8} {:>10} {:>10} {:>10} {:>10} {:>11} {:>11} {:>12}",
@@ -54,7 +54,7 @@ pub(crate) fn head() {
 }
 
 impl Row {
-    /// What was done in this time and at this cost, each with its latency.
+    /// Creates a row from the elapsed time, the CPU use and the latency of each operation.
     pub(crate) fn new(
         scenario: &'static str,
         software: &'static str,
@@ -75,7 +75,7 @@ impl Row {
         }
     }
 
-    /// What each node takes.
+    /// Creates a row for the memory use per znode.
     pub(crate) fn of_memory(
         scenario: &'static str,
         software: &'static str,
@@ -122,7 +122,7 @@ impl Row {
     }
 }
 
-/// Prints how ours stand beside Apache's, and whether that is what is aimed at.
+/// Prints the ratios of quorate to Apache ZooKeeper, and whether they meet the targets.
 pub(crate) fn compare(rows: &[Row]) {
     for Target { scenario, what, of, bound } in &AIMS {
         let find = |software| {

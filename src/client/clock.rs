@@ -91,7 +91,7 @@ mod tests {
         let second = Duration::from_secs(1);
         let clock = Clock::new(move || 20 * second);
         let mut pauses = Pauses::NONE;
-        // A wall clock that is corrected now and then looks like pauses, and they add up.
+        // Repeated corrections of the wall clock look like pauses, which add up.
         (1..=100).for_each(|_| pauses.add(9 * second, second / 5));
         pauses.add(15 * second, 7 * second);
         let clock = clock.with_pauses(move |moment| pauses.since(moment));

@@ -223,7 +223,7 @@ impl<T> fmt::Debug for Promise<T> {
 pub(crate) fn refuse_to_wait(simulated: bool) {
     assert!(
         !simulated,
-        "a blocking wait would deadlock the simulation's only thread; poll, or look with `try_take`"
+        "a blocking wait would deadlock the simulation's only thread; poll, or use `try_take`"
     );
 }
 

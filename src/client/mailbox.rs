@@ -375,8 +375,8 @@ mod tests {
         assert!(returned.load(Ordering::SeqCst));
     }
 
-    /// A host that waits for its disk takes nothing; each frame that lay there ended its wait, and
-    /// it turned again and again for as long as the disk took.
+    /// A host that waits for its disk takes no frames. Queued frames must not wake it, or it would
+    /// spin until the write completes.
     #[test]
     fn arrivals_do_not_wake_a_blocked_host() {
         let (mailbox, peer) = (Mailbox::new(8, 10, 1), NodeId::new(2).expect("not 0"));

@@ -1,4 +1,4 @@
-//! Hosts of one process: with threads around them, and driven by hand.
+//! Tests of hosts in one process, both under drivers and turned manually.
 
 mod acl;
 pub(crate) mod failures;
@@ -60,7 +60,7 @@ impl Trio {
         }
     }
 
-    /// One tick of time, and turns until nothing moves.
+    /// Advances time by one tick, and turns the hosts until they are idle.
     pub(crate) fn step(&mut self) {
         let mono = {
             let mut now = self.now.lock().unwrap();
@@ -305,9 +305,8 @@ fn an_election_is_observed_through_a_proclamation_and_a_succession() {
     assert_eq!(told.token, second.token());
 }
 
-/// The simulator found that of two tasks which write in one session the one saw that its write was
-/// withheld, and thereby let writes of the other pass the refusal, which that one had not seen.
-/// Only who looks at the refusal itself lets the session go on.
+/// Only reading the refusal itself may resume a session's writes. If reading a withheld write did
+/// so, one task could release the writes of another task that has not seen the refusal.
 #[test]
 fn after_a_refusal_nothing_is_sent_until_the_application_has_seen_it() {
     let mut trio = Trio::new();
@@ -320,7 +319,7 @@ fn after_a_refusal_nothing_is_sent_until_the_application_has_seen_it() {
     let third = create("/3", vec![3]);
     let fourth = create("/4", vec![4]);
     trio.run(Duration::from_millis(100));
-    // Submitted long after the refusal, but nobody has looked at it: only at what it held up.
+    // Submitted long after the refusal. Only the result of a withheld write has been read so far.
     assert_eq!(trio.wait(third).expect_err("it would leave a hole"), Error::Withheld);
     let fifth = create("/5", vec![5]);
     assert!(trio.wait(first).is_ok());
@@ -362,7 +361,7 @@ fn a_watch_shows_every_change_from_its_view_on_and_gives_credit_back() {
             trio.wait(write).expect("set");
         }
         if round % 15 == 14 {
-            // A slow reader: it has let more pile up than its buffer holds.
+            // The reader is slow, and more events have accumulated than its buffer holds.
             while let Some(changes) = watcher.next_timeout(Duration::ZERO) {
                 let changes = changes.expect("open");
                 assert!(changes.zxid > last, "in order");
@@ -393,7 +392,7 @@ fn rule_8_a_watch_from_what_the_member_has_not_applied_waits_for_it() {
     let zxid = trio.wait(set).expect("set").zxid;
     let changes = trio.until("the change", |_| watcher.next_timeout(Duration::ZERO));
     assert_eq!(changes.expect("open").zxid, zxid);
-    // A transaction that never comes: the usual time, and no longer.
+    // A watch from a transaction that never arrives fails after the usual timeout.
     let never = trio.client(leader).watch(Filter::Subtree(path("/w")), Some(Zxid::new(1 << 40)));
     assert!(trio.wait(never).is_err());
 }
@@ -516,7 +515,7 @@ fn threads_serve_blocking_clients_and_a_stopped_leader_is_succeeded() {
     let survivor = (leader + 1) % 3;
     assert_eq!(drivers.remove(leader).stop(), None);
     assert!(clients[leader].status().wait().is_err());
-    // In a session: what went to the leader that is gone is sent again to its successor.
+    // In a session, requests that were sent to the former leader are resent to its successor.
     let after = clients[survivor].open_session(Duration::from_secs(2)).wait();
     let after = after.expect("a successor is elected");
     let write = after.create(&path("/after"), "", CreateMode::Persistent);
@@ -538,7 +537,7 @@ fn a_guard_never_says_held_once_its_session_was_closed_or_left() {
         let mut lock = session.lock(&path("/locks/g"));
         let guard = trio.until("the lock", |_| lock.try_take()).expect("free");
         assert!(held(guard.state()));
-        // The others apply what becomes of the session; its own member does not hear of it.
+        // The other members apply the end of the session, but its own member is partitioned.
         trio.board.isolate(id(away));
         let session = session.clone();
         let waiting = match leave {
@@ -555,7 +554,7 @@ fn a_guard_never_says_held_once_its_session_was_closed_or_left() {
     }
 }
 
-/// Whoever turns a host hands in the time.
+/// The caller of `turn` supplies the time, which can be any value.
 #[test]
 fn a_clock_at_its_end_stands_still_and_the_host_goes_on() {
     let mut trio = Trio::new();

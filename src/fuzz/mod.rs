@@ -123,7 +123,7 @@ mod tests {
     #[cfg(feature = "zookeeper")]
     takes_mutated_inputs! { zookeeper }
 
-    /// Tells the input that a target failed on.
+    /// Prints the input on which a target panicked.
     struct PrintInputOnPanic<'a>(&'a [u8]);
 
     impl Drop for PrintInputOnPanic<'_> {
@@ -134,7 +134,7 @@ mod tests {
         }
     }
 
-    /// A target takes its seeds, the committed inputs, and more that are made from them.
+    /// Runs a target on its seeds, its committed corpus, and mutations of both.
     #[expect(clippy::disallowed_methods, reason = "the corpus is in files")]
     fn mutated_inputs(target: &Target) {
         let Target { name, run, seeds, inputs, random_max } = target;
@@ -144,7 +144,7 @@ mod tests {
         };
         let mut known = seeds();
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(name);
-        // The package has none.
+        // The published package has no corpus.
         if let Ok(entries) = fs::read_dir(folder) {
             let paths = entries.map(|entry| entry.expect("a committed input").path());
             known.extend(paths.map(|path| fs::read(path).expect("a committed input")));
@@ -161,7 +161,7 @@ mod tests {
         };
         let inputs = if cfg!(debug_assertions) { inputs / 4 } else { *inputs };
         for number in 0..inputs {
-            // Every other one is random, as long as what it is about needs.
+            // Every other input is random, up to the length that the target needs.
             if number % 2 == 1 {
                 let length = below(*random_max);
                 run(&(0..length).map(|_| below(256) as u8).collect::<Vec<u8>>());

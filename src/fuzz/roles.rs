@@ -22,7 +22,7 @@ pub(super) struct RoleFixture {
     pub(super) later: BTreeMap<NodeId, Disk>,
 }
 
-/// Returns the scene for `role`, which must be below [`ROLES`].
+/// Returns the fixture for `role`, which must be below [`ROLES`].
 pub(super) fn role_fixture(role: usize) -> &'static RoleFixture {
     static SCENES: OnceLock<[OnceLock<RoleFixture>; ROLES]> = OnceLock::new();
     let scenes = SCENES.get_or_init(|| array::from_fn(|_| OnceLock::new()));

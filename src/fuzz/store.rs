@@ -171,11 +171,12 @@ fn last_batch(fs: &MemoryFs) -> (PathBuf, usize) {
 mod tests {
     use super::*;
 
-    /// A batch that was sealed anew is read, or the target would try checksums alone.
+    /// A batch with a recomputed checksum must be accepted, or the target would test only
+    /// checksums.
     #[test]
     fn a_sealed_hard_state_is_read() {
         let VoteOnlyStore { fs, segment, at, .. } = VoteOnlyStore::new();
-        // The term stands after the commit: 24 bytes of a record begin at 64.
+        // The term follows the commit index, in the 24 bytes of the record that start at offset 64.
         edit_batch(&fs, &segment, at, &mut Input::new(&[9, 3, 77, 0]));
         let (_, restored) = open(&fs).expect("all checksums hold");
         assert_eq!(restored.hard_state, Some(HardState::new(77, 1, 11)));

@@ -257,7 +257,7 @@ impl Value {
     }
 
     pub(super) fn path(&self) -> &str {
-        std::str::from_utf8(self.path_bytes()).expect("it was text when it came")
+        std::str::from_utf8(self.path_bytes()).expect("the path was valid UTF-8 when it was stored")
     }
 
     pub(super) fn path_bytes(&self) -> &[u8] {

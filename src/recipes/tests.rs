@@ -24,7 +24,7 @@ fn holder(lock: &Lock) -> Option<Zxid> {
     }
 }
 
-/// The token of the contender that the tree says is first.
+/// Returns the token of the first contender in the tree.
 fn first(model: &Model) -> Option<Zxid> {
     let contenders = model.nodes.iter();
     contenders
@@ -36,8 +36,8 @@ fn first(model: &Model) -> Option<Zxid> {
         .map(|(_, czxid)| czxid)
 }
 
-/// Tokens grow, and whoever believes that it holds, and whose node is there, is the first of the
-/// queue: so no two tokens that a guard accepts are held at once.
+/// Checks that tokens increase, and that a holder whose znode exists is first in the queue. No two
+/// tokens that a guard accepts are then held at once.
 fn check_holders(
     model: &Model,
     clients: &[(Client, Lock)],
@@ -45,7 +45,8 @@ fn check_holders(
     tokens: &mut Vec<Zxid>,
     seed: u64,
 ) {
-    // Whose node is gone may not know it yet; time, which stands still here, would tell it.
+    // A holder whose znode is gone may not know that yet. Its deadline would tell it, but time does
+    // not pass here.
     let alive = |token: &Zxid| model.nodes.values().any(|it| it.stat.czxid == *token);
     if let Some(token) = holder(&clients[at].1).filter(alive) {
         if tokens.last() != Some(&token) {
@@ -85,7 +86,8 @@ fn run_locks(seed: u64, faults: bool) -> usize {
             3 => lock.release(),
             4 => lock.acquire(random_id(&mut rng), "me".into()),
             6 if faults && client.over.is_none() && rng.below(10) == 0 => {
-                // The session ends: its nodes go first, the client learns of it later.
+                // The session expires. Its znodes are deleted first, and the client learns of it
+                // later.
                 model.expire(client.session);
                 client.out = None;
                 client.inputs.clear();
@@ -94,7 +96,7 @@ fn run_locks(seed: u64, faults: bool) -> usize {
                 client.inputs.push_back(Input::SessionOver { moved: false });
             }
             7 if faults && client.over.is_none() && rng.below(10) == 0 => {
-                // The session lives on elsewhere, and its nodes with it.
+                // The session moves elsewhere, and keeps its znodes.
                 client.out = None;
                 client.inputs.clear();
                 let (session, epoch) = (client.session, 2);
@@ -102,7 +104,7 @@ fn run_locks(seed: u64, faults: bool) -> usize {
                 client.inputs.push_back(Input::SessionOver { moved: true });
             }
             8 if faults && rng.below(10) == 0 => {
-                // Somebody removes the holder's node by hand.
+                // Another client deletes the holder's znode.
                 if let Some(fence) = lock.fence() {
                     let delete = Op::Delete { path: fence.path, version: None };
                     let _ = model.apply(client.session, &delete.into());
@@ -111,7 +113,8 @@ fn run_locks(seed: u64, faults: bool) -> usize {
             _ => {
                 if let Some(input) = client.inputs.pop_front() {
                     if matches!(input, Input::SessionOver { .. }) {
-                        // Attached anew: this replica is past whatever the session did before.
+                        // After a new attachment, this replica has applied all earlier writes of
+                        // the session.
                         (client.out, client.over) = (None, None);
                         client.events_seen = model.events.len();
                         client.inputs.clear();
@@ -130,7 +133,7 @@ fn run_locks(seed: u64, faults: bool) -> usize {
     tokens.len()
 }
 
-/// Without faults everything that waits ends: the queue drains one by one, nobody is left behind.
+/// Runs without faults until every contender has acquired and released the lock.
 fn settle(model: &mut Model, clients: &mut [(Client, Lock)], rng: &mut XorShift, seed: u64) {
     for _ in 0..2 * clients.len() + 1 {
         for _ in 0..200 {
@@ -150,7 +153,7 @@ fn settle(model: &mut Model, clients: &mut [(Client, Lock)], rng: &mut XorShift,
             matches!(lock.state(Duration::ZERO), State::Waiting { .. })
         };
         let holders = clients.iter().filter(|it| holder(&it.1).is_some()).count();
-        // A session that moved left its node behind; its client cleans up when it gives up.
+        // A session that moved has left its znode behind. Its client deletes it when it gives up.
         let lost = |(_, lock): &(Client, Lock)| lock.state(Duration::ZERO) == State::Lost;
         let anybody = clients.iter().any(waiting) && !clients.iter().any(lost);
         assert!(
@@ -169,7 +172,7 @@ fn settle(model: &mut Model, clients: &mut [(Client, Lock)], rng: &mut XorShift,
     }
     let path = "/a/locks/x".parse().expect("valid");
     let left = model.children(model.zxid, &path).unwrap_or_default();
-    // Each removed its own node, whatever it knew of the create's outcome.
+    // Each client has deleted its znode, even if the outcome of the create was unknown.
     assert_eq!(left, Vec::<String>::new(), "seed {seed}");
 }
 
@@ -242,7 +245,7 @@ fn past_until_it_is_suspended_and_held_again_with_the_same_token_when_renewed() 
     let held = lock.state(second);
     assert!(matches!(held, State::Held { until, .. } if until == 2 * second));
     assert!(matches!(lock.state(2 * second), State::Suspended { .. }));
-    // A late answer to an older renewal takes nothing away.
+    // A late response to an older renewal does not shorten the deadline.
     lock.handle(Input::Renewed(second));
     assert_eq!(lock.state(second), held);
     lock.handle(Input::SessionOver { moved: false });
@@ -362,7 +365,7 @@ fn a_predecessor_that_goes_between_two_pages_is_not_missed() {
     let result = Ok((vec![before.clone()], true));
     lock.handle(Input::Listed { zxid, result });
     assert!(matches!(lock.action(), Some(Action::List { after: Some(at), .. }) if at == before));
-    // The predecessor goes at 11, and the second page is read at 12.
+    // The predecessor is deleted at zxid 11, and the second page is read at 12.
     let (zxid, result) = (Zxid::new(12), Ok((vec![name], false)));
     lock.handle(Input::Listed { zxid, result });
     let watch = lock.action();

@@ -286,8 +286,8 @@ fn what_is_cut_off_is_refused() {
     assert!(ServerMessage::all(Bytes::from_static(b"\x02\x08\x01")).all(|it| it.is_err()));
 }
 
-/// What this version says, word by word: later ones have to read it, and to say it to whoever
-/// speaks this one. A new word is a line more; a line that is here stays as it is.
+/// Pins the encoding of each message of version 1, which later releases must still read and send.
+/// Add a line for a new message, and never change an existing one.
 #[test]
 fn the_words_of_version_1_stay_as_they_are() {
     let line = |kind: &str, frame: BytesMut| {

@@ -1,4 +1,4 @@
-//! Services on hosts that are driven by hand, on virtual time.
+//! Tests of services on manually driven hosts, in virtual time.
 
 #[cfg(all(feature = "sim", feature = "tcp"))]
 mod leaks;
@@ -34,7 +34,7 @@ use crate::{
 };
 
 const TTL: Duration = Duration::from_secs(3);
-/// After so long without a word, a session is over.
+/// A time after which a session without keep-alives has expired.
 const LONG: Duration = Duration::from_secs(10);
 
 fn id(id: u64) -> NodeId {
@@ -49,7 +49,7 @@ fn service(trio: &Trio, n: u64) -> Service {
     Service::with_ttl(trio.client(n), TTL)
 }
 
-/// Polls it as a runtime without wakers would.
+/// Polls a future once, with a waker that does nothing.
 fn poll<F: Future>(future: &mut Pin<&mut F>) -> Option<F::Output> {
     match future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(output) => Some(output),
@@ -61,7 +61,7 @@ fn is_held(state: LeaseState) -> bool {
     matches!(state, LeaseState::Held { .. })
 }
 
-/// A job that never ends, and what became of it.
+/// The observed state of a job that never completes.
 #[derive(Clone, Default)]
 struct Trace {
     polls: Arc<AtomicU64>,
@@ -104,13 +104,13 @@ impl Future for Job {
 impl Drop for Job {
     fn drop(&mut self) {
         let term = self.0.terms.lock().expect("nobody panics").last().cloned();
-        // Whoever comes next must not begin before it is gone.
+        // The next job must not start before this one is dropped.
         self.0.held_at_end.store(term.is_some_and(|it| it.is_held()), Ordering::SeqCst);
         self.0.lives.store(false, Ordering::SeqCst);
     }
 }
 
-/// Counts how often it was woken.
+/// A waker that counts its wakeups.
 #[derive(Default)]
 struct WakeCounter(AtomicU64);
 
@@ -135,7 +135,7 @@ fn after_a_pause_the_old_job_is_not_polled_again() {
     });
     assert!(!two.lives() && one.term(0).is_held());
 
-    // Its process is stopped: neither the member nor the job goes on.
+    // Pause its process, which stops both the member and the job.
     let stopped = trio.hosts[0].take();
     trio.until("another one leads", |_| (poll(&mut second).is_none() && two.lives()).then_some(()));
     let polls = one.polls();
@@ -154,7 +154,7 @@ fn after_a_pause_the_old_job_is_not_polled_again() {
     let fenced = Op::Set { path: Path::root(), data: "stale".into(), version: None };
     let stale = trio.wait(one.term(0).txn(fenced.clone().into()));
     assert!(stale.is_err(), "the cluster refuses it");
-    // Nor is another branch a way round it.
+    // The transaction's other branch does not bypass the fence either.
     let never = Guard { path: Path::root(), check: Check::Version(u64::MAX >> 2) };
     let branches = || Txn::all([]).guard(never.clone()).or_else([fenced.clone()]);
     let stale = trio.wait(one.term(0).txn(branches()));
@@ -171,8 +171,8 @@ fn after_a_pause_the_old_job_is_not_polled_again() {
     assert_eq!(one.term(0).state(), LeaseState::Lost, "for ever");
 }
 
-/// A machine that was paused has clocks that do not know of it. Its wall clock is corrected later,
-/// and from then on what was promised before counts for less.
+/// The clocks of a paused machine do not count the pause. When its wall clock is corrected, earlier
+/// deadlines must be shortened.
 #[test]
 fn a_paused_machine_suspends_what_it_holds() {
     let mut trio = Trio::new();
@@ -200,7 +200,7 @@ fn the_host_wakes_whoever_waits_at_the_very_end_of_a_lease() {
     let mut trio = Trio::new();
     let (trace, service) = (Trace::default(), service(&trio, 1));
     let mut lead = pin!(service.lead("/leader", |term| trace.begin(term)));
-    // Between two ticks, and so is what is renewed from now on.
+    // Advance to a point between two ticks, so that later renewals also fall between ticks.
     *trio.now.lock().expect("nobody panics") += Duration::from_millis(3);
     trio.until("it leads", |_| (poll(&mut lead).is_none() && trace.lives()).then_some(()));
     trio.board.isolate(id(1));
@@ -209,7 +209,7 @@ fn the_host_wakes_whoever_waits_at_the_very_end_of_a_lease() {
     let waker = Waker::from(Arc::clone(&wakes));
     assert!(lead.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
     let LeaseState::Held { until } = trace.term(0).state() else { panic!("it is held") };
-    // Virtual time goes from one turn that the host asks for to the next.
+    // Advance virtual time from one requested turn to the next.
     let mut host = trio.hosts[0].take().expect("it runs");
     while wakes.0.load(Ordering::SeqCst) == 0 {
         let mono = *trio.now.lock().expect("nobody panics");
@@ -231,7 +231,7 @@ fn states_are_told_once_each_and_only_the_newest() {
     let mut next = |trio: &mut Trio| trio.until("a state", |_| states.next_timeout(Duration::ZERO));
     assert!(is_held(next(&mut trio)));
     assert!(late.next_timeout(Duration::ZERO).is_some_and(is_held));
-    // Without a majority nobody can end it, and nobody renews it.
+    // Without a quorum, the session can be neither expired nor renewed.
     let others = [trio.hosts[1].take(), trio.hosts[2].take()];
     assert_eq!(next(&mut trio), LeaseState::Suspended);
     assert_eq!(session.state(), LeaseState::Suspended);
@@ -404,7 +404,7 @@ fn a_registration_comes_back_after_a_lost_session() {
     assert_eq!(states.next_timeout(Duration::ZERO), None);
 }
 
-/// The member tells many things in one turn; a value that is followed is never behind any of them.
+/// A member delivers many responses in one turn. A followed value must be at least as new as each.
 #[test]
 fn a_followed_value_is_as_new_as_any_answer() {
     let mut trio = Trio::new();
@@ -433,7 +433,7 @@ fn a_followed_value_is_as_new_as_any_answer() {
         answered.expect("there").expect("a leader is there");
         let last = (n - 1).to_string();
         assert_eq!(followed.get().as_deref(), Some(last.as_bytes()));
-        // One that is looked at rarely begins anew instead of piling up what has happened.
+        // A follower that is rarely read starts over instead of accumulating changes.
         if n % 1_500 == 0 {
             assert!(tree.get().contains_key("/once"), "it was made before that");
             assert_eq!(tree.get().get("/value").map(|it| &it[..]), Some(last.as_bytes()));
@@ -442,7 +442,7 @@ fn a_followed_value_is_as_new_as_any_answer() {
     }
 }
 
-/// A reader that begins anew knows more than the events that are still under way.
+/// A reader that has started over is ahead of the events that are still in flight.
 #[test]
 fn what_a_reader_began_with_is_not_replaced_by_what_came_before_it() {
     let mut trio = Trio::new();
@@ -574,7 +574,8 @@ fn one_session_has_all_and_closing_it_hands_all_over() {
     assert_eq!(trio.wait(here).expect("read").map(|it| it.children), Some(0));
 }
 
-/// An application that stops drops what it has, and then its member: the others need not wait.
+/// An application that stops drops its handles and then its member. The other members must not have
+/// to wait for its session to expire.
 #[test]
 fn dropping_everything_closes_the_session() {
     let mut trio = Trio::new();

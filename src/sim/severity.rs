@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn each_distribution_has_its_mean_and_its_tail() {
         let (mean, count) = (Duration::from_millis(10), 100_000);
-        // The longest of so many, and how many of them are longer than five times the mean.
+        // The maximum of the samples, and the number that exceed five times the mean.
         let expected = [
             (Distribution::Constant, 1.0..1.01, 0..1),
             (Distribution::Uniform, 1.9..2.01, 0..1),

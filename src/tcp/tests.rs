@@ -1,4 +1,4 @@
-//! The transport on loopback: order, loss of a peer, bad peers, slow peers, and its end.
+//! Tests of the transport on loopback: ordering, lost, invalid and slow peers, and shutdown.
 #![expect(
     clippy::disallowed_types,
     clippy::disallowed_methods,
@@ -35,7 +35,7 @@ fn cluster() -> ClusterId {
     ClusterId::named("tests")
 }
 
-/// What a member's inbox has, frame by frame.
+/// The frames in a member's inbox.
 struct Frames {
     inbox: Inbox,
     taken: RefCell<VecDeque<(NodeId, Bytes)>>,
@@ -177,8 +177,8 @@ fn answer_requests(member: &Member) {
 
 #[test]
 fn delivers_in_order_and_says_from_whom() {
-    // Not `quick`: on a busy machine a silence of 400 ms proves nothing, and costs what is under
-    // way.
+    // Not `quick`: on a busy machine its 400 ms idle timeout could expire and drop frames in
+    // flight.
     let patient = TcpOptions::default;
     let (mut a, mut b) = (member(1, patient()), member(2, patient()));
     a.dial(&b);
@@ -205,7 +205,7 @@ fn delivers_in_order_and_says_from_whom() {
     until("all is written", || a.peer(2).sent_frames == 5_000);
     let peer = a.peer(2);
     assert_eq!((peer.queued_frames, peer.queued_bytes), (0, 0));
-    // Counted after they were handed over.
+    // Frames are counted after their delivery.
     until("all is counted", || b.inbound().received_frames == 5_000);
 }
 
@@ -263,7 +263,7 @@ fn a_slow_reader_costs_its_own_queue_only() {
     let options = TcpOptions {
         queue_bytes_max: 1 << 20,
         queue_count_max: 500,
-        // Whatever waited for the stuck peer would take much longer than `WAIT`.
+        // A send that blocked on the stuck peer would take much longer than `WAIT`.
         silence_max: 30 * WAIT,
         ..quick()
     };
@@ -354,7 +354,7 @@ fn frames_for_an_absent_peer_do_not_pile_up() {
     a.send(99, "to somebody unknown");
 }
 
-/// Prints what the transport carries; asserts that nothing is lost on the way.
+/// Prints the transport's throughput, and asserts that no frame is lost.
 #[test]
 fn carries_its_load() {
     for (count, size) in [(200_000_u64, 300_usize), (2_000, 150 << 10)] {
@@ -369,7 +369,7 @@ fn carries_its_load() {
             if at % 32 == 31 || at + 1 == count {
                 a.transport.flush();
             }
-            // As consensus does, keep what is under way within a window.
+            // Limit the frames in flight to a window, as consensus does.
             while at + 1 - arrived >= 2_000.min((32 << 20) / size as u64)
                 || (at + 1 == count && arrived < count)
             {
@@ -388,7 +388,7 @@ fn carries_its_load() {
     }
 }
 
-/// CPU time of this process; 0 where the system does not say. Counts tests that run beside.
+/// Returns the CPU time of this process, including concurrent tests, or 0 if it is unavailable.
 fn cpu_us() -> u64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();

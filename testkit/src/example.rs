@@ -21,15 +21,15 @@ pub fn executable(example: &str) -> PathBuf {
 fn build(example: &str) -> PathBuf {
     let own = std::env::current_exe().expect("a running test has a path");
     let folder = own.parent().and_then(Path::parent).and_then(Path::file_name);
-    // What `cargo test` builds it with, so that nothing is built twice.
+    // Use the same profile as `cargo test`, so that nothing is built twice.
     let profile = match folder.and_then(|it| it.to_str()).expect("target/debug/deps/test") {
         "debug" => "test",
         other => other,
     };
     let target = own.ancestors().nth(3).expect("target/debug/deps/test");
     let mut build = Command::new(env!("CARGO"));
-    // What cargo has told this test of its package is no news to a build: `ring` would be built
-    // anew each time, and all that stands on it.
+    // Remove the variables that Cargo set for this test. They would cause a rebuild of `ring` and
+    // its dependents each time.
     let kinds = ["CARGO_PKG_", "CARGO_MANIFEST_"];
     let of_package = |name: &str| kinds.iter().any(|it| name.starts_with(it));
     for name in std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
@@ -52,6 +52,6 @@ fn build(example: &str) -> PathBuf {
     assert!(built.status.success(), "the example is not built: {}", built.status);
     let messages = String::from_utf8(built.stdout).expect("cargo speaks UTF-8");
     let path = messages.split("\"executable\":\"").nth(1).and_then(|it| it.split('"').next());
-    // The text is JSON: a separator of Windows stands there twice.
+    // The output is JSON, in which Windows path separators are escaped.
     PathBuf::from(path.expect("an example is executable").replace("\\\\", "\\"))
 }

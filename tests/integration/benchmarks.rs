@@ -1,4 +1,4 @@
-//! Two builds of a benchmark, compared. The programs here are scripts that write given rows.
+//! Tests the comparison of two builds of a benchmark, with scripts that write fixed rows.
 
 use std::{
     fs,
@@ -9,7 +9,8 @@ use std::{
 
 use testkit::bench::baseline::{self, Baseline};
 
-/// Each program notes its runs in `runs`; `$n` is the number of its own, and `$rows` the file.
+/// Each program logs its runs in `runs`. `$n` is the number of its current run, and `$rows` is the
+/// output file.
 const PROGRAMS: [(&str, &str); 5] = [
     (
         "old",
@@ -114,6 +115,6 @@ better in each pair
 write 512  p50_us                         4.00         4.00    0.250  1.000  1.750  \
 too noisy to tell
 NOISE: the pairs of 1 of 2 figures differ by more than 20 %. \
-Take more rounds, or a machine that does nothing else.
+Use more rounds, or an idle machine.
 Of figures that do not differ, one in 64 is better or worse in all 7 pairs by chance.
 ";

@@ -1,5 +1,5 @@
-//! Bugs that others had, tried on a cluster of nodes; and the index of all of them
-//! (docs/design/testing.md, "Bugs of other systems"): each test that it names exists.
+//! Tests for known bugs of other systems, on a cluster of nodes. Also checks that every test in
+//! their index exists (docs/design/testing.md, "Bugs of other systems").
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -22,18 +22,18 @@ use quorate::{
 struct Cluster {
     nodes: BTreeMap<NodeId, Node>,
     network: VecDeque<Frame>,
-    /// Frames that lie in the network for longer.
+    /// Frames that are delayed in the network.
     held: Vec<Frame>,
-    /// Links that carry nothing, each way by itself.
+    /// Directed links that drop all frames.
     cut: BTreeSet<(u64, u64)>,
-    /// Members whose process stands still.
+    /// Members whose process is paused.
     paused: BTreeSet<u64>,
     now: Duration,
     outputs: Vec<(NodeId, Output)>,
     writes: Vec<(NodeId, Write)>,
 }
 
-/// From, to, bytes.
+/// The sender, the receiver and the bytes of a frame.
 #[derive(Clone)]
 struct Frame(NodeId, NodeId, Bytes);
 
@@ -128,7 +128,7 @@ impl Cluster {
         }
     }
 
-    /// Cuts all links between the members of two groups, both ways.
+    /// Partitions two groups of members, in both directions.
     fn part(&mut self, some: &[u64], others: &[u64]) {
         for one in some {
             for other in others {
@@ -137,7 +137,7 @@ impl Cluster {
         }
     }
 
-    /// Cuts all links but these.
+    /// Cuts all links except these.
     fn keep_links(&mut self, kept: &[(u64, u64)]) {
         let ids: Vec<u64> = self.nodes.keys().map(|it| it.as_u64()).collect();
         let links = ids.iter().flat_map(|one| ids.iter().map(move |other| (*one, *other)));
@@ -145,7 +145,7 @@ impl Cluster {
         self.cut = links.filter(|it| !is_kept(it)).collect();
     }
 
-    /// Who leads, among members that do not stand still, in the latest term.
+    /// Returns the leader with the highest term among the members that are not paused.
     fn leader(&self) -> Option<u64> {
         let leads = self.nodes.iter().filter(|it| it.1.is_leader());
         let running = leads.filter(|it| !self.paused.contains(&it.0.as_u64()));
@@ -171,7 +171,7 @@ impl Cluster {
         self.node(n).submit(request).expect("taken")
     }
 
-    /// The answer to a transaction that member `n` took, if there is one.
+    /// Returns the response to a transaction that was submitted to member `n`, if any.
     fn answer(&self, n: u64, wanted: Ticket) -> Option<Result<Option<Outcome>, RequestError>> {
         self.outputs.iter().find_map(|(at, output)| match output {
             Output::Reply { ticket, result, .. } if *ticket == wanted && *at == id(n) => {
@@ -231,7 +231,7 @@ fn two_snapshots_in_quick_succession_are_taken() {
             cluster.write(1, set("/a", vec![n; 700], None)).expect("written");
         }
         cluster.cut.clear();
-        // It is cut off again in the middle of the transfer, or as soon as it has installed.
+        // Partition it again during the transfer, or just after the installation.
         for _ in 0..round {
             cluster.run(1);
         }
@@ -249,8 +249,8 @@ fn two_snapshots_in_quick_succession_are_taken() {
     cluster.assert_agreement();
 }
 
-/// openraft issue 2080: a leader that reaches one member alone went on sending heartbeats, and so
-/// kept that one from electing another with a majority that hears each other.
+/// openraft issue 2080: a leader that could reach only one member kept sending heartbeats, which
+/// prevented that member from electing a new leader with a connected majority.
 #[test]
 fn a_leader_without_a_majority_gives_way_to_those_who_have_one() {
     let mut cluster = Cluster::new(5);
@@ -276,8 +276,8 @@ fn a_leader_without_a_majority_gives_way_to_those_who_have_one() {
     cluster.assert_agreement();
 }
 
-/// openraft issue 2111: a member that does not hear the leader, but one of its followers, must
-/// neither raise the term nor depose it.
+/// openraft issue 2111: a member that can reach a follower but not the leader must neither raise
+/// the term nor depose the leader.
 #[test]
 fn who_does_not_hear_the_leader_does_not_disturb_it() {
     let mut cluster = Cluster::new(5);
@@ -298,8 +298,8 @@ fn who_does_not_hear_the_leader_does_not_disturb_it() {
     cluster.assert_agreement();
 }
 
-/// etcd issue 20418: a leader that had stood still took late answers to an earlier round of
-/// heartbeats for answers to its read, and told what was old.
+/// etcd issue 20418: after a pause, a leader counted late responses to earlier heartbeats towards a
+/// read, and returned stale data.
 #[test]
 fn a_leader_that_stood_still_answers_no_read_from_before() {
     let mut cluster = Cluster::new(3);
@@ -310,7 +310,7 @@ fn a_leader_that_stood_still_answers_no_read_from_before() {
         let read = Read { caller: Caller::world(), op, consistency: Consistency::Linearizable };
         cluster.node(1).read(read).expect("taken")
     };
-    // A read whose answers by the others come late, and again.
+    // The peers' responses for this read are delayed and duplicated.
     let first = read(&mut cluster);
     cluster.drain(id(1));
     cluster.paused.insert(1);
@@ -325,7 +325,7 @@ fn a_leader_that_stood_still_answers_no_read_from_before() {
     }
     let leader = cluster.leader().expect("the others elect one");
     cluster.write(leader, set("/a", "new", None)).expect("written");
-    // It goes on: first with a read, then with what lay in the network.
+    // Resume the leader. It handles a read first, and then the delayed frames.
     cluster.paused.clear();
     cluster.part(&[1], &[2, 3]);
     let second = read(&mut cluster);
@@ -358,8 +358,8 @@ fn a_leader_that_stood_still_answers_no_read_from_before() {
     }
 }
 
-/// etcd issue 14571: members decided on rights with what each of them knew at that moment, and
-/// their states diverged.
+/// etcd issue 14571: each member checked permissions against its local state at the time, and their
+/// states diverged.
 #[test]
 fn a_right_is_decided_alike_on_every_member() {
     let mut cluster = Cluster::new(3);
@@ -368,7 +368,7 @@ fn a_right_is_decided_alike_on_every_member() {
     let alice = Identities::new([alice]).expect("one");
     cluster.write(1, create("/a", "first")).expect("written");
     cluster.run(5);
-    // Its own list still grants this write when member 3 takes it.
+    // The local ACL of member 3 still allows this write when it is submitted.
     cluster.part(&[3], &[1, 2]);
     let late = cluster.submit(3, &Identities::none(), set("/a", "late", None));
     cluster.settle();
@@ -408,7 +408,7 @@ fn conditional_writes_of_many_lose_no_update() {
             cluster.part(&[3], &[1, 2]);
         }
         for n in 1..=3 {
-            // What this member has applied, and that may be old.
+            // This is a local read, which may be stale.
             let (data, stat) = cluster.node(n).view().read(&path("/count")).expect("there");
             let count: u64 = String::from_utf8_lossy(&data).parse().expect("a number");
             let op = set("/count", (count + 1).to_string(), Some(stat.version));
@@ -431,14 +431,14 @@ fn conditional_writes_of_many_lose_no_update() {
     let (data, stat) = cluster.node(1).view().read(&path("/count")).expect("there");
     let count: u64 = String::from_utf8_lossy(&data).parse().expect("a number");
     assert_eq!(count, stat.version, "each write added one");
-    // One whose outcome is unknown may have happened.
+    // A write with an unknown outcome may have been applied.
     assert!(done >= 60 && (done..=done + 12).contains(&count), "{done} of {count}");
 }
 
-/// RUSTSEC-2024-0437: groups inside groups overran the stack of the parser.
+/// RUSTSEC-2024-0437: nested groups overflowed the stack of the protobuf parser.
 #[test]
 fn nested_groups_overrun_no_stack() {
-    // Field 1, "start group", a hundred thousand times; and the same as bytes of field 1.
+    // 100,000 "start group" tags of field 1, directly and as the bytes of field 1.
     for bytes in [vec![0x0b; 100_000], [&[0x0a, 0xa0, 0x8d, 0x06][..], &[0x0b; 100_000]].concat()] {
         let bytes = Bytes::from(bytes);
         let mut cluster = Cluster::new(3);
@@ -447,7 +447,7 @@ fn nested_groups_overrun_no_stack() {
             let _ = cluster.node(1).step(id(2), frame(kind, &bytes));
         }
         cluster.write(1, create("/a", "")).expect("it goes on");
-        // On the disk: the member's own record, a snapshot, an entry.
+        // The same input from disk: as the member's local record, a snapshot and an entry.
         let mut record = restored(1);
         record.local = Some(bytes.clone());
         assert!(Node::open(config(1, 1), record).is_err());
@@ -474,7 +474,7 @@ fn nested_groups_overrun_no_stack() {
     }
 }
 
-/// A frame of member 2 whose checksum is sound.
+/// Returns a frame from member 2 with a valid checksum.
 fn frame(kind: u16, body: &[u8]) -> Bytes {
     let mut bytes = b"QRF1\x01\0".to_vec();
     bytes.extend_from_slice(&kind.to_le_bytes());
@@ -491,7 +491,7 @@ fn frame(kind: u16, body: &[u8]) -> Bytes {
     bytes.into()
 }
 
-/// Each row of the index names tests that exist, and where they stand.
+/// Each row of the index must give the file and name of existing tests.
 #[test]
 fn the_index_names_tests_that_exist() {
     let root = FsPath::new(env!("CARGO_MANIFEST_DIR"));

@@ -1,8 +1,8 @@
-//! Three members over disks that lose what was not synced: the power fails for all of them at once,
-//! at any moment, and nothing that was acknowledged is lost or done twice.
+//! Cuts the power of three members at once, at arbitrary times. No acknowledged write may be lost
+//! or applied twice.
 //!
-//! It fails when the fsync is taken out: `MemoryFs` keeps un-synced data apart, and `Keep::Nothing`
-//! or a random subset with torn sectors is all that a crash leaves of it.
+//! The test fails without fsync: `MemoryFs` tracks unsynced data, and a crash keeps either none of
+//! it or a random subset with torn sectors.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -20,22 +20,22 @@ use quorate::{
 };
 use testkit::random::XorShift;
 
-/// Ticks after which a member takes its time for a snapshot.
+/// The number of ticks after startup from which a member spreads a snapshot over time.
 const OPENING_TICKS: u64 = 100;
 
 struct Member {
     fs: MemoryFs,
     running: Option<(Node, Wal)>,
-    /// Writes that are out, oldest first.
+    /// Pending writes, oldest first.
     out: VecDeque<(Write, Token)>,
 }
 
-/// What an fsync does.
+/// The behaviour of fsync.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Disks {
-    /// It is done before anything else happens.
+    /// It completes immediately.
     Prompt,
-    /// It comes later, and several writes share it.
+    /// It completes later, for several writes at once.
     Behind,
     /// It does nothing.
     Lying,
@@ -47,13 +47,13 @@ struct Cluster {
     network: VecDeque<(NodeId, NodeId, Bytes)>,
     now: Duration,
     outputs: Vec<(NodeId, Output)>,
-    /// Steps until the power fails, in the middle of whatever then happens.
+    /// The number of steps until the power fails, in the middle of any operation.
     steps_left: u64,
     boots: u64,
     disks: Disks,
-    /// Writes that shared an fsync with the one before.
+    /// The number of writes that shared an fsync with the previous write.
     shared: u64,
-    /// Writes with bytes of a snapshot that had others behind them.
+    /// The number of writes with snapshot data that had further writes queued behind them.
     staged_behind: u64,
 }
 
@@ -93,7 +93,7 @@ impl Cluster {
                 Wal::open_with(fs, FsPath::new("/data"), cluster, id, options).expect("opens");
             let mut limits = Limits::default();
             limits.snapshot_log_bytes = 20 << 10;
-            // A snapshot takes several ticks, and so does the state behind it.
+            // A snapshot then takes several ticks, during which the state changes.
             limits.snapshot_chunk_bytes = 512;
             let config = Config::founding(cluster, id, ids()).limits(limits).build();
             let node = Node::open(config.expect("valid"), restored).expect("opens");
@@ -115,7 +115,7 @@ impl Cluster {
         }
     }
 
-    /// Whether the power has failed.
+    /// Counts a step, and returns whether the power has failed.
     fn count_step(&mut self) -> bool {
         self.steps_left = self.steps_left.saturating_sub(1);
         self.steps_left == 0
@@ -149,7 +149,7 @@ impl Cluster {
         }
     }
 
-    /// Makes what is out durable, in one fsync where that is possible.
+    /// Makes the pending writes durable, with one fsync if possible.
     fn write(&mut self, id: NodeId) {
         let member = self.members.get_mut(&id).expect("a member");
         let Some((node, wal)) = member.running.as_mut() else {
@@ -222,7 +222,7 @@ impl Cluster {
     }
 }
 
-/// Creates sequential nodes of one session, each once, until the power fails.
+/// Creates sequential znodes in one session, each exactly once, until the power fails.
 fn write_until_power_loss(
     cluster: &mut Cluster,
     at: NodeId,
@@ -273,7 +273,8 @@ fn write_until_power_loss(
     (acknowledged, seq)
 }
 
-/// How many writes were acknowledged, and how often bytes of a snapshot had writes behind them.
+/// Returns the number of acknowledged writes, and how often writes were queued behind snapshot
+/// data.
 fn power_cuts(seed: u64, disks: Disks) -> Result<(usize, u64), String> {
     let mut cluster = Cluster::new(seed, disks);
     let mut acknowledged = BTreeSet::new();
@@ -284,7 +285,7 @@ fn power_cuts(seed: u64, disks: Disks) -> Result<(usize, u64), String> {
         let leader = cluster.elect();
         check(&mut cluster, &acknowledged, submitted)?;
         if round % 2 == 1 {
-            // Members that were opened lately write a snapshot at once.
+            // A member that has just started writes a snapshot in one step.
             cluster.run(OPENING_TICKS);
         }
         let at = ids()[cluster.draw.below(3) as usize];
@@ -312,7 +313,8 @@ fn power_cuts(seed: u64, disks: Disks) -> Result<(usize, u64), String> {
     Ok((acknowledged.len(), cluster.staged_behind))
 }
 
-/// Every acknowledged node is on every member, the members agree, and nothing happened twice.
+/// Checks that every acknowledged znode is on every member, that the members agree, and that no
+/// write was applied twice.
 fn check(
     cluster: &mut Cluster,
     acknowledged: &BTreeSet<String>,
@@ -367,8 +369,8 @@ fn nothing_acknowledged_is_lost_when_the_power_fails() {
     }
 }
 
-/// The harness sees what it is for: with an fsync that does nothing, acknowledged writes are lost,
-/// or the members refuse to open what is left.
+/// Tests the harness itself. If fsync does nothing, acknowledged writes must be lost, or the
+/// members must refuse to open their stores.
 #[test]
 fn an_fsync_that_does_nothing_is_found_out() {
     let lost = (1..=10).filter(|&seed| {

@@ -1,4 +1,4 @@
-//! Clients outside the cluster, over real sockets: what they do while members come and go.
+//! Tests of remote clients over real sockets, while members stop and restart.
 
 #![expect(
     clippy::disallowed_methods,
@@ -20,7 +20,7 @@ use quorate::{
 };
 use testkit::{cluster::Founders, ports, wait};
 
-/// Three instances on ports of their own.
+/// Three instances, each on its own port.
 struct Cluster {
     founders: Founders,
     members: Vec<Option<Member>>,
@@ -41,7 +41,7 @@ impl Cluster {
         self.founders.founder(at).transport(self.options.clone()).start().unwrap()
     }
 
-    /// Where a client is connected, by the members' own word.
+    /// Returns the member that reports a connected client.
     fn serving(&self) -> Option<usize> {
         let serves = |it: &Member| it.transport().status().inbound.clients > 0;
         self.members.iter().position(|it| it.as_ref().is_some_and(serves))
@@ -52,7 +52,8 @@ fn path(text: &str) -> quorate::Path {
     text.parse().unwrap()
 }
 
-/// One address is enough to begin with, and each member is stopped once, the serving one first.
+/// The client starts with one address. Each member is restarted once, beginning with the connected
+/// one.
 #[test]
 fn writes_go_on_exactly_once_and_in_order_while_each_member_is_restarted() {
     let mut cluster = Cluster::start(TcpOptions::default());
@@ -108,7 +109,7 @@ fn the_clients_of_a_member_that_stops_keep_their_sessions_and_spread_over_the_ot
     let sessions: Vec<_> = opened.into_iter().map(|it| it.wait().unwrap()).collect();
     let count =
         |it: &Option<Member>| it.as_ref().map_or(0, |it| it.transport().status().inbound.clients);
-    // Some went on when there was no leader yet.
+    // Some clients moved to another member before a leader was elected.
     let most = (0..3).max_by_key(|at| count(&cluster.members[*at])).unwrap();
     assert!(count(&cluster.members[most]) > CLIENTS / 3);
     cluster.members[most].take().unwrap().stop().unwrap();
@@ -204,7 +205,7 @@ fn credentials_on_the_builder_survive_transport_options() {
     assert!(matches!(refused.op(), Some(OpError::NoAuth { .. })), "{refused:?}");
 }
 
-/// Who has no right is refused; who has proven that he is a superuser changes the members.
+/// A user without permission is refused. An authenticated superuser can change the membership.
 #[test]
 fn lists_of_rights_hold_for_users() {
     let (ann, chief) = (("ann", "pw"), ("chief", "secret"));

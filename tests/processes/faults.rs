@@ -1,6 +1,6 @@
-//! Members are stopped (SIGSTOP) and continued, killed (SIGKILL), and cut off from each other,
-//! while clients write, read and lock: their histories are those of one tree, and a holder that was
-//! stopped for longer than its session lives writes nothing any more.
+//! Members are paused (SIGSTOP), killed (SIGKILL) and partitioned while clients write, read and
+//! lock. The histories must be linearizable, and a lock holder that was paused for longer than its
+//! session's TTL must be fenced off.
 //!
 //! `QUORATE_ROUNDS=100 cargo test --workspace --all-features --test processes stopped` runs longer.
 
@@ -34,7 +34,7 @@ fn histories_are_right_while_members_with_certificates_are_stopped_killed_and_cu
     let authority = testkit::certificates::Authority::new();
     let files = authority.write(&["member.member"], "member", 2040);
     let mut trust = Vec::new();
-    // What the members share is a secret as good as any.
+    // Any file that the members share can serve as the secret.
     for (option, file) in [
         ("--certificate", &files[0]),
         ("--key", &files[1]),
@@ -80,20 +80,20 @@ fn histories_are_right(trust: Vec<String>) {
     assert!(answered > 100 * rounds.min(10) && held > rounds.min(10) && world.fenced > 0);
 }
 
-/// What befalls a member.
+/// A fault that affects one member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Fault {
-    /// The holder of the lock is stopped until another one has it.
+    /// The lock holder is paused until another member holds the lock.
     StoppedHolder,
     StoppedLeader,
     Killed,
-    /// Nothing goes to it, or comes from it.
+    /// The member is partitioned in both directions.
     CutOff,
-    /// Others do not hear it.
+    /// Its outgoing links are cut.
     Mute,
-    /// It does not hear others.
+    /// Its incoming links are cut.
     Deaf,
-    /// What it sends and is sent arrives late, all at once.
+    /// Its traffic in both directions is delayed, and then delivered at once.
     Held,
 }
 
@@ -109,14 +109,14 @@ const FAULTS: [Fault; 7] = [
 
 struct World {
     random: XorShift,
-    /// Before their data: whoever loses it says so.
+    /// Declared before the data directory, so that the processes are killed before it is deleted.
     slots: Vec<Slot>,
     executable: PathBuf,
     data: tempfile::TempDir,
-    /// What members prove to each other, as options.
+    /// The command-line options for authentication between members.
     trust: Vec<String>,
     addresses: Vec<String>,
-    /// From each member to each other one; none to itself.
+    /// The link from each member to each other member.
     links: Vec<Vec<Option<Link>>>,
     lines: Receiver<Output>,
     sender: Sender<Output>,
@@ -124,21 +124,21 @@ struct World {
     asked: BTreeMap<u64, (usize, Request)>,
     answers: BTreeMap<u64, Result<String, String>>,
     linear: Linear,
-    /// The version that a register was seen with last.
+    /// The last observed version of each register.
     versions: [u64; REGISTERS],
     locks: Locks,
     tokens: BTreeSet<u64>,
     fenced: u64,
     stale: u64,
-    /// How many answers came from members that are not disturbed.
+    /// The number of responses from members without a fault.
     answered: usize,
 }
 
-/// A member, its process, and what its client is about.
+/// A member's process, and the state of its client.
 struct Slot {
     process: Option<Process>,
     stopped: bool,
-    /// Before then it is left alone: it refused something.
+    /// The time until which no requests are sent, after one was refused.
     retry_at: Instant,
     lock: Lock,
 }
@@ -147,18 +147,18 @@ struct Slot {
 enum Lock {
     Idle,
     Asked,
-    /// By this token.
+    /// The lock is held, with this fencing token.
     Held(u64),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Request {
-    /// On a register: what it is called in the history.
+    /// An operation on a register, with its identifier in the history.
     Register(usize, usize, Operation),
     Lock,
     /// A write that takes effect only while the lock is held by this token.
     Fenced(u64),
-    /// A fenced write of a holder that lost the lock while it was stopped.
+    /// A fenced write by a holder that lost the lock while it was paused.
     Stale,
     Other,
 }
@@ -220,7 +220,7 @@ impl World {
         (slot.process, slot.lock, slot.retry_at) = (Some(process), Lock::Idle, Instant::now());
     }
 
-    /// Something befalls a member for a while, and then it is well again.
+    /// Injects a fault into a member, and heals it after a while.
     fn inject(&mut self, fault: Fault) -> usize {
         let member = match fault {
             Fault::StoppedHolder => self.holder(),
@@ -228,7 +228,7 @@ impl World {
             Fault::Killed | Fault::CutOff if self.draw(2) == 0 => self.leader(),
             _ => self.draw(3),
         };
-        // Longer than an election takes, and now and then than a session lives.
+        // The fault lasts longer than an election, and sometimes longer than a session's TTL.
         let while_it_lasts = Duration::from_millis(800 + self.draw(2_000) as u64);
         match fault {
             Fault::StoppedHolder => self.stop_holder(member),
@@ -261,8 +261,8 @@ impl World {
         }
     }
 
-    /// A holder is stopped; once another one holds the lock, it goes on and finds a fenced write
-    /// to do, by the token that it had.
+    /// Pauses a holder until another member has the lock. When it resumes, it makes a fenced write
+    /// with its old token.
     fn stop_holder(&mut self, member: usize) {
         let Lock::Held(token) = self.slots[member].lock else {
             panic!("it was found to hold the lock");
@@ -290,7 +290,8 @@ impl World {
         slot.stopped = signal == Signal::STOP;
     }
 
-    /// What it had answered before it died still counts; nobody knows what became of the rest.
+    /// Kills a member. Responses that it has sent still count; its other requests have unknown
+    /// outcomes.
     fn kill(&mut self, member: usize) {
         let mut dead = self.slots[member].process.take().expect("alive");
         dead.child.kill().expect("its own child");
@@ -375,7 +376,7 @@ impl World {
         }
     }
 
-    /// Keeps something under way at each member that goes on, and takes what was answered.
+    /// Keeps requests in flight on each running member, and handles the responses.
     fn step(&mut self) {
         for member in 0..3 {
             let slot = &self.slots[member];
@@ -388,7 +389,7 @@ impl World {
                     self.slots[member].lock = Lock::Asked;
                     self.ask(member, "lock /lock", Request::Lock);
                 }
-                // It holds for a while, so that some are stopped while they hold.
+                // Hold the lock for a while, so that some members are paused while they hold it.
                 Lock::Held(token) if moves => {
                     if self.draw(2) == 0 {
                         self.ask(member, "fenced /f {} /lock", Request::Fenced(token));
@@ -424,7 +425,7 @@ impl World {
         self.ask(member, &what, Request::Register(entry, register, operation));
     }
 
-    /// Until so much more was done.
+    /// Runs until `answers` more responses have arrived.
     fn progress(&mut self, answers: usize) {
         let (target, since) = (self.answered + answers, Instant::now());
         while self.answered < target {
@@ -440,13 +441,13 @@ impl World {
         }
     }
 
-    /// Not as fast as it goes: a history has to be decided, too.
+    /// Limits the request rate, so that the history stays small enough to check.
     fn pace(&mut self) {
         self.step();
         std::thread::sleep(Duration::from_millis(2));
     }
 
-    /// Who holds the lock.
+    /// Returns the member that holds the lock.
     fn holder(&mut self) -> usize {
         let since = Instant::now();
         loop {
@@ -460,7 +461,7 @@ impl World {
         }
     }
 
-    /// Who leads by its own word.
+    /// Returns the member that reports being the leader.
     fn leader(&mut self) -> usize {
         let since = Instant::now();
         loop {
@@ -473,11 +474,11 @@ impl World {
         }
     }
 
-    /// Until everything that was asked is answered.
+    /// Waits until every request has a response.
     fn finish(&mut self) {
         let since = Instant::now();
         while !self.asked.is_empty() {
-            // Whoever waits for the lock gets it only when the others let go.
+            // Release the lock, so that the waiting contenders get their responses.
             for member in 0..3 {
                 if let Lock::Held(_) = self.slots[member].lock {
                     self.slots[member].lock = Lock::Idle;
@@ -514,12 +515,12 @@ impl Requests for World {
     }
 }
 
-/// The number behind a name in an answer.
+/// Parses the number that follows `name` in a response.
 fn number(text: &str, name: &str) -> u64 {
     let word = text.split(' ').find_map(|word| word.strip_prefix(name));
     word.and_then(|it| it.parse().ok()).unwrap_or_else(|| panic!("no {name} in {text:?}"))
 }
 
 const REGISTERS: usize = 6;
-/// Requests for registers that are under way at each member.
+/// The number of register requests in flight on each member.
 const WINDOW: usize = 2;

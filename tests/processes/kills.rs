@@ -1,5 +1,5 @@
-//! Three members are killed (SIGKILL) at random times, and nothing that was acknowledged is lost,
-//! done twice, or locked by two.
+//! Three members are killed (SIGKILL) at random times. No acknowledged write may be lost or applied
+//! twice, and the lock must never have two holders.
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +20,7 @@ fn nothing_acknowledged_is_lost_or_doubled_while_processes_are_killed() {
     for round in 0..KILLS {
         let writes = WRITES + world.draw(200);
         world.load(writes);
-        // The places of the dead expire now and then, so that the lock moves on.
+        // In some rounds, wait until the contenders of killed members expire and the lock moves on.
         let holders = world.tokens.len() + if round % 2 == 0 { 3 } else { 0 };
         world.drive_until_held_by(holders);
         let leader = world.leader();
@@ -29,7 +29,7 @@ fn nothing_acknowledged_is_lost_or_doubled_while_processes_are_killed() {
             _ => leader,
         };
         leaders += usize::from(victim == leader);
-        // At a random moment of the load that goes on.
+        // Kill at a random point of the load.
         let more = world.draw(100);
         world.load(more);
         world.kill(victim);
@@ -57,9 +57,9 @@ struct World {
     lines: Receiver<Output>,
     sender: Sender<Output>,
     next: u64,
-    /// Requests that are under way.
+    /// The requests in flight.
     asked: BTreeMap<u64, (usize, Request)>,
-    /// What became of each write, by the number that is its data.
+    /// The outcome of each write, by the number in its data.
     writes: BTreeMap<u64, Outcome>,
     acked: usize,
     /// Fencing tokens in the order in which their holders were seen.
@@ -83,7 +83,7 @@ enum Outcome {
 
 struct Member {
     process: Process,
-    /// Before then it is left alone: it refused something.
+    /// The time until which no requests are sent, after one was refused.
     retry_at: Instant,
     locks: bool,
     holds: bool,
@@ -132,7 +132,8 @@ impl World {
         self.members[member] = Some(Member { process, retry_at, locks, holds });
     }
 
-    /// What it had answered before it died still counts; nobody knows what became of the rest.
+    /// Kills a member. Responses that it has sent still count; its other requests have unknown
+    /// outcomes.
     fn kill(&mut self, member: usize) {
         let mut dead = self.members[member].take().expect("alive");
         dead.process.child.kill().expect("its own child");
@@ -204,7 +205,7 @@ impl World {
         }
     }
 
-    /// Keeps writes and a lock under way at each member, and takes one answer.
+    /// Keeps writes and a lock request in flight on each member, and handles one response.
     fn step(&mut self) {
         let pause = self.draw(8);
         for member in 0..3 {
@@ -214,7 +215,7 @@ impl World {
             if process.retry_at > Instant::now() {
                 continue;
             }
-            // It holds for a while, so that some are killed while they hold.
+            // Hold the lock for a while, so that some members are killed while they hold it.
             if pause == 0 && std::mem::take(&mut process.holds) {
                 process.locks = false;
                 self.ask(member, "unlock /lock", Request::Other);
@@ -229,7 +230,7 @@ impl World {
         self.listen();
     }
 
-    /// Until so many more writes are acknowledged.
+    /// Runs until `writes` more writes are acknowledged.
     fn load(&mut self, writes: usize) {
         let (target, since) = (self.acked + writes, Instant::now());
         while self.acked < target {
@@ -253,7 +254,7 @@ impl World {
         }
     }
 
-    /// Who leads by its own word.
+    /// Returns the member that reports being the leader.
     fn leader(&mut self) -> usize {
         let since = Instant::now();
         loop {
@@ -267,11 +268,11 @@ impl World {
         }
     }
 
-    /// Until everything that was asked is answered.
+    /// Waits until every request has a response.
     fn finish(&mut self) {
         let since = Instant::now();
         while !self.asked.is_empty() {
-            // Whoever waits for the lock gets it only when the others let go.
+            // Release the lock, so that the waiting contenders get their responses.
             for member in 0..3 {
                 let process = self.members[member].as_mut();
                 if process.is_some_and(|it| std::mem::take(&mut it.holds)) {
@@ -309,7 +310,7 @@ impl World {
         (self.acked, unknown)
     }
 
-    /// The nodes below `/w` as a member shows them, its reads behind a barrier.
+    /// Reads the znodes below `/w` from a member, after a read barrier.
     fn tree(&mut self, member: usize) -> BTreeMap<String, String> {
         let names = self.retry(member, "ls /w");
         let mut nodes = BTreeMap::new();

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-/// What a member said: which one, in which life, and the line; an empty one when its pipe closes.
+/// A line of output, with the member and its start count. The line is empty when the pipe closes.
 pub(crate) struct Output {
     pub(crate) member: usize,
     pub(crate) life: u64,
@@ -21,11 +21,11 @@ pub(crate) struct Output {
 pub(crate) struct Process {
     pub(crate) child: Child,
     stdin: ChildStdin,
-    /// Tells the lines of this process from those of one before it.
+    /// The start count, which distinguishes this process's output from that of its predecessors.
     pub(crate) life: u64,
 }
 
-/// How a process is started.
+/// The parameters for starting a process.
 pub(crate) struct Start<'a> {
     pub(crate) executable: &'a Path,
     pub(crate) member: usize,
@@ -33,7 +33,7 @@ pub(crate) struct Start<'a> {
     pub(crate) listen: &'a str,
     pub(crate) peers: &'a str,
     pub(crate) data: &'a Path,
-    /// Options that say what members prove to each other.
+    /// The command-line options for authentication between members.
     pub(crate) trust: &'a [String],
     pub(crate) said: Sender<Output>,
 }
@@ -71,13 +71,13 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // Its own child, which may be gone already.
+        // It may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Splits a line into the id of the request and its answer.
+/// Splits a line into the request id and the response.
 pub(crate) fn answer(line: &str) -> (u64, Result<String, String>) {
     let (id, rest) = line.split_once(' ').expect("an id and an answer");
     let id = id.strip_prefix('#').and_then(|it| it.parse().ok()).expect("an id");
@@ -144,7 +144,7 @@ pub(crate) trait Requests {
     }
 }
 
-/// Of this run: given, or drawn from the time.
+/// Returns the seed of this run, from the environment or the current time.
 pub(crate) fn seed() -> u64 {
     let seed = std::env::var("QUORATE_SEED").ok().and_then(|it| it.parse().ok());
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);

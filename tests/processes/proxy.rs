@@ -1,4 +1,4 @@
-//! The wires between members: each a small TCP proxy for one direction, to be cut or held.
+//! TCP proxies between members, one per direction, which can cut or delay the traffic.
 
 use std::{
     io::{ErrorKind, Read, Write},
@@ -11,19 +11,19 @@ use std::{
     time::Duration,
 };
 
-/// What a wire does with what one member sends to another.
+/// The state of a link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Wire {
     Open,
-    /// Nothing arrives, and later all of it.
+    /// Data is held back, and delivered later.
     Held,
-    /// Connections end, and no new one is made.
+    /// Connections are closed, and new ones are refused.
     Cut,
 }
 
-/// The wire from one member to another.
+/// The link from one member to another.
 pub(crate) struct Link {
-    /// Where the sender dials.
+    /// The address to which the sender connects.
     pub(crate) address: String,
     wire: Arc<AtomicU8>,
 }
@@ -39,7 +39,7 @@ impl Link {
                 if is(&state, Wire::Cut) {
                     continue;
                 }
-                // The receiver may be down; then the sender's connection ends, too.
+                // If the receiver is down, the sender's connection is closed too.
                 if let Ok(target) = TcpStream::connect(&target) {
                     join(&dialed, &target, &state);
                 }
@@ -57,7 +57,7 @@ fn is(state: &AtomicU8, wire: Wire) -> bool {
     state.load(Ordering::SeqCst) == wire as u8
 }
 
-/// What a member answers on the connection that it was dialed on goes back on the same wire.
+/// Forwards data in both directions. Responses on a connection use the same link as its requests.
 fn join(one: &TcpStream, other: &TcpStream, state: &Arc<AtomicU8>) {
     for (from, to) in [(one, other), (other, one)] {
         let (Ok(from), Ok(to)) = (from.try_clone(), to.try_clone()) else {
@@ -85,7 +85,7 @@ fn carry(mut from: TcpStream, mut to: TcpStream, state: &AtomicU8) {
             }
             Err(_) => break,
         };
-        // What was read just before the wire was held waits, too.
+        // Also hold back data that was read just before the state changed.
         while is(state, Wire::Held) {
             thread::sleep(POLL_INTERVAL);
         }

@@ -1,4 +1,4 @@
-//! A client outside the cluster, while its members' processes are killed, stopped and cut off.
+//! Tests of a remote client while the member processes are killed, paused and partitioned.
 
 use std::{
     path::PathBuf,
@@ -28,19 +28,19 @@ use crate::{
 
 /// Three members in processes of their own.
 struct Cluster {
-    /// They end before their data does.
+    /// Declared before the data directory, so that the processes are killed before it is deleted.
     members: Vec<Option<Process>>,
     program: PathBuf,
     data: TempDir,
     listen: Vec<String>,
-    /// Where members and clients reach each member.
+    /// The addresses at which members and clients reach each member.
     peers: String,
     lives: u64,
     said: (Sender<Output>, Receiver<Output>),
 }
 
 impl Cluster {
-    /// Members that reach each other over these wires.
+    /// Starts members that connect to each other through these links.
     fn start(listen: Vec<String>, wires: &[Link]) -> Self {
         let peers = (1..).zip(wires).map(|(id, it)| format!("{id}={}", it.address));
         let peers = peers.collect::<Vec<_>>().join(",");
@@ -120,7 +120,7 @@ fn a_client_outside_loses_nothing_while_members_are_killed_stopped_and_cut_off()
     assert!(matches!(lock.state(), State::Held { .. }));
 }
 
-/// Run 8 of the clients outside: one watches large znodes, and its machine takes nothing more.
+/// One client watches large znodes, and then stops reading from its socket.
 #[test]
 #[cfg(target_os = "linux")]
 fn a_client_that_never_reads_costs_its_member_little_and_others_nothing() {
@@ -135,7 +135,7 @@ fn a_client_that_never_reads_costs_its_member_little_and_others_nothing() {
         line.split_whitespace().next().unwrap().parse::<u64>().unwrap() >> 10
     };
 
-    // Both know of one member only, so that it has both.
+    // Both clients know only one address, so that they connect to the same member.
     let others = Client::connect([&wires[0].address]).start().unwrap();
     let session = others.open_session(Duration::from_secs(5)).wait().unwrap();
     let path = |text: &str| text.parse::<Path>().unwrap();
@@ -159,7 +159,7 @@ fn a_client_that_never_reads_costs_its_member_little_and_others_nothing() {
     assert!(reader.exists(&path("/big"), Consistency::Linearizable).wait().unwrap().is_some());
 }
 
-/// Makes one znode after the other; gives how many, and how long the slowest took.
+/// Creates znodes one at a time. Returns their number and the highest latency.
 fn write(session: &Session, over: &AtomicBool) -> (u64, Duration) {
     let prefix = Path::sequential_prefix("/q/n-").expect("a valid prefix");
     let (mut count, mut slowest) = (0, Duration::ZERO);

@@ -1,5 +1,5 @@
-//! Writes the stores that later releases have to open: three founders that hold something of every
-//! kind, and beside them, in `expected`, what each comes to when it is opened.
+//! Writes the stores that later releases must open: three founders with every kind of state.
+//! `expected` has the status of each after it is opened.
 //!
 //! Run it as an example of the release whose stores are wanted, in a checkout of it:
 //! `cp write.rs CHECKOUT/examples/ && cargo run --example write -- FOLDER`
@@ -99,7 +99,7 @@ fn host(
     }))
 }
 
-/// Something of every kind.
+/// Writes every kind of state.
 fn fill(cluster: &mut Cluster) -> Result<(), Box<dyn Error>> {
     let ann = Identity::Digest(DigestId::new("ann", "hash")?);
     let client = cluster.hosts[0].client();
@@ -135,7 +135,7 @@ fn fill(cluster: &mut Cluster) -> Result<(), Box<dyn Error>> {
     cluster.wait(session.txn(txn.guard(guard)))?;
     cluster.wait(own.delete_tree(&path("/a/b")?))?;
     cluster.wait(own.create(&path("/last")?, "not in the snapshot", CreateMode::Persistent))?;
-    // Both go on: they were not closed.
+    // The session and the lease stay open in the stores.
     std::mem::forget((session, lease));
     Ok(())
 }
@@ -145,11 +145,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     let folder = Folder::new(&folder);
     let mut cluster = Cluster::open(folder)?;
     fill(&mut cluster)?;
-    // All learn how far the log is committed, and write it down.
+    // Lets every member record the commit index.
     (0..40).for_each(|_| cluster.step());
     drop(cluster);
 
-    // What each comes to, opened once more: on a copy, for an opening is counted.
+    // Record the status after reopening. Use a copy, because opening a store changes it.
     let copy = folder.with_extension("copy");
     for n in 1..=3 {
         let (from, to) = (folder.join(n.to_string()), copy.join(n.to_string()));

@@ -1,10 +1,10 @@
-//! Who may know whom: the table of rows in ARCHITECTURE.md.
+//! Checks imports against the table of layers in ARCHITECTURE.md.
 
 use std::collections::BTreeMap;
 
 use crate::{Finding, source::Source};
 
-/// Modules by row; a module knows those in rows before its own.
+/// The modules by row. A module may import those in earlier rows.
 const ROWS: [&[&str]; 16] = [
     &["config", "path", "id", "time", "proto", "record", "release", "mutant"],
     &["op"],
@@ -24,7 +24,7 @@ const ROWS: [&[&str]; 16] = [
     &["fuzz", "manual"],
 ];
 
-/// What a module must not know although its row would allow it.
+/// Imports that are forbidden although the rows would allow them.
 const FORBIDDEN_IMPORTS: [(&str, &[&str]); 6] = [
     ("consensus", &["path", "op", "command"]),
     ("namespace", &["wire"]),
@@ -41,12 +41,12 @@ const BELOW_HANDLES: [&str; 7] =
 /// The only import from a later row. It keeps the public path `quorate::tcp::Connect`.
 const REEXPORT: (&str, [&str; 2]) = ("src/tcp/mod.rs", ["remote_client", "Connect"]);
 
-/// Where the names at the crate's root live.
+/// The defining module of each name at the crate root.
 #[derive(Debug)]
 pub(super) struct Root(BTreeMap<String, String>);
 
 impl Root {
-    /// From the imports of `src/lib.rs`.
+    /// Reads the re-exports of `src/lib.rs`.
     pub(super) fn new(lib: &Source) -> Self {
         let mut names = BTreeMap::new();
         for at in 0..lib.tokens.len() {
@@ -68,7 +68,7 @@ impl Root {
     }
 }
 
-/// Every path of a file that leads into a module it must not know, in any form of import.
+/// Finds paths into modules that the file must not import, in any form of import.
 pub(super) fn rows(file: &Source, root: &Root) -> Vec<Finding> {
     let place = place(&file.path);
     let Some(own) = place.first().cloned() else {
@@ -89,7 +89,10 @@ pub(super) fn rows(file: &Source, root: &Root) -> Vec<Finding> {
             continue;
         };
         let Some(their_row) = row(module) else {
-            finding(line, format!("`crate::{module}` is no module: import it from where it lives"));
+            finding(
+                line,
+                format!("`crate::{module}` is not a module: import it from its defining module"),
+            );
             continue;
         };
         if file.path == REEXPORT.0 && path == REEXPORT.1 {
@@ -109,16 +112,16 @@ pub(super) fn rows(file: &Source, root: &Root) -> Vec<Finding> {
         if module != own && (strange || (their_row >= own_row && own_row > 0)) {
             finding(
                 line,
-                format!("module `{own}` must not know `{module}`: move what both need up"),
+                format!("module `{own}` must not import `{module}`: move the shared code up"),
             );
         } else if their_row > own_row {
-            finding(line, format!("row 0 knows nothing of ours, and not `{module}`"));
+            finding(line, format!("modules of row 0 must not import `{module}`"));
         }
     }
     found
 }
 
-/// Rows of the table in ARCHITECTURE.md that are not those above, and modules that it lacks.
+/// Finds rows of the table in ARCHITECTURE.md that differ from [`ROWS`], and missing modules.
 pub(super) fn table(page: &Source) -> Vec<Finding> {
     let mut found = Vec::new();
     let mut told = Vec::new();
@@ -142,7 +145,7 @@ pub(super) fn table(page: &Source) -> Vec<Finding> {
     found
 }
 
-/// Names of raft's crates outside the module that contains them.
+/// Finds uses of the raft-rs crates outside `consensus`.
 pub(super) fn raft(file: &Source) -> Vec<Finding> {
     if file.path.starts_with("src/consensus/") {
         return Vec::new();
@@ -158,12 +161,12 @@ pub(super) fn raft(file: &Source) -> Vec<Finding> {
     let finding = |at| Finding {
         file: file.path.clone(),
         line: file.line(at),
-        what: format!("`{}` is named in src/consensus/ only", file.word(at)),
+        what: format!("`{}` may be used only in src/consensus/", file.word(at)),
     };
     places.map(finding).collect()
 }
 
-/// Files that no `mod` line names.
+/// Finds files that no `mod` item declares.
 pub(super) fn dead(files: &[Source]) -> Vec<Finding> {
     let mut declared = vec!["src/lib.rs".to_owned()];
     for file in files {
@@ -181,7 +184,7 @@ pub(super) fn dead(files: &[Source]) -> Vec<Finding> {
     let finding = |file: &Source| Finding {
         file: file.path.clone(),
         line: 1,
-        what: "no `mod` line names this file: name it, or delete it".to_owned(),
+        what: "no `mod` item declares this file: declare or delete it".to_owned(),
     };
     dead.map(finding).collect()
 }
@@ -190,7 +193,7 @@ fn row(module: &str) -> Option<usize> {
     ROWS.iter().position(|modules| modules.contains(&module))
 }
 
-/// The module that a file is: `src/node/run_loop/ready.rs` is node, ready.
+/// Returns the module path of a file.
 fn place(path: &str) -> Vec<String> {
     let inside = path.trim_start_matches("src/").trim_end_matches(".rs");
     let mut parts: Vec<String> = inside.split('/').map(str::to_owned).collect();
@@ -200,7 +203,7 @@ fn place(path: &str) -> Vec<String> {
     parts
 }
 
-/// Every path into this crate, resolved from its root, with its line.
+/// Returns every path into this crate, resolved from the crate root, with its line.
 fn paths(file: &Source, place: &[String]) -> Vec<(Vec<String>, usize)> {
     let mut found = Vec::new();
     let mut inside: Vec<(String, usize)> = Vec::new();
@@ -213,7 +216,7 @@ fn paths(file: &Source, place: &[String]) -> Vec<(Vec<String>, usize)> {
         let here = place.iter().cloned().chain(inside.iter().map(|(name, _)| name.clone()));
         let here: Vec<String> = here.collect();
         let starts = ["crate", "super", "self"].contains(&file.word(at));
-        // What an opaque type may borrow (`use<..>`) is no import.
+        // The capture list of an opaque type (`use<..>`) is not an import.
         if file.word(at) == "use" && file.word(at + 1) != "<" {
             let mut end = at + 1;
             let mut leaves = Vec::new();
@@ -233,7 +236,7 @@ fn paths(file: &Source, place: &[String]) -> Vec<(Vec<String>, usize)> {
     found
 }
 
-/// The leaves of a tree of imports.
+/// Collects the leaves of a `use` tree.
 fn tree(file: &Source, at: &mut usize, prefix: &[String], leaves: &mut Vec<(Vec<String>, usize)>) {
     let mut path = prefix.to_vec();
     let line = file.line(*at);
@@ -273,7 +276,7 @@ fn straight(file: &Source, start: usize) -> Vec<String> {
     path
 }
 
-/// A path from the crate's root, or `None` when it leads elsewhere.
+/// Resolves a path from the crate root. Returns `None` if it refers to another crate.
 fn resolve(path: &[String], here: &[String]) -> Option<Vec<String>> {
     let mut resolved = match path.first()?.as_str() {
         "crate" => Vec::new(),

@@ -1,7 +1,7 @@
-//! The rules of CONTRIBUTING.md that a machine can check, over every file of the project.
+//! Checks every file of the project against the mechanical rules of CONTRIBUTING.md.
 //!
-//! Each finding names the file, the line, and what to do. Every check is tried on small bad
-//! samples, too: a check that finds nothing anywhere proves nothing.
+//! Each finding gives the file, the line and the remedy. Every check is also tested on small
+//! samples that violate its rule, to show that it can fail.
 
 mod imports;
 mod manual;
@@ -15,7 +15,7 @@ use std::{fmt::Write as _, fs, path::Path, sync::LazyLock};
 
 use source::Source;
 
-/// A broken rule.
+/// A violation of a rule.
 #[derive(Debug)]
 struct Finding {
     file: String,
@@ -31,7 +31,7 @@ fn report(findings: Vec<Finding>) {
     assert!(findings.is_empty(), "{} findings\n{text}", findings.len());
 }
 
-/// Every file below `folder` of the project whose name ends in one of `endings`.
+/// Returns every file below `folder` whose name ends with one of `endings`.
 fn files(folder: &str, endings: &[&str]) -> Vec<Source> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut found = Vec::new();
@@ -110,7 +110,7 @@ fn references_lead_somewhere() {
     let read = |path: &str| fs::read_to_string(root.join(path)).ok();
     let pages = documents().into_iter().filter(|it| it.path.ends_with(".md"));
     let mut found: Vec<Finding> = pages.flat_map(|it| references::links(&it, read)).collect();
-    // The checks themselves have samples.
+    // The sources of the checks contain deliberate violations.
     let checked = |it: &&Source| !it.path.starts_with("tests/tidy/");
     let documents = documents();
     let files = all_code().iter().chain(&documents).filter(checked);

@@ -1,8 +1,8 @@
-//! What the manual has to have, because the code has it.
+//! Checks that the manual documents every error.
 
 use crate::{Finding, source::Source};
 
-/// Enums of which each variant is told to people, as an end, a refusal or a wait.
+/// Enums whose variants users see: errors, and reasons for stopping or waiting.
 const DOCUMENTED_ENUMS: [&str; 18] = [
     "MemberError",
     "RescueError",
@@ -24,7 +24,8 @@ const DOCUMENTED_ENUMS: [&str; 18] = [
     "WatchEnd",
 ];
 
-/// Variants that `page` does not name: a row names the enum, or the table's head does.
+/// Finds variants that `page` does not mention. The enum's name can be in the row or in the table
+/// header.
 pub(super) fn undocumented(file: &Source, page: &str) -> Vec<Finding> {
     let mut found = Vec::new();
     for at in 0..file.tokens.len() {
@@ -45,8 +46,8 @@ pub(super) fn undocumented(file: &Source, page: &str) -> Vec<Finding> {
     found
 }
 
-/// The variants of an enum whose body opens at `open`, with their lines; not those that pass
-/// another error on, which has rows of its own.
+/// Returns the variants of the enum whose body starts at `open`, with their lines. Omits
+/// transparent variants, because the wrapped error has its own rows.
 fn variants(file: &Source, open: usize) -> Vec<(usize, &str)> {
     let (mut depth, mut passes_on) = (0, false);
     let mut found = Vec::new();

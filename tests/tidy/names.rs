@@ -16,14 +16,14 @@ pub(super) fn types(file: &Source) -> Vec<Finding> {
             found.push(Finding {
                 file: file.path.clone(),
                 line: file.line(at),
-                what: format!("`{name}`: `{word}` says nothing; name what it is"),
+                what: format!("`{name}`: `{word}` is not descriptive; name the type's role"),
             });
         }
     }
     found
 }
 
-/// `TcpDataFile` as Tcp, Data, File.
+/// Splits a name into words: `TcpDataFile` into Tcp, Data and File.
 fn words(name: &str) -> Vec<String> {
     let mut words: Vec<String> = Vec::new();
     for c in name.chars() {

@@ -1,8 +1,8 @@
-//! Pages refer to pages, and code refers to pages and headings: each reference leads somewhere.
+//! Checks that links between pages, and references from code to pages and headings, are valid.
 
 use crate::{Finding, source::Source};
 
-/// Links of a page to files or headings that are not there; `read` gives the text of a file.
+/// Finds links to missing files or headings. `read` returns the text of a file.
 pub(super) fn links(page: &Source, read: impl Fn(&str) -> Option<String>) -> Vec<Finding> {
     let (mut found, mut is_code) = (Vec::new(), false);
     for (at, line) in page.text.lines().enumerate() {
@@ -16,7 +16,7 @@ pub(super) fn links(page: &Source, read: impl Fn(&str) -> Option<String>) -> Vec
             };
             let has = |it: String| anchor.is_empty() || headings(&it).any(|it| link(it) == anchor);
             if !text.is_some_and(has) {
-                let what = format!("the link to `{target}` leads nowhere");
+                let what = format!("the link to `{target}` is broken");
                 found.push(Finding { file: page.path.clone(), line: at + 1, what });
             }
         }
@@ -24,7 +24,7 @@ pub(super) fn links(page: &Source, read: impl Fn(&str) -> Option<String>) -> Vec
     found
 }
 
-/// Pages that a file names, as `docs/a.md` or `docs/a.md, "Heading"`, and that are not there.
+/// Finds references of the form `docs/a.md` or `docs/a.md, "Heading"` whose target is missing.
 pub(super) fn pages(file: &Source, read: impl Fn(&str) -> Option<String>) -> Vec<Finding> {
     let lines: Vec<&str> = file.text.lines().map(uncommented).collect();
     let mut found = Vec::new();
@@ -37,7 +37,7 @@ pub(super) fn pages(file: &Source, read: impl Fn(&str) -> Option<String>) -> Vec
             if !path.chars().all(|it| it.is_ascii_alphanumeric() || "/-_.".contains(it)) {
                 continue;
             }
-            // A heading may stand on the next line.
+            // The heading may continue on the next line.
             let next = lines.get(at + 1).copied().unwrap_or_default();
             let rest = format!("{} {next}", &line[end..]);
             let heading = rest.strip_prefix(", \"").and_then(|it| it.split('"').next());
@@ -61,13 +61,13 @@ fn headings(text: &str) -> impl Iterator<Item = &str> {
     lines.map(|it| it.trim_start_matches('#').trim())
 }
 
-/// What a link calls a heading.
+/// Returns the anchor of a heading.
 fn link(heading: &str) -> String {
     let kept = |it: &char| it.is_alphanumeric() || " -_".contains(*it);
     heading.to_lowercase().chars().filter(kept).map(|it| if it == ' ' { '-' } else { it }).collect()
 }
 
-/// Where a link of the file `from` leads, from the root.
+/// Resolves a link in the file `from` to a path relative to the project root.
 fn resolve(from: &str, path: &str) -> String {
     let mut parts: Vec<&str> = from.split('/').collect();
     parts.pop();

@@ -6,7 +6,7 @@ const FILE_MAX: usize = 600;
 const FILE_WITH_TESTS_MAX: usize = 800;
 const LINE_MAX: usize = 100;
 
-/// Lines of code of a file, without and with its tests.
+/// Checks the number of code lines of a file, with and without its tests.
 pub(super) fn file(file: &Source) -> Option<Finding> {
     let all = file.code_lines(1, file.code.lines().count().max(1));
     let tests = file.inline_tests().map_or(0, |(first, last)| file.code_lines(first, last));
@@ -19,18 +19,18 @@ pub(super) fn file(file: &Source) -> Option<Finding> {
     (size > max).then(|| Finding {
         file: file.path.clone(),
         line: 1,
-        what: format!("{size} lines of code, and {max} are allowed: split it by what it knows"),
+        what: format!("{size} lines of code exceed the limit of {max}: split the file"),
     })
 }
 
-/// Lines with more columns than allowed.
+/// Finds lines that are too long.
 pub(super) fn lines(file: &Source) -> Vec<Finding> {
     let long = |(_, line): &(usize, &str)| line.chars().count() > LINE_MAX;
     let lines = file.text.lines().enumerate().filter(long);
     let finding = |(at, line): (usize, &str)| Finding {
         file: file.path.clone(),
         line: at + 1,
-        what: format!("{} columns, and {LINE_MAX} are allowed", line.chars().count()),
+        what: format!("{} columns exceed the limit of {LINE_MAX}", line.chars().count()),
     };
     lines.map(finding).collect()
 }

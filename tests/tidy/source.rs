@@ -1,21 +1,21 @@
-//! A file with its comments and strings blanked out, and its words and marks.
+//! A tokenized source file, with its comments and strings blanked out.
 
 /// A file of the project.
 #[derive(Debug)]
 pub(super) struct Source {
-    /// From the project's root.
+    /// The path relative to the project root.
     pub(super) path: String,
     pub(super) text: String,
-    /// The text with comments, strings and characters as blanks; the lines are the same.
+    /// The text with comments and literals replaced by spaces. Line numbers are preserved.
     pub(super) code: String,
     pub(super) tokens: Vec<Token>,
 }
 
-/// A word, `::`, or a single mark.
+/// A word, `::`, or a single punctuation character.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Token {
     pub(super) word: String,
-    /// From 1.
+    /// The line number, starting at 1.
     pub(super) line: usize,
 }
 
@@ -27,7 +27,7 @@ impl Source {
         Self { path, text, code, tokens }
     }
 
-    /// The word at a place, or nothing past the end.
+    /// Returns the token at an index, or an empty string past the end.
     pub(super) fn word(&self, at: usize) -> &str {
         self.tokens.get(at).map_or("", |token| &token.word)
     }
@@ -36,7 +36,7 @@ impl Source {
         self.tokens.get(at).map_or(0, |token| token.line)
     }
 
-    /// The place of the brace that closes the one at `open`.
+    /// Returns the index of the brace that closes the one at `open`.
     pub(super) fn closing(&self, open: usize) -> usize {
         let mut depth = 0;
         for at in open..self.tokens.len() {
@@ -52,13 +52,13 @@ impl Source {
         self.tokens.len()
     }
 
-    /// Lines from `first` to `last` that hold code.
+    /// Counts the lines from `first` to `last` that contain code.
     pub(super) fn code_lines(&self, first: usize, last: usize) -> usize {
         let lines = self.code.lines().skip(first - 1).take(last + 1 - first);
         lines.filter(|line| !line.trim().is_empty()).count()
     }
 
-    /// The first and last line of the inline `mod tests`, if there is one.
+    /// Returns the first and last line of the inline `mod tests`, if any.
     pub(super) fn inline_tests(&self) -> Option<(usize, usize)> {
         let words =
             |at| ["mod", "tests", "{"].iter().enumerate().all(|(n, w)| self.word(at + n) == *w);
@@ -88,7 +88,7 @@ fn tokens(code: &str) -> Vec<Token> {
     found
 }
 
-/// Comments, strings and characters as blanks, line by line the same.
+/// Replaces comments and literals by spaces, and preserves line breaks.
 fn blank(text: &str) -> String {
     let bytes: Vec<char> = text.chars().collect();
     let mut out = String::with_capacity(text.len());
@@ -108,7 +108,7 @@ fn blank(text: &str) -> String {
     out
 }
 
-/// The end of the comment, string or character that starts here, or `at` when none does.
+/// Returns the end of the comment or literal that starts at `at`, or `at` if there is none.
 fn literal_end(text: &[char], at: usize) -> usize {
     let is = |place: usize, c: char| text.get(place) == Some(&c);
     let in_word = at > 0 && (text[at - 1].is_ascii_alphanumeric() || text[at - 1] == '_');
@@ -174,7 +174,7 @@ fn raw_string_end(text: &[char], start: usize, hashes: usize) -> usize {
     text.len()
 }
 
-/// A character's end; a lifetime is none, and stays.
+/// Returns the end of a character literal. Lifetimes are not literals, and are kept.
 fn character_end(text: &[char], start: usize) -> usize {
     if text.get(start + 1) == Some(&'\\') {
         let close = (start + 3..text.len()).find(|at| text[*at] == '\'');

@@ -1,8 +1,8 @@
-//! What must not stand in a file, and what must.
+//! Checks for forbidden and required text.
 
 use crate::{Finding, source::Source};
 
-/// Work that was left undone.
+/// Finds markers of unfinished work.
 pub(super) fn leftovers(file: &Source) -> Vec<Finding> {
     let mut found = Vec::new();
     let mut finding = |line, what: String| {
@@ -18,7 +18,7 @@ pub(super) fn leftovers(file: &Source) -> Vec<Finding> {
             finding(file.line(at), "a test that does not run: repair or delete it".to_owned());
         }
     }
-    // The checks themselves name what they look for.
+    // The sources of the checks contain the markers that they search for.
     if !file.path.starts_with("tests/tidy/") {
         for (at, line) in file.text.lines().enumerate() {
             if let Some(mark) =
@@ -31,7 +31,8 @@ pub(super) fn leftovers(file: &Source) -> Vec<Finding> {
     found
 }
 
-/// Programs that hand an error to Rust: it is printed as `Debug` shows it, without its sentence.
+/// Finds `main` functions that return an error, which Rust prints with `Debug` instead of its
+/// message.
 pub(super) fn mains(file: &Source) -> Vec<Finding> {
     let wanted = ["fn", "main", "(", ")", "-", ">"];
     let returns = |at: &usize| wanted.iter().enumerate().all(|(n, it)| file.word(at + n) == *it);
@@ -44,7 +45,7 @@ pub(super) fn mains(file: &Source) -> Vec<Finding> {
     (0..file.tokens.len()).filter(hands_on).map(finding).collect()
 }
 
-/// `let` chains, which came after the oldest Rust that we support.
+/// Finds `let` chains, which the minimum Rust version does not support.
 pub(super) fn let_chains(file: &Source) -> Vec<Finding> {
     let starts = |at: &usize| match file.word(*at) {
         "&" => file.word(at + 1) == "&" && file.word(at + 2) == "let",
@@ -59,7 +60,7 @@ pub(super) fn let_chains(file: &Source) -> Vec<Finding> {
     (0..file.tokens.len()).filter(starts).map(finding).collect()
 }
 
-/// Whether an `&&` follows in the condition whose pattern starts at `from`.
+/// Returns whether `&&` follows in the condition whose pattern starts at `from`.
 fn goes_on(file: &Source, from: usize) -> bool {
     let (mut at, mut depth, mut in_pattern) = (from, 0, true);
     while at < file.tokens.len() {
@@ -70,7 +71,7 @@ fn goes_on(file: &Source, from: usize) -> bool {
             "{" => at = file.closing(at),
             "=" if depth == 0 && file.word(at - 1) != "." => in_pattern = false,
             "&" if depth == 0 && !in_pattern && file.word(at + 1) == "&" => {
-                // Behind a value it is `and`, else a reference to a reference.
+                // After a value, `&&` is the logical operator. Otherwise it is a double reference.
                 let before = file.word(at - 1);
                 let value = |c: char| c.is_ascii_alphanumeric() || "_)]}?".contains(c);
                 if before.ends_with(value) {
@@ -84,7 +85,7 @@ fn goes_on(file: &Source, from: usize) -> bool {
     false
 }
 
-/// Characters beyond ASCII.
+/// Finds non-ASCII characters.
 pub(super) fn ascii(file: &Source) -> Vec<Finding> {
     let wide = |(at, line): (usize, &str)| {
         let c = line.chars().find(|c| !c.is_ascii())?;
@@ -97,7 +98,7 @@ pub(super) fn ascii(file: &Source) -> Vec<Finding> {
     file.text.lines().enumerate().filter_map(wide).collect()
 }
 
-/// Folders of one machine in documents and in the docs of the code.
+/// Finds machine-specific paths in documents and doc comments.
 pub(super) fn machine_paths(file: &Source) -> Vec<Finding> {
     if file.path.starts_with("tests/tidy/") {
         return Vec::new();
@@ -113,14 +114,14 @@ pub(super) fn machine_paths(file: &Source) -> Vec<Finding> {
             found.push(Finding {
                 file: file.path.clone(),
                 line: at + 1,
-                what: format!("`{folder}` is a folder of one machine: say it for any"),
+                what: format!("`{folder}` is a machine-specific path: use a generic one"),
             });
         }
     }
     found
 }
 
-/// Dependencies without a reason.
+/// Finds dependencies without a comment that gives their purpose.
 pub(super) fn dependencies(file: &Source) -> Vec<Finding> {
     let mut found = Vec::new();
     let mut inside = false;
@@ -142,7 +143,7 @@ pub(super) fn dependencies(file: &Source) -> Vec<Finding> {
             found.push(Finding {
                 file: file.path.clone(),
                 line: at + 1,
-                what: "say behind a `#` why the dependency is worth it".to_owned(),
+                what: "give the reason for the dependency in a `#` comment".to_owned(),
             });
         }
     }

@@ -1,5 +1,5 @@
-//! Three instances with the same options, whatever befalls them: one counts at a time, and no count
-//! is lost.
+//! Runs three instances with the same options under faults. Only one may count at a time, and no
+//! count may be lost.
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// What the instances say.
+/// The instances and their output.
 struct World {
     data: tempfile::TempDir,
     founders: String,
@@ -19,7 +19,7 @@ struct World {
     running: BTreeMap<usize, Child>,
     lines: Receiver<(usize, String)>,
     sender: Sender<(usize, String)>,
-    /// The last count, and who has told it.
+    /// The last count, and the instance that reported it.
     count: u64,
     counts: usize,
 }
@@ -59,7 +59,7 @@ impl World {
         self.data.path().join(dir)
     }
 
-    /// Ends an instance: killed, or asked to.
+    /// Stops an instance with a signal.
     fn end(&mut self, instance: usize, signal: &str) {
         let mut child = self.running.remove(&instance).expect("it runs");
         let id = child.id().to_string();
@@ -69,7 +69,8 @@ impl World {
         assert!(signal == "-KILL" || ended.success(), "{instance} ended with {ended}");
     }
 
-    /// Reads until somebody has said this, and so many counts have come.
+    /// Reads the output until an instance has printed `what`, and `more` further counts have
+    /// arrived.
     fn until(&mut self, what: &str, more: usize) -> usize {
         let (since, wanted) = (Instant::now(), self.counts + more);
         let (mut said, mut last) = (what.is_empty(), 0);
@@ -81,8 +82,8 @@ impl World {
             said |= line.contains(what);
             if let Some(count) = line.strip_prefix("counted ") {
                 let count: u64 = count.parse().expect("a number");
-                // Two that count at once would come to the same number. One that is killed may have
-                // counted once more than it could tell.
+                // Two concurrent leaders would report the same count. A killed instance may have
+                // counted once more than it reported.
                 assert!(count > self.count, "{who} counts {count} after {}", self.count);
                 assert!(count <= self.count + 3, "{who} counts {count} after {}", self.count);
                 (self.count, last) = (count, who);
@@ -96,7 +97,7 @@ impl World {
 impl Drop for World {
     fn drop(&mut self) {
         for child in self.running.values_mut() {
-            // It may have ended by itself.
+            // It may have exited already.
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -113,18 +114,18 @@ fn one_instance_works_at_a_time_whatever_befalls_them() {
     world.until("2 instances live", 5);
     world.start(leader, &leader.to_string(), &at[leader], false);
     world.until("3 instances live", 5);
-    // A lost disk.
+    // Restart an instance with an empty disk.
     let other = (leader + 1) % 3;
     world.end(other, "-TERM");
     std::fs::remove_dir_all(world.dir(&other.to_string())).expect("it was there");
     world.start(other, &other.to_string(), &at[other], false);
     world.until("3 instances live", 5);
-    // Another port.
+    // Restart an instance on another port.
     let third = (leader + 2) % 3;
     world.end(third, "-TERM");
     world.start(third, &third.to_string(), &at[3], false);
     world.until("3 instances live", 5);
-    // Two more, for a while.
+    // Add two instances temporarily.
     world.start(4, "4", &at[4], true);
     world.start(5, "5", &at[5], true);
     world.until("5 instances live", 5);
@@ -134,7 +135,7 @@ fn one_instance_works_at_a_time_whatever_befalls_them() {
     let last = world.count;
     let ended: Vec<usize> = world.running.keys().copied().collect();
     ended.into_iter().for_each(|it| world.end(it, "-TERM"));
-    // Every value is there after all have stopped.
+    // The values survive a restart of all instances.
     for it in 0..3 {
         world.start(it, &it.to_string(), if it == third { &at[3] } else { &at[it] }, false);
     }

@@ -1,6 +1,6 @@
-//! A cluster that changes its members while the network loses, nodes crash between send and sync,
-//! logs are compacted, tails are cut and snapshots are streamed. Nothing may ever disagree, and
-//! once all is well again, everything must work.
+//! Tests membership changes under message loss, crashes between send and sync, compaction,
+//! truncated log tails and snapshot transfers. Members must never disagree, and the cluster must
+//! make progress once the faults end.
 
 use super::*;
 
@@ -11,14 +11,14 @@ struct Churn {
     number: u64,
     next_id: u64,
     leaders: BTreeMap<u64, u64>,
-    /// What a leader knew a peer to have, by leader, term and peer.
+    /// The matched index of each peer, by leader, term and peer.
     matched: BTreeMap<(u64, u64, u64), u64>,
-    /// What was ever applied by anybody.
+    /// Every entry that any member has applied.
     truth: BTreeMap<u64, Bytes>,
     seen: Seen,
 }
 
-/// How often each thing happened: a run in which it did not has shown nothing.
+/// Counts of the events that a run must exercise to be meaningful.
 #[derive(Default, Debug)]
 struct Seen {
     leaders: usize,
@@ -27,7 +27,7 @@ struct Seen {
     crashes: usize,
     cut_tails: usize,
     healed_tails: usize,
-    /// Turns at the end of which a member had several writes out.
+    /// Turns after which a member had several pending writes.
     behind: usize,
 }
 
@@ -70,7 +70,7 @@ fn of_all(count: usize) -> usize {
     if cfg!(debug_assertions) { count * SEEDS / 24 / 3 } else { count }
 }
 
-/// All of them where the code is optimized: see CONTRIBUTING.md.
+/// Optimized builds run all seeds; see CONTRIBUTING.md.
 const SEEDS: usize = if cfg!(debug_assertions) { 2 } else { 24 };
 
 impl Churn {
@@ -171,7 +171,7 @@ impl Churn {
         }
     }
 
-    /// The leader, if there is one, changes one member.
+    /// Proposes a membership change on the leader, if there is one.
     fn change(&mut self) {
         let Some(lead) = self.cluster.lead() else {
             return;
@@ -199,14 +199,14 @@ impl Churn {
         }
     }
 
-    /// The process dies after what may leave at once has left, and before all of it is synced.
+    /// Crashes a node after it has sent its immediate messages, but before all writes are synced.
     fn crash(&mut self, node: u64, cut_tail: bool) {
         if let Some(batch) = self.cluster.node(node).drain() {
             self.cluster.send(node, batch.messages);
         }
         let member = self.cluster.members.get_mut(&node).unwrap();
         for _ in 0..self.draw.below(member.writes.len() as u64 + 1) {
-            // Durable, but nobody heard of it.
+            // The write is durable, but was never reported as such.
             let write = member.writes.pop_front().unwrap();
             member.persist(write);
         }
@@ -226,7 +226,7 @@ impl Churn {
         }
     }
 
-    /// A snapshot of its own state, with some of the log before it kept.
+    /// Takes a local snapshot, and keeps part of the log before it.
     fn snapshot_here(&mut self, node: u64) {
         let member = self.cluster.members.get_mut(&node).unwrap();
         let index = member.consensus.applied_index();
@@ -265,7 +265,8 @@ impl Churn {
     }
 
     fn check(&mut self) {
-        // A member that was removed goes on until the others know: its vote may still be needed.
+        // A removed member keeps running until the others know of the removal, because they may
+        // still need its vote.
         for (_, _, applied) in mem::take(&mut self.cluster.changes) {
             self.seen.changes += usize::from(applied.change.is_some());
         }

@@ -1,5 +1,5 @@
-//! C: what raft asks of its caller; and what of writes, reads and snapshots is decided
-//! here.
+//! Hazards C: the contract between raft-rs and its caller, and the wrapper's rules for writes,
+//! reads and snapshots.
 
 use super::*;
 
@@ -19,7 +19,7 @@ fn c1_what_does_not_fit_together_does_not_open() {
     // A commit beyond the log.
     let lost = error(open(HardState::new(3, 1, 7), entries(5, 6, 3)));
     assert_eq!(lost, OpenError::CommitLost { commit: 7, last_index: 6 });
-    // Gaps, falling terms, another entry where the snapshot is, numbers out of range.
+    // Gaps, decreasing terms, an entry that conflicts with the snapshot, and numbers out of range.
     for list in [
         entries(6, 7, 3),
         vec![entry(5, 3), entry(7, 3)],
@@ -129,7 +129,7 @@ fn c3_raft_hears_of_a_change_only_when_no_barrier_is_out() {
     let change = LogEntry::new(6, 2, EntryKind::Membership, data);
     node.step(id(2), append(2, (5, 2), 5, vec![change])).unwrap();
     flush(&mut node);
-    // A leader of another term commits it: that term is a barrier.
+    // A leader of a later term commits it. The term change is a barrier.
     node.step(id(3), append(3, (6, 2), 6, vec![])).unwrap();
     let batch = node.drain().unwrap();
     assert!(batch.write.unwrap().barrier && batch.committed.len() == 1);
@@ -154,14 +154,14 @@ fn c6_appends_are_durable_in_order_and_nothing_is_acknowledged_before() {
         assert_eq!(acks(&batch.messages), []);
         assert_eq!(batch.write.unwrap().entries, entries(index, index, 2));
     }
-    // An append of nothing that is known to match: its answer acknowledges entries 6 and 7.
+    // The response to an empty matching append acknowledges entries 6 and 7.
     node.step(id(2), heartbeat(2, 5)).unwrap();
     node.step(id(2), append(2, (7, 2), 7, vec![])).unwrap();
     let batch = node.drain().unwrap();
     assert_eq!(acks(&batch.messages), [], "an acknowledgement before fsync");
     assert_eq!(batch.messages[0].1.kind, HEARTBEAT_RESPONSE, "it acknowledges no entry");
     assert!(batch.committed.is_empty(), "committed, but not durable here");
-    // A campaign would vote for entries that are not durable, and so would an answer to one.
+    // A campaign, or a vote in one, would rely on entries that are not durable.
     assert_eq!(node.campaign(), Err(CampaignError::WriteOut));
     for _ in 0..100 {
         node.tick();
@@ -299,7 +299,7 @@ fn c6_a_snapshot_and_the_entries_after_it_are_one_write() {
 
 #[test]
 fn c7_the_window_of_messages_in_flight_is_set_once() {
-    // raft panics on a full window if it is resized in between: no source of this module does.
+    // raft panics if a full inflight window is resized, so this module must never resize it.
     let sources = [
         include_str!("../mod.rs"),
         include_str!("../command.rs"),
@@ -308,7 +308,7 @@ fn c7_the_window_of_messages_in_flight_is_set_once() {
     ];
     let call = ["adjust", "max_inflight"].join("_");
     assert!(sources.iter().all(|source| !source.contains(&call)));
-    // A window that is full: the leader waits, and goes on when it is answered.
+    // The leader waits while the window is full, and continues after a response.
     let mut cluster = Cluster::new(&[1, 2, 3], &[]);
     cluster.elect(1);
     for _ in 0..200 {
@@ -331,7 +331,7 @@ fn c8_after_a_failed_write_nothing_leaves() {
         node.tick();
         assert!(node.drain().is_none());
     }
-    // Another term is a write after that one: it will not be durable either.
+    // The write of a new term is queued behind that one, so it never becomes durable either.
     node.step(id(3), append(9, (7, 2), 5, vec![])).unwrap();
     let batch = node.drain().unwrap();
     assert!(batch.messages.is_empty() && batch.write.unwrap().barrier);
@@ -351,10 +351,10 @@ fn rule_5_a_term_that_is_not_durable_sends_nothing() {
     assert!(batch.messages.is_empty(), "{:?}", batch.messages);
     assert!(batch.committed.is_empty());
     assert_eq!(node.snapshot_message(id(2), 1, 1), None);
-    // A crash here would forget term 2, and no learner has anything of it.
+    // A crash here would lose term 2, so no learner may have received anything from that term.
     let held = node.persisted();
     assert!(held.iter().any(|(to, m)| *to == id(2) && m.kind == APPEND));
-    // From then on appends leave before they are durable here.
+    // From now on, appends are sent before they are durable on the leader.
     flush(&mut node);
     let ack = RaftMessage { index: 3, ..message(APPEND_RESPONSE, 2) };
     node.step(id(2), ack).unwrap();
@@ -371,7 +371,7 @@ fn rule_5_a_commit_alone_causes_no_write() {
     let batch = node.drain().unwrap();
     assert_eq!((batch.write, batch.committed), (None, entries(5, 5, 2)));
     assert!(!batch.messages.is_empty());
-    // It rides on the next write, with what the last one made possible.
+    // The next write includes the commit index.
     node.step(id(2), append(2, (5, 2), 6, entries(6, 6, 2))).unwrap();
     let write = node.drain().unwrap().write.unwrap();
     assert_eq!(write.hard_state, Some(HardState::new(2, 0, 6)));
@@ -412,7 +412,8 @@ fn s5_without_its_tail_a_node_neither_votes_nor_campaigns_until_it_caught_up() {
     }
     assert_eq!(node.role(), Role::Follower);
     assert_eq!(node.campaign(), Err(CampaignError::MayNotVote));
-    // The old leader still believes in the tail: not lost, but known to be missing.
+    // The old leader still assumes the truncated tail. The node knows that it is missing, and does
+    // not treat it as lost.
     node.step(id(2), heartbeat(2, 6)).unwrap();
     let result = node.step(id(2), message(TIMEOUT_NOW, 2));
     assert_eq!(result, Err(Rejected::Ignored(Ignored::MayNotVote)));
@@ -437,7 +438,8 @@ fn s5_without_its_tail_a_node_neither_votes_nor_campaigns_until_it_caught_up() {
 
 #[test]
 fn s5_the_leader_that_may_count_a_lost_acknowledgement_proves_nothing() {
-    // 2 leads in term 2, and has an acknowledgement of entry 5 from node 1, which lost it.
+    // Node 2 leads in term 2, and has an acknowledgement of entry 5 from node 1, which has lost
+    // that entry.
     let restored = RestoredLog {
         hard_state: HardState::new(2, 0, 3),
         entries: entries(2, 4, 2),
@@ -450,7 +452,8 @@ fn s5_the_leader_that_may_count_a_lost_acknowledgement_proves_nothing() {
     assert!(!node.may_vote(), "2 may commit 5 now, by its own copy and the lost one");
     let may_not = Err(Rejected::Ignored(Ignored::MayNotVote));
     assert_eq!(node.step(id(3), vote_request(VOTE, 3, 4, 2)), may_not);
-    // Caught up with 2, it asks for a leader that counts anew, and helps none but 2 to be it.
+    // After catching up, node 1 asks for a new term, which resets the leader's progress, and votes
+    // only for node 2.
     node.tick();
     let (sent, _) = flush(&mut node);
     assert_eq!((node.term(), sent), (3, vec![]));
@@ -494,7 +497,7 @@ fn rule_11_any_leader_hands_out_a_snapshot_that_its_log_follows() {
     cluster.change(1, MembershipChange::AddLearner(id(4)));
     cluster.propose(1, "d");
     cluster.tick_all(3);
-    // The conf state is the one at the index, and must name the receiver.
+    // The conf state must be that of the snapshot's index, and must include the receiver.
     let node = cluster.node(1);
     let last = node.last_index();
     assert_eq!(node.snapshot_message(id(4), last - 3, 2), None);
@@ -508,7 +511,7 @@ fn rule_11_any_leader_hands_out_a_snapshot_that_its_log_follows() {
     node.compact(last);
     assert_eq!(node.snapshot_message(id(4), last - 1, 2), None, "log gone");
     assert!(node.snapshot_message(id(4), last, 2).is_some());
-    // Another leader, under its own term, for the snapshot of the first.
+    // Another leader completes the transfer of the first leader's snapshot, in its own term.
     cluster.node(1).transfer_leader(id(2)).unwrap();
     cluster.settle();
     assert_eq!(cluster.lead(), Some(2));
@@ -532,12 +535,13 @@ fn rule_11_only_the_staged_snapshot_is_stepped() {
     node.expect_snapshot(None);
     assert_eq!(node.step(id(2), install(9, 2)), not_staged);
     assert!(node.drain().is_none());
-    // Outdated by what is committed: raft ignores it, and says how far this node is.
+    // raft ignores a snapshot that is older than the commit index, and reports this node's
+    // progress.
     node.expect_snapshot(Some((3, 2)));
     node.step(id(2), install(3, 2)).unwrap();
     let batch = node.drain().unwrap();
     assert_eq!((batch.write, batch.messages[0].1.index), (None, 4));
-    // One that contradicts a commit.
+    // A snapshot that contradicts a committed entry.
     node.expect_snapshot(Some((3, 1)));
     node.step(id(2), install(3, 1)).unwrap_err();
     assert!(matches!(node.ended(), Some(Ended::Divergence(_))));
@@ -545,8 +549,8 @@ fn rule_11_only_the_staged_snapshot_is_stepped() {
 
 #[test]
 fn a_change_inside_a_snapshot_that_raft_took_already_is_not_made_twice() {
-    // Entry 6 adds a learner, and is to be applied; before it is, a snapshot comes in which that
-    // learner is gone again.
+    // Entry 6 adds a learner. Before it is applied, a snapshot arrives in which that learner has
+    // been removed.
     let mut node = follower();
     let data = MembershipChange::AddLearner(id(4)).encode(Bytes::new());
     let change = LogEntry::new(6, 2, EntryKind::Membership, data);

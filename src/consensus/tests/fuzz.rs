@@ -1,4 +1,4 @@
-//! Random and mutated messages in every role, and runs over a network that loses and delays.
+//! Random and mutated messages in every role, and runs on a network with loss and delay.
 
 use std::{cell::Cell, sync::Once};
 
@@ -12,7 +12,7 @@ thread_local! {
     static PANICS: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Counts every panic of this thread, caught ones too.
+/// Counts every panic of this thread, including caught ones.
 fn count_panics() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -32,7 +32,7 @@ fn learner() -> Consensus {
     node
 }
 
-/// As `follower`, after its tail was cut.
+/// Like `follower`, after its log tail was truncated.
 fn without_tail() -> Consensus {
     let restored = RestoredLog {
         hard_state: HardState::new(2, 0, 4),
@@ -82,7 +82,7 @@ fn f2_messages_without_the_tail_never_panic() {
     hammer(7, without_tail, |node| !node.may_vote());
 }
 
-/// Steps messages until so many came while the node was in its role.
+/// Steps messages until enough of them have arrived while the node was in the given role.
 fn hammer(seed: u64, make: fn() -> Consensus, in_role: fn(&Consensus) -> bool) {
     count_panics();
     let mut draw = Random(XorShift(0x9e37_79b9 + seed));
@@ -109,10 +109,10 @@ fn hammer(seed: u64, make: fn() -> Consensus, in_role: fn(&Consensus) -> bool) {
     assert!(accepted > MESSAGES / 100, "only {accepted} reached raft");
 }
 
-/// More of them where the code is optimized: see CONTRIBUTING.md.
+/// Optimized builds use more messages; see CONTRIBUTING.md.
 const MESSAGES: u64 = if cfg!(debug_assertions) { 10_000 } else { 100_000 };
 
-/// What the node's own loop does between messages.
+/// Performs a random action of the node's run loop between messages.
 fn own_input(draw: &mut Random, node: &mut Consensus) {
     match draw.below(24) {
         0..8 => {
@@ -145,7 +145,7 @@ fn own_input(draw: &mut Random, node: &mut Consensus) {
         15 => node.unreachable(id(3)),
         16 => node.compact(draw.below(12)),
         17 => {
-            // A write that is out meets a message.
+            // The next message then arrives while a write is pending.
             let _ = node.drain();
         }
         _ => {}
@@ -172,7 +172,7 @@ fn draw_message(draw: &mut Random, node: &Consensus, real: &[RaftMessage]) -> Ra
     message
 }
 
-/// Moves a real message to where it fits this node's term and log.
+/// Adjusts a recorded message to this node's term and log.
 fn shift(message: &mut RaftMessage, node: &Consensus) {
     message.term = node.term().max(1);
     message.log_term = message.log_term.min(message.term);
@@ -228,14 +228,14 @@ fn mutate(draw: &mut Random, message: &mut RaftMessage, node: &Consensus) {
     }
 }
 
-/// Messages of a run that works.
+/// Returns the messages of a successful run.
 fn real_messages() -> Vec<RaftMessage> {
     let mut messages = Vec::new();
     run(3, 400, |_, _, message| messages.push(message.clone()));
     messages
 }
 
-/// Every byte that is sent in a run over a network that loses and delays.
+/// Returns all messages sent during a run on a network with loss and delay.
 pub(super) fn lossy_run(seed: u64) -> Vec<Bytes> {
     let mut sent = Vec::new();
     run(seed, 3_000, |from, to, message| {
@@ -254,8 +254,8 @@ pub(super) fn lossy_run(seed: u64) -> Vec<Bytes> {
     sent
 }
 
-/// Three voters for some ticks, over a network that loses a tenth and delays the rest, cuts one
-/// off now and then, and moves the leadership; all must agree in the end.
+/// Runs three voters with 10% message loss, delays, occasional partitions and leadership transfers.
+/// All members must agree at the end.
 fn run(seed: u64, ticks: u64, mut saw: impl FnMut(u64, u64, &RaftMessage)) {
     let mut draw = Random(XorShift(seed.wrapping_mul(0x1234_5678_9abc_def1) | 1));
     let mut cluster = Cluster::new(&[1, 2, 3], &[]);
@@ -303,7 +303,7 @@ fn run(seed: u64, ticks: u64, mut saw: impl FnMut(u64, u64, &RaftMessage)) {
     assert!(states.windows(2).all(|pair| pair[0] == pair[1]));
 }
 
-/// What two members applied at one index is the same, and nobody has ended.
+/// Asserts that members have applied the same entry at each index, and that none has stopped.
 fn agree(cluster: &Cluster) {
     for member in cluster.members.values() {
         assert_eq!(member.consensus.ended(), None);

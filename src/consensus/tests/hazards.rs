@@ -1,4 +1,4 @@
-//! H: raft does wrong without a panic.
+//! Hazards H: cases in which raft-rs misbehaves without a panic.
 
 use super::*;
 
@@ -97,8 +97,8 @@ fn h3_an_append_after_nothing_is_not_acknowledged() {
 
 #[test]
 fn h5_what_was_restored_counts_as_durable_and_what_was_not_drained_does_not() {
-    // raft takes restored entries as durable, so they must have been synced: the log's duty. What
-    // comes later counts only after `persisted`.
+    // raft assumes that restored entries are durable, which the log must ensure. Later entries
+    // count only after `persisted`.
     let mut restored = founding(&[1], &[]);
     restored.hard_state = HardState::new(2, 1, 1);
     restored.entries = entries(2, 4, 2);
@@ -165,7 +165,8 @@ fn h8_nobody_has_a_priority() {
 fn h9_a_read_waits_for_a_round_of_heartbeats() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[]);
     cluster.elect(1);
-    // Partitioned a moment ago, the leader holds what would be its lease: it must not answer.
+    // A leader that was just partitioned would still be within its leader lease, but must not serve
+    // the read.
     cluster.isolate(1);
     cluster.node(1).read_index([1; 16]).unwrap();
     cluster.settle();
@@ -190,7 +191,7 @@ fn h10_a_change_acts_when_it_is_applied_and_an_empty_one_does_nothing() {
     for node in [1, 2, 3] {
         assert_eq!(cluster.node(node).learners(), [id(4)]);
     }
-    // What raft ignored comes as an empty entry, and is the same no-op everywhere.
+    // A change that raft ignored becomes an empty entry, which is a no-op on every member.
     let mut node = follower();
     let before = (node.voters(), node.learners());
     for kind in [EntryKind::Membership, EntryKind::Normal] {
@@ -216,7 +217,7 @@ fn h10_a_restarted_node_gets_the_changes_after_its_snapshot_again() {
 
 #[test]
 fn h11_node_0_is_nobody() {
-    // The type has no 0, so no sender is 0; and a vote for nobody is not a vote for node 0.
+    // `NodeId` excludes 0, so no sender is 0, and the absence of a vote is not a vote for node 0.
     assert_eq!(NodeId::new(0), None);
     let result = follower().step(id(1), vote_request(VOTE, 3, 5, 2));
     assert_eq!(result, misbehaving(Misbehaving::FromSelf));

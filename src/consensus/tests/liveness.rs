@@ -1,8 +1,8 @@
-//! L: what may come to a stand; and the membership from a joiner to its removal.
+//! Hazards L: loss of liveness. Also tests the membership from joining to removal.
 
 use super::*;
 
-/// Voters 1, 2, 3 with a log of which nothing is left in memory, and a learner 4 that has nothing.
+/// Returns voters 1, 2 and 3 with a fully compacted log, and an empty learner 4.
 fn with_joiner() -> Cluster {
     let mut cluster = Cluster::new(&[1, 2, 3], &[]);
     cluster.elect(1);
@@ -27,7 +27,7 @@ fn a_joiner_gets_a_snapshot_then_entries_then_a_vote_and_leaves() {
     assert_eq!((leader, to), (1, 4));
     assert_eq!(meta.learners, [4]);
     assert_eq!(cluster.node(1).progress(id(4)).unwrap().replication, Replication::Snapshot);
-    // A learner that has nothing is not promoted, however short the log is.
+    // An empty learner is not promoted, however short the log is.
     let promote = MembershipChange::Promote(id(4));
     let result = cluster.node(1).propose_change(promote, Bytes::new());
     assert!(matches!(result, Err(ChangeError::NotCaughtUp { .. })));
@@ -64,7 +64,7 @@ fn a_joiner_gets_a_snapshot_then_entries_then_a_vote_and_leaves() {
 fn l1_a_snapshot_that_failed_is_needed_again() {
     let mut cluster = with_joiner();
     assert_eq!(cluster.needed.len(), 1);
-    // Until it is reported, nothing else goes to the receiver.
+    // Nothing else is sent to the receiver until the snapshot's result is reported.
     cluster.tick_all(30);
     assert_eq!(cluster.needed.len(), 1);
     cluster.node(1).report_snapshot(id(4), false);
@@ -78,7 +78,7 @@ fn l2_a_snapshot_names_its_receiver_before_it_is_needed() {
     for (_, to, meta) in mem::take(&mut cluster.needed) {
         assert!(meta.learners.contains(&to), "{meta:?}");
     }
-    // A receiver ignores one that does not name it, without harm.
+    // A receiver safely ignores a snapshot whose membership does not include it.
     let mut node = follower();
     node.expect_snapshot(Some((9, 2)));
     let install = RaftMessage { snapshot: Some(meta(9, 2, &[2, 3], &[])), ..message(SNAPSHOT, 2) };
@@ -95,13 +95,13 @@ fn l3_the_defaults_of_raft_are_not_used() {
     assert_eq!(config.max_uncommitted_size, 1 << 20);
     assert_eq!(config.max_committed_size_per_ready, (1 << 16) / 3);
     assert_eq!(config.max_inflight_msgs, 16);
-    // Pre-vote: a campaign that cannot be won moves no term.
+    // Pre-vote: a campaign that cannot be won does not raise the term.
     let mut cluster = Cluster::new(&[1, 2, 3], &[]);
     cluster.elect(1);
     cluster.isolate(3);
     cluster.tick_all(100);
     assert_eq!(cluster.node(3).term(), cluster.node(1).term());
-    // Check-quorum: a leader that hears of nobody steps down.
+    // Check-quorum: an isolated leader steps down.
     cluster.isolate(1);
     cluster.tick_all(30);
     assert_ne!(cluster.node(1).role(), Role::Leader);
@@ -174,7 +174,7 @@ fn l4_impossible_changes_are_refused_and_applied_as_nothing() {
     flush(&mut single);
     let result = single.propose_change(Remove(id(1)), Bytes::new());
     assert_eq!(result, Err(ChangeError::LastVoter));
-    // What is committed all the same does nothing, with every member alike.
+    // An invalid change that is committed anyway is a no-op on every member.
     for (index, change) in (6..).zip([AddLearner(id(2)), Promote(four), Remove(four)]) {
         let data = change.encode(Bytes::from_static(b"c"));
         let entry = LogEntry::new(index, 3, EntryKind::Membership, data);
@@ -272,7 +272,7 @@ fn l6_each_refusal_of_a_proposal_has_its_name() {
 fn l7_a_removed_node_disturbs_nobody() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[]);
     cluster.elect(1);
-    // 3 does not learn of its removal, and campaigns for ever.
+    // Node 3 does not learn of its removal, and campaigns forever.
     cluster.isolate(3);
     cluster.change(1, MembershipChange::Remove(id(3)));
     cluster.cut.clear();
@@ -284,7 +284,7 @@ fn l7_a_removed_node_disturbs_nobody() {
     }
     assert_eq!(cluster.lead(), Some(1));
     assert_eq!(cluster.node(1).term(), term);
-    // Its answers are those of a stranger.
+    // Its responses are ignored like those of an unknown peer.
     let result = cluster.node(1).step(id(3), message(APPEND_RESPONSE, term));
     assert_eq!(result, Err(Rejected::Ignored(Ignored::NotAMember)));
 }

@@ -1,5 +1,5 @@
-//! One test per hazard of raft-rs, named after it (docs/design/raft.md, "Hazards"); most on a
-//! little cluster in memory that persists at once.
+//! One test per hazard of raft-rs, named after it (docs/design/raft.md, "Hazards"). Most use a
+//! small in-memory cluster whose writes are durable immediately.
 
 mod churn;
 mod contract;
@@ -24,26 +24,26 @@ use super::{
 };
 use crate::wire::EntryKind;
 
-/// Members, what they have on their disks, and a network between them.
+/// Members with their disks, and the network between them.
 pub(super) struct Cluster {
     pub(super) members: BTreeMap<u64, Member>,
     pub(super) network: VecDeque<(u64, u64, RaftMessage)>,
-    /// Links that lose everything, by sender and receiver.
+    /// Links that drop all messages, by sender and receiver.
     pub(super) cut: BTreeSet<(u64, u64)>,
-    /// Snapshots that leaders found to be needed: (leader, receiver, which).
+    /// The snapshots that leaders have requested, as (leader, receiver, metadata).
     pub(super) needed: Vec<(u64, u64, SnapshotMeta)>,
     pub(super) reads: Vec<(u64, [u8; 16], u64)>,
     pub(super) changes: Vec<(u64, u64, AppliedChange)>,
-    /// How long writes stay out: until `persist_some` by this draw, or no time at all.
+    /// If set, writes stay pending for a random time. Otherwise they are durable immediately.
     pub(super) slow: Option<Random>,
 }
 
 pub(super) struct Member {
     pub(super) consensus: Consensus,
     pub(super) disk: Disk,
-    /// Writes that are out, oldest first, and what was staged when they were handed out.
+    /// Pending writes, oldest first, each with the snapshot that was staged at the time.
     pub(super) writes: VecDeque<(RaftWrite, BTreeMap<u64, Bytes>)>,
-    /// What was applied: the data of each entry, by index.
+    /// The data of each applied entry, by index.
     pub(super) state: BTreeMap<u64, Bytes>,
     pub(super) staged: BTreeMap<u64, Bytes>,
 }
@@ -78,7 +78,7 @@ pub(super) fn meta(index: u64, term: u64, voters: &[u64], learners: &[u64]) -> S
     SnapshotMeta { index, term, voters: voters.to_vec(), learners: learners.to_vec() }
 }
 
-/// What founders of a cluster with these members start from.
+/// Returns the initial log of the founders of a cluster with these members.
 pub(super) fn founding(voters: &[u64], learners: &[u64]) -> RestoredLog {
     RestoredLog {
         hard_state: HardState::new(1, 0, 1),
@@ -88,7 +88,7 @@ pub(super) fn founding(voters: &[u64], learners: &[u64]) -> RestoredLog {
     }
 }
 
-/// What a member starts from that has nothing.
+/// Returns the initial log of an empty member.
 pub(super) fn nothing() -> RestoredLog {
     RestoredLog {
         hard_state: HardState::default(),
@@ -107,7 +107,7 @@ pub(super) fn entries(from: u64, to: u64, term: u64) -> Vec<LogEntry> {
     (from..=to).map(|index| entry(index, term)).collect()
 }
 
-/// A message of this kind and term, and nothing else.
+/// Returns a message with only its kind and term set.
 pub(super) fn message(kind: u32, term: u64) -> RaftMessage {
     RaftMessage { kind, term, ..RaftMessage::default() }
 }
@@ -129,7 +129,7 @@ pub(super) fn vote_request(kind: u32, term: u64, index: u64, log_term: u64) -> R
     RaftMessage { index, log_term, ..message(kind, term) }
 }
 
-/// Drains and persists everything; returns what was sent, and what was committed.
+/// Drains and persists everything. Returns the sent messages and the committed entries.
 pub(super) fn flush(node: &mut Consensus) -> (Vec<(NodeId, RaftMessage)>, Vec<LogEntry>) {
     let (mut sent, mut committed) = (node.persisted(), Vec::new());
     while let Some(batch) = node.drain() {
@@ -156,7 +156,7 @@ pub(super) fn follower() -> Consensus {
     node
 }
 
-/// As `follower`, having lost its leader and asking for pre-votes in term 2.
+/// Like `follower`, but without a leader and requesting pre-votes in term 2.
 pub(super) fn pre_candidate() -> Consensus {
     let mut node = follower();
     node.campaign().unwrap();
@@ -165,7 +165,7 @@ pub(super) fn pre_candidate() -> Consensus {
     node
 }
 
-/// As `follower`, asking for votes in term 3.
+/// Like `follower`, but requesting votes in term 3.
 pub(super) fn candidate() -> Consensus {
     let mut node = pre_candidate();
     node.step(id(2), message(PRE_VOTE_RESPONSE, 3)).unwrap();
@@ -174,7 +174,7 @@ pub(super) fn candidate() -> Consensus {
     node
 }
 
-/// As `follower`, leading in term 3; its log is 2..=6, committed up to 6.
+/// Like `follower`, but leading in term 3. Its log is 2..=6, committed up to 6.
 pub(super) fn leader() -> Consensus {
     let mut node = candidate();
     node.step(id(2), message(VOTE_RESPONSE, 3)).unwrap();
@@ -216,7 +216,7 @@ impl Cluster {
         self.members.insert(node, Member { consensus, disk, writes, state, staged });
     }
 
-    /// The process dies and starts again from its disk.
+    /// Crashes a node, and restarts it from its disk.
     pub(super) fn restart(&mut self, node: u64, may_vote: bool) {
         let member = self.members.get_mut(&node).unwrap();
         let restored = RestoredLog {
@@ -234,7 +234,7 @@ impl Cluster {
         &mut self.members.get_mut(&node).unwrap().consensus
     }
 
-    /// Drains one member, and persists what it wants, at once unless disks are slow.
+    /// Drains one member, and persists its writes immediately unless disks are slow.
     pub(super) fn drain(&mut self, node: u64) {
         while let Some(batch) = self.node(node).drain() {
             self.send(node, batch.messages);
@@ -257,7 +257,7 @@ impl Cluster {
         }
     }
 
-    /// Makes the oldest `count` writes of a member durable, and says so.
+    /// Makes the oldest `count` writes of a member durable, and reports that to it.
     pub(super) fn persist(&mut self, node: u64, count: u64) {
         for _ in 0..count {
             let member = self.members.get_mut(&node).unwrap();
@@ -294,7 +294,7 @@ impl Cluster {
         nodes.into_iter().for_each(|node| self.drain(node));
     }
 
-    /// Delivers everything, and all that follows from it.
+    /// Delivers messages until none are left.
     pub(super) fn settle(&mut self) {
         self.drain_all();
         for _ in 0..10_000 {
@@ -339,7 +339,7 @@ impl Cluster {
         self.settle();
     }
 
-    /// Streams the snapshot that `leader` needs for `to`: staged, announced, handed out.
+    /// Transfers the snapshot that `leader` needs for `to`, and stages it for installation.
     pub(super) fn stage(&mut self, leader: u64, to: u64, meta: &SnapshotMeta) {
         let state = self.members[&leader].state.range(..=meta.index);
         let state = state.map(|(&index, data)| (index, data.clone())).collect();
@@ -382,7 +382,7 @@ impl Member {
     }
 }
 
-/// A small generator, so that runs repeat.
+/// A seeded generator, which makes runs reproducible.
 pub(super) struct Random(pub(super) XorShift);
 
 impl Random {

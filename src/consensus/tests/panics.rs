@@ -1,8 +1,9 @@
-//! P: input of peers on which raft 0.7 panics. `Panicked` would mean that the last belt held.
+//! Hazards P: peer input on which raft 0.7 panics. Validation must reject it first; `Panicked`
+//! would mean that only the final `catch_unwind` stopped it.
 
 use super::*;
 
-/// Steps it in every role; returns what came of it. Nothing may have panicked.
+/// Steps the message in every role, asserts that nothing panicked, and returns the results.
 fn in_every_role(make: impl Fn(u64) -> RaftMessage) -> Vec<Result<(), Rejected>> {
     let nodes = [follower(), pre_candidate(), candidate(), leader()];
     let step = |mut node: Consensus| {
@@ -24,7 +25,7 @@ fn p1_a_heartbeat_beyond_the_log_ends_the_node_as_log_lost() {
     let expected = Ended::LogLost { leader: id(2), commit: 6, last_index: 5 };
     assert_eq!(node.ended(), Some(&expected));
     assert!(expected.to_string().contains("rejoin empty under a new id"));
-    // The end is final: no vote, no acknowledgement, no proposal, no read.
+    // A stopped node never votes, acknowledges, proposes or reads again.
     let request = vote_request(VOTE, 9, 99, 8);
     assert_eq!(node.step(id(3), request), Err(Rejected::Ignored(Ignored::Ended)));
     assert_eq!(node.propose(Bytes::new()), Err(ProposeError::Ended));
@@ -50,7 +51,7 @@ fn p2_an_append_that_contradicts_a_commit_ends_the_node_as_divergent() {
             "{ended:?}"
         );
     }
-    // What is not committed may be replaced.
+    // Uncommitted entries may be replaced.
     let mut node = follower();
     node.step(id(3), append(3, (4, 2), 5, vec![entry(5, 3)])).unwrap();
     let (_, committed) = flush(&mut node);
@@ -171,7 +172,7 @@ fn p9_huge_numbers_are_refused_in_every_role() {
             }
         }
     }
-    // The largest that pass.
+    // The largest accepted values.
     let edge = (1 << 62) - 1;
     in_every_role(|term| append(term, (edge, term), edge, vec![]));
     let far = follower().step(id(3), vote_request(VOTE, 2 + (1 << 32), 5, 2));
@@ -190,7 +191,7 @@ fn p10_the_term_before_the_first_entry_is_kept() {
     let (sent, _) = flush(&mut node);
     assert!(sent[0].1.reject);
     assert_eq!(node.ended(), None);
-    // And so does a leader, whatever hint comes.
+    // A leader does the same, for any hint.
     for hint in [0, 1, 4, 5, 6, 7, (1 << 62) - 1] {
         let mut node = leader();
         node.compact(6);

@@ -1,4 +1,4 @@
-//! V: what a message must be before raft sees it, field by field.
+//! Hazards V: the validation of each field of a message before raft-rs sees it.
 
 use super::*;
 
@@ -95,17 +95,18 @@ fn v_a_membership_entry_can_be_read_before_it_is_taken() {
         let entry = LogEntry::new(6, 2, EntryKind::Membership, Bytes::from_static(data));
         append(2, (5, 2), 4, vec![entry])
     };
-    // Not a record; no node; an unknown type.
+    // An invalid record, a missing node id, and an unknown type.
     for data in [&b"\xff\xff"[..], b"\x10\x01", b"\x10\x07\x18\x04"] {
         let expected = Rejected::Misbehaving(Misbehaving::Entries);
         assert_eq!(judged(2, with(data)), expected);
     }
     follower().step(id(2), with(b"")).unwrap();
     follower().step(id(2), with(b"\x10\x02\x18\x04")).unwrap();
-    // raft reads what this module writes.
+    // raft can decode the encoding of this module.
     let data = MembershipChange::AddLearner(id(4)).encode(Bytes::new());
     assert_eq!(data, Bytes::from_static(b"\x10\x02\x18\x04"));
-    // One on the disk that nobody can read ends the node: skipping it would split the members.
+    // An undecodable change in the log stops the node, because skipping it would make the members
+    // diverge.
     let mut node = follower();
     let entry = LogEntry::new(6, 2, EntryKind::Membership, Bytes::from_static(b"\xff"));
     node.applied_change(&entry).unwrap_err();
@@ -171,7 +172,7 @@ fn applied_entries_come_once_and_in_order() {
     assert_eq!(node.applied_change(&entry(4)), expected);
     node.applied_change(&entry(5)).unwrap();
     assert!(node.applied_change(&entry(5)).is_err());
-    // Applied is never put back, and never beyond what is durable and committed.
+    // The applied index never decreases, and never exceeds the durable commit index.
     node.applied(2);
     node.applied(99);
     assert_eq!(node.applied_index(), 4);

@@ -15,7 +15,7 @@ fn ann() -> Identities {
     Identities::new([Identity::Digest(id)]).expect("one")
 }
 
-/// The same calls by a client and by a session, as one of them.
+/// Makes the same call through either a client or a session.
 macro_rules! ask {
     ($trio:expr, $asker:expr, $call:ident ( $($arg:expr),* )) => {{
         let answer = $asker.$call($($arg),*);
@@ -53,7 +53,7 @@ fn a_handle_may_what_its_identities_may() {
     let session = session_of(&mut trio, &owner);
     let stranger = session_of(&mut trio, &world);
     let no = no_auth("/ann", Rights::READ);
-    // Alike, outside and inside of sessions.
+    // The results must be the same with and without a session.
     macro_rules! alike {
         ($owner:expr, $other:expr, $n:expr) => {{
             ask!(trio, $owner, get(&at, Linearizable)).expect("hers");
@@ -100,7 +100,7 @@ fn a_handle_may_what_its_identities_may() {
     }
     alike!(owner, world, 0);
     alike!(session, stranger, 1);
-    // What the session's client does is outside the session, with the same identities.
+    // The session's client acts outside the session, with the same identities.
     assert_eq!(*session.client().identities(), ann());
     let ephemeral = path("/ann/e");
     ask!(trio, session, create(&ephemeral, "", CreateMode::Ephemeral)).expect("hers");
@@ -153,7 +153,7 @@ fn watches_locks_and_elections_have_the_rights_of_who_asks() {
     trio.wait(close).expect("closed");
     let ended = its.next_timeout(Duration::ZERO);
     assert!(matches!(ended, Some(Err(Error::WatchEnded(_)))), "{ended:?}");
-    // The lock's nodes have the list of their parent.
+    // The lock's znodes have the ACL of their parent.
     let lock = session.lock(&path("/ann/lock"));
     let refused = stranger.lock(&path("/ann/lock"));
     let (mut lock, mut refused) = (lock, refused);
@@ -177,7 +177,7 @@ fn watches_locks_and_elections_have_the_rights_of_who_asks() {
     assert!(matches!(refusal(end), OpError::NoAuth { .. }));
 }
 
-/// Who attaches a session decides who it is from then on.
+/// A session takes the identities of the client that attaches it.
 #[test]
 fn a_session_that_is_attached_has_the_identities_of_who_attaches_it() {
     let mut trio = Trio::new();
@@ -268,7 +268,7 @@ fn secrets_are_in_no_reply_no_log_and_no_debug_text() {
     };
     show(&ask!(trio, session, txn(Txn::all([made.clone()]))).expect("open"));
     show(&ask!(trio, session, set_acl(&at, acl, None)).expect("hers"));
-    // Of those who may see the hash only its owner does, and not by accident.
+    // Only the owner can read the password hash, and `Debug` output never shows it.
     let (hers, _) = ask!(trio, owner, get_acl(&at, Linearizable)).expect("hers");
     assert!(matches!(&hers.grants()[0].principal, Principal::Digest(id) if id.hash() == HASH));
     let (masked, _) = ask!(trio, world, get_acl(&at, Linearizable)).expect("it may be read");

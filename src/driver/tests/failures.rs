@@ -24,7 +24,7 @@ pub(super) fn open(fs: &MemoryFs, n: u64, draw: u64) -> (Log, Restored) {
     (Log::Wal(Box::new(wal)), restored)
 }
 
-/// Three hosts on disks that can be told to fail.
+/// Returns three hosts on disks with fault injection.
 pub(crate) fn on_disks() -> (Trio, [MemoryFs; 3]) {
     let (board, now) = (MemoryNetwork::new(), Arc::new(Mutex::new(Duration::ZERO)));
     let disks = [(); 3].map(|()| MemoryFs::new());
@@ -81,7 +81,7 @@ fn a_disk_that_fails_ends_its_host_and_the_others_go_on() {
         let other = trio.client(leader % 3 + 1);
         let made = trio.until("a successor", |it| it.wait(make(&other, "/after", 1)).ok());
         assert!(made.path().is_some());
-        // The same disk, mended: everything that was acknowledged is there.
+        // After the same disk is repaired, it has every acknowledged write.
         trio.hosts[leader as usize - 1] = None;
         disks[leader as usize - 1].arm(&[]);
         let log = open(&disks[leader as usize - 1], leader, 2);
@@ -99,7 +99,7 @@ fn a_disk_that_fails_ends_its_host_and_the_others_go_on() {
     }
 }
 
-/// Writes until the leader's disk has no space: it is taken to be full until the log tries again.
+/// Writes until the leader's disk is out of space. It counts as full until the log retries.
 pub(crate) fn fill_up(trio: &mut Trio, disks: &[MemoryFs; 3], leader: u64) {
     let (host, client) = (leader as usize - 1, trio.client(leader));
     let no_space = |trio: &Trio| {
@@ -113,7 +113,7 @@ pub(crate) fn fill_up(trio: &mut Trio, disks: &[MemoryFs; 3], leader: u64) {
         assert!(n < 100, "a segment never fills up");
         let write = make(&client, &format!("/fill{n}"), 4000);
         let running = trio.hosts[host].as_mut().expect("it runs");
-        // Only the making of the next spare segment meets the full disk.
+        // Only the creation of the next spare segment hits the full disk.
         let done: Vec<_> = running.turn(Now { mono, wall_ms: 7 }).housework;
         disks[host].arm(&[Fault::NoSpace(1)]);
         for done in done.into_iter().filter_map(BackgroundTask::run) {
@@ -134,7 +134,7 @@ fn a_nearly_full_disk_refuses_what_grows_and_takes_what_shrinks() {
     trio.wait(make(&client, "/old", 1)).expect("there is room");
     let mono = *trio.now.lock().unwrap();
     fill_up(&mut trio, &disks, leader);
-    // Until the log tries again the disk is taken to be full.
+    // The disk counts as full until the log retries.
     let status = client.status();
     let mut refused = make(&client, "/refused", 1);
     let mut opened = client.open_session(Duration::from_secs(3));
@@ -204,7 +204,7 @@ fn a_driver_says_why_its_node_has_ended() {
     fs.arm(&[Fault::FailSync(1)]);
     let error = make(&client, "/b", 1).wait().expect_err("the disk fails");
     assert!(error.outcome_unknown(), "{error:?}");
-    // The answer may come a moment before the thread is gone; this one comes after the end.
+    // The response may arrive just before the thread exits, so repeat the call until it fails.
     let error = loop {
         match client.status().wait() {
             Ok(_) => {}
@@ -232,7 +232,7 @@ fn too_many_writes_are_refused_in_order_and_it_recovers() {
     let write = |n: usize| session.create(&path(&format!("/n{n}")), "", CreateMode::Persistent);
     let mut writes: Vec<_> = (0..12).map(write).collect();
     trio.run(Duration::from_secs(1));
-    // Submitted when there is room again, but before anybody has seen the refusal.
+    // Submitted when there is capacity again, but before the refusal has been read.
     let unseen = write(12);
     let mut answers = Vec::new();
     for write in writes.drain(..9) {
@@ -271,7 +271,7 @@ fn rule_7_a_full_inbox_leaves_no_hole_in_a_session() {
     let mut full = write(2);
     let behind = write(3);
     trio.run(Duration::from_millis(100));
-    // There is room again, but nobody has seen the refusal: only what it held up.
+    // There is capacity again, but only the result of a withheld write has been read.
     assert_eq!(trio.wait(behind).expect_err("it would leave a hole"), Error::Withheld);
     let unseen = write(4);
     trio.run(Duration::from_millis(100));
@@ -283,7 +283,7 @@ fn rule_7_a_full_inbox_leaves_no_hole_in_a_session() {
     let seen = write(5);
     trio.wait(seen).expect("seen, so it goes on");
     assert_eq!(trio.wait(unseen).expect_err("it would leave a hole"), Error::Withheld);
-    // To look at a refusal of the inbox is not to look at one of the node.
+    // Reading a refusal from the inbox does not count as reading one from the node.
     let big = session.create(&path("/big"), vec![0; 2 << 20], CreateMode::Persistent);
     let (_room, full) = (write(6), write(7));
     trio.run(Duration::from_millis(100));
@@ -326,8 +326,7 @@ fn without_random_bytes_there_are_no_secrets_and_the_node_goes_on() {
     assert_eq!(ended(&trio, 1), None);
 }
 
-/// While the node waits for its disk the host takes nothing, and asks for no turn that would find
-/// nothing to do.
+/// While the node waits for its disk, the host accepts no requests and requests no idle turns.
 #[test]
 fn a_host_that_waits_for_its_disk_takes_nothing_and_does_not_spin() {
     let (board, now) = (MemoryNetwork::new(), Arc::new(Mutex::new(Duration::ZERO)));
@@ -358,7 +357,8 @@ fn a_host_that_waits_for_its_disk_takes_nothing_and_does_not_spin() {
     std::thread::scope(|scope| {
         scope.spawn(|| queue.work(&mailbox));
         let answer = loop {
-            // However long the worker takes to begin, the disk does not hang.
+            // Stop the clock while the node is blocked, so that a slow worker does not look like a
+            // hung disk.
             let ms = if host.node().is_blocked() { 0 } else { 1 };
             turn_after(&mut host, ms);
             mailbox.wait(Duration::from_millis(1));

@@ -1,4 +1,4 @@
-//! Sessions of gateway clients beside those of handles: there is one table of both.
+//! Tests that gateway clients and handles share one session table.
 
 use super::*;
 use crate::{
@@ -7,7 +7,7 @@ use crate::{
     op::Outcome,
 };
 
-/// What a client of a gateway is told next, apart from renewals.
+/// Returns the next response for a gateway client, skipping renewals.
 fn told(trio: &mut Trio, gateway: &Gateway, client: u64) -> GatewayAnswer {
     let mut events = Vec::new();
     trio.until("the client is told", |_| {
@@ -54,7 +54,7 @@ fn a_session_goes_from_a_handle_to_a_gateway_and_back_and_each_owner_learns_of_i
     let attached = trio.client(1).attach(next);
     let back = trio.wait(attached).expect("the secret is right");
     assert_eq!(told(&mut trio, &gateway, 7), GatewayAnswer::Over(Detach::Moved));
-    // The client leaves, and takes nothing of the next owner's with it.
+    // The client's departure must not affect the session's next owner.
     gateway.send(vec![(7, GatewayRequest::Leave)]);
     drop(gateway);
     trio.run(Duration::from_secs(10));
@@ -89,7 +89,7 @@ fn a_client_that_leaves_a_gateway_stops_its_session_and_no_other() {
     assert_eq!(lives, [false, true]);
 }
 
-/// A handle may name any epoch, and there is none after the last one.
+/// A handle may attach with any epoch, including the maximum, which has no successor.
 #[test]
 fn a_session_with_the_last_epoch_is_refused_to_a_gateway() {
     let mut trio = Trio::new();

@@ -8,7 +8,7 @@ use std::{
 use super::*;
 use crate::{client::Completion, config::ConfigError, node::ReadOp};
 
-/// The nodes above a contender's are containers, unless somebody else has made them.
+/// The missing ancestors of a contender's znode are created as containers.
 #[test]
 fn a_lock_leaves_nothing_behind_and_can_be_taken_again() {
     let mut trio = Trio::new();
@@ -62,7 +62,7 @@ fn a_guard_says_held_when_it_is_handed_out() {
     let mut second = waiter.lock(&path("/l"));
     trio.run(Duration::from_millis(500));
     assert_eq!(second.ahead(), Some(1));
-    // Everybody sleeps for longer than any session lives; no tick catches up with that.
+    // All hosts are suspended for longer than any session's TTL. Missed ticks are not made up.
     *trio.now.lock().unwrap() += Duration::from_secs(60);
     drop(first);
     let second = trio.until("its turn comes", |_| second.try_take()).expect("both live on");
@@ -137,7 +137,7 @@ fn a_waker_of_a_stream_that_panics_leaves_the_node_alone() {
     assert!(trio.wait(client.create(&path("/b"), "", CreateMode::Persistent)).is_ok());
 }
 
-/// Looks at the tree in the very moment in which it is woken.
+/// A waker that reads the tree at the moment when it is woken.
 struct ReadingWaker(Client, Mutex<Option<Zxid>>);
 
 impl Wake for ReadingWaker {
@@ -196,7 +196,7 @@ fn what_is_asked_of_a_host_that_is_gone_is_not_asked_again_there() {
     trio.hosts[0] = None;
     let error = client.status().wait().expect_err("it is gone");
     assert!(!error.is_retryable() && !error.outcome_unknown(), "{error}");
-    // With one of three left nobody leads: nothing was sent that could take effect.
+    // One member of three cannot elect a leader, so nothing was sent that could take effect.
     let alone = trio.client(2);
     trio.hosts[2] = None;
     trio.run(Duration::from_secs(2));

@@ -15,7 +15,7 @@ const TICK: Duration = Duration::from_millis(10);
 struct IdleHosts {
     trio: Trio,
     wake_at: [Duration; 3],
-    /// At how many moments each was awake.
+    /// The number of wakeups of each host.
     wakes: [u32; 3],
 }
 
@@ -47,7 +47,7 @@ impl IdleHosts {
         true
     }
 
-    /// The milliseconds until something is so.
+    /// Runs until the condition holds, and returns the elapsed milliseconds.
     fn until(&mut self, mut is_so: impl FnMut(&mut Trio) -> bool) -> u32 {
         let found = (1..10_000).find(|_| {
             self.run(1);
@@ -108,7 +108,7 @@ fn a_session_ends_at_the_same_moment_whenever_its_leader_wakes() {
     assert_eq!(lives, [lives[0]; 4]);
 }
 
-/// The thread may have stood still between its look at the clock and that entry.
+/// The thread may have been suspended between reading the clock and proposing the entry.
 #[test]
 fn the_first_tick_after_an_entry_has_the_true_time() {
     for ms in 100..120 {

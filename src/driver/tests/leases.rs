@@ -1,4 +1,4 @@
-//! Handles of leases beside a session's own.
+//! Tests of the handles of additional leases.
 
 use super::*;
 use crate::client::{Lease, LeaseState, SessionKey};
@@ -20,7 +20,7 @@ fn a_lease_lives_while_its_handle_does_and_is_revoked_alone() {
     let session = trio.session(2);
     let asked = session.client().now();
     let lease = granted(&mut trio, &session);
-    // What was granted is safe from when it was asked for, without any keep-alive.
+    // Without a keep-alive, the lease is valid for its TTL from the time of the request.
     assert!(is_held(&lease) && lease.until() <= asked + TTL);
     let (here, own) = (path("/leased"), path("/own"));
     let stat = trio.wait(lease.create(&here, "")).expect("made").stat().copied();
@@ -69,7 +69,7 @@ fn a_lease_without_a_handle_ends_by_itself_and_its_session_does_not() {
     assert!(!exists(&mut trio) && session.over().is_none());
 }
 
-/// Whichever is shorter, its own time to live or its session's.
+/// The deadline follows the shorter of the lease's TTL and its session's.
 #[test]
 fn a_lease_that_is_cut_off_is_suspended_before_it_ends() {
     let long = Duration::from_secs(60);

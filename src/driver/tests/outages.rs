@@ -4,7 +4,7 @@ use super::*;
 use crate::node::Unknown;
 
 const LONG: Duration = Duration::from_secs(30);
-/// How long a call of these hosts may take: 200 ticks.
+/// The request timeout of these hosts: 200 ticks.
 const CALL: Duration = Duration::from_secs(2);
 
 fn locked(trio: &mut Trio, n: u64) -> (Session, crate::client::LockGuard) {
@@ -15,7 +15,7 @@ fn locked(trio: &mut Trio, n: u64) -> (Session, crate::client::LockGuard) {
     (session, guard)
 }
 
-/// Whoever ended in order while the majority was away was never answered, and never ended.
+/// A graceful shutdown without a quorum must get a response, or it would never finish.
 #[test]
 fn a_release_without_a_majority_is_answered_in_time_and_goes_on() {
     let mut trio = Trio::new();
@@ -34,8 +34,8 @@ fn a_release_without_a_majority_is_answered_in_time_and_goes_on() {
     assert_eq!(session.over(), None, "its end has nothing to do with it");
 }
 
-/// The locals of a service are dropped, and then its node: the others waited for the time-out of
-/// its session, and for one of the leader.
+/// A service drops its handles and then its node. The other members must not have to wait for its
+/// session to expire, or for an election timeout.
 #[test]
 fn an_orderly_end_leaves_nobody_waiting() {
     let mut trio = Trio::new();

@@ -10,7 +10,7 @@ use crate::{
     wal::{Fault, Fs, MemoryFs},
 };
 
-/// Nothing more has room, beside what a log has set aside.
+/// Fills the disk, except for the space that the log has reserved.
 fn fill(disk: &MemoryFs) {
     let dir = std::path::Path::new(DIR);
     let names = disk.list(dir).expect("it is there");
@@ -37,7 +37,7 @@ fn a_leader_without_room_hands_over_refuses_writes_answers_reads_and_goes_on() {
     let refusal = trio.wait(make(&client, "/refused", 1)).expect_err("no room");
     assert!(no_room(&refusal), "{refusal:?}");
     trio.until("another leads", |it| (it.leader() != full).then_some(()));
-    // Far more than its log can take.
+    // Write far more than its log can hold.
     for n in 0..200 {
         let write = trio.wait(make(&other, &format!("/n{n}"), 4000));
         write.expect("the others have room");
@@ -77,7 +77,8 @@ fn members_that_fill_up_together_live_and_go_on_together() {
     trio.until("they go on", |it| it.wait(make(&clients[2], "/new", 1)).ok());
 }
 
-/// The disk did not say that it was full, or the descriptors are gone: the write waits.
+/// The write waits if the disk fails without reporting that it is full, or file descriptors run
+/// out.
 #[test]
 fn a_write_that_lacks_something_waits_and_the_member_lives() {
     for fault in [Fault::NoSpace(1), Fault::NoDescriptors(1)] {

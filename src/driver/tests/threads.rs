@@ -19,7 +19,7 @@ use crate::{
     wal::{Fs, FsFile, MemoryFs, Wal, WalOptions},
 };
 
-/// A disk in memory whose syncs wait as long as it is told to, and panic when it is told to.
+/// An in-memory disk whose syncs can be made to stall or panic.
 #[derive(Clone, Debug, Default)]
 struct FaultyFs {
     disk: MemoryFs,
@@ -32,7 +32,7 @@ struct Fault {
     goes_on: Condvar,
     waited: AtomicU64,
     panics: AtomicBool,
-    /// Syncs on other threads than the loop's do nothing, and so are quick.
+    /// If set, syncs on threads other than the run loop's are unaffected.
     only_on_loop: AtomicBool,
     loop_is_away: AtomicBool,
 }
@@ -123,7 +123,7 @@ impl FsFile for FaultyFile {
     }
 }
 
-/// Three drivers, each with a thread for its disk.
+/// Starts three drivers, each with a disk thread.
 fn on_odd_disks() -> (Vec<Driver>, [FaultyFs; 3]) {
     let (board, ids) = (MemoryNetwork::new(), [1, 2, 3].map(id));
     let disks = [(); 3].map(|()| FaultyFs::default());
@@ -158,7 +158,8 @@ fn make(client: &Client, name: &str) -> Completion<Written> {
     client.create(&path(name), "x", CreateMode::Persistent)
 }
 
-/// Another one leads within the stall; who has stalled follows, and nothing is lost or done twice.
+/// Another member becomes the leader during the stall. The stalled one then follows, and no write
+/// is lost or applied twice.
 #[test]
 fn a_disk_that_stalls_costs_its_node_the_leadership_and_nobody_a_write() {
     let (drivers, disks) = on_odd_disks();
@@ -198,7 +199,7 @@ fn a_disk_that_stalls_costs_its_node_the_leadership_and_nobody_a_write() {
     drop(session);
 }
 
-/// It can take nothing, and its time stands still.
+/// The node accepts no input and does not tick.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "these drivers run in real time")]
 fn a_disk_that_hangs_holds_up_no_answer_no_status_and_no_stop() {
@@ -228,14 +229,15 @@ fn a_disk_that_hangs_holds_up_no_answer_no_status_and_no_stop() {
     for answer in [release.wait(), close.wait()] {
         assert!(answer.expect_err("nobody knows").outcome_unknown());
     }
-    // 200 ticks of 10 ms, and what a busy machine adds.
+    // 200 ticks of 10 ms, plus a margin for a busy machine.
     assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
     assert_eq!(drivers.remove(first).stop(), None);
     assert!(client.status().wait().is_err(), "it has stopped though its disk still hangs");
     disks[first].stall(false);
 }
 
-/// The node cannot know what is durable: it ends, all who wait are told, and the others go on.
+/// The node cannot know which writes are durable. It stops, pending calls fail, and the other
+/// members continue.
 #[test]
 fn a_disk_thread_that_panics_ends_its_node() {
     let (mut drivers, disks) = on_odd_disks();
@@ -254,7 +256,7 @@ fn a_disk_thread_that_panics_ends_its_node() {
     until("a successor", || make(other, "/after").wait().ok());
 }
 
-/// A transport that notes on which thread the loop runs.
+/// A transport that records the thread of the run loop.
 struct NullTransport(Arc<Fault>);
 
 impl Transport for NullTransport {
@@ -269,7 +271,7 @@ fn is_loops_thread() -> bool {
     thread::current().name() == Some("quorate-1")
 }
 
-/// A member that is alone, and a disk that is odd to the thread of its loop.
+/// Starts a single member whose disk faults affect only the thread of its run loop.
 fn odd_to_the_loop() -> (Driver, FaultyFs) {
     let (cluster, disk, inbox) = (ClusterId::named("alone"), FaultyFs::default(), Inbox::new());
     disk.oddity.only_on_loop.store(true, Ordering::SeqCst);
@@ -281,7 +283,7 @@ fn odd_to_the_loop() -> (Driver, FaultyFs) {
     (Driver::spawn(host.expect("it opens")).expect("threads"), disk)
 }
 
-/// Writes one after the other until the loop's thread is stuck in one, and gives that.
+/// Writes repeatedly until the run loop's thread stalls in a write, and returns that write.
 fn stall_lone_write(client: &Client, disk: &FaultyFs) -> Completion<Written> {
     let waited = || disk.oddity.waited.load(Ordering::SeqCst);
     let before = waited();
@@ -353,7 +355,7 @@ fn the_loop_of_a_member_with_readers_waits_for_no_write() {
     assert_eq!(disk.oddity.waited.load(Ordering::SeqCst), 0);
 }
 
-/// A line that panics when it is told to.
+/// A transport that can be made to panic.
 struct FaultyTransport(MemoryTransport, Arc<AtomicBool>);
 
 impl Transport for FaultyTransport {
@@ -367,7 +369,7 @@ impl Transport for FaultyTransport {
     }
 }
 
-/// Whoever waits is told, and does not wait for ever.
+/// Pending calls fail instead of waiting forever.
 #[test]
 fn a_panic_in_an_embedders_transport_answers_everybody_who_waits() {
     let (board, panics) = (MemoryNetwork::new(), Arc::new(AtomicBool::new(false)));
@@ -397,7 +399,7 @@ fn a_panic_in_an_embedders_transport_answers_everybody_who_waits() {
     until("the others go on", || make(drivers[1].client(), "/after").wait().ok());
 }
 
-/// The backup of one directory begins another, which opens later without it.
+/// A backup bootstraps a new directory, which can later be opened without the backup.
 #[test]
 fn a_backup_founds_a_cluster_in_a_directory_of_its_own() {
     let root = tempfile::tempdir().expect("a directory");

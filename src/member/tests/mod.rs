@@ -1,4 +1,4 @@
-//! Instances on loopback that found their cluster, join it, lose their disks, and leave.
+//! Tests of instances on loopback that bootstrap or join a cluster, lose their disks, and leave.
 #![expect(clippy::disallowed_methods, reason = "real instances need real time")]
 
 mod recovery;
@@ -51,7 +51,7 @@ fn ready(members: &[&Member]) {
     }
 }
 
-/// The ids of those that vote, and of all.
+/// Returns the number of voters, and of all members.
 fn members(member: &Member) -> (usize, usize) {
     let status = member.client().status().wait().expect("it runs");
     (status.members.values().filter(|it| it.voter).count(), status.members.len())
@@ -63,11 +63,11 @@ fn three_found_a_cluster_and_an_empty_disk_gets_its_vote_back() {
     let world = World::new(&at);
     let mut all: Vec<Member> = at.iter().map(|it| world.start(it, it)).collect();
     let path = "/a".parse().expect("a path");
-    // Before there is a cluster: it waits.
+    // The write waits until the cluster exists.
     all[0].client().create(&path, "1", CreateMode::Persistent).wait().expect("founded in time");
     ready(&all.iter().collect::<Vec<_>>());
     all.remove(2).stop().expect("it runs");
-    // The same options, and nothing on the disk.
+    // Restart it with the same options and an empty disk.
     all.push(world.start("lost", &at[2]));
     until("it votes", || {
         let status = all[2].client().status().wait().ok()?;
@@ -87,11 +87,11 @@ fn an_instance_joins_and_leaves_and_a_voter_stays_until_it_has_an_heir() {
     assert_eq!(members(&first), (1, 3));
     third.leave(Duration::from_secs(30)).expect("it has no vote");
     until("two are left", || (members(&first) == (1, 2)).then_some(()));
-    // It comes back with its old directory, and is a new member.
+    // It returns with its old directory, and joins as a new member.
     let third = world.start("3", &at[2]);
     ready(&[&third]);
     third.stop().expect("it runs");
-    // The leader gives its vote to the other one that is up, then the leadership, and goes.
+    // The leader hands its vote and then the leadership to the other running member, and leaves.
     let left = first.leave(Duration::from_secs(30));
     assert!(left.is_ok(), "it has an heir: {:?}", second.client().status().wait());
     until("one votes", || (members(&second).0 == 1).then_some(()));
@@ -163,7 +163,7 @@ fn one_of_three_that_ask_together_may_stop() {
     assert_eq!(may.len(), 1, "{asked:?}");
     assert_eq!(all[may[0]].may_stop(), Ok(()), "it asks again");
     let mut all = Vec::from(all);
-    // With one down the others are needed, whoever has the permission.
+    // With one member down, neither of the others may stop, even if it had permission.
     let other = all.remove((may[0] + 1) % 3);
     other.stop().expect("it runs");
     until("a majority would be lost", || all.iter().all(|it| it.may_stop().is_err()).then_some(()));
@@ -179,7 +179,7 @@ fn the_controller_sleeps_while_idle_and_wakes_when_it_is_needed() {
     for _ in 0..3 {
         until("it rests", || rests().then_some(()));
         thread::sleep(Duration::from_millis(400));
-        // This has less patience than a rest is long.
+        // This call's timeout is shorter than the controller's idle sleep.
         assert_eq!(first.may_stop(), Ok(()));
     }
     let before = first.client().status().wait().expect("it runs");
@@ -204,7 +204,7 @@ fn the_next_one_may_stop_once_the_one_before_is_back() {
     assert!(since.elapsed() < Duration::from_secs(50), "permissions end after a minute");
 }
 
-/// As docs/storage.md, "Backups" has it.
+/// Follows the procedure in docs/storage.md, "Backups".
 #[test]
 fn a_survivor_without_a_majority_gives_a_backup_from_which_instances_go_on() {
     let at: [String; 3] = addresses();
@@ -240,7 +240,7 @@ fn a_survivor_without_a_majority_gives_a_backup_from_which_instances_go_on() {
     assert_eq!(&read.0[..], b"1");
 }
 
-/// One that was removed while it was cut off joins anew, and its process goes on.
+/// A member that was removed during a partition rejoins, and its process keeps running.
 #[test]
 fn what_an_instance_does_goes_on_when_another_node_takes_the_place_of_its_own() {
     let at: [String; 2] = addresses();
@@ -272,7 +272,7 @@ fn what_an_instance_does_goes_on_when_another_node_takes_the_place_of_its_own() 
     assert_eq!(leading.join().expect("no panic"), Ok(2), "it leads again");
 }
 
-/// A service may follow something before it does anything else, and before there is a cluster.
+/// A service may follow a znode as its first call, before the cluster exists.
 #[test]
 fn what_is_followed_before_there_is_a_cluster_is_there_once_it_is_founded() {
     let at: [String; 3] = addresses();

@@ -454,7 +454,7 @@ impl Body {
         check(again.head_crc == record.head_crc, "the checksum of the head does not match")?;
         let unseen = Mutant::RepliesNotRestored.active() || Mutant::DeadlinesNotRestored.active();
         check(again == *record || unseen, "the digest does not match the decoded state")?;
-        check(again.znodes > 0, "there is not the root")?;
+        check(again.znodes > 0, "the root is missing")?;
         Ok(*record)
     }
 }

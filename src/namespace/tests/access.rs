@@ -5,8 +5,8 @@ use crate::op::{
     Acl, Check, Children, DigestId, Grant, Guard, Identity, List, Principal, Quota, Rights, Subject,
 };
 
-/// One row for each operation: what it asks for, of which node. A new operation does not compile
-/// without a row.
+/// Returns the permission that an operation needs, and on which znode. The match is exhaustive, so
+/// a new operation must be added here.
 fn needed(op: &Op) -> Option<(&'static str, Rights)> {
     match op {
         Op::Create { .. } => Some(("/p", Rights::CREATE)),
@@ -19,9 +19,9 @@ fn needed(op: &Op) -> Option<(&'static str, Rights)> {
         Op::Check(_) | Op::Get { .. } | Op::Exists { .. } => Some(("/p/n", Rights::READ)),
         Op::List(_) => Some(("/p/n", Rights::READ)),
         Op::SetAcl { .. } => Some(("/p/n", Rights::ADMIN)),
-        // Either of two: see below.
+        // Either of two permissions suffices; see below.
         Op::GetAcl { .. } => None,
-        // A session's own business, whoever it is.
+        // Any session may manage its own leases.
         Op::Grant { .. } | Op::Revoke { .. } => None,
         Op::SetQuota { .. } => Some(("/p", Rights::ADMIN)),
     }
@@ -49,7 +49,7 @@ fn operations() -> Vec<Op> {
     ]
 }
 
-/// Each kind of principal, an identity that is it, and one of the same kind that is not.
+/// Returns each kind of principal, with identities that match it and identities that do not.
 fn principals() -> Vec<(Principal, Vec<Identity>, Vec<Identity>)> {
     let digest = |hash| DigestId::new("ann", hash).unwrap();
     let subject = |text| Subject::new(text).unwrap();
@@ -111,8 +111,8 @@ fn every_operation_needs_its_right_alone_and_in_a_transaction() {
     assert!(refused > 200, "{refused}");
 }
 
-/// Each refusal that has numbers or names, for those who may read what it tells of and for those
-/// who may do everything else.
+/// Checks each error that contains numbers or names, for callers with and without permission to
+/// read them.
 #[test]
 fn an_error_tells_no_more_of_a_node_than_its_caller_may_read() {
     let at = |text: &str| path(text);
@@ -136,7 +136,7 @@ fn an_error_tells_no_more_of_a_node_than_its_caller_may_read() {
         (set("/p/n", "123456789", None), full(bytes, 12, 9), full(bytes, 10, 9)),
         (check(Check::Version(7)), guard.clone(), unread()),
         (check(Check::Exists(false)), guard, unread()),
-        // Nobody may delete below `/p/n/child`, whose name only a reader of `/p/n` may know.
+        // No caller may delete below `/p/n/child`, whose name only a reader of `/p/n` may learn.
         (
             Op::DeleteTree { path: at("/p/n") },
             no(at("/p/n/child"), Rights::DELETE),
@@ -165,13 +165,13 @@ fn an_error_tells_no_more_of_a_node_than_its_caller_may_read() {
     }
 }
 
-/// As a session, its identities handed in when it was opened, and as nobody's.
+/// Runs the transaction with these identities, both in a session and without one.
 fn run(fixture: &mut Fixture, who: &[Identity], txn: &Txn) -> Reply {
     let who = Identities::new(who.iter().cloned()).unwrap();
     fixture.plain_as(who, txn.clone())
 }
 
-/// Alone, among others, and in the branch that is taken when a guard fails.
+/// Returns the operation alone, among others, and in the branch that is taken when a guard fails.
 fn ways(op: &Op) -> [Txn; 3] {
     let first = || set("/other", "", None);
     let no = Guard { path: path("/other"), check: Check::Exists(false) };
@@ -182,7 +182,7 @@ fn ways(op: &Op) -> [Txn; 3] {
     ]
 }
 
-/// `/p/n`, everything open but `at`.
+/// Creates `/p/n`, with `acl` on `at` and the open ACL elsewhere.
 fn guarded(at: &str, acl: &Acl) -> Fixture {
     let mut fixture = Fixture::new();
     for made in ["/p", "/p/n", "/other"] {
@@ -196,7 +196,7 @@ fn guarded(at: &str, acl: &Acl) -> Fixture {
     fixture
 }
 
-/// What a subtree held is taken off the quotas above it at once, however deep they lie.
+/// The usage of a subtree is subtracted from the quotas above it in one step, at any depth.
 #[test]
 fn a_deep_subtree_leaves_its_quotas_in_one_step() {
     let mut fixture = Fixture::new();
@@ -223,7 +223,7 @@ fn a_deep_subtree_leaves_its_quotas_in_one_step() {
     assert_eq!(usage(&at[..200]), Usage { nodes: 901, bytes: 1802 });
 }
 
-/// A long list is kept once for all nodes below, whether they ask for it or not.
+/// A long ACL is stored once for all descendants, whether they inherit or specify it.
 #[test]
 fn a_list_that_is_the_parents_is_kept_once() {
     let grants = (0..64).map(|n| Grant {
@@ -255,13 +255,13 @@ fn a_session_has_the_identities_of_its_newest_attachment() {
         Op::Create { path, data, mode, .. } => Op::Create { path, data, mode, acl: Some(acl) },
         other => other,
     };
-    // Whoever sets the list is meant; nobody in particular is nobody.
+    // The creator is the caller that sets the ACL, and must be authenticated.
     fixture.txn(id, 1, 0, path_and_acl("/mine", Acl::creator())).result.unwrap();
     let invalid = OpError::InvalidAcl { path: path("/x") };
     assert_eq!(fixture.plain(path_and_acl("/x", Acl::creator())).result, Err(invalid));
     let no = |right| Err(OpError::NoAuth { path: path("/mine"), right });
     assert_eq!(fixture.plain(set("/mine", "", None)).result, no(Rights::WRITE));
-    // A child has its parent's list, unless it gets its own.
+    // A child inherits its parent's ACL, unless it is given its own.
     fixture.txn(id, 2, 0, create("/mine/child", "", CreateMode::Persistent)).result.unwrap();
     let child = Err(OpError::NoAuth { path: path("/mine/child"), right: Rights::READ });
     assert_eq!(fixture.plain(Op::Get { path: path("/mine/child") }).result, child);
@@ -287,7 +287,7 @@ fn a_session_has_the_identities_of_its_newest_attachment() {
     fixture.ns.apply(attach(3, ann()));
     fixture.epoch = 3;
     assert!(fixture.txn(id, 5, 0, set("/mine", "", None)).result.is_ok());
-    // A guard tells of a node, and so does its absence of an answer: it needs the right to read.
+    // The result of a guard reveals information about its znode, so it needs read permission.
     let guard = Guard { path: path("/mine"), check: Check::Version(0) };
     let asked = Txn::new(set("/", "", None)).guard(guard).or_else([]);
     assert_eq!(fixture.plain(asked).result, no(Rights::READ));
@@ -323,7 +323,7 @@ fn a_list_is_replaced_by_its_version_and_shown_without_its_secrets() {
     assert_eq!(reply.result, Ok(Outcome::Acl { acl: acl.masked(), stat }));
     let texts = [format!("{reply:?}"), format!("{shown:?}"), format!("{:?}", set_acl(None))];
     assert!(texts.iter().all(|text| text.contains("ann") && !text.contains("secret")));
-    // Neither to read nor to administrate: not even that it is there is said twice.
+    // Without read or admin permission, the znode's ACL is hidden too.
     let hidden = Acl::new([Grant { principal: Principal::World, rights: Rights::WRITE }]).unwrap();
     fixture
         .plain_as(who(), Op::SetAcl { path: path("/a"), acl: hidden, version: None })
@@ -355,7 +355,8 @@ fn a_page_shows_of_unreadable_children_only_their_names() {
     assert!(fixture.ns.view().list(&list()).unwrap().children.iter().all(|it| it.data.is_some()));
 }
 
-/// An event is for those who could read the node then, and, if it still lives, can now.
+/// An event is delivered to callers that could read the znode at the time and, if it still exists,
+/// can read it now.
 #[test]
 fn rule_12_an_event_is_told_to_those_who_could_read_the_node() {
     let mut fixture = Fixture::new();
@@ -382,11 +383,12 @@ fn rule_12_an_event_is_told_to_those_who_could_read_the_node() {
     for ns in [&fixture.ns, &restored] {
         assert!(told(ns, &Identities::none()).is_empty() && told(ns, &reader()).is_empty());
     }
-    // It is gone, and what was open then is told again; what was shut, and its end, are not.
+    // After the deletion, events from the time when it was readable are delivered again. Later
+    // events, including the deletion, are not.
     fixture.plain(delete("/a", None));
     assert_eq!(told(&fixture.ns, &Identities::none()), [1]);
     assert_eq!(told(&fixture.ns, &reader()), [1, 2, 3]);
-    // Another node of this name changes nothing.
+    // A new znode with the same name makes no difference.
     fixture.plain(create("/a", "", CreateMode::Persistent));
     fixture.plain(set_acl(&none));
     assert_eq!(told(&fixture.ns, &reader()), [1, 2, 3]);
@@ -418,18 +420,18 @@ fn a_quota_bounds_a_subtree_and_warns_before() {
     fixture.plain(create("/q/b", "12", CreateMode::Persistent)).result.unwrap();
     let nodes = refused(LimitName::QuotaNodes, 5, 4);
     assert_eq!(fixture.plain(create("/q/c", "", CreateMode::Persistent)).result, nodes);
-    // What goes, goes, and what does not add may stay as it is.
+    // Deletions and writes that do not add to the usage are allowed.
     fixture.plain(set("/q/a", "1", None)).result.unwrap();
     fixture.plain(set("/q/b", "34", None)).result.unwrap();
     check_indexes(&restored(&fixture.ns, 64));
     fixture.ns.apply(Command::CloseSession { session: id, epoch: 1, seq: 2 });
     assert_eq!(usage(&fixture), Usage { nodes: 3, bytes: 5 });
-    // In a transaction each sees what those before it took.
+    // Each operation of a transaction counts the usage of the earlier ones.
     let both = [("/q/x", ""), ("/q/y", "")].map(|it| create(it.0, it.1, CreateMode::Persistent));
     let cause = Box::new(nodes.unwrap_err());
     assert_eq!(fixture.plain(Txn::all(both)).result, Err(OpError::InTxn { index: 1, cause }));
     assert_eq!(usage(&fixture), Usage { nodes: 3, bytes: 5 });
-    // One below another: both hold, and each counts its own.
+    // Nested quotas both apply, and each counts its own subtree.
     let one = Quota { nodes_hard: Some(1), ..Quota::default() };
     fixture.plain(set_quota("/q/a", Some(one))).result.unwrap();
     let (path_a, limit) = (path("/q/a"), LimitName::QuotaNodes);
@@ -444,7 +446,7 @@ fn a_quota_bounds_a_subtree_and_warns_before() {
     check_indexes(&fixture.ns);
 }
 
-/// As in a ZooKeeper without `enforceQuota`: what is past a bound is seen, and not refused.
+/// As in ZooKeeper without `enforceQuota`, an exceeded quota is reported but not enforced.
 #[test]
 fn quotas_of_a_cluster_that_only_warns_refuse_nothing() {
     let mut fixture = Fixture::with(Parameters { quotas_only_warn: 1, ..parameters() });

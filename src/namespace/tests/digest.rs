@@ -9,7 +9,7 @@ use crate::{
     op::{Acl, Quota},
 };
 
-/// Whatever differs is in the digest: tree, sessions, kept replies, clock and history.
+/// The digest covers the tree, sessions, cached replies, the clock and the history.
 #[test]
 fn rule_2_the_digest_covers_everything() {
     let mut fixture = Fixture::new();
@@ -65,14 +65,14 @@ fn rule_2_the_digest_covers_everything() {
     changed(&fixture, "a deletion");
     fixture.ns.apply(Command::CloseSession { session: id, epoch: 1, seq: 7 });
     changed(&fixture, "the end of a session");
-    // What changes nothing changes nothing.
+    // A failed write does not change the digest.
     let before = fixture.ns.state.digest();
     assert!(fixture.plain(set("/none", "", None)).result.is_err());
     assert!(fixture.plain(Txn::all([set("/a", "", None), delete("/none", None)])).result.is_err());
     assert_eq!(fixture.ns.state.digest(), before);
 }
 
-/// The same numbers for ever: a release that counts otherwise counts its version, too.
+/// Pins the digest values. A release that computes them differently must increment the version.
 #[test]
 fn rule_2_the_digest_is_versioned() {
     // The limits of release 0.1.0.
@@ -86,20 +86,20 @@ fn rule_2_the_digest_is_versioned() {
     assert_eq!([empty, fixture.ns.state.digest()], expected);
 }
 
-/// One change that one replica alone makes: its digest says so, and its snapshot is refused.
+/// A change on only one replica alters its digest, and its snapshot is refused.
 #[test]
 fn rule_2_a_state_that_went_bad_is_seen() {
     let mut fixture = Fixture::new();
     fixture.plain(create("/a", "data", CreateMode::Persistent));
     let znode = fixture.ns.state.tree.get("/a").unwrap().clone();
     let digest = fixture.ns.state.digest();
-    // A bit flips in memory: nobody has changed anything, and the digest stands.
+    // A bit flip in memory is not a change, so the incremental digest stays the same.
     fixture.ns.state.tree.corrupt("/a", b"dat`");
     assert_eq!(fixture.ns.state.digest(), digest);
     let mut decoder = Decoder::new(ClusterId::named("test"));
     let error = decoder.feed(snapshot(&fixture.ns).into()).unwrap_err();
     assert!(error.to_string().contains("digest"), "{error}");
-    // The next change of the node counts what is there.
+    // The next change of the znode hashes its actual contents.
     fixture.plain(set("/a", "next", None));
     let mut good = Fixture::new();
     good.plain(create("/a", "data", CreateMode::Persistent));
@@ -108,7 +108,7 @@ fn rule_2_a_state_that_went_bad_is_seen() {
     assert_eq!(znode.data(), b"data");
 }
 
-/// After any run, what was kept up is what a count of everything gives.
+/// After any run, the incremental digest equals one computed from scratch.
 #[test]
 fn rule_2_the_digest_is_that_of_the_snapshot_after_random_runs() {
     let seeds = if cfg!(debug_assertions) { 2 } else { 20 };
@@ -123,7 +123,7 @@ fn rule_2_the_digest_is_that_of_the_snapshot_after_random_runs() {
             model.apply(command.clone());
             ns.apply(command);
             if step % 50 == 0 {
-                // It compares the digests.
+                // Restoring a snapshot compares the digests.
                 restored(&ns, 1000);
             }
         }

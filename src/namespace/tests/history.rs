@@ -3,7 +3,7 @@
 use super::*;
 use crate::op::{Acl, Detail, Event, Filter, Grant, Principal, Rights};
 
-/// The newest change as a watch is told of it.
+/// Returns the newest change as a watch event.
 fn newest(ns: &Namespace, detail: Detail) -> Event {
     let last = Zxid::new(ns.zxid().as_u64() - 1);
     let mut changes = ns.history_after(last).unwrap();
@@ -63,7 +63,7 @@ fn a_replaced_list_is_an_event_of_the_node_and_not_of_its_parent() {
     assert!(!fixture.ns.view().seen_by(Identities::none()).allows(&path("/a"), Rights::WRITE));
 }
 
-/// Data that was replaced counts: what the history keeps alive is bounded.
+/// Replaced data counts towards the history's size limit.
 #[test]
 fn rule_12_the_history_is_bounded_by_the_data_that_it_keeps() {
     let bytes_max = 100_000;
@@ -79,7 +79,7 @@ fn rule_12_the_history_is_bounded_by_the_data_that_it_keeps() {
     };
     assert_eq!(kept(&fixture.ns), 90_000);
     assert_eq!(kept(&restored(&fixture.ns, 4096)), 90_000);
-    // What is put in place of it is kept by the tree.
+    // The new data belongs to the tree, and does not count.
     fixture.plain(set("/a", "", None));
     for _ in 0..30 {
         fixture.plain(set("/a", "", None));
@@ -113,7 +113,7 @@ fn the_past_is_read_down_to_the_floor_and_no_further() {
     }
 }
 
-/// A parent that only lost or got children is told of by them.
+/// A parent whose only change is to its children appears in the diff only through them.
 #[test]
 fn a_diff_tells_of_each_node_once() {
     let mut fixture = Fixture::new();

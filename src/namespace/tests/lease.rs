@@ -48,7 +48,7 @@ fn a_revoked_lease_takes_its_nodes_with_it_in_one_transaction() {
         (stat.unwrap().owner, fixture.ns.view().lease(lease).unwrap().nodes),
         (Some(lease), 4)
     );
-    // A guard on the owner works for it; others neither use it nor end it.
+    // An owner guard accepts the lease. Other sessions can neither use nor revoke it.
     let guard = |owner| Guard { path: path("/a"), check: Check::Owner(owner) };
     fixture.plain(Txn::new(set("/", "", None)).guard(guard(lease))).result.unwrap();
     let not = fixture.plain(Txn::new(set("/", "", None)).guard(guard(id.lease())));
@@ -59,7 +59,7 @@ fn a_revoked_lease_takes_its_nodes_with_it_in_one_transaction() {
     assert_eq!(fixture.txn(other, 2, 0, Op::Revoke { lease }).result, none);
     fixture.plain(delete("/gone", None)).result.unwrap();
     fixture.ns.drain_changes();
-    // It goes with the rest of its transaction, or not at all.
+    // A revocation is atomic with the rest of its transaction.
     let both = Txn::all([Op::Revoke { lease }, delete("/none", None)]);
     assert!(fixture.txn(id, 7, 0, both).result.is_err());
     assert!(fixture.ns.drain_changes().is_empty() && fixture.ns.view().lease(lease).is_some());
@@ -98,7 +98,7 @@ fn rule_3_a_lease_is_renewed_by_its_own_newest_keep_alive_alone() {
     {
         assert!(!fixture.beat(session, Some(lease), epoch, number));
     }
-    // A move of the session renews no lease; its attachment counts from 1.
+    // Moving the session renews no lease. The new attachment numbers its keep-alives from 1.
     fixture.move_to(id, 1, 2);
     assert_eq!(fixture.lease_deadline(lease), base_us + 100);
     assert!(!fixture.beat(id, Some(lease), 1, 5), "the older attachment is over");
@@ -189,7 +189,7 @@ fn leases_are_bounded_for_a_session_and_in_all() {
     granted(&fixture.txn(other, 3, 0, grant(0)));
 }
 
-/// The end of a session with all its leases is a step of bounded length.
+/// Ending a session with all its leases must take a bounded amount of work.
 #[test]
 fn ephemeral_nodes_are_bounded_over_a_session_and_its_leases() {
     let mut fixture = Fixture::with(Parameters { ephemerals_max: 3, ..parameters() });
@@ -229,7 +229,7 @@ fn the_tree_is_bounded() {
     restored(&fixture.ns, 100);
 }
 
-/// However many are due at once, one step ends no more nodes than one session may own.
+/// However many are due, one step deletes no more znodes than one session may own.
 #[test]
 fn what_is_due_is_bounded_by_the_nodes_that_go() {
     let mut fixture = Fixture::with(Parameters { ephemerals_max: 4, ..parameters() });
@@ -295,7 +295,7 @@ impl Fixture {
         self.ns.state.sessions.lease(lease).unwrap().deadline_us
     }
 
-    /// Until the clock shows this.
+    /// Advances the replicated clock to this time.
     fn pass(&mut self, until_us: u64) {
         while self.ns.clock_us() < until_us {
             self.ns.begin_entry(until_us - self.ns.clock_us(), 0);

@@ -53,7 +53,7 @@ fn a_ttl_counts_from_the_last_change_of_data_on_the_replicated_clock() {
     fixture.plain(set("/t", "x", None));
     fixture.advance(999);
     assert!(fixture.due().is_empty() && !fixture.reap("/t", reply.zxid));
-    // The wall clock decides nothing.
+    // The wall clock has no effect.
     fixture.ns.begin_entry(0, 1 << 50);
     assert!(fixture.due().is_empty());
     fixture.plain(create("/t/x", "", CreateMode::Persistent));
@@ -69,7 +69,7 @@ fn a_ttl_counts_from_the_last_change_of_data_on_the_replicated_clock() {
     assert_eq!(names, "/t-0000000001");
 }
 
-/// A leader's wall clock that was wrong for a moment dates no znode that is written later.
+/// A temporary error of a leader's wall clock does not affect the timestamps of later writes.
 #[test]
 fn a_wrong_date_does_not_outlast_itself() {
     let mut fixture = Fixture::new();
@@ -102,7 +102,7 @@ fn a_time_to_live_is_bounded() {
     }
 }
 
-/// What waited longest goes first, and no more than asked for at once.
+/// The znodes that are most overdue come first, up to the requested number.
 #[test]
 fn due_nodes_come_in_pages() {
     let mut fixture = Fixture::with(quick());

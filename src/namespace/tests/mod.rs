@@ -66,11 +66,11 @@ fn a_node_is_created_read_set_and_deleted() {
     assert!(fixture.ns.drain_changes().is_empty());
 }
 
-/// A namespace and the shortest ways to use it.
+/// A namespace with shorthands for tests.
 struct Fixture {
     ns: Namespace,
     counter: u64,
-    /// Of every session.
+    /// The epoch that every session uses.
     epoch: u64,
 }
 

@@ -1,4 +1,4 @@
-//! `Op::Put` and `Op::DeleteIfPresent`. The rights that each needs are tested in `access`.
+//! Tests of `Op::Put` and `Op::DeleteIfPresent`. Their permissions are tested in `access`.
 
 use std::time::Duration;
 

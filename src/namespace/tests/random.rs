@@ -8,9 +8,8 @@ use super::{
 };
 use crate::op::{Lifetime, LimitName, OpError};
 
-/// Replies, changes, tree, sessions and history are those of the model, and a state that goes
-/// through its snapshot goes on as if nothing had been.
-/// A million commands in all, in tests that run side by side.
+/// Replies, changes, tree, sessions and history must match the model, also after a snapshot is
+/// restored. A million commands are split over four tests, which run in parallel.
 #[test]
 fn the_first_commands_of_a_million_do_what_the_model_does() {
     commands_do_what_the_model_does(1);
@@ -31,10 +30,10 @@ fn the_fourth_commands_of_a_million_do_what_the_model_does() {
     commands_do_what_the_model_does(4);
 }
 
-/// A quarter of a million, in release.
+/// Optimized builds run a quarter of a million.
 const STEPS: u64 = if cfg!(debug_assertions) { 5_000 } else { 250_000 };
 
-/// By the rules of the first release or of this one.
+/// Runs under the rules of either the first release or this one.
 fn commands_do_what_the_model_does(seed: u64) {
     let parameters = tight();
     let mut model = Model::new(parameters);
@@ -162,7 +161,7 @@ fn put_cases(command: &Command, model: &Model) -> Vec<PutCase> {
     txn.ops().filter_map(case).collect()
 }
 
-/// What a command did with leases, and which of their bounds it met.
+/// Classifies the effect of a command on leases, including any limit that it reached.
 fn of_leases(applied: &Applied) -> Option<&'static str> {
     let reply = match applied {
         Applied::LeaseExpired { .. } => return Some("expired"),

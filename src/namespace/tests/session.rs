@@ -15,14 +15,14 @@ fn rule_7_a_number_applies_once_and_in_order() {
     let refused = fixture.txn(id, 2, 0, set("/a", "x", Some(9)));
     assert!(matches!(refused.result, Err(OpError::BadVersion { .. })));
     assert!(fixture.txn(id, 3, 0, set("/a", "x", None)).result.is_ok());
-    // A retry gets the first reply with its zxid, and changes nothing; a refusal counts, too.
+    // A retry gets the original reply and zxid, and changes nothing. That also holds for an error.
     fixture.ns.drain_changes();
     assert_eq!(fixture.txn(id, 2, 0, set("/a", "x", None)), refused);
     assert_eq!(fixture.txn(id, 1, 0, delete("/a", None)), first);
     assert_eq!(fixture.ns.cached_reply(id, 1), Some(first), "it is kept");
     assert!(fixture.ns.drain_changes().is_empty());
     assert_eq!(fixture.ns.zxid(), Zxid::new(3));
-    // What the client has acknowledged is gone; the watermark never goes back or ahead.
+    // Acknowledged replies are dropped. The watermark never decreases or runs ahead.
     let gone = fixture.txn(id, 1, 2, delete("/a", None)).result;
     assert_eq!(gone, Err(OpError::AlreadyAcknowledged { seq: 1 }));
     assert_eq!(fixture.ns.cached_reply(id, 1), None);
@@ -112,7 +112,7 @@ fn rule_9_an_open_repeated_elsewhere_is_the_next_attachment_of_the_same_session(
     assert_eq!((state.id, state.epoch, state.last_seq, moved_from), (id, 2, 1, Some(1)));
     assert_eq!(state.keep_alive, 0, "the numbers of the new attachment begin anew");
     assert!(!fixture.keep_alive(id, 1, 10) && fixture.keep_alive(id, 2, 1));
-    // Sent again by its own node it is the same attachment; every other copy is a late one.
+    // A retry from the same node keeps the attachment. Any other copy is a late duplicate.
     let (state, moved_from) = open(&mut fixture, elsewhere[0]);
     assert_eq!((state.unwrap().epoch, moved_from), (2, None));
     for late in [origin(0), elsewhere[1]] {
@@ -121,8 +121,8 @@ fn rule_9_an_open_repeated_elsewhere_is_the_next_attachment_of_the_same_session(
     assert_eq!(fixture.ns.zxid(), Zxid::new(2), "it takes no zxid");
 }
 
-/// Which of two openings is applied first is the network's choice: so none replaces the identities
-/// that another was told of.
+/// The network decides which of two open requests is applied first, so neither may replace the
+/// identities of the other.
 #[test]
 fn rule_9_an_open_repeated_with_other_identities_is_refused() {
     let digest = |user: &&str| Identity::Digest(DigestId::new(user, "hash").unwrap());
@@ -145,7 +145,7 @@ fn rule_9_an_open_repeated_with_other_identities_is_refused() {
         assert_eq!(fixture.ns.state.digest(), before, "it does not even renew");
         assert_eq!(fixture.ns.identities(id, 1), Ok(&first));
         assert_eq!(open(&mut fixture, origin(2), first).0.map(|it| it.epoch), Ok(1));
-        // Elsewhere it is the next attachment, whose identities are its own.
+        // On another node it creates a new attachment, with its own identities.
         let elsewhere = Origin { boot_nonce: 6, ..origin(1) };
         assert_eq!(open(&mut fixture, elsewhere, second.clone()).1, Some(1));
         assert_eq!(fixture.ns.identities(id, 2), Ok(&second));
@@ -185,7 +185,7 @@ fn rule_3_only_the_newest_keep_alive_of_the_attachment_renews() {
     for (epoch, number) in [(1, 4), (1, 3), (2, 9), (0, 9)] {
         assert!(!fixture.keep_alive(id, epoch, number));
     }
-    // Neither does a transaction renew.
+    // A transaction does not renew the session either.
     fixture.txn(id, 1, 0, set("/", "", None));
     assert_eq!(fixture.deadline(id), base_us + 100);
     fixture.attach(id, 1, 2).unwrap();
@@ -261,7 +261,7 @@ fn the_end_of_a_session_is_one_transaction() {
         fixture.txn(id, index as u64 + 1, 0, create(name, "", CreateMode::Ephemeral));
     }
     fixture.txn(id, 5, 0, create("/d/stays", "", CreateMode::Persistent));
-    // Whoever deletes an ephemeral node: its session no longer has it.
+    // An ephemeral znode that another session deletes is removed from its owner's list.
     assert!(fixture.txn(other, 1, 0, delete("/d/gone", None)).result.is_ok());
     let zxid = fixture.ns.zxid();
     fixture.ns.drain_changes();

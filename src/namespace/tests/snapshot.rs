@@ -45,7 +45,7 @@ fn chunks_are_cut_anywhere_and_hold_what_was_asked_for() {
     }
 }
 
-/// Whatever the state was, a cluster can begin with it (docs/design/snapshots.md, "Backups").
+/// A cluster can be restored from any state (docs/design/snapshots.md, "Backups").
 #[test]
 fn rule_12_a_state_that_is_restored_has_no_session_and_no_past() {
     for (seed, steps) in [(5, 200), (4, 600)] {
@@ -70,7 +70,7 @@ fn rule_12_a_state_that_is_restored_has_no_session_and_no_past() {
     let mut last = Namespace::new(parameters());
     last.state.zxid = Zxid::new((1 << 62) - 2 * CLOCK_JUMP_MAX - RESTORE_JUMP);
     assert!(last.into_restored(RestoreKind::Backup).is_err());
-    // The end of each session takes one.
+    // Ending each session uses one zxid.
     let mut last = busy(5, 200);
     last.state.zxid = Zxid::new((1 << 62) - 2 * CLOCK_JUMP_MAX - RESTORE_JUMP - 1);
     assert!(last.into_restored(RestoreKind::Backup).is_err());
@@ -102,7 +102,7 @@ fn predecessors_are_bounded_and_survive_a_snapshot() {
     assert_eq!(ns.ancestry().awaited_voters, None, "it stays in service");
 }
 
-/// The first store that the log names is the lineage, for ever.
+/// The first store id in the log permanently determines the lineage.
 #[test]
 fn rule_12_the_first_entry_begins_the_lineage() {
     let mut fixture = Fixture::new();
@@ -123,7 +123,7 @@ fn rule_12_the_first_entry_begins_the_lineage() {
 /// The distance between the lengths that are tried, and between the bits that are flipped.
 const STRIDE: usize = if cfg!(debug_assertions) { 61 } else { 1 };
 
-/// Every prefix of a snapshot is not one, and no bit of it can be another.
+/// Every truncation and every flipped bit of a snapshot is detected.
 #[test]
 fn a_torn_or_changed_snapshot_is_refused() {
     let bytes = snapshot(&busy(5, 200));
@@ -140,7 +140,7 @@ fn a_torn_or_changed_snapshot_is_refused() {
         bad[bit / 8] ^= 1 << (bit % 8);
         match decode(&bad) {
             Err(_) => refused += 1,
-            // A changed payload is a payload, too: the checksum is somebody else's.
+            // A changed payload is still valid here. The enclosing file's checksum detects it.
             Ok(parts) => {
                 same += 1;
                 assert!(encode(parts) == bad, "another state has these bytes, bit {bit}");
@@ -211,7 +211,7 @@ fn a_later_version_and_another_cluster_are_named() {
     assert!(decoder.finish().is_err());
 }
 
-/// A length that no member writes is refused before anything is kept for it.
+/// An impossible record length is refused before any memory is allocated for it.
 #[test]
 fn a_record_that_is_too_long_is_refused_at_once() {
     let mut decoder = Decoder::new(ClusterId::named("test"));
@@ -222,7 +222,7 @@ fn a_record_that_is_too_long_is_refused_at_once() {
     assert!(matches!(error, Err(SnapshotError::Record { record: 0, .. })));
 }
 
-/// Bytes that are canonical, and tell of a state that cannot be.
+/// Canonically encoded bytes that describe an impossible state.
 #[test]
 fn an_impossible_state_is_refused() {
     let mut fixture = Fixture::new();
@@ -294,7 +294,7 @@ fn an_impossible_state_is_refused() {
     refuses(&fixture.ns, &edits);
 }
 
-/// Each edit makes the state's snapshot one that is refused, with these words.
+/// Asserts that each edit makes the snapshot fail with an error that contains the given text.
 #[expect(clippy::type_complexity, reason = "a name and an edit, for two tests")]
 fn refuses(ns: &Namespace, edits: &[(&str, fn(&mut Kind))]) {
     for (what, edit) in edits {
@@ -307,7 +307,7 @@ fn refuses(ns: &Namespace, edits: &[(&str, fn(&mut Kind))]) {
     }
 }
 
-/// What was before a change is in nothing but the history, and in the digest.
+/// The contents before a change exist only in the history, which the digest must cover.
 #[test]
 fn rule_2_another_past_is_another_digest() {
     let mut fixture = Fixture::new();
@@ -326,7 +326,7 @@ fn rule_2_another_past_is_another_digest() {
         (1, "digest", |it| it.data = "3".into()),
         (2, "digest", |it| it.data = "3".into()),
         (2, "digest", |it| it.stat.as_mut().unwrap().children = 7),
-        // The change before it tells of the same node.
+        // The previous change concerns the same znode.
         (2, "canonical", |it| it.next_sequence = 7),
     ];
     for (of, what, edit) in edits {
@@ -335,7 +335,7 @@ fn rule_2_another_past_is_another_digest() {
     }
 }
 
-/// As above, of leases.
+/// The same, for leases.
 #[test]
 fn an_impossible_lease_is_refused() {
     let mut fixture = Fixture::new();
@@ -410,7 +410,7 @@ fn encode((ns, members, removed): (Namespace, Bytes, Bytes)) -> Vec<u8> {
     std::iter::from_fn(|| encoder.next_chunk(1 << 16)).flatten().collect()
 }
 
-/// The snapshot with each record changed by `edit`, written canonically.
+/// Decodes a snapshot after changing each record with `edit` and encoding it canonically.
 fn decode_records(
     ns: &Namespace,
     mut edit: impl FnMut(usize, &mut Kind),
@@ -451,7 +451,7 @@ fn reply(kind: &mut Kind, edit: impl FnOnce(&mut proto::CachedReply)) {
     }
 }
 
-/// The newest change alone, which made `/d/y`.
+/// Edits only the newest change, which created `/d/y`.
 fn change(kind: &mut Kind, edit: impl FnOnce(&mut proto::ChangeRecord)) {
     if let Kind::Change(record) = kind {
         if record.path == "/d/y" {

@@ -59,7 +59,7 @@ fn a_number_can_make_a_path_too_long() {
     assert_eq!(created(&eleven), "/s/x-10000000000");
 }
 
-/// ZooKeeper's number is the parent's count of all children ever made.
+/// ZooKeeper's sequence number counts all children that the parent has ever had.
 #[test]
 fn children_of_any_name_count_for_the_next_number() {
     let mut fixture = Fixture::new();
@@ -85,7 +85,7 @@ fn a_sequence_number_never_comes_twice() {
     assert_eq!(next(&mut fixture, "/q/"), "/q/0000000002");
     fixture.plain(create("/q/plain", "", CreateMode::Persistent));
     assert_eq!(next(&mut fixture, "/q/a-"), "/q/a-0000000004");
-    // A name that somebody took by hand is passed over, not in the way for ever.
+    // A name that was created explicitly is skipped, and does not block the sequence.
     fixture.plain(create("/q/a-0000000006", "", CreateMode::Persistent));
     assert_eq!(next(&mut fixture, "/q/a-"), "/q/a-0000000007");
     assert_eq!(next(&mut fixture, "/top-"), "/top-0000000001");
@@ -210,7 +210,8 @@ fn rule_12_the_history_is_trimmed_by_whole_transactions() {
     fixture.plain(set("/", "", None));
     assert_eq!(after(&fixture, 5), Ok(vec![6, 7]));
     assert_eq!(fixture.ns.history_floor(), Zxid::new(5));
-    // By bytes, too; and the live watches get even what is too large to keep.
+    // The history is also trimmed by size. Live watches still get changes that are too large to
+    // keep.
     let mut fixture = Fixture::with(Parameters { history_bytes_max: 60, ..parameters() });
     fixture.plain(set("/", "", None));
     assert_eq!(fixture.ns.drain_changes().len(), 1);

@@ -8,7 +8,8 @@ use crate::op::{
     Rights,
 };
 
-/// ZooKeeper's `multi`: results one by one, one zxid, and each operation sees those before it.
+/// As in ZooKeeper's `multi`, there is one result per operation and one zxid, and each operation
+/// sees the earlier ones.
 #[test]
 fn operations_happen_together_and_see_each_other() {
     let mut fixture = Fixture::new();
@@ -86,8 +87,8 @@ fn what_is_refused_changes_nothing_and_names_the_operation() {
     }
 }
 
-/// Whatever the operations before the refused one did, to nodes, lists, quotas, leases and
-/// deadlines, is taken back to the last bit; also what a later transaction builds on.
+/// A failure completely rolls back the earlier operations' changes to znodes, ACLs, quotas, leases
+/// and deadlines, including state that only later transactions depend on.
 #[test]
 fn what_was_done_before_a_refusal_is_taken_back() {
     let acl = || Acl::new([Grant { principal: Principal::World, rights: Rights::READ }]).unwrap();
@@ -229,7 +230,7 @@ fn numbers_and_values_are_compared() {
     }
 }
 
-/// A write that carries its owner's token takes effect only while that is the owner.
+/// A write with a fencing token takes effect only while the token is current.
 #[test]
 fn a_stale_fencing_token_changes_nothing() {
     let mut fixture = Fixture::new();
@@ -275,7 +276,7 @@ fn every_bound_of_a_transaction_is_refused_with_its_name_and_value() {
         assert_eq!(fixture.plain(txn.clone()).result, refused, "{txn:?}");
     }
     assert!(snapshot(&fixture.ns) == before);
-    // Results are bounded, too, and what was written is taken back.
+    // Results are limited too. Exceeding the limit rolls back the writes.
     let mut fixture = Fixture::with(Parameters { window_bytes_max: 1 << 16, ..parameters() });
     fixture.plain(create("/big", &"x".repeat(20_000), CreateMode::Persistent));
     let before = snapshot(&fixture.ns);
@@ -357,7 +358,8 @@ fn guard(at: &str, check: Check) -> Guard {
     Guard { path: path(at), check }
 }
 
-/// What one operation may remove or count, many of them in one transaction may not either.
+/// The limit on the znodes that one operation may delete or count also applies to a whole
+/// transaction.
 #[test]
 fn subtrees_of_one_transaction_share_a_bound() {
     let mut fixture = Fixture::with(Parameters { subtree_nodes_max: 5, ..parameters() });
@@ -384,13 +386,13 @@ fn subtrees_of_one_transaction_share_a_bound() {
     );
 }
 
-/// The results of a transaction are given up as soon as they are too many, not after all are there.
+/// A transaction fails as soon as its results exceed the limit, without computing the rest.
 #[test]
 fn results_are_counted_while_they_are_made() {
     let mut fixture = Fixture::with(Parameters { window_bytes_max: 1 << 16, ..parameters() });
     fixture.plain(create("/big", &"x".repeat(20_000), CreateMode::Persistent));
     let get = || Op::Get { path: path("/big") };
-    // The third operation would fail; the second one is too much already.
+    // The third operation would fail, but the second already exceeds the limit.
     let ops = [get(), get(), Op::Get { path: path("/none") }];
     let result = fixture.plain(Txn::all(ops)).result;
     assert!(
@@ -418,7 +420,7 @@ fn few_quotas_lie_above_each_other() {
     let at = |depth: usize| "/d".repeat(depth);
     let quota = |depth| Op::SetQuota { path: path(&at(depth)), quota: Some(Quota::default()) };
     (1..=12).for_each(|depth| drop(fixture.plain(create(&at(depth), "", CreateMode::Persistent))));
-    // From both ends: above, below, and between those that are there.
+    // Add quotas above, below and between the existing ones.
     for depth in [12, 1, 11, 2, 10, 3, 9, 4] {
         assert_eq!(fixture.plain(quota(depth)).result, Ok(Outcome::QuotaSet), "{depth}");
     }

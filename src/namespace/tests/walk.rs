@@ -8,7 +8,7 @@ use crate::namespace::walk::Walk;
 #[test]
 fn a_walk_meets_every_node_below_once_parents_first_in_byte_order() {
     let mut paths = BTreeSet::from(["/a".to_owned(), "/a/b".into(), "/a/b/c".into(), "/a-".into()]);
-    // As many children as one run of names holds, some fewer and some more.
+    // Child counts at, just below and above the capacity of one run of names.
     for wide in [1, 191, 192, 193, 600] {
         paths.insert(format!("/w{wide}"));
         paths.extend((0..wide).map(|n| format!("/w{wide}/{n:04}")));
@@ -24,7 +24,8 @@ fn a_walk_meets_every_node_below_once_parents_first_in_byte_order() {
         let met: Vec<&str> = std::iter::from_fn(|| walk.next(tree)).map(|it| it.path()).collect();
         let start = format!("{}/", top.trim_end_matches('/'));
         let mut below: Vec<_> = paths.iter().filter(|it| it.starts_with(&start)).collect();
-        // In byte order "/a-" comes before "/a/b", in a walk what is below "/a" does.
+        // In byte order "/a-" precedes "/a/b", but a traversal visits the descendants of "/a"
+        // first.
         below.sort_by(|one, two| one.split('/').cmp(two.split('/')));
         assert!(met.iter().copied().eq(below), "below {top}: {met:?}");
     }

@@ -34,7 +34,8 @@ fn null_data_reads_as_empty_and_stays_null_until_it_is_replaced() {
     }
 }
 
-/// Members that differ in it alone differ (docs/design/divergence.md, "The digest").
+/// Members that differ only in this must have different digests (docs/design/divergence.md, "The
+/// digest").
 #[test]
 fn rule_2_null_and_empty_data_are_two_states() {
     let digests = [true, false].map(|is_null| {
@@ -75,7 +76,7 @@ fn a_number_wraps_for_zookeeper_alone() {
     }
 }
 
-/// As ZooKeeper does, until another child moves the counter on.
+/// As in ZooKeeper, the create fails until another child advances the counter.
 #[test]
 fn a_number_that_is_taken_is_refused_to_zookeeper_alone() {
     let mut fixture = Fixture::new();

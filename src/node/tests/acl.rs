@@ -1,5 +1,5 @@
-//! Rights at a node: every kind of read and watch, as every kind of principal; and what a session
-//! may ask for.
+//! ACL checks in a node, for every kind of read, watch and principal. Also tests per-session
+//! limits.
 
 use super::*;
 use crate::{
@@ -21,7 +21,8 @@ fn who(identities: &[Identity]) -> Identities {
     Identities::new(identities.iter().cloned()).expect("few")
 }
 
-/// What a read needs: one of these rights on the node. A new read does not compile without a row.
+/// Returns the permissions of which a read needs one. The match is exhaustive, so a new read must
+/// be added here.
 fn needed(op: &ReadOp) -> &'static [Rights] {
     match op {
         ReadOp::Get(_)
@@ -30,9 +31,9 @@ fn needed(op: &ReadOp) -> &'static [Rights] {
         | ReadOp::Quota(_)
         | ReadOp::Descendants { .. } => &[Rights::READ],
         ReadOp::GetAcl(_) => &[Rights::READ, Rights::ADMIN],
-        // What may not be read is left out: see below.
+        // Unreadable znodes are omitted from the result; see below.
         ReadOp::Owned { .. } => &[],
-        // It is of a session, and only for that one: see `granted`.
+        // Only the owning session can read a lease; see `additional_leases`.
         ReadOp::Lease(_) => &[],
         ReadOp::View | ReadOp::Barrier => &[],
     }
@@ -52,8 +53,8 @@ fn reads(at: &Path, session: SessionId) -> Vec<ReadOp> {
     ]
 }
 
-/// What a watch is told when its node's child `c`, of the same list, is made, set and deleted. A
-/// new kind of watch does not compile without a row.
+/// Returns the events of a watch when the child `c`, which has its parent's ACL, is created, set
+/// and deleted. The match is exhaustive, so a new kind of watch must be added here.
 fn told_of(filter: &Filter) -> &'static [EventKind] {
     match filter {
         Filter::Node(_) | Filter::Subtree(_) => {
@@ -68,7 +69,7 @@ fn filters(at: &Path) -> Vec<Filter> {
     vec![Filter::Node(child), Filter::Children(at.clone()), Filter::Subtree(at.clone())]
 }
 
-/// Each kind of principal, an identity that is it, and one of the same kind that is not.
+/// Returns each kind of principal, with identities that match it and identities that do not.
 fn principals() -> Vec<(Principal, Vec<Identity>, Vec<Identity>)> {
     let digest = |hash| Identity::Digest(DigestId::new("ann", hash).expect("short"));
     let subject = |text| Subject::new(text).expect("short");
@@ -84,7 +85,7 @@ fn principals() -> Vec<(Principal, Vec<Identity>, Vec<Identity>)> {
     ]
 }
 
-/// The lists of the table: who reads, and with which rights, if any.
+/// Returns the test cases: an ACL, the reader's identities, and the resulting permissions.
 fn cases() -> Vec<(Acl, Vec<Identity>, Rights)> {
     let mut cases = Vec::new();
     for (principal, own, other) in principals() {
@@ -104,7 +105,7 @@ fn cases() -> Vec<(Acl, Vec<Identity>, Rights)> {
 
 struct Fixture {
     cluster: Cluster,
-    /// Owns an ephemeral node of each list.
+    /// The session that owns an ephemeral znode with each ACL.
     owner: SessionId,
     seq: u64,
 }
@@ -127,7 +128,7 @@ impl Fixture {
         self.cluster.reply(id(1), ticket).expect("written");
     }
 
-    /// A node with this list, [`Principal::Auth`] being `own`, and an ephemeral child of it.
+    /// Creates a znode with this ACL and an ephemeral child. [`Principal::Auth`] resolves to `own`.
     fn guarded(&mut self, name: &str, acl: &Acl, own: &[Identity]) -> Path {
         let at = path(name);
         let mut setter = own.to_vec();
@@ -166,8 +167,8 @@ fn opened(cluster: &mut Cluster, request: Request) -> SessionId {
     }
 }
 
-/// The identities of whoever asks, outside any session, in one that was opened with them, and in
-/// one that was attached with them.
+/// Returns three callers with these identities: one without a session, one that opened a session,
+/// and one that attached a session.
 fn callers(cluster: &mut Cluster, number: u64, identities: &Identities) -> [Caller; 3] {
     let secret = |kind: u64| Secret::from_bytes(u128::from(number * 2 + kind).to_le_bytes());
     let open = |secret, identities| Request::OpenSession { secret, ttl: TTL, identities };
@@ -199,7 +200,7 @@ fn every_read_needs_its_right_whoever_reads() {
                 assert_eq!(error, expected, "{op:?} as {caller:?}, list {acl:?}");
                 refused += usize::from(!may);
                 allowed += usize::from(may);
-                // A view shows the same.
+                // A view gives the same result.
                 let seen = match &op {
                     ReadOp::Get(path) => view.read(path).map(drop),
                     ReadOp::Exists(path) => view.stat(path).map(drop),
@@ -219,7 +220,7 @@ fn every_read_needs_its_right_whoever_reads() {
         }
     }
     assert!(refused > 500 && allowed > 500, "{refused} {allowed}");
-    // What is not there is nobody's secret.
+    // Any caller can learn that a znode does not exist.
     let nothing = fixture.read(Caller::world(), ReadOp::Exists(path("/none")));
     assert_eq!(nothing, Ok(ReadOutcome::Exists(None)));
 }
@@ -278,7 +279,7 @@ fn shut() -> Acl {
     Acl::new([Grant { principal: ip, rights: Rights::ALL }]).expect("one grant")
 }
 
-/// The list that counts is the one then and, of a node that still lives, the one now.
+/// Both the ACL at the time of the event and, if the znode still exists, its current ACL apply.
 #[test]
 fn rule_12_a_list_that_is_replaced_hides_what_was_not_told_yet() {
     let mut fixture = Fixture::new();
@@ -294,11 +295,11 @@ fn rule_12_a_list_that_is_replaced_hides_what_was_not_told_yet() {
     for at in ["/a", "/b", "/c"] {
         fixture.write(all(), create_with(at, &Acl::open()));
     }
-    // Open when it was set, and shut when the transaction is told of.
+    // The znode is readable when it is set, but not when the event is delivered.
     fixture.write(all(), Txn::all([set("/a"), set_acl("/a", shut())]));
     fixture.write(all(), set_acl("/b", shut()).into());
     fixture.write(all(), set("/b").into());
-    // It is gone: what was open then is told again.
+    // The znode is deleted, so events from the time when it was readable are delivered again.
     fixture.write(all(), set_acl("/c", shut()).into());
     fixture.write(all(), set("/c").into());
     fixture.write(all(), Op::Delete { path: path("/c"), version: None }.into());
@@ -309,7 +310,7 @@ fn rule_12_a_list_that_is_replaced_hides_what_was_not_told_yet() {
     fixture.cluster.node(id(1)).credit(lags, 1);
     fixture.cluster.settle();
     assert_eq!(told(&fixture.cluster, lags), made(&["/c"]));
-    // What was passed over has used no credit, and both have kept up.
+    // Skipped events used no credit, and neither watch lags.
     fixture.write(all(), set_acl("/b", Acl::open()).into());
     fixture.cluster.node(id(1)).credit(lags, 2);
     fixture.write(all(), set("/b").into());
@@ -334,7 +335,7 @@ fn rule_12_a_list_that_is_replaced_hides_what_was_not_told_yet() {
     assert_eq!(told(&fixture.cluster, again), expected);
 }
 
-/// What stood between two operations of a transaction was never there for anybody to see.
+/// An ACL that exists only between two operations of a transaction never grants access.
 #[test]
 fn rule_12_a_list_inside_a_transaction_opens_nothing() {
     let mut fixture = Fixture::new();
@@ -355,10 +356,12 @@ fn rule_12_a_list_inside_a_transaction_opens_nothing() {
         mode: CreateMode::Persistent,
         acl: None,
     };
-    // Open for one operation, and shut again, and gone when somebody asks.
+    // The znode is readable for one operation, then unreadable, and deleted before the watch
+    // starts.
     fixture.write(all(), Txn::all([make, set_acl("/made", shut())]));
     fixture.write(all(), delete("/made"));
-    // Shut until here: what was before stays hidden though the list was opened first.
+    // The znode was unreadable until now. Its earlier state stays hidden, although the transaction
+    // changes the ACL first.
     fixture.write(all(), create_with("/opened", &shut()));
     fixture.write(all(), Txn::all([set_acl("/opened", Acl::open()), set("/opened")]));
     let again = arm(&mut fixture, Some(Zxid::ZERO));
@@ -406,7 +409,7 @@ fn what_is_shown_when_a_watch_is_armed_is_for_the_same_eyes() {
     assert_eq!(refused, Err(SubmitError::NotAttached { session: none, epoch: 0 }));
 }
 
-/// The session moves to an attachment with more rights while the old one's read waits.
+/// The session is attached with more permissions while a read of the old attachment is pending.
 #[test]
 fn a_read_has_the_rights_of_the_attachment_that_asked() {
     let mut cluster = Cluster::elected(3);
@@ -423,7 +426,7 @@ fn a_read_has_the_rights_of_the_attachment_that_asked() {
     let ticket = cluster.node(at).read(read).expect("taken");
     cluster.settle();
     let (secret, identities) = (Secret::from_bytes([1; 16]), Identities::superuser());
-    // At the same node, so that it is attached here when the read is answered.
+    // Attach on the same node, so that the session is still attached there when the read completes.
     cluster.submit(at, Request::Attach { session, secret, epoch: 2, identities });
     cluster.settle();
     assert!(cluster.answer(at, ticket).is_none(), "its round is out");
@@ -459,7 +462,7 @@ fn the_new_reads_tell_what_is_there() {
     let Ok(ReadOutcome::Listed(page)) = found else { panic!("{found:?}") };
     let names: Vec<_> = page.children.iter().map(|it| (&it.name[..], it.stat.is_some())).collect();
     assert_eq!((names, page.resume.as_deref()), (vec![("0", true), ("1", true)], Some("1")));
-    // A page of a session's nodes says where to go on though none of it may be read.
+    // A page of a session's znodes has a continuation even if none of them is readable.
     let closed = create_with("/closed", &shut());
     fixture.write(all(), closed);
     let below = |n| format!("/closed/e{n:04}");
@@ -482,7 +485,7 @@ fn the_new_reads_tell_what_is_there() {
     assert_eq!(fixture.read(world(), ReadOp::Owned { lease, after: None }), Err(ended));
 }
 
-/// A node alone with these limits, and a session.
+/// Returns a single node with these limits, and a session.
 fn limited(limits: Limits, rate: Option<(u32, u32)>) -> (Cluster, SessionId) {
     let mut cluster = Cluster::with_limits(1, limits);
     cluster.session_rate = rate;
@@ -524,7 +527,7 @@ fn rule_7_a_session_has_so_many_requests_under_way_and_a_refused_number_comes_ag
     cluster.submit_seq(at, session, 5, make(5)).expect("in order");
     cluster.node(at).read(barrier(session)).expect("there is room");
     cluster.settle();
-    // By bytes: one of any size, and then no more.
+    // The byte limit admits one request of any size, and no further ones.
     let set = |bytes: usize| -> Txn {
         Op::Set { path: path("/n1"), data: vec![1; bytes].into(), version: None }.into()
     };
@@ -541,7 +544,7 @@ fn rule_7_a_session_has_so_many_requests_under_way_and_a_refused_number_comes_ag
 
 #[test]
 fn rule_7_a_session_that_asks_too_often_is_told_when_to_come_again() {
-    // A tick has 50 ms, so that it fills half an operation.
+    // A tick of 50 ms refills half an operation.
     let (mut cluster, session) = limited(Limits::default(), Some((10, 2)));
     let at = id(1);
     let second = cluster.open_session(at, 2, TTL).session;
@@ -572,7 +575,7 @@ fn rule_7_a_session_that_asks_too_often_is_told_when_to_come_again() {
     cluster.submit_seq(at, session, 2, create("/2")).expect("as was said");
     cluster.settle();
     assert!(cluster.submit_seq(at, session, 3, create("/3")).is_err(), "one, not two");
-    // A rest fills it up, and no more than that.
+    // An idle period refills the bucket only up to the burst size.
     cluster.run(100);
     for n in 3..5 {
         cluster.submit_seq(at, session, n, create(&format!("/{n}"))).expect("a burst");

@@ -1,5 +1,5 @@
-//! Leases beside a session's own (docs/design/sessions.md, "Leases"), and how many entries it
-//! takes to keep many alive, and to end them.
+//! Tests of additional leases (docs/design/sessions.md, "Leases"), and of the number of entries
+//! needed to renew and expire many of them.
 
 use testkit::random::XorShift;
 
@@ -65,7 +65,7 @@ fn rule_3_a_leases_until_counts_from_the_keep_alive_that_was_committed() {
     keep_alive(&mut cluster, at, session, 1, lease);
     let sent = cluster.now;
     cluster.settle();
-    // Held by the leader for its next renewal; the newer one is lost on its way.
+    // The leader holds this keep-alive for its next renewal, and the newer one is lost.
     cluster.run(4);
     keep_alive(&mut cluster, at, session, 1, lease);
     cluster.lose = Box::new(|frame| matches!(frame.body, Body::Forward(_)));
@@ -83,7 +83,7 @@ fn rule_3_a_leases_until_counts_from_the_keep_alive_that_was_committed() {
     let told = Output::LeaseEnded { session, epoch: 1, lease };
     assert!(cluster.outputs[&at].contains(&told));
     assert_eq!(cluster.nodes[&at].status().sessions, 1, "its session lives on");
-    // What has ended is refused at once, and so is what never was.
+    // Ended and unknown leases are refused immediately.
     let node = cluster.node(at);
     let gone = node.submit(Request::KeepLeaseAlive { session, epoch: 1, lease });
     assert_eq!(gone, Err(SubmitError::NoLease { session, lease }));
@@ -92,8 +92,9 @@ fn rule_3_a_leases_until_counts_from_the_keep_alive_that_was_committed() {
     assert_eq!(own, Err(SubmitError::NoLease { session, lease }));
 }
 
-/// Random keep-alives, losses, kills and transfers: no lease ends before its TTL has passed since
-/// its last acknowledged keep-alive was sent, and each one ends once they stop.
+/// Under random keep-alives, message loss, crashes and leadership transfers, no lease expires
+/// before its TTL has passed since its last acknowledged keep-alive was sent. Each expires once the
+/// keep-alives stop.
 #[test]
 fn rules_3_4_10_no_granted_lease_ends_early_and_each_ends() {
     let seeds: u64 = if cfg!(debug_assertions) { 6 } else { 24 };
@@ -143,8 +144,8 @@ fn rules_3_4_10_no_granted_lease_ends_early_and_each_ends() {
     }
 }
 
-/// A keep-alive that the old leader has not put into the log goes to the new one at once, and what
-/// is left is what was left.
+/// A keep-alive that the old leader did not log is resent to the new one immediately, and the
+/// remaining time is unchanged.
 #[test]
 fn rule_10_a_new_leader_goes_on_with_what_is_left_of_a_lease() {
     let mut cluster = Cluster::elected(3);
@@ -200,12 +201,12 @@ fn a_lease_outlives_a_move_of_its_session_and_ends_with_it() {
     let paths = vec!["/mine".parse().expect("valid")];
     let page = Ok(ReadOutcome::Owned(crate::Owned { paths, resume: None }));
     assert!(matches!(owned, Output::Read { result, .. } if result == page));
-    // What is not the session's is none of its business.
+    // A session cannot read the lease of another session.
     let other = cluster.open_session(leader, 2, LONG).session;
     let refused = look(&mut cluster, leader, other, ReadOp::Lease(lease));
     let no = Err(RequestError::Op(crate::OpError::NoLease { lease }));
     assert!(matches!(refused, Output::Read { result, .. } if result == no));
-    // The session ends for want of keep-alives, whatever the lease gets.
+    // The session expires without its own keep-alives, even if the lease is kept alive.
     for _ in 0..12 {
         cluster.run(5);
         let _ = cluster.node(leader).submit(Request::KeepLeaseAlive { session, epoch: 5, lease });
@@ -215,7 +216,7 @@ fn a_lease_outlives_a_move_of_its_session_and_ends_with_it() {
     cluster.assert_agreement();
 }
 
-/// Its expiry lies inside a snapshot, and never applies here.
+/// The expiry is part of a snapshot, so this member never applies its entry.
 #[test]
 fn rule_8_a_lease_that_ended_before_an_installed_snapshot_is_told_of() {
     let mut cluster = super::snapshots::cluster();
@@ -227,7 +228,7 @@ fn rule_8_a_lease_that_ended_before_an_installed_snapshot_is_told_of() {
     cluster.outputs.get_mut(&at).expect("runs").clear();
     cluster.lose = Box::new(move |frame| frame.to == at);
     for _ in 0..8 {
-        // Whoever holds the other one comes to the leader in another way.
+        // The holder of the other lease reaches the leader by another route.
         cluster.run(8);
         let number = 1_000 + cluster.nodes[&leader].log.applied;
         let (lease, epoch, acked) = (Some(stays), 1, 0);
@@ -264,7 +265,7 @@ fn a_revoked_lease_is_told_of_before_its_reply() {
     assert_eq!(cluster.nodes[&at].status().sessions, 1);
 }
 
-/// Ten thousand sessions with a timeout of ten seconds: at most two entries a second.
+/// 10,000 sessions with a TTL of 10 s need at most two entries per second.
 #[test]
 fn rule_10_keep_alives_of_ten_thousand_sessions_are_two_entries_a_second() {
     let mut cluster = Cluster::elected(3);
@@ -282,7 +283,7 @@ fn rule_10_keep_alives_of_ten_thousand_sessions_are_two_entries_a_second() {
     assert_eq!(sessions.len(), tickets.len());
     let first = cluster.nodes[&at].status().last_index;
     cluster.outputs.get_mut(&at).expect("runs").clear();
-    // Each asks every third of its timeout, as handles do: some of them in each tick.
+    // Like handles, each sends a keep-alive every third of its TTL, spread over the ticks.
     let (seconds, each) = (20, 3_333 / 50);
     for tick in 0..seconds * 20 {
         for session in sessions.iter().skip(tick % each).step_by(each) {
@@ -292,7 +293,7 @@ fn rule_10_keep_alives_of_ten_thousand_sessions_are_two_entries_a_second() {
         cluster.run(1);
     }
     let entries = cluster.nodes[&at].status().last_index - first;
-    // And one that compares the members' states.
+    // One more entry compares the members' states.
     assert!(entries <= 2 * seconds as u64 + 1, "{entries} in {seconds} s");
     let renewed = |it: &&Output| matches!(it, Output::Renewed { .. });
     let renewed = cluster.outputs[&at].iter().filter(renewed).count();
@@ -300,7 +301,7 @@ fn rule_10_keep_alives_of_ten_thousand_sessions_are_two_entries_a_second() {
     assert_eq!(cluster.nodes[&at].status().sessions, 10_000, "and all of them live");
 }
 
-/// No lease, no session: nothing is written; with the last one the entries end.
+/// No entries are written once the last lease and session have ended.
 #[test]
 fn rule_10_an_idle_cluster_whose_leases_have_ended_writes_nothing() {
     let mut cluster = Cluster::elected(3);
@@ -317,8 +318,8 @@ fn rule_10_an_idle_cluster_whose_leases_have_ended_writes_nothing() {
     assert_eq!(cluster.disks[&at].writes, writes);
 }
 
-/// All are due at once: in each renewal interval a few end, the earliest deadline first, and no
-/// more than own the nodes of one session.
+/// All are due at once. Each renewal interval expires a few, earliest deadline first, which
+/// together own no more znodes than one session may.
 #[test]
 fn rule_10_piled_up_expiries_are_spread() {
     let limits = Limits { expiries_max: 4, ephemerals_max: 6, ..Limits::default() };

@@ -1,16 +1,15 @@
-//! Requests whose frames the network loses or repeats, or the leader
-//! refuses or takes with it. They are answered all the same, and take effect once
-//! (docs/design/requests.md, "Frames of commands").
+//! Requests whose frames are lost or duplicated, refused by the leader, or lost with it. Each must
+//! get a response, and take effect once (docs/design/requests.md, "Frames of commands").
 
 use std::{cell::Cell, rc::Rc};
 
 use super::*;
 use crate::wire::{Body, FRAME_BYTES_MAX};
 
-/// A second, of [`TICK`]s.
+/// One second, in [`TICK`]s.
 const SECOND: usize = 20;
 
-/// One of each kind that a follower brings to its leader, and what became of them.
+/// Submits one request of each kind that a follower forwards to its leader.
 fn ask(cluster: &mut Cluster, at: NodeId) -> [Ticket; 3] {
     let secret = Secret::from_bytes([9; 16]);
     let session = open(secret, Duration::from_secs(10));
@@ -30,8 +29,8 @@ fn once(cluster: &Cluster, at: NodeId) {
     assert_eq!((status.sessions, status.znodes), (1, 2), "each took effect once");
 }
 
-/// Its first commands overtook its greeting, which went over a connection that did not stand yet:
-/// the leader refused them, and they were not sent again in its term.
+/// A restarted follower's first commands can overtake its handshake. The leader then refuses them,
+/// and they must be resent in the same term.
 #[test]
 fn the_first_requests_of_a_restarted_follower_are_answered_within_a_second() {
     let mut cluster = Cluster::elected(3);
@@ -55,7 +54,8 @@ fn rule_9_what_was_lost_on_its_way_to_the_leader_is_repeated_and_taken_once() {
         let (at, leader) = (follower(&cluster), cluster.leader().expect("elected"));
         let broken = Rc::new(Cell::new(true));
         let is_broken = Rc::clone(&broken);
-        // Either the leader hears nothing, or it takes everything and nobody hears of that.
+        // Either the requests to the leader are lost, or it accepts them and its responses are
+        // lost.
         cluster.lose = Box::new(move |frame| {
             let from = if answers_lost { leader } else { at };
             is_broken.get() && frame.from == from && (frame.to == at || frame.to == leader)
@@ -87,8 +87,8 @@ fn rule_9_a_command_without_a_sequence_that_never_arrives_ends_unknown() {
     assert_eq!(children(&cluster, at), 0, "nobody sends it again after that");
 }
 
-/// A leader puts what it takes into entries of its own term. So once an entry of a later term was
-/// applied, what was sent before and is not answered never takes effect.
+/// A leader logs accepted commands in its own term. Once an entry of a later term is applied, an
+/// earlier command without a response can therefore never take effect.
 #[test]
 fn rule_9_a_command_that_a_leader_took_with_it_goes_to_the_next_one() {
     let mut cluster = Cluster::elected(3);
@@ -99,7 +99,7 @@ fn rule_9_a_command_that_a_leader_took_with_it_goes_to_the_next_one() {
     cluster.settle();
     cluster.lose = Box::new(|_| false);
     let leader = cluster.leader().expect("elected");
-    // Of the leader itself, which hears nobody from now on.
+    // A command of the leader itself, which is partitioned from now on.
     let own = cluster.submit(leader, plain(txn()));
     cluster.lose = Box::new(move |frame| frame.from == leader || frame.to == leader);
     cluster.run(80);
@@ -118,7 +118,7 @@ fn rule_9_a_command_that_survives_its_leader_is_not_sent_again() {
     let (at, leader) = (follower(&cluster), cluster.leader().expect("elected"));
     let txn = create_as("/p-", CreateMode::PersistentSequential);
     let ticket = cluster.submit(at, plain(txn));
-    // The third member has it in its log; its origin hears nothing of that.
+    // The third member logs the command, but its origin does not learn that.
     cluster.lose = Box::new(move |frame| frame.from == leader && frame.to == at);
     cluster.settle();
     cluster.kill(leader);
@@ -130,8 +130,8 @@ fn rule_9_a_command_that_survives_its_leader_is_not_sent_again() {
     cluster.assert_agreement();
 }
 
-/// A network may repeat what it carries, at once or long after. A plain command has no number in a
-/// session that its apply would look at, so it happened once for each repeat.
+/// The network may duplicate a frame, immediately or much later. A command without a session has no
+/// sequence number, so the state machine cannot detect the duplicate.
 #[test]
 fn rule_9_a_frame_of_plain_commands_that_comes_again_is_taken_once() {
     let mut cluster = Cluster::elected(3);
@@ -166,7 +166,7 @@ fn rule_9_a_frame_of_plain_commands_that_comes_again_is_taken_once() {
     assert_eq!(version(&mut cluster), Some(3));
     again(&mut cluster);
     assert_eq!(version(&mut cluster), Some(3), "repeated at once");
-    // Whoever has forgotten what came leads in another term.
+    // After a restart the leader has forgotten the frame, but it also leads in a later term.
     cluster.restart(leader);
     for _ in 0..400 {
         match cluster.leader() {

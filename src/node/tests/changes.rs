@@ -1,4 +1,4 @@
-//! Changes of the membership, asked of any member.
+//! Tests of membership changes, requested on any member.
 
 use std::{cell::Cell, rc::Rc};
 
@@ -9,7 +9,7 @@ fn refused(why: MembershipError) -> Result<(), RequestError> {
     Err(RequestError::Membership(why))
 }
 
-/// A cluster of three, its leader, and the two others.
+/// Returns a cluster of three, its leader, and the two followers.
 fn three() -> (Cluster, NodeId, [NodeId; 2]) {
     let cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
@@ -24,7 +24,7 @@ fn any_member_takes_a_change_and_tells_the_same_refusal() {
     cluster.join(4);
     assert_eq!(cluster.change(one, Request::AddLearner(id(4))), Ok(()));
     cluster.run(30);
-    // The learner itself, too.
+    // The learner can also request its own promotion.
     assert_eq!(cluster.change(id(4), Request::Promote(id(4))), Ok(()));
     assert!(cluster.nodes[&leader].status().members[&id(4)].voter);
     assert_eq!(cluster.change(other, Request::AddLearner(id(5))), Ok(()));
@@ -56,8 +56,7 @@ fn any_member_takes_a_change_and_tells_the_same_refusal() {
     assert_eq!(cluster.changed(one, second), Some(refused(MembershipError::UnderWay)));
 }
 
-/// Of three voters with one down, a healthy one could be removed, and the last one stood alone
-/// against a silent one.
+/// With one of three voters down, removing a healthy one would leave no quorum.
 #[test]
 fn rule_14_no_change_takes_away_the_last_majority() {
     let (mut cluster, leader, [healthy, down]) = three();
@@ -69,10 +68,10 @@ fn rule_14_no_change_takes_away_the_last_majority() {
         assert_eq!(cluster.change(at, Request::Remove(healthy)), refusal, "asked of {at}");
     }
     cluster.write(leader, create("/it-goes-on")).expect("written");
-    // A learner takes nothing away.
+    // Changes of learners do not affect the quorum.
     assert_eq!(cluster.change(healthy, Request::AddLearner(id(4))), Ok(()));
     assert_eq!(cluster.change(healthy, Request::Remove(id(4))), Ok(()));
-    // The silent one first: then there is a majority without it.
+    // Once the unreachable voter is removed, a quorum remains.
     assert_eq!(cluster.change(healthy, Request::Remove(down)), Ok(()));
     assert_eq!(cluster.change(leader, Request::Remove(healthy)), Ok(()));
     cluster.write(leader, create("/alone")).expect("written");
@@ -92,7 +91,7 @@ fn a_learner_that_keeps_up_is_promoted_at_any_tick() {
     }
 }
 
-/// It was heard a moment ago, as one is that lives.
+/// The leader has heard from it recently, so it still appears to be alive.
 #[test]
 fn rule_14_a_member_that_has_just_stopped_is_no_majority() {
     let mut cluster = Cluster::elected(1);
@@ -112,7 +111,7 @@ fn rule_14_a_member_that_has_just_stopped_is_no_majority() {
     }
 }
 
-/// A voter that is heard and lacks what was written counts as a silent one does.
+/// A reachable voter that lags counts as unreachable.
 #[test]
 fn rule_14_a_voter_that_lags_is_no_majority() {
     let (mut cluster, leader, [healthy, lags]) = three();
@@ -145,7 +144,7 @@ fn rule_14_an_operator_may_insist() {
     cluster.elect();
 }
 
-/// It knows nobody whom it could greet, and would ask for ever.
+/// It has no peer to send a handshake to, and would retry forever.
 #[test]
 fn a_joiner_that_was_removed_before_it_had_the_tree_is_told_so() {
     let (mut cluster, leader, _) = three();
@@ -163,7 +162,7 @@ fn a_joiner_that_was_removed_before_it_had_the_tree_is_told_so() {
     assert_eq!(cluster.nodes[&id(4)].ended(), Some(&Ended::Removed { id: id(4) }));
 }
 
-/// It never campaigns, so no election tells it.
+/// A learner never campaigns, so it cannot detect this through an election.
 #[test]
 fn a_learner_notices_that_its_leader_is_gone() {
     let (mut cluster, leader, others) = three();
@@ -188,7 +187,7 @@ fn a_member_that_asks_for_its_own_removal_is_answered() {
         let (mut cluster, leader, [leaves, _]) = three();
         cluster.run(3);
         let ticket = cluster.submit(leaves, Request::Remove(leaves));
-        // All that it may hear is that the others listen no more.
+        // It may learn only that the others no longer accept its messages.
         cluster.lose = Box::new(move |frame| {
             frame.to == leaves && !hears && matches!(frame.body, Body::Raft(_))
         });
@@ -231,7 +230,7 @@ fn what_nobody_hears_of_is_unknown_and_what_no_leader_got_did_nothing() {
     assert_eq!(cluster.changed(one, nobody), Some(Err(RequestError::NoLeader)));
 }
 
-/// Rule 9: the network may repeat what it likes, and a leader of another term takes none of it.
+/// Rule 9: the network may duplicate any frame, and a leader of another term accepts none of them.
 #[test]
 fn rule_9_a_change_is_taken_once_and_in_its_term_alone() {
     let (mut cluster, leader, [one, _]) = three();
@@ -253,7 +252,7 @@ fn rule_9_a_change_is_taken_once_and_in_its_term_alone() {
     cluster.node(leader).step(one, asks[0].clone()).expect("it is no mistake");
     cluster.run(3);
     assert_eq!(refusals.get(), 0, "a repeated frame is not looked at");
-    // As if it had been asked for in another term, and at last in this one.
+    // Send the request with other terms, and finally with the current one.
     let mut frame = Frame::decode(&asks[0], usize::MAX).expect("our own");
     let term = cluster.nodes[&leader].status().term;
     for (term, looks) in [(term - 1, 0), (term + 1, 0), (u64::MAX, 0), (term, 1)] {
@@ -282,14 +281,14 @@ fn what_is_no_change_is_refused() {
     }
 }
 
-/// A leader of two that finds its own removal committed steps down before the other one knows, who
-/// then needs its word to lead alone (found by the simulator).
+/// In a cluster of two, a leader steps down as soon as its own removal commits. The other member
+/// must learn of that commit from it before it can lead alone.
 #[test]
 fn who_was_removed_tells_the_last_one_so() {
     let mut cluster = Cluster::elected(2);
     let stays = cluster.leader().expect("elected");
     let goes = if stays == id(1) { id(2) } else { id(1) };
-    // The change is on both disks, and nobody knows that it is.
+    // The change is on both disks, but neither member knows that.
     let raft = |frame: &Frame, kinds: &[u32], from: NodeId| match &frame.body {
         Body::Raft(message) => frame.from == from && kinds.contains(&message.kind),
         _ => false,
@@ -298,7 +297,7 @@ fn who_was_removed_tells_the_last_one_so() {
     cluster.lose = Box::new(move |it| raft(it, &[answer], goes));
     cluster.submit(stays, Request::Remove(goes));
     cluster.run(2);
-    // The one that is to go leads, and its last word of what is committed is lost.
+    // The member to be removed is the leader, and its last commit index is lost.
     let index = cluster.nodes[&goes].status().last_index;
     cluster.lose = Box::new(move |frame| {
         let late = matches!(&frame.body, Body::Raft(it) if it.commit >= index);

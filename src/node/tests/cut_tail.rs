@@ -86,7 +86,8 @@ fn s5_a_majority_of_cut_tails_says_so_and_a_minority_catches_up() {
     cluster.write(id(2), create("/on")).expect("it goes on");
 }
 
-/// A disk may say anything. A term that wraps would let the member vote again in one of the past.
+/// A disk may return any term. One that wraps around would let the member vote again in a past
+/// term.
 #[test]
 fn s5_no_term_is_left_behind_where_there_is_none_after_it() {
     let mut cluster = Cluster::elected(1);

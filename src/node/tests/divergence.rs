@@ -1,4 +1,5 @@
-//! States that went bad are found by a majority, and replaced (docs/design/divergence.md).
+//! Tests that a majority detects corrupt states, which are then replaced
+//! (docs/design/divergence.md).
 
 use super::*;
 use crate::{
@@ -8,7 +9,7 @@ use crate::{
 
 const FEW: usize = 4;
 
-/// States are compared after few entries.
+/// Returns a cluster that compares states after only a few entries, and its leader.
 fn cluster(voters: u64) -> (Cluster, NodeId) {
     with_limits(voters, Limits::default())
 }
@@ -29,7 +30,7 @@ fn set(path: &str) -> Txn {
     Op::Set { path, data: Bytes::from_static(b"new"), version: None }.into()
 }
 
-/// As many entries as a comparison needs.
+/// Writes enough entries to trigger a comparison.
 fn write_some(cluster: &mut Cluster, at: NodeId) {
     for _ in 0..2 * FEW {
         cluster.write(at, set("/b")).expect("written");
@@ -53,7 +54,7 @@ fn quarantined(cluster: &Cluster) -> Vec<NodeId> {
     nodes.map(|it| *it.0).collect()
 }
 
-/// Nobody gives a state away.
+/// Blocks all state transfers.
 fn hold_states(cluster: &mut Cluster) {
     cluster.lose = Box::new(|frame| matches!(frame.body, Body::StateOffer { .. }));
 }
@@ -90,7 +91,7 @@ fn rule_2_a_bit_in_a_followers_tree_is_found_and_the_state_replaced() {
     };
     let last_good = Some(first_bad.before());
     assert_eq!((mismatch.last_good, mismatch.first_bad), (last_good, Some(first_bad)));
-    // It has no part in anything.
+    // The quarantined member does not participate.
     let write = plain(set("/b"));
     assert_eq!(cluster.node(bad).submit(write), Err(SubmitError::Quarantined));
     let read =
@@ -105,7 +106,7 @@ fn rule_2_a_bit_in_a_followers_tree_is_found_and_the_state_replaced() {
     let allowed =
         |it: &Body| matches!(it, Body::StateAsk { .. } | Body::MarksAsk { .. } | Body::Hello(_));
     assert_eq!(said.filter(|it| !allowed(it)).collect::<Vec<_>>(), [], "no vote, no answer");
-    // A good state comes.
+    // Let a correct state arrive.
     cluster.lose = Box::new(|_| false);
     cluster.run(30);
     assert_replaced(&mut cluster, bad, Some(first_bad));
@@ -139,7 +140,7 @@ fn rule_2_a_bad_leader_stops_and_the_healthy_majority_goes_on() {
     assert_replaced(&mut cluster, bad, Some(first_bad));
 }
 
-/// It is so quick that nobody has missed it.
+/// The replacement completes before the followers time out.
 #[test]
 fn rule_2_a_leader_whose_state_is_replaced_at_once_leads_on() {
     let (mut cluster, bad) = cluster(3);
@@ -173,7 +174,7 @@ fn a_leader_whose_state_was_replaced_still_recognizes_a_repeated_frame() {
     assert!(cluster.node(bad).takes_forward(sender, term, 1_001), "it leads in the same term");
 }
 
-/// The entry is on its disk only after its state was found to be bad.
+/// The entry becomes durable only after the corruption was detected.
 #[test]
 fn rule_2_nothing_is_acknowledged_in_quarantine() {
     let (mut cluster, leader) = cluster(3);
@@ -195,7 +196,7 @@ fn rule_2_nothing_is_acknowledged_in_quarantine() {
 
 #[test]
 fn rule_2_who_asks_too_early_is_answered_later() {
-    // Nothing is compared so early.
+    // No comparison happens this early.
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
     cluster.write(leader, create("/b")).expect("written");
@@ -230,14 +231,14 @@ fn rule_2_without_a_majority_nobody_is_picked_and_nobody_halts() {
     cluster.run(50);
     assert_eq!(quarantined(&cluster), []);
     assert_eq!(cluster.leader(), Some(leader));
-    // One makes its state anew: now there is a majority, and the other is in quarantine.
+    // One member rebuilds its state. That creates a majority, which quarantines the other.
     cluster.restart(bad[0]);
     cluster.run(30);
     assert_eq!((divergence(&cluster, leader), divergence(&cluster, bad[0])), (None, None));
     assert_replaced(&mut cluster, bad[1], None);
 }
 
-/// Two of three disagree, and the third is down: no majority, and it is said.
+/// Two of three voters disagree, and the third is down. The lack of a majority must be reported.
 #[test]
 fn rule_2_a_difference_without_a_majority_is_told_though_a_voter_is_down() {
     let (mut cluster, leader) = cluster(3);
@@ -275,7 +276,7 @@ fn rule_2_reports_that_are_lost_are_asked_for() {
     assert_eq!(quarantined(&cluster), [], "it has heard nothing");
     cluster.run(60);
     assert_replaced(&mut cluster, bad, None);
-    // All are asked for a bounded number of times.
+    // The requests for digests are retried a bounded number of times.
     cluster.lose = Box::new(|frame| matches!(frame.body, Body::DigestReport(_)));
     write_some(&mut cluster, leader);
     cluster.run(400);
@@ -299,7 +300,7 @@ fn rule_2_who_passes_by_a_snapshot_skips() {
     cluster.run(40);
     assert!(cluster.nodes[&other].log.snapshot_index > 100, "it came by a snapshot");
     assert!(cluster.nodes.values().all(|node| node.status().divergence.is_none()));
-    // What was asked for before it, and comes late, finds nothing to compare.
+    // A late report for an earlier request has nothing to be compared with.
     let node = cluster.node(other);
     let asked = DigestReport { index: 20, version: 1, digest: 7 };
     node.compare_states(asked);
@@ -331,7 +332,7 @@ fn rule_2_two_of_five_that_are_bad_differently() {
     }
 }
 
-/// The state that a peer gives away is believed only if most voters have it.
+/// A peer's state is accepted only if a majority of the voters has it.
 #[test]
 fn rule_2_a_bad_state_is_not_replaced_by_another_bad_one() {
     let (mut cluster, leader) = cluster(5);
@@ -342,7 +343,7 @@ fn rule_2_a_bad_state_is_not_replaced_by_another_bad_one() {
     cluster.node(bad).namespace.corrupt_clock();
     write_some(&mut cluster, leader);
     assert_eq!(quarantined(&cluster), [bad]);
-    // One alone gives its state away; it goes bad, too, and nobody has noticed yet.
+    // Only one peer offers its state, which also has an undetected corruption.
     cluster.node(peer).namespace.corrupt_clock();
     cluster.lose =
         Box::new(move |frame| matches!(frame.body, Body::StateAsk { .. }) && frame.to != peer);
@@ -396,12 +397,12 @@ fn rule_2_a_learner_compares_and_does_not_vote() {
     cluster.submit(leader, Request::AddLearner(id(3)));
     cluster.run(10);
     let other = followers(&cluster, leader)[0];
-    // Against the learner there is a majority of voters.
+    // A majority of voters outvotes the learner.
     cluster.node(id(3)).namespace.corrupt_clock();
     write_some(&mut cluster, leader);
     cluster.run(30);
     assert_replaced(&mut cluster, id(3), None);
-    // With the learner there would be one against this voter.
+    // If the learner counted, there would be a majority against this voter.
     cluster.node(other).namespace.corrupt_clock();
     write_some(&mut cluster, leader);
     cluster.run(30);
@@ -415,7 +416,7 @@ fn rule_2_a_restart_does_not_end_a_quarantine() {
     let (mut cluster, leader) = cluster(3);
     let bad = followers(&cluster, leader)[0];
     hold_states(&mut cluster);
-    // The snapshot on its disk is of the bad state.
+    // The snapshot on its disk contains the corrupt state.
     flip(&mut cluster, bad, b"y");
     cluster.write(leader, set("/a")).expect("written");
     cluster.node(bad).log.grown_bytes = 1 << 40;
@@ -430,7 +431,7 @@ fn rule_2_a_restart_does_not_end_a_quarantine() {
     cluster.lose = Box::new(|_| false);
     cluster.run(40);
     assert_replaced(&mut cluster, bad, None);
-    // What it opens next is the good state.
+    // After a restart it has the correct state.
     cluster.restart(bad);
     assert_eq!(quarantined(&cluster), []);
     cluster.run(15);
@@ -440,8 +441,7 @@ fn rule_2_a_restart_does_not_end_a_quarantine() {
     cluster.assert_agreement();
 }
 
-/// What is on its disk knows three members, and the state that comes must be that of three of four
-/// (found by the simulator).
+/// Its disk lists three members, but the replacement state needs the agreement of three of four.
 #[test]
 fn rule_2_a_member_in_quarantine_asks_those_that_have_joined_since() {
     let (mut cluster, leader) = cluster(3);
@@ -461,7 +461,7 @@ fn rule_2_a_member_in_quarantine_asks_those_that_have_joined_since() {
     assert_replaced(&mut cluster, bad, None);
 }
 
-/// All whom it knows were removed meanwhile.
+/// All peers that it knows have been removed in the meantime.
 #[test]
 fn rule_2_a_member_in_quarantine_asks_strangers_that_have_its_place() {
     let (mut cluster, leader) = cluster(3);
@@ -491,7 +491,8 @@ fn rule_2_a_member_in_quarantine_asks_strangers_that_have_its_place() {
     assert_replaced(&mut cluster, bad, None);
 }
 
-/// A state that is ahead of the log is not applied to again, and answers what waited.
+/// If the new state is ahead of the log, entries are not applied twice, and pending requests are
+/// answered from it.
 #[test]
 fn rule_2_what_waited_is_answered_from_the_state_that_came() {
     let (mut cluster, leader) = cluster(3);
@@ -532,7 +533,7 @@ fn rule_2_an_idle_cluster_writes_nothing() {
     assert_eq!(cluster.nodes[&leader].status().last_index, last);
     let sent = cluster.sent.iter().map(|it| Frame::decode(it, usize::MAX).expect("ours"));
     assert!(sent.into_iter().all(|it| matches!(it.body, Body::Raft(_) | Body::Hello(_))));
-    // One change is compared, in time, and then it is quiet again.
+    // One change triggers one comparison, after which the cluster is idle again.
     cluster.write(leader, set("/a")).expect("written");
     cluster.run(2_000);
     assert_eq!(cluster.nodes[&leader].status().last_index, last + 2);

@@ -1,4 +1,4 @@
-//! What no member could read never comes into the log, and what cannot be has no effect there.
+//! Tests that undecodable commands never enter the log, and that invalid ones have no effect there.
 
 use super::*;
 use crate::{
@@ -6,7 +6,7 @@ use crate::{
     wire::{Body, Forward},
 };
 
-/// It would be in the log, and no member could read it.
+/// Otherwise it would enter the log, where no member could decode it.
 #[test]
 fn a_path_that_is_only_a_prefix_is_refused_before_it_is_encoded() {
     let mut cluster = Cluster::elected(3);
@@ -20,7 +20,8 @@ fn a_path_that_is_only_a_prefix_is_refused_before_it_is_encoded() {
     assert!(cluster.write(leader, txn).is_ok());
 }
 
-/// A path of full length has no room for the number: the entry would be one that nobody can read.
+/// A path of the maximum length has no room for the sequence number, so its entry would be
+/// undecodable.
 #[test]
 fn a_path_without_room_for_its_number_is_refused_before_it_is_encoded() {
     let mut cluster = Cluster::elected(3);
@@ -51,7 +52,7 @@ fn a_path_without_room_for_its_number_is_refused_before_it_is_encoded() {
     cluster.assert_agreement();
 }
 
-/// What no member should have let into the log ends nobody: all go past it alike.
+/// An invalid command in the log stops no member. All of them skip it.
 #[test]
 fn a_field_that_cannot_be_has_no_effect_on_any_member() {
     let mut cluster = Cluster::elected(3);

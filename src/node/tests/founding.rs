@@ -1,4 +1,4 @@
-//! Rule 1, for those who have no disk yet: one cluster, whoever loses what.
+//! Rule 1 during the bootstrap: at most one cluster forms, whichever disks and messages are lost.
 
 use prost::Message as _;
 
@@ -8,7 +8,7 @@ use crate::{
     wire::{Body, Hello},
 };
 
-/// One member that began alone, and two that joined it.
+/// Returns a cluster that one member bootstrapped and two others joined.
 fn grown() -> Cluster {
     let mut cluster = Cluster::new(1);
     cluster.elect();
@@ -24,7 +24,7 @@ fn grown() -> Cluster {
     cluster
 }
 
-/// Member 1 loses its disk, and is started again with the same set-up.
+/// Restarts a member with an empty disk and the same configuration.
 fn wipe(cluster: &mut Cluster, member: NodeId, store: u8) {
     cluster.kill(member);
     cluster.disks.insert(member, Disk::new(store));
@@ -46,7 +46,7 @@ fn rule_1_who_founds_alone_listens_first() {
     assert_eq!((status.waiting, status.term), (Some(Waiting::Calls), 1));
     cluster.run(30);
     assert_eq!(cluster.leader(), Some(id(1)));
-    // Later it goes on at once.
+    // Later restarts do not wait.
     cluster.restart(id(1));
     cluster.run(21);
     assert_eq!(cluster.leader(), Some(id(1)));
@@ -54,7 +54,7 @@ fn rule_1_who_founds_alone_listens_first() {
 
 #[test]
 fn rule_1_a_founder_that_lost_its_disk_founds_no_second_cluster() {
-    // What it says may reach nobody: it knows no addresses.
+    // Its messages may be lost, because it knows no addresses.
     for is_heard in [true, false] {
         for pause in [0, 5, 60] {
             let mut cluster = grown();
@@ -92,7 +92,7 @@ fn rule_1_a_second_cluster_ends_when_the_first_is_heard() {
     cluster.elect();
 }
 
-/// Nobody ends a cluster by pointing another one at it.
+/// Connecting another cluster to it must not stop a cluster.
 #[test]
 fn rule_1_other_clusters_of_the_same_name_refuse_each_other_and_go_on() {
     let call = |cluster: &mut Cluster, member_since_ms| {
@@ -116,14 +116,14 @@ fn rule_1_other_clusters_of_the_same_name_refuse_each_other_and_go_on() {
     alone.run(3);
     let since = alone.nodes[&id(1)].identity.member_since_ms();
     assert!(since > 0);
-    // One that hears its own member 1, and one that is younger.
+    // Clusters that are in contact with their own member 1, including a younger one.
     for theirs in [0, since, since + 1_000] {
         call(&mut alone, theirs);
         assert_eq!(alone.leader(), Some(id(1)));
         assert!(alone.nodes[&id(1)].status().strangers.contains(&id(8)), "it says so");
     }
     let (mut grown, mut three, mut upgraded) = (grown(), Cluster::elected(3), Cluster::elected(1));
-    // 0.1.0 did not write down when it began.
+    // Release 0.1.0 did not record the time of the bootstrap.
     let disk = upgraded.disks.get_mut(&id(1)).expect("a disk");
     let record = disk.local.clone().expect("it was written");
     let mut record = proto::LocalRecord::decode(record).expect("its own");
@@ -139,8 +139,8 @@ fn rule_1_other_clusters_of_the_same_name_refuse_each_other_and_go_on() {
     assert!(is_wiped(&alone, id(1)), "it was founded after them, and alone");
 }
 
-/// Two founders commit while the third has missed a confirmation, and one of the two loses its
-/// disk: the third waited for ever.
+/// Two founders commit while the third has missed a confirmation, and then one of the two loses its
+/// disk. The third must not wait forever.
 #[test]
 fn rule_1_who_hears_a_founded_founder_is_founded() {
     let mut cluster = Cluster::new(3);
@@ -159,7 +159,8 @@ fn rule_1_who_hears_a_founded_founder_is_founded() {
     assert!(cluster.exists(id(3), "/a"));
 }
 
-/// Nothing was founded: a founder with a new disk gets another try, and its old disk gets none.
+/// Before the bootstrap completes, a founder can retry with a new disk. Its old disk is then
+/// refused.
 #[test]
 fn rule_1_a_founder_that_loses_its_disk_before_the_founding_takes_part_with_the_new_one() {
     let mut cluster = Cluster::new(3);
@@ -204,8 +205,8 @@ fn rule_1_a_founder_that_the_others_do_not_list_is_told_so() {
     }
 }
 
-/// Two processes run as member 3, and the founders 1 and 2 exchange one for the other in opposite
-/// order. What 1 had said before comes late.
+/// Two processes run as member 3, and founders 1 and 2 switch between them in opposite order. An
+/// earlier message of founder 1 is delayed.
 #[test]
 fn rule_1_an_id_that_was_started_twice_founds_no_two_clusters() {
     let mut first = Cluster::new(3);
@@ -214,7 +215,7 @@ fn rule_1_an_id_that_was_started_twice_founds_no_two_clusters() {
     second.disks.insert(id(3), Disk::new(99));
     second.start(id(3));
     [1, 2, 3].into_iter().for_each(|member| pass(&mut first, member));
-    // Member 1 hears the second process, and member 2 the first one.
+    // Member 1 receives from the second process, and member 2 from the first.
     for _ in 0..3 {
         let greeting = greeting(&mut second, 3, 1);
         hear(&mut first, 3, 1, greeting);
@@ -243,7 +244,7 @@ fn rule_1_an_id_that_was_started_twice_founds_no_two_clusters() {
     assert!(stores.contains(&None) || stores[0] == stores[1], "two clusters: {stores:?}");
 }
 
-/// An election timeout passes in which a member hears nobody.
+/// Lets an election timeout pass in which the member receives nothing.
 fn pass(cluster: &mut Cluster, member: u64) {
     for _ in 0..40 {
         cluster.now += TICK;

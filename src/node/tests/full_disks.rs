@@ -1,4 +1,4 @@
-//! Members that tell each other that their disks are full.
+//! Tests that members report full disks to each other.
 
 use super::*;
 
@@ -7,7 +7,7 @@ fn fill(cluster: &mut Cluster, member: u64, is_full: bool) {
     cluster.run(25);
 }
 
-/// A client that is sent from one full disk to the next comes to no end.
+/// Otherwise a client could be redirected from one full disk to the next forever.
 #[cfg(feature = "driver")]
 #[test]
 fn others_have_room_unless_they_have_said_that_they_have_none() {
@@ -26,7 +26,8 @@ fn others_have_room_unless_they_have_said_that_they_have_none() {
     assert!(!cluster.nodes[&id(2)].others_have_room());
 }
 
-/// Many small commands are more than a log without space can take at once, and are what makes room.
+/// A full log cannot accept many small commands at once, but such commands are needed to free
+/// space.
 #[test]
 fn a_burst_goes_into_the_room_that_a_full_log_has_left_bit_by_bit() {
     let mut cluster = Cluster::elected(3);

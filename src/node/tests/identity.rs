@@ -1,4 +1,5 @@
-//! Stores are pinned, and lost or exchanged ones are refused (docs/design/identity.md).
+//! Tests that stores are pinned, and that lost or swapped ones are refused
+//! (docs/design/identity.md).
 
 use prost::Message as _;
 
@@ -11,7 +12,7 @@ use crate::{
 #[test]
 fn rule_1_no_founder_takes_part_before_all_have_pinned_all() {
     let mut cluster = Cluster::new(3);
-    // Member 3 hears nobody, so nobody sees that it has pinned the others.
+    // Member 3 receives nothing, so it never confirms that it has pinned the others.
     cluster.lose = Box::new(|frame| frame.to == id(3));
     cluster.run(100);
     for node in cluster.nodes.values() {
@@ -62,7 +63,7 @@ fn rule_1_h4_a_founder_wiped_in_the_middle_of_the_first_election_is_refused() {
         cluster.run(60);
         let status = cluster.nodes[&wiped].status();
         if !is_founded {
-            // Nobody has voted with the first store: the new one takes its place.
+            // The first store never voted, so the new one can replace it.
             cluster.elect();
             assert_eq!(status.ended, None);
             continue;
@@ -75,7 +76,7 @@ fn rule_1_h4_a_founder_wiped_in_the_middle_of_the_first_election_is_refused() {
         assert_eq!(status.term, 1, "it never votes again");
         let remedy = status.ended.expect("ended").to_string();
         assert!(remedy.contains("remove member 2"), "{remedy}");
-        // Whoever took part before goes on without it.
+        // The members that participated before continue without it.
         if voted.is_some_and(|(term, _)| term > 1) {
             cluster.kill(wiped);
             cluster.elect();
@@ -94,7 +95,7 @@ fn rule_1_a_rolled_back_disk_is_refused() {
     cluster.restart(victim);
     cluster.run(5);
     cluster.kill(victim);
-    // The older image counts its next opening with the number that the peers have seen.
+    // The next boot of the older image has the same number that the peers have already seen.
     image.image = 1;
     cluster.disks.insert(victim, image);
     cluster.start(victim);
@@ -125,8 +126,8 @@ fn rule_1_the_newest_opening_is_durable_at_the_peers() {
     assert!(matches!(ended, Some(Ended::RolledBack { .. })), "{ended:?}");
 }
 
-/// An image of an earlier opening is started so often that its counter is higher than any that the
-/// peers know: what they know is none of its own.
+/// An older image is started until its boot counter exceeds any that the peers know. The boot that
+/// they know is still not one of its own.
 #[test]
 fn rule_1_a_rolled_back_disk_that_was_opened_often_is_refused() {
     for openings in 1..20 {
@@ -145,13 +146,15 @@ fn rule_1_a_rolled_back_disk_that_was_opened_often_is_refused() {
         }
         cluster.run(20);
         let ended = cluster.nodes[&victim].ended().cloned();
-        // A peer cannot tell of an opening that is out of the reach of what is kept of the others.
+        // The rollback is not detected once the peers' boot has dropped out of the store's boot
+        // history.
         let told = matches!(ended, Some(Ended::RolledBack { .. }));
         assert_eq!(told, openings <= 17, "{openings}: {ended:?}");
     }
 }
 
-/// An image that was taken since its store was last opened: only what was promised tells.
+/// The image is from the store's current boot, so only its acknowledged entries reveal the
+/// rollback.
 #[test]
 fn rule_1_a_disk_that_lost_what_it_has_acknowledged_is_refused() {
     for leads in [false, true] {
@@ -170,7 +173,7 @@ fn rule_1_a_disk_that_lost_what_it_has_acknowledged_is_refused() {
         cluster.run(20);
         let ended = cluster.nodes[&victim].ended().cloned();
         assert!(matches!(ended, Some(Ended::Forgot { .. })), "leads: {leads}, {ended:?}");
-        // Started again, it says so by itself.
+        // After a restart it reports the rollback without any peer.
         cluster.kill(victim);
         let config = cluster.config(victim);
         let restored = cluster.disks.get_mut(&victim).expect("a disk").open();
@@ -182,7 +185,7 @@ fn rule_1_a_disk_that_lost_what_it_has_acknowledged_is_refused() {
     }
 }
 
-/// It would vote a second time in a term.
+/// Otherwise it could vote twice in one term.
 #[test]
 fn rule_1_a_disk_that_lost_a_vote_is_refused() {
     let mut cluster = Cluster::elected(3);
@@ -192,7 +195,7 @@ fn rule_1_a_disk_that_lost_a_vote_is_refused() {
     cluster.kill(before);
     let leader = cluster.elect();
     let victim = (1..=3).map(id).find(|&it| it != leader && it != before).expect("the third");
-    // All that it was sent in the new term is its vote.
+    // Its only write in the new term is its vote.
     let mut image = images[&victim].clone();
     let hard_state = cluster.disks[&victim].hard_state.expect("it has voted");
     assert_eq!(hard_state.vote, leader.as_u64());
@@ -207,15 +210,14 @@ fn rule_1_a_disk_that_lost_a_vote_is_refused() {
     assert!(matches!(ended, Some(Ended::Forgot { .. })), "{ended:?}");
 }
 
-/// What was not acknowledged may be lost with the power, also where a leader of a later term takes
-/// its place.
+/// Unacknowledged entries may be lost in a power failure, even if a later leader replaces them.
 #[test]
 fn rule_1_a_disk_that_lost_what_it_has_promised_nobody_is_welcome() {
     for lost in 0..6 {
         let mut cluster = Cluster::elected(3);
         let leader = cluster.leader().expect("elected");
         cluster.run(3);
-        // What the leader writes now, nobody else has: its disk loses a part of it.
+        // Only the leader has the following entries, and its disk loses some of them.
         cluster.lose = Box::new(move |frame| frame.from == leader);
         for n in 0..5 {
             cluster.submit(leader, plain(create(&format!("/{n}"))));
@@ -262,7 +264,7 @@ fn rule_1_nothing_of_an_opening_is_taken_before_its_greeting() {
     cluster.assert_agreement();
 }
 
-/// A frame of the opening before may arrive after one of the opening that is in force.
+/// A frame from the previous boot may arrive after one from the current boot.
 #[test]
 fn rule_1_a_late_frame_of_an_earlier_opening_ends_nobody() {
     let mut cluster = Cluster::elected(3);
@@ -286,11 +288,11 @@ fn rule_1_a_late_frame_of_an_earlier_opening_ends_nobody() {
     cluster.write(late, create("/it-goes-on")).expect("written");
 }
 
-/// Restarted as a joiner, a founder would elect without having pinned the others.
+/// A founder that restarted as a joiner could vote without having pinned the others.
 #[test]
 fn rule_1_a_founder_stays_one_and_a_joiner_stays_one() {
     let mut cluster = Cluster::new(3);
-    // Member 3 is heard by nobody: the founding does not end.
+    // All frames from member 3 are lost, so the bootstrap does not complete.
     cluster.lose = Box::new(|frame| frame.from == id(3));
     cluster.run(20);
     let joining = Config::joining(ClusterId::named("test"), id(1)).build().expect("valid");
@@ -364,7 +366,7 @@ fn frames_of_others_are_refused_and_have_no_effect() {
     assert!(after.refused_frames > 100);
 }
 
-/// The record comes from a disk, which may say anything.
+/// The record comes from a disk, and can contain any value.
 #[test]
 fn a_record_of_an_opening_that_none_can_follow_is_read() {
     let mut cluster = Cluster::elected(1);

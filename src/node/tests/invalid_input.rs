@@ -1,5 +1,5 @@
-//! Whatever a peer sends, and whatever a disk gives back: a typed error or a typed end, never a
-//! panic, a term or a commit that goes back, or an acknowledged write that is lost.
+//! Any input from a peer or a disk must give a typed error or a typed stop. It must never cause a
+//! panic, a decreasing term or commit index, or the loss of an acknowledged write.
 
 use std::{
     panic,
@@ -20,7 +20,7 @@ impl Random {
         self.0.below(n)
     }
 
-    /// Numbers at the edges, near what is real, or anywhere.
+    /// Returns a boundary value, a value close to `near`, or a random one.
     fn number(&mut self, near: u64) -> u64 {
         match self.next(8) {
             0 => 0,
@@ -40,7 +40,7 @@ impl Random {
 
 static PANICS: AtomicUsize = AtomicUsize::new(0);
 
-/// Real frames of an election, of writes, reads, a snapshot and a change of membership.
+/// Returns the frames of an election, writes, reads, a snapshot and a membership change.
 fn real_frames() -> Vec<Frame> {
     let limits = Limits {
         log_tail_bytes_max: 2_000,
@@ -72,7 +72,7 @@ fn real_frames() -> Vec<Frame> {
     cluster.run(10);
     cluster.restart(leader);
     let leader = cluster.elect();
-    // A state goes bad, is found, and is replaced.
+    // A state is corrupted, detected and replaced.
     let follower = (1..=3).map(id).find(|&it| it != leader).expect("a follower");
     cluster.node(follower).namespace.corrupt_clock();
     for n in 0..10 {
@@ -195,7 +195,7 @@ fn mutate(draw: &mut Random, body: &mut Body) {
     }
 }
 
-/// Nodes in each role, as they stand in a cluster that runs.
+/// Returns a running cluster with a node in each role.
 fn subjects() -> Cluster {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
@@ -205,11 +205,11 @@ fn subjects() -> Cluster {
     for n in 0..5 {
         cluster.write(leader, create(&format!("/n{n}"))).expect("written");
     }
-    // One follower campaigns and hears nobody; another node has never been admitted.
+    // One follower is partitioned and campaigns. Another node has never been added.
     let lonely = (1..=3).map(id).find(|&it| it != leader).expect("a follower");
     cluster.lose = Box::new(move |frame| frame.to == lonely || frame.from == lonely);
     cluster.run(25);
-    // The other one has a state that went bad, and waits for a good one.
+    // The other follower has a corrupt state, and waits for a replacement.
     let quarantined = (1..=3).map(id).find(|&it| it != leader && it != lonely).expect("another");
     cluster.node(quarantined).integrity.quarantine = Some(Quarantine::reopened(3));
     cluster.lose = Box::new(|_| false);
@@ -217,7 +217,7 @@ fn subjects() -> Cluster {
     cluster
 }
 
-/// As raft-rs numbers its messages.
+/// The message type in raft-rs.
 const PRE_VOTE_RESPONSE: u32 = 18;
 const FRAMES: usize = if cfg!(debug_assertions) { 2_000 } else { 100_000 };
 
@@ -225,7 +225,7 @@ const FRAMES: usize = if cfg!(debug_assertions) { 2_000 } else { 100_000 };
 fn hundred_thousand_mutated_frames_in_every_role_and_no_panic() {
     let hook = panic::take_hook();
     let before = PANICS.load(Ordering::SeqCst);
-    // Panics that consensus catches count, too; those of other tests' own assertions do not.
+    // Also count panics that consensus catches, but not the failed assertions of other tests.
     panic::set_hook(Box::new(move |info| {
         let thread = std::thread::current();
         if thread.name().is_some_and(|name| name.contains("hundred_thousand_mutated")) {
@@ -259,7 +259,7 @@ fn hundred_thousand_mutated_frames_in_every_role_and_no_panic() {
             mutate(&mut draw, &mut frame.body);
         }
         if status.role == Role::PreCandidate && draw.next(50) == 0 {
-            // Chance alone makes few candidates.
+            // Random input rarely produces a candidate.
             let (kind, term) = (PRE_VOTE_RESPONSE, status.term + 1);
             frame.body = Body::Raft(RaftMessage { kind, term, ..RaftMessage::default() });
         }
@@ -288,7 +288,7 @@ fn hundred_thousand_mutated_frames_in_every_role_and_no_panic() {
     assert!(renewed > FRAMES / 10_000 && roles.len() == 5, "{renewed} {roles:?}");
 }
 
-/// The leader's own frames say more of a command than the one in which it came.
+/// The leader's frames have more overhead per command than the frame that forwarded it.
 #[test]
 fn a_command_that_does_not_fit_a_leaders_frame_is_refused() {
     let mut cluster = Cluster::elected(3);

@@ -1,4 +1,5 @@
-//! Which keep-alive was acknowledged, and replicated time (docs/design/sessions.md, "Keep-alives").
+//! Tests of keep-alive acknowledgements and of replicated time (docs/design/sessions.md,
+//! "Keep-alives").
 
 use testkit::random::XorShift;
 
@@ -21,7 +22,7 @@ fn keep_alive(cluster: &mut Cluster, at: NodeId, session: SessionId) {
     cluster.submit(at, Request::KeepAlive { session, epoch: 1, acked: 0 });
 }
 
-/// A dropped keep-alive is not the one that was acknowledged: `until` names the older one.
+/// `until` must be based on the older, committed keep-alive, not on the dropped one.
 #[test]
 fn rule_3_until_counts_from_the_keep_alive_that_was_committed() {
     let mut cluster = Cluster::elected(3);
@@ -30,14 +31,14 @@ fn rule_3_until_counts_from_the_keep_alive_that_was_committed() {
     keep_alive(&mut cluster, at, session);
     let sent = cluster.now;
     cluster.settle();
-    // Held by the leader for its next renewal; the newer one is lost on its way.
+    // The leader holds this keep-alive for its next renewal, and the newer one is lost.
     cluster.run(4);
     keep_alive(&mut cluster, at, session);
     cluster.lose = Box::new(|frame| matches!(frame.body, Body::Forward(_)));
     cluster.run(10);
     let safe = TTL.mul_f64(0.99);
     assert_eq!(renewals(&cluster, at), [sent + safe]);
-    // The session ends on the cluster, and not before that moment.
+    // The session expires in the cluster, but not before that deadline.
     let mut ended = None;
     for _ in 0..60 {
         cluster.run(1);
@@ -48,8 +49,9 @@ fn rule_3_until_counts_from_the_keep_alive_that_was_committed() {
     assert!(ended.expect("expires") >= sent + safe);
 }
 
-/// Random keep-alives, losses, kills and transfers: no session ends before its TTL has passed
-/// since the last acknowledged keep-alive was sent, and each one ends once they stop.
+/// Under random keep-alives, message loss, crashes and leadership transfers, no session expires
+/// before its TTL has passed since the last acknowledged keep-alive was sent. Each expires once the
+/// keep-alives stop.
 #[test]
 fn rules_3_4_10_no_lease_ends_early_and_each_ends() {
     let seeds: u64 = if cfg!(debug_assertions) { 6 } else { 39 };
@@ -85,7 +87,7 @@ fn rules_3_4_10_no_lease_ends_early_and_each_ends() {
             cluster.run(1);
             until = renewals(&cluster, at).into_iter().fold(until, Duration::max);
             let gone = cluster.nodes.values().any(|node| node.status().sessions == 0);
-            // Of a restarted node, the state is replayed: only what was committed counts.
+            // A restarted node replays its state, so only committed entries count.
             let gone = gone && cluster.nodes[&at].status().sessions == 0;
             if lived && gone {
                 lived = false;
@@ -99,7 +101,7 @@ fn rules_3_4_10_no_lease_ends_early_and_each_ends() {
     }
 }
 
-/// A renewal of very many sessions goes into entries that every follower takes.
+/// The renewal of very many sessions is split into entries that every follower accepts.
 #[test]
 fn rule_10_keep_alives_of_any_number_fit_into_frames() {
     let mut cluster = Cluster::elected(3);
@@ -125,7 +127,7 @@ fn rule_10_keep_alives_of_any_number_fit_into_frames() {
     assert!(cluster.nodes[&at].namespace.session(session).is_some());
 }
 
-/// What a follower forwards in one frame becomes entries of the leader's size.
+/// Commands that a follower forwards in one frame are split to fit the leader's entry size.
 #[test]
 fn forwarded_commands_are_split_into_entries_that_fit() {
     let limits = Limits { entry_bytes_max: 1 << 10, ..Limits::default() };
@@ -155,7 +157,7 @@ fn rule_4_a_leaders_first_tick_does_not_count() {
     keep_alive(&mut cluster, at, session);
     cluster.run(11);
     let before = clock(&cluster, leader);
-    // Time that this leader has measured and not proposed is lost with it.
+    // Time that the leader has measured but not proposed is lost with the leadership.
     cluster.node(leader).transfer_leader(at).expect("a voter");
     cluster.settle();
     assert_eq!(cluster.leader(), Some(at));
@@ -171,7 +173,7 @@ fn rule_4_a_leaders_first_tick_does_not_count() {
     assert_eq!(clock(&cluster, at), carried + 50_000, "its second tick counts");
 }
 
-/// A driver that was held up for an hour ticks once: one tick interval passes.
+/// A driver that was suspended for an hour ticks once, which counts as one tick interval.
 #[test]
 fn rule_4_missed_ticks_are_not_made_up_for() {
     let mut cluster = Cluster::elected(1);
@@ -204,8 +206,8 @@ fn rule_10_the_clock_moves_while_a_deadline_exists_and_an_idle_cluster_writes_no
     assert!((18..=21).contains(&entries), "{entries}");
 }
 
-/// A lease with little left whose keep-alive the old leader has not put into the log: hands over
-/// the leadership, and tells to whom and how much was left.
+/// Transfers the leadership while a nearly expired lease has a keep-alive that is not yet logged.
+/// Returns the new leader and the remaining time.
 fn lost_keep_alive(cluster: &mut Cluster, at: NodeId, session: SessionId) -> (NodeId, Duration) {
     let old = cluster.leader().expect("elected");
     let new = (1..=3).map(id).find(|&it| it != old && it != at).expect("a third");
@@ -217,7 +219,7 @@ fn lost_keep_alive(cluster: &mut Cluster, at: NodeId, session: SessionId) -> (No
     };
     while left_us(cluster) > 100_000 {
         cluster.run(1);
-        // So that the time that has passed is in the log, and not lost with its leader.
+        // A write puts the elapsed time into the log, so that it is not lost with the leader.
         let path = crate::Path::root();
         cluster
             .write(old, Op::Set { path, data: Bytes::new(), version: None }.into())
@@ -248,7 +250,7 @@ fn rule_10_an_origin_sends_its_newest_keep_alives_to_a_new_leader() {
     assert!(cluster.nodes[&new].namespace.session(session).is_none());
 }
 
-/// What the origin has sent to the new leader is lost, too, and its next ones come in time.
+/// The keep-alive that is resent to the new leader is lost too, but the next ones arrive in time.
 #[test]
 fn rule_10_a_new_leader_expires_nothing_before_a_renewal_interval_after_its_first_commit() {
     let mut cluster = Cluster::elected(3);
@@ -258,7 +260,7 @@ fn rule_10_a_new_leader_expires_nothing_before_a_renewal_interval_after_its_firs
     cluster.lose = Box::new(|frame| matches!(frame.body, Body::Forward(_)));
     cluster.settle();
     assert_eq!(cluster.leader(), Some(new));
-    // Its own renewal is due once in this time, and the deadline has passed.
+    // In this time the leader's renewal is due once, and the deadline passes.
     cluster.run(12);
     let node = &cluster.nodes[&new];
     let deadline_us = node.namespace.session(session).expect("lives").deadline_us;
@@ -270,7 +272,7 @@ fn rule_10_a_new_leader_expires_nothing_before_a_renewal_interval_after_its_firs
     assert_eq!(renewals(&cluster, at).len(), 1);
 }
 
-/// The clock stands still while there is no leader, and the lease goes on with what is left.
+/// The replicated clock stops while there is no leader, so the lease keeps its remaining time.
 #[test]
 fn rule_10_a_lease_survives_an_outage_and_still_ends() {
     let mut cluster = Cluster::elected(3);
@@ -287,7 +289,7 @@ fn rule_10_a_lease_survives_an_outage_and_still_ends() {
     let leader = cluster.elect();
     cluster.run(5);
     assert!(cluster.nodes[&leader].namespace.session(session).is_some(), "an outage ends nothing");
-    // What was left, the deadline's tick, the grace and the spread: it ends.
+    // It expires after the remaining time, one tick, the grace period and the spreading delay.
     cluster.run(80);
     assert!(cluster.nodes[&leader].namespace.session(session).is_none());
 }
@@ -309,7 +311,7 @@ fn ephemeral_nodes_end_with_their_session() {
     assert_eq!(refused, Err(SubmitError::NotAttached { session, epoch: 1 }));
 }
 
-/// The leader proposes what is due, a few in each batch; the clock goes on for it.
+/// The leader reaps due znodes in small batches, and advances the clock for them.
 #[test]
 fn rule_10_containers_and_ttl_nodes_go_on_replicated_time() {
     let container_grace = Duration::from_secs(1);
@@ -331,7 +333,7 @@ fn rule_10_containers_and_ttl_nodes_go_on_replicated_time() {
     cluster.run(20);
     assert!(!cluster.exists(at, "/c"), "the grace, and an interval, are over");
     assert_eq!(left(&cluster), 5);
-    // A new leader goes on with the time that is left.
+    // A new leader continues with the remaining time.
     cluster.kill(leader);
     cluster.elect();
     let mut seen = vec![left(&cluster)];

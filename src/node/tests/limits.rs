@@ -1,4 +1,5 @@
-//! The limits of a cluster are state: changed through the log, and not by a member's set-up.
+//! Tests that a cluster's limits are replicated state, which a member's configuration cannot
+//! change.
 
 use super::*;
 use crate::{Acl, DigestId, Grant, LimitName, OpError, Principal, Rights, config::ConfigError};
@@ -58,7 +59,7 @@ fn what_is_beyond_a_new_limit_stays_and_its_snapshot_can_be_read() {
     };
     assert_eq!(set(&mut cluster, 1, strict.clone()), Ok(()));
     cluster.write(leader, Op::Delete { path: path("/a"), version: None }.into()).expect("it goes");
-    // A learner gets the state as a snapshot, and a founder that is started again keeps it.
+    // A learner receives the limits in a snapshot, and a restarted founder keeps them.
     cluster.join(4);
     cluster.change(leader, Request::AddLearner(id(4))).expect("added");
     cluster.run(30);
@@ -81,7 +82,7 @@ fn a_members_own_set_up_does_not_change_the_limits() {
     assert_eq!(limits(&cluster, 2), Limits { watches_max: 7, ..before }, "watches are its own");
 }
 
-/// Until all are founded nothing binds: what was set up wrong is put right, and the store stays.
+/// Until the bootstrap completes, a wrong configuration can be corrected without a new store.
 #[test]
 fn a_founder_that_is_not_done_follows_its_present_set_up() {
     let mut cluster = Cluster::new(0);
@@ -98,7 +99,7 @@ fn a_founder_that_is_not_done_follows_its_present_set_up() {
     assert_eq!(limits(&cluster, 1), Limits::default());
     assert!(cluster.nodes[&id(1)].status().members.keys().eq(&[1, 2, 3].map(id)));
     cluster.assert_agreement();
-    // What is founded stays: the set-up says only with what a cluster begins.
+    // After the bootstrap, the configured founders no longer matter.
     cluster.founders = vec![id(1), id(4)];
     cluster.restart(id(1));
     cluster.run(30);
@@ -129,7 +130,7 @@ fn path(text: &str) -> crate::Path {
     text.parse().expect("valid")
 }
 
-/// What a frame cannot carry would reach no follower, and nothing after it.
+/// An entry that does not fit into a frame would block replication.
 #[test]
 fn lists_and_names_of_a_transaction_count_together() {
     let wide = Limits {

@@ -1,4 +1,4 @@
-//! Elections, failover, and changes of the membership.
+//! Tests of elections, failover and membership changes.
 
 use super::*;
 
@@ -66,7 +66,7 @@ fn a_lost_member_is_replaced_by_a_learner_that_is_promoted() {
     cluster.run(30);
     assert!(matches!(cluster.answer(leader, added), Some(Output::Reply { result: Ok(None), .. })));
     assert_eq!(cluster.nodes[&id(4)].status().role, Role::Learner);
-    // Whoever is down does not keep up, and only the leader knows.
+    // A member that is down is not in sync, which only the leader knows.
     let synced = (1..=4).map(id).filter(|it| ![leader, lost].contains(it)).collect();
     assert_eq!(cluster.nodes[&leader].status().synced, synced);
     assert!(cluster.nodes[&id(4)].status().synced.is_empty());
@@ -100,7 +100,7 @@ fn a_lost_member_is_replaced_by_a_learner_that_is_promoted() {
     cluster.elect();
 }
 
-/// Its own connections bring back little: a greeting, and that there is a leader.
+/// On its own connections it receives only a handshake, and the fact that there is a leader.
 #[test]
 fn a_member_that_was_added_and_cannot_be_reached_says_who_has_to_reach_it() {
     let mut cluster = Cluster::elected(3);
@@ -119,9 +119,9 @@ fn a_member_that_was_added_and_cannot_be_reached_says_who_has_to_reach_it() {
     assert_eq!(cluster.nodes[&id(4)].status().waiting, None);
 }
 
-/// Found by seed 68 of the swarm with members that come and go: a member that was down while
-/// another one joined and became the leader refused that leader as a stranger, and nobody else
-/// sends it the entries that would have told it. Those who know both introduce them now.
+/// A member was down while another one joined and became the leader. Only that leader can send the
+/// entry that added it, so members that know both must introduce it, or it would be refused as an
+/// unknown peer.
 #[test]
 fn a_member_that_was_away_follows_a_leader_that_joined_meanwhile() {
     for restarted in [true, false] {
@@ -153,8 +153,8 @@ fn a_member_that_was_away_follows_a_leader_that_joined_meanwhile() {
     }
 }
 
-/// Found by seed 477: while a member was away, another one joined for each that it knew, and these
-/// were removed. Nobody was left to introduce anybody, and it refused all that there were for ever.
+/// While a member was down, all peers that it knew were replaced. No member is left to introduce
+/// the new ones, but it must not refuse them forever.
 #[test]
 fn a_member_that_was_away_follows_when_all_that_it_knew_have_gone() {
     let mut cluster = Cluster::elected(3);
@@ -184,7 +184,7 @@ fn a_member_that_was_away_follows_when_all_that_it_knew_have_gone() {
     cluster.assert_agreement();
 }
 
-/// Instances come and go, each under a new id: what a member remembers of them does not grow.
+/// Instances join and leave, each with a new id. A member's record of them must not grow.
 #[test]
 fn rule_1_pins_go_with_the_members_that_were_removed() {
     let mut cluster = Cluster::elected(3);
@@ -212,7 +212,7 @@ fn rule_1_pins_go_with_the_members_that_were_removed() {
     cluster.assert_agreement();
 }
 
-/// It would keep time, and take entries, by other rules than those that keep it alive.
+/// Otherwise it would keep time and accept entries by different rules than its cluster.
 #[test]
 fn rule_4_a_joiner_with_other_intervals_or_limits_ends_before_it_takes_part() {
     let mut cluster = Cluster::elected(3);
@@ -233,7 +233,7 @@ fn rule_4_a_joiner_with_other_intervals_or_limits_ends_before_it_takes_part() {
     let other = OtherParameters { setting, cluster: 50_000, own: 200_000 };
     assert_eq!(cluster.nodes[&id(4)].ended(), Some(&Ended::OtherParameters(other)));
     assert!(cluster.disks[&id(4)].snapshot.is_none(), "nothing was installed");
-    // With those of the cluster the same store joins, and is not opened with others any more.
+    // With the cluster's settings the same store joins, and can no longer be opened with others.
     cluster.restart(id(4));
     cluster.run(400);
     assert!(cluster.disks[&id(4)].snapshot.is_some());
@@ -272,7 +272,7 @@ fn the_leadership_is_transferred() {
     cluster.node(leader).transfer_leader(to).expect("a voter");
     cluster.run(2);
     assert_eq!(cluster.leader(), Some(to));
-    // Another member asks it to.
+    // Another member requests the transfer.
     let (next, asked) = (leader, (1..=3).map(id).find(|it| ![leader, to].contains(it)));
     cluster.node(asked.expect("the third")).transfer_leader(next).expect("a voter");
     cluster.run(2);

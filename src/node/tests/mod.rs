@@ -1,5 +1,5 @@
-//! Nodes of one cluster, driven by hand: a network that loses what it is told to, and disks that
-//! hold exactly what was persisted.
+//! Tests of a manually driven cluster of nodes, with controllable frame loss and disks that contain
+//! exactly the persisted writes.
 
 mod acl;
 mod additional_leases;
@@ -63,7 +63,7 @@ pub(super) fn create_as(path: &str, mode: CreateMode) -> Txn {
     Op::Create { path, data: Bytes::from_static(b"x"), mode, acl: None }.into()
 }
 
-/// A transaction outside any session, of the world.
+/// Returns a request without a session or identities.
 pub(super) fn plain(txn: Txn) -> Request {
     Request::Txn { identities: Identities::none(), txn }
 }
@@ -76,13 +76,13 @@ pub(super) fn attach(session: SessionId, secret: Secret, epoch: u64) -> Request 
     Request::Attach { session, secret, epoch, identities: Identities::none() }
 }
 
-/// One of three members, which does not lead.
+/// Returns a follower in a cluster of three.
 fn follower(cluster: &Cluster) -> NodeId {
     let leader = cluster.leader().expect("elected");
     (1..=3).map(id).find(|&it| it != leader).expect("a follower")
 }
 
-/// A disk that holds what was persisted, and nothing else.
+/// A disk that contains only the persisted writes.
 #[derive(Clone, Debug)]
 pub(super) struct Disk {
     pub(super) store: StoreId,
@@ -94,10 +94,10 @@ pub(super) struct Disk {
     pub(super) entries: Vec<LogEntry>,
     pub(super) snapshot: Option<(u64, u64, Vec<Bytes>)>,
     staged: Option<(u64, u64, Vec<Bytes>)>,
-    /// How many snapshots were begun.
+    /// The number of snapshots that were started.
     pub(super) begun: usize,
     pub(super) writes: usize,
-    /// Whether its last record was cut off, and may have been acknowledged.
+    /// Whether its last record was truncated, and may have been acknowledged.
     pub(super) tail_cut: bool,
 }
 
@@ -182,7 +182,7 @@ pub(super) struct Cluster {
     pub(super) disks: BTreeMap<NodeId, Disk>,
     pub(super) outputs: BTreeMap<NodeId, Vec<Output>>,
     network: VecDeque<(NodeId, NodeId, Bytes)>,
-    /// Says which frames are lost.
+    /// Returns whether a frame is lost.
     pub(super) lose: Box<dyn FnMut(&Frame) -> bool>,
     pub(super) now: Duration,
     pub(super) founders: Vec<NodeId>,
@@ -193,11 +193,11 @@ pub(super) struct Cluster {
     pub(super) accept_cut_tail: bool,
     pub(super) found_at_once: bool,
     pub(super) name: &'static str,
-    /// What founders begin with.
+    /// The backup from which the founders start.
     pub(super) backup: Option<Vec<Bytes>>,
     /// Adjusts the configuration of each member.
     pub(super) configure: fn(NodeId, crate::ConfigBuilder) -> crate::ConfigBuilder,
-    /// Things that came out to be dropped elsewhere.
+    /// The number of values that were returned to be dropped on another thread.
     pub(super) garbage: usize,
     /// Members that run release 0.1.
     pub(super) earlier: BTreeSet<NodeId>,
@@ -243,7 +243,7 @@ impl Cluster {
         this
     }
 
-    /// Three founders of another cluster, which begins with a backup.
+    /// Returns three founders of a new cluster that is restored from a backup.
     pub(super) fn restored(name: &'static str, stores: u8, backup: &[Bytes]) -> Self {
         let mut this = Self::new(0);
         this.founders = (1..=3).map(id).collect();
@@ -273,7 +273,7 @@ impl Cluster {
         panic!("no leader: {:#?}", self.nodes.values().map(Node::status).collect::<Vec<_>>());
     }
 
-    /// The leader that a majority follows, with a commit in its term.
+    /// Returns the leader that a majority follows, if it has committed an entry in its term.
     pub(super) fn leader(&self) -> Option<NodeId> {
         let leaders = self.nodes.values().filter(|node| node.is_leader());
         let latest = leaders.max_by_key(|node| node.status().term)?;
@@ -330,7 +330,7 @@ impl Cluster {
         self.nodes.get_mut(&member).expect("runs")
     }
 
-    /// Drains one node, persisting at once.
+    /// Drains one node, and persists its writes immediately.
     pub(super) fn drain(&mut self, member: NodeId) {
         let Some(node) = self.nodes.get_mut(&member) else {
             return;
@@ -353,7 +353,7 @@ impl Cluster {
         }
     }
 
-    /// Delivers until nothing is under way.
+    /// Delivers frames until none are in flight.
     pub(super) fn settle(&mut self) {
         for member in self.nodes.keys().copied().collect::<Vec<_>>() {
             self.drain(member);
@@ -404,7 +404,7 @@ impl Cluster {
         })
     }
 
-    /// The reply, or a panic that says what came instead.
+    /// Returns the reply, or panics with the outputs that arrived instead.
     pub(super) fn reply(&self, at: NodeId, ticket: Ticket) -> Result<Outcome, RequestError> {
         match self.answer(at, ticket) {
             Some(Output::Reply { result, .. }) => {
@@ -431,7 +431,7 @@ impl Cluster {
         }
     }
 
-    /// Asks a member for a change of the membership, and waits for what becomes of it.
+    /// Requests a membership change on a member, and waits for the result.
     pub(super) fn change(&mut self, at: NodeId, request: Request) -> Result<(), RequestError> {
         let ticket = self.submit(at, request);
         self.run(3);
@@ -479,7 +479,7 @@ impl Cluster {
         commands
     }
 
-    /// Every live node has applied the same.
+    /// Asserts that all live nodes have applied the same entries.
     pub(super) fn assert_agreement(&mut self) {
         self.settle();
         let state = |node: &Node| (node.image().index(), node.image().checksum());

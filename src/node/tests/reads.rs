@@ -1,4 +1,4 @@
-//! Read rounds, and where the reads of a session stand among its writes (docs/design/requests.md,
+//! Tests of read rounds, and of the order of a session's reads and writes (docs/design/requests.md,
 //! "Linearizable reads").
 
 use std::{cell::Cell, rc::Rc};
@@ -31,7 +31,7 @@ fn rule_6_a_read_joins_only_a_round_that_has_not_left() {
     let mut cluster = Cluster::elected(3);
     let at = follower(&cluster);
     let leader = cluster.leader().expect("elected");
-    // The request of the first round is on its way, and its answer is held back.
+    // The request of the first round is in flight, and its response is delayed.
     let rounds = Rc::new(Cell::new(0));
     let seen = rounds.clone();
     cluster.lose = Box::new(move |frame| {
@@ -66,8 +66,8 @@ fn rule_6_a_read_joins_only_a_round_that_has_not_left() {
     }
 }
 
-/// Two followers' rounds, and a write between them that the second follower has not seen: the
-/// second one may not be merged into the round that the first has begun.
+/// Two followers start rounds, with a write between them that the second has not seen. The second
+/// round must not be merged into the first.
 #[test]
 fn rule_6_a_leader_asks_for_the_index_after_the_last_round_that_it_merges() {
     let mut cluster = Cluster::elected(3);
@@ -76,7 +76,7 @@ fn rule_6_a_leader_asks_for_the_index_after_the_last_round_that_it_merges() {
     let second = (1..=3).map(id).find(|&it| it != leader && it != first).expect("a third");
     let (heartbeat_response, append) = (9, 3);
     let raft = |frame: &Frame, kind| matches!(&frame.body, Body::Raft(it) if it.kind == kind);
-    // The first round is out and is not confirmed; the second follower gets no entries.
+    // The first round is in flight and unconfirmed. The second follower receives no entries.
     cluster.lose = Box::new(move |frame| {
         raft(frame, heartbeat_response) || (frame.to == second && raft(frame, append))
     });
@@ -173,7 +173,7 @@ fn reads_of_a_session_wait_for_its_writes_and_come_in_order() {
     assert_eq!(order, [write, local, fresh, last]);
 }
 
-/// Pipelined writes apply together; what was read between two of them shows the first one alone.
+/// Pipelined writes are applied together, but a read between two of them must see only the first.
 #[test]
 fn a_read_between_two_writes_of_its_session_sees_the_first_one_alone() {
     let mut cluster = Cluster::elected(3);

@@ -1,12 +1,12 @@
-//! Releases side by side: what a later one changes begins once all members can apply it, and what
-//! it wrote into the log ends an earlier one with its name.
+//! Tests of mixed releases. New behaviour starts once all members support it. A member that finds
+//! an entry of a later release stops, and names that release.
 
 use prost::Message as _;
 
 use super::*;
 use crate::{CommandError, proto};
 
-/// Proposes an entry that another release made, and says how each member ended.
+/// Proposes an entry of another release, and returns why each member stopped.
 fn ended(entry: &proto::EntryRecord) -> Vec<Option<Ended>> {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
@@ -21,7 +21,7 @@ fn ended(entry: &proto::EntryRecord) -> Vec<Option<Ended>> {
 #[test]
 fn what_this_release_cannot_apply_names_the_one_that_can() {
     let later = proto::EntryRecord { version: 2, needs_release: 7, ..Default::default() };
-    // A command of a kind that nobody knows yet, in an entry of the version in use.
+    // A command of an unknown kind, in an entry of the current version.
     let unknown = proto::EntryRecord {
         version: 1,
         commands: Bytes::from_static(&[3, 0x9a, 0x06, 0]),
@@ -30,7 +30,7 @@ fn what_this_release_cannot_apply_names_the_one_that_can() {
     };
     let unnamed = proto::EntryRecord { needs_release: 0, ..unknown.clone() };
     let own = proto::EntryRecord { needs_release: 1, ..unknown.clone() };
-    // What it changes may have no command of its own.
+    // A later release may change the rules without adding a command.
     let next = Release { minor: Release::OWN.minor + 1, ..Release::OWN };
     let raise = Command::RaiseRelease { origin: None, release: next };
     let raised = proto::EntryRecord {
@@ -67,17 +67,17 @@ fn each_entry_names_the_release_that_wrote_it() {
     assert_eq!((record.version, record.needs_release), (1, Release::OWN.to_u32()));
 }
 
-/// The rules that are in force at each member.
+/// Returns the rules that are in force on each member.
 fn in_force(cluster: &Cluster) -> Vec<Release> {
     cluster.nodes.values().map(|node| node.status().release).collect()
 }
 
-/// Ticks until the rules of a release that all members run are in force.
+/// Returns the ticks until the rules of a release that all members run take effect.
 fn delay_ticks(cluster: &Cluster) -> usize {
     usize::try_from(cluster.config(id(1)).upgrade_delay_ticks()).expect("small")
 }
 
-/// Founders that run an earlier release, which are replaced one by one.
+/// Returns founders that run an earlier release, to be upgraded one by one.
 fn earlier(founders: u64) -> Cluster {
     let mut cluster = Cluster::new(0);
     cluster.founders = (1..=founders).map(id).collect();
@@ -120,7 +120,7 @@ fn an_upgrade_can_be_taken_back_until_all_have_run_the_release_for_the_delay() {
     cluster.elect();
     cluster.run(delay / 2);
     assert_eq!(in_force(&cluster), [Release::FIRST; 3]);
-    // Back, and forth again: the delay begins anew.
+    // A rollback and another upgrade restart the delay.
     cluster.earlier.insert(id(2));
     cluster.restart(id(2));
     cluster.run(100);
@@ -159,7 +159,7 @@ fn an_administrator_finishes_an_upgrade_once_all_members_run_the_release() {
     cluster.assert_agreement();
 }
 
-/// The first release would take neither for a command.
+/// The first release could decode neither command.
 #[test]
 fn long_paths_and_long_transactions_wait_for_the_release_that_takes_them() {
     let mut cluster = earlier(3);

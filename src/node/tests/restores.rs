@@ -1,4 +1,4 @@
-//! A cluster that is founded from a backup goes on in another history (docs/design/snapshots.md,
+//! Tests that a cluster that is restored from a backup has a new lineage (docs/design/snapshots.md,
 //! "Backups").
 
 use super::*;
@@ -9,7 +9,8 @@ use crate::{
 
 const TTL: Duration = Duration::from_secs(30);
 
-/// Three members with two nodes and a session that owns a third; and its backup.
+/// Returns three members with two znodes and an ephemeral one, their backup, and the owning
+/// session.
 fn old() -> (Cluster, Vec<Bytes>, SessionId) {
     let mut old = Cluster::elected(3);
     let at = old.elect();
@@ -41,7 +42,7 @@ fn state(cluster: &mut Cluster) -> (NodeId, Lineage, Zxid) {
 fn rule_12_what_a_restored_cluster_gives_was_never_given_before() {
     let (mut old, backup, session) = old();
     let (at, lineage, saved) = state(&mut old);
-    // What comes after the backup is lost: others will be told of other things.
+    // Writes after the backup are lost, and the restored cluster has different events.
     let lost = old.write(at, create("/lost")).map(|_| old.nodes[&at].status().zxid);
     let (lost, other) = (lost.expect("made"), old.open_session(at, 8, TTL));
     assert_eq!(other.lineage, lineage);
@@ -90,7 +91,7 @@ fn rule_12_a_watch_resumes_only_in_its_own_history() {
         }
     }
     let (_, _, seen) = state(&mut one);
-    // The zxid alone is one that the other cluster has, too.
+    // The other cluster has the same zxid, so a zxid alone is accepted.
     assert!(two.node(there).watch(resume(None, seen)).is_ok());
     let resume_at = state(&mut two).2;
     for (lineage, from) in [(lineage, seen), (before, seen), (before, saved), (lineage, saved)] {
@@ -100,7 +101,7 @@ fn rule_12_a_watch_resumes_only_in_its_own_history() {
             "{refused:?}"
         );
     }
-    // Nor does a zxid that has not come yet make it wait for one.
+    // A watch of another lineage does not wait for a future zxid either.
     let ahead = two.node(there).watch(resume(Some(lineage), Zxid::new(1 << 50))).map(drop);
     let from = Zxid::new(1 << 50);
     assert_eq!(ahead, Err(SubmitError::Compacted { from, resume_at }));
@@ -279,7 +280,7 @@ fn a_restored_store_opens_with_its_backup_and_without_one() {
     let at = new.elect();
     assert!(new.exists(at, "/after") && new.exists(at, "/a"));
     new.assert_agreement();
-    // Another one is not what the store holds, and neither is one where there was none.
+    // The store refuses a different backup, and any backup if it was not restored from one.
     let other: Vec<Bytes> = new.nodes[&at].image().chunks().collect();
     let mut empty = Cluster::elected(3);
     let crc = |chunks: &[Bytes]| crc32c::crc32c(&chunks.concat());

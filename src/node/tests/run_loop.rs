@@ -1,4 +1,5 @@
-//! The token, the order of the loop, and what may leave before a write (docs/design/run-loop.md).
+//! Tests of write tokens, the order of the run loop, and the messages that may be sent before a
+//! write is durable (docs/design/run-loop.md).
 
 use super::*;
 use crate::wire::Body;
@@ -23,7 +24,7 @@ fn drain(node: &mut Node, disk: &mut Disk) -> Vec<Output> {
     outputs
 }
 
-/// Persists up to a write that `stop` names; that one is out.
+/// Persists writes until `stop` matches one, which stays pending.
 fn drain_until(
     node: &mut Node,
     disk: &mut Disk,
@@ -50,7 +51,7 @@ fn lead(node: &mut Node, disk: &mut Disk) {
     assert!(node.is_leader());
 }
 
-/// A write that is out, and its token.
+/// Returns a pending write and its token.
 fn write_out(node: &mut Node) -> (Write, Token) {
     node.submit(plain(create("/a"))).expect("taken");
     loop {
@@ -60,7 +61,7 @@ fn write_out(node: &mut Node) -> (Write, Token) {
     }
 }
 
-/// A leader's next term: a barrier that is out.
+/// Starts a leader's next term, and returns the pending barrier write.
 fn barrier_out(node: &mut Node, disk: &mut Disk) -> (Write, Token) {
     for n in 1.. {
         let votes = |write: &Write| write.hard_state.is_some_and(|it| it.term > 1);
@@ -119,7 +120,7 @@ fn rule_5_behind_plain_entries_the_node_goes_on_and_answers_in_order() {
     assert_eq!(restored as u64, node.status().applied - 1, "all that was answered is on the disk");
 }
 
-/// Up to the step that makes it count, nothing waits for the snapshot that a node writes.
+/// Nothing waits for a local snapshot until the step that installs it.
 #[test]
 fn rule_5_bytes_of_its_own_snapshot_delay_nothing() {
     let limits = Limits { snapshot_log_bytes: 20_000, ..snapshots::small() };
@@ -172,7 +173,7 @@ fn rule_5_bytes_of_its_own_snapshot_delay_nothing() {
     assert!(disk.snapshot.is_some());
 }
 
-/// Each life is too short for a snapshot at the usual pace.
+/// The member never runs long enough to write a snapshot at the usual rate.
 #[test]
 fn a_member_that_is_restarted_again_and_again_shortens_its_log() {
     let mut disk = Disk::new(1);
@@ -218,7 +219,7 @@ fn rule_5_a_token_out_of_order_ends_the_node() {
     assert_eq!(node.ended(), Some(&Ended::TokenDropped));
 }
 
-/// Heartbeats of a leader whose disk hangs would keep a better one from being elected.
+/// Heartbeats from a leader whose disk hangs would prevent the election of a healthy one.
 #[test]
 fn rule_5_a_node_waits_for_a_disk_that_takes_an_election_timeout() {
     let mut cluster = Cluster::elected(3);
@@ -280,7 +281,7 @@ fn rule_5_a_foreign_or_older_token_is_refused() {
     lead(&mut other, &mut other_disk);
     let (write, token) = write_out(&mut node);
     disk.persist(&write);
-    // The same node in a later opening: another boot.
+    // The same node, in a later boot.
     let config = Config::founding(ClusterId::named("test"), id(1), [id(1)]).build();
     let mut reopened = Node::open(config.expect("valid"), disk.open()).expect("opens");
     assert_eq!(reopened.persisted(token).err(), Some(Misuse::ForeignToken));
@@ -302,8 +303,8 @@ fn rule_5_a_failed_write_ends_the_node_and_leaves_requests_unknown() {
     assert!(matches!(refused, Err(SubmitError::Ended(_))));
 }
 
-/// A single voter wins a term within one turn: nothing of that term may leave before it is durable,
-/// or a learner keeps an entry that never was.
+/// A single voter wins a term within one turn. It must send nothing from that term before it is
+/// durable, or a learner could keep an entry that the voter loses.
 #[test]
 fn rule_5_a_new_term_releases_nothing_before_it_is_durable() {
     let mut cluster = Cluster::elected(1);
@@ -347,7 +348,7 @@ fn a_write_that_nobody_hands_out_is_not_joined_to_another() {
     assert!(!write(u64::MAX).takes(&write(0)));
 }
 
-/// A member that is alone, with an entry to apply and a command to propose.
+/// Returns a single member with an entry to apply and a command to propose.
 fn between_two_entries(cluster: &mut Cluster) -> &mut Node {
     let node = cluster.node(id(1));
     node.submit(plain(create("/a"))).expect("taken");
@@ -369,7 +370,8 @@ fn the_next_entry_goes_to_the_disk_before_the_last_one_is_applied() {
     assert_eq!(node.ready().expect("an answer").outputs.len(), 1);
 }
 
-/// Whoever takes an answer may ask for more at once, which a node refuses behind a barrier.
+/// A caller may submit a new request as soon as it has a response, and a node refuses requests
+/// behind a barrier.
 #[test]
 fn a_barrier_goes_ahead_of_no_answer() {
     let mut cluster = Cluster::elected(1);

@@ -1,4 +1,5 @@
-//! Sequences, repeated openings, and attachments that end others (docs/design/sessions.md).
+//! Tests of sequence numbers, repeated open requests, and attachments that replace others
+//! (docs/design/sessions.md).
 
 use std::{cell::Cell, rc::Rc};
 
@@ -9,7 +10,7 @@ use crate::{op::OpError, wire::Body};
 
 const TTL: Duration = Duration::from_secs(10);
 
-/// A client pipelines five; the forward of the first two is lost; the rest reach the leader.
+/// A client pipelines five writes. The first two are lost on their way to the leader.
 #[test]
 fn rule_7_a_gap_has_no_effect_and_everything_is_sent_again_in_order() {
     let mut cluster = Cluster::elected(3);
@@ -88,13 +89,14 @@ fn rule_7_exactly_once_in_order_whatever_is_lost_or_killed() {
     }
 }
 
-/// Commits take longer than the wait for a repeat: the log has each command once.
+/// Commits take longer than the retry interval, but the log must contain each command once.
 #[test]
 fn rule_7_a_leader_does_not_repeat_its_own_commands() {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
     let session = cluster.open_session(leader, 1, Duration::from_secs(60)).session;
-    // Heartbeats pass, and no append is acknowledged: the leader stays, and nothing commits.
+    // Heartbeats get through but appends are not acknowledged, so the leader remains and nothing
+    // commits.
     let appended = |body: &Body| matches!(body, Body::Raft(it) if it.kind == 4);
     cluster.lose = Box::new(move |frame| appended(&frame.body));
     let tickets: Vec<Ticket> = (1..=50)
@@ -143,8 +145,8 @@ fn rule_7_a_refused_number_must_be_submitted_again_before_later_ones() {
     assert!(cluster.reply(at, second).is_ok());
 }
 
-/// The client has no answer to what it asked of the first member, and asks the second one, whose
-/// disk is full and takes nothing new.
+/// The client has no response from the first member, and retries on a second one, whose disk is
+/// full.
 #[test]
 fn what_was_answered_elsewhere_is_answered_again_whatever_holds_there() {
     let mut cluster = Cluster::elected(3);
@@ -172,13 +174,14 @@ fn what_was_answered_elsewhere_is_answered_again_whatever_holds_there() {
     assert_eq!(again(4, 3), Err(SubmitError::DiskFull));
 }
 
-/// The create-session goes to a leader that dies, and again to the next one; both survive.
+/// The open request goes to a leader that crashes, and again to the next one. Both entries are
+/// committed.
 #[test]
 fn rule_9_a_repeated_opening_gives_one_session() {
     let mut cluster = Cluster::elected(3);
     let at = follower(&cluster);
     let old = cluster.leader().expect("elected");
-    // The old leader commits, and nobody hears of the commit before it dies.
+    // The old leader commits, and crashes before any member learns of the commit.
     let secret = Secret::from_bytes([9; 16]);
     let ticket = cluster.submit(at, open(secret, TTL));
     let replicated = Rc::new(Cell::new(0));
@@ -203,8 +206,8 @@ fn rule_9_a_repeated_opening_gives_one_session() {
     }
 }
 
-/// The client repeats its opening at another member while the first one serves the session: two
-/// attachments under one epoch would answer each other's commands and keep-alives.
+/// The client repeats its open request on another member while the first one serves the session.
+/// Two attachments with one epoch would receive each other's responses.
 #[test]
 fn rule_9_a_repeated_opening_elsewhere_ends_the_first_attachment() {
     let mut cluster = Cluster::elected(3);
@@ -221,7 +224,7 @@ fn rule_9_a_repeated_opening_elsewhere_ends_the_first_attachment() {
     cluster.lose = Box::new(move |frame| frame.to == first);
     let again = cluster.open_session(second, 7, TTL);
     assert_eq!((again.session, again.epoch), (session, 2));
-    // What was on its way when the attachment moved has an effect before it, or none.
+    // A command in flight during the move takes effect before the move, or not at all.
     let seq = again.last_seq + 1;
     let its = Seq { session, epoch: 2, seq, acked: 0 };
     let txn = create("/from-the-second");
@@ -236,7 +239,7 @@ fn rule_9_a_repeated_opening_elsewhere_ends_the_first_attachment() {
     cluster.run(3);
     let moved = Output::Detached { session, epoch: 1, cause: Detach::Moved };
     assert!(cluster.outputs[&first].contains(&moved));
-    // The same opening, repeated where it was made, gives the same attachment.
+    // Repeating the open request on the same member gives the same attachment.
     let same = cluster.open_session(second, 7, TTL);
     assert_eq!((same.session, same.epoch, same.last_seq), (session, 2, seq));
 }

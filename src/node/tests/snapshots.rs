@@ -1,4 +1,4 @@
-//! Snapshots: written locally, sent, resumed, installed (docs/design/snapshots.md).
+//! Tests of writing, sending, resuming and installing snapshots (docs/design/snapshots.md).
 
 use std::{cell::Cell, rc::Rc};
 
@@ -10,7 +10,7 @@ use crate::{
     wire::{Body, SnapshotMeta},
 };
 
-/// The log in memory holds next to nothing, so whoever lags needs a snapshot.
+/// Returns limits with so short a log tail that any lagging follower needs a snapshot.
 pub(super) fn small() -> Limits {
     Limits {
         log_tail_bytes_max: 2_000,
@@ -38,7 +38,7 @@ fn watch_all(credit: u32) -> Watch {
     Watch::of(filter, credit)
 }
 
-/// A follower that has missed more than the log holds.
+/// Makes a follower miss more entries than the log retains.
 pub(super) fn lagging(cluster: &mut Cluster) -> (NodeId, NodeId) {
     let leader = cluster.leader().expect("elected");
     let lagging = (1..=3).map(id).find(|&it| it != leader).expect("a follower");
@@ -69,8 +69,8 @@ fn a_member_behind_the_log_catches_up_by_a_snapshot_in_chunks() {
     cluster.assert_agreement();
 }
 
-/// A leader in quarantine drops its transfers, and leads again if its state is replaced soon. The
-/// simulator found that raft waited for such a snapshot for ever, and sent nothing meanwhile.
+/// A quarantined leader drops its transfers, and continues to lead if its state is replaced soon.
+/// raft must not keep waiting for such a snapshot, because it sends nothing else meanwhile.
 #[test]
 fn a_snapshot_that_its_leader_has_dropped_is_begun_anew() {
     let mut cluster = cluster();
@@ -89,8 +89,8 @@ fn a_snapshot_that_its_leader_has_dropped_is_begun_anew() {
     cluster.assert_agreement();
 }
 
-/// The simulator found a follower that had come past the snapshot that was kept for it, while raft
-/// wanted it to have a later one: it was offered the old one for ever.
+/// A follower has passed the snapshot that was kept for it, while raft needs it to have a later
+/// one. The old snapshot must not be offered forever.
 #[test]
 fn a_snapshot_that_its_follower_has_passed_is_not_offered_again() {
     let mut cluster = cluster();
@@ -126,7 +126,7 @@ fn rule_11_a_transfer_survives_losses_and_changes_of_term() {
         _ => false,
     });
     for round in 0..40 {
-        // The leadership goes back and forth; each time the term moves.
+        // Transfer the leadership back and forth, which raises the term each time.
         let now = cluster.leader().unwrap_or(leader);
         let to = if now == leader { other } else { leader };
         let _ = cluster.node(now).transfer_leader(to);
@@ -144,7 +144,7 @@ fn rule_11_a_transfer_survives_losses_and_changes_of_term() {
     panic!("the transfer never ends: {:?}", cluster.nodes[&lagging].status());
 }
 
-/// The origin's pending command lies inside the snapshot that is installed.
+/// The origin's pending command is covered by the installed snapshot.
 #[test]
 fn rule_8_pending_commands_are_answered_from_an_installed_snapshot() {
     let mut cluster = cluster();
@@ -152,7 +152,7 @@ fn rule_8_pending_commands_are_answered_from_an_installed_snapshot() {
     let at = (1..=3).map(id).find(|&it| it != leader).expect("a follower");
     let session = cluster.open_session(at, 1, Duration::from_secs(600)).session;
     let watch = cluster.node(at).watch(watch_all(10_000)).expect("armed").id;
-    // What the origin sends arrives; what the leader sends does not.
+    // Frames from the origin arrive, but frames to it are lost.
     cluster.lose = Box::new(move |frame| frame.to == at);
     let first = cluster.submit_seq(at, session, 1, create("/mine-1")).expect("taken");
     let second = cluster.submit_seq(at, session, 2, create("/mine-1")).expect("taken");
@@ -171,7 +171,7 @@ fn rule_8_pending_commands_are_answered_from_an_installed_snapshot() {
     let plain = cluster.reply(at, plain).expect_err("nobody knows");
     assert_eq!(plain, RequestError::Unknown(Unknown::SnapshotInstalled));
     assert!(matches!(cluster.reply(at, third), Ok(Outcome::Created { .. })));
-    // The watch was told of everything inside the snapshot, once, in order.
+    // The watch delivered every transaction in the snapshot once, in order.
     let mut zxids: Vec<Zxid> = Vec::new();
     for output in &cluster.outputs[&at] {
         match output {
@@ -183,7 +183,7 @@ fn rule_8_pending_commands_are_answered_from_an_installed_snapshot() {
     assert_eq!(zxids.len(), 103, "mine-1, plain, 100 more, mine-3");
 }
 
-/// The watches have more to catch up with than one drain does: the replies come after it.
+/// The watches need more than one drain to catch up, and the replies must wait for them.
 #[test]
 fn rule_8_what_an_installed_snapshot_answers_comes_after_the_events_before_it() {
     let limits = Limits { log_tail_bytes_max: 2_000, ..Limits::default() };
@@ -255,8 +255,8 @@ fn rule_8_a_session_that_expired_meanwhile_answers_unknown() {
     assert!(error.outcome_unknown(), "{error}");
 }
 
-/// The simulator found it, with seed 229: a member took over a state in which a session had long
-/// moved elsewhere, and told the session's old watch of all that had come since.
+/// A member installs a state in which a session moved elsewhere long ago. The session's old watch
+/// must not deliver the events after the move.
 #[test]
 fn rule_8_a_watch_of_a_session_that_moved_meanwhile_tells_nothing_of_what_came_after_that() {
     let mut cluster = cluster();
@@ -307,7 +307,7 @@ fn a_local_snapshot_shortens_the_log_and_restores_the_state() {
     cluster.assert_agreement();
 }
 
-/// Or a large state would be written again for each small piece of log.
+/// Otherwise a large state would be rewritten after every few entries.
 #[test]
 fn the_log_grows_by_as_much_as_the_last_snapshot_had_before_the_next() {
     let limits = Limits { snapshot_log_bytes: 1_024, history_count_max: 1, ..small() };
@@ -332,7 +332,7 @@ fn the_log_grows_by_as_much_as_the_last_snapshot_had_before_the_next() {
     assert!(cluster.nodes[&only].log.snapshot_index > before && more > Some(40), "{more:?}");
 }
 
-/// A snapshot is written while the state changes, and yet it is the state at its index.
+/// A snapshot is written while the state changes, but contains the state at its index.
 #[test]
 fn s10_a_snapshot_has_the_digest_of_the_state_at_its_index() {
     let limits = Limits { snapshot_log_bytes: 1_024, history_count_max: 16, ..small() };
@@ -358,8 +358,8 @@ fn s10_a_snapshot_has_the_digest_of_the_state_at_its_index() {
     assert!(seen > 3, "{seen} of {} snapshots were compared", snapshots.len());
 }
 
-/// What was applied is saved nowhere but in the snapshot: to replay the log, and once more, gives
-/// the same state.
+/// The applied state is stored only in snapshots, so every replay of the log must give the same
+/// state.
 #[test]
 fn s6_a_log_that_is_replayed_twice_gives_the_same_state() {
     let mut cluster = cluster();

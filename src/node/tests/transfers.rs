@@ -1,4 +1,4 @@
-//! Transfers of snapshots when messages get lost, and at odd moments (docs/design/snapshots.md,
+//! Tests of snapshot transfers with lost messages and unusual timing (docs/design/snapshots.md,
 //! "Transfer").
 
 use std::{cell::Cell, rc::Rc};
@@ -9,7 +9,7 @@ use super::{
 };
 use crate::wire::{Body, Chunk};
 
-/// A part of a transfer that the network may lose; raft knows nothing of them.
+/// Returns whether a frame belongs to a transfer. raft does not see these frames.
 fn is_transfer(body: &Body) -> bool {
     let pulled = matches!(body, Body::SnapshotPull { .. } | Body::SnapshotChunk(_));
     pulled || matches!(body, Body::SnapshotOffer { .. } | Body::SnapshotStaged { .. })
@@ -28,7 +28,7 @@ fn rule_11_losses_under_a_stable_leader_delay_a_transfer_and_restart_nothing() {
         let mut count = 0u64;
         cluster.lose = Box::new(move |frame| {
             count += u64::from(is_transfer(&frame.body));
-            // Not a pattern that the alternation of pull and chunk could fall in with.
+            // The loss pattern must not synchronize with the alternation of pulls and chunks.
             is_transfer(&frame.body) && (count * count / 5) % every == 0
         });
         cluster.start(lagging);
@@ -55,7 +55,7 @@ fn rule_11_a_transfer_goes_on_where_it_stopped_after_a_long_silence() {
         count.get() > 5 && is_transfer(&frame.body)
     });
     cluster.start(lagging);
-    // Longer than any deadline of a transfer, while the cluster goes on a little.
+    // Wait for longer than any timeout of a transfer, while the cluster makes some progress.
     cluster.run(200);
     assert!(!cluster.exists(lagging, "/missed-99"));
     let offsets = Rc::new(Cell::new(u64::MAX));
@@ -101,7 +101,7 @@ fn rule_11_a_finished_transfer_lets_go_of_the_log_at_once() {
     assert!(cluster.garbage > 0, "the frozen state is dropped elsewhere");
 }
 
-/// A receiver that has everything and was not told to install it, though the leader did tell it.
+/// Returns a receiver that has staged a whole snapshot, but missed the message to install it.
 fn staged(cluster: &mut Cluster) -> (NodeId, NodeId, crate::wire::RaftMessage) {
     let (leader, lagging) = lagging(cluster);
     cluster.lose = Box::new(|frame| match &frame.body {
@@ -168,7 +168,7 @@ fn rule_11_a_transfer_that_is_dropped_takes_no_local_snapshot_with_it() {
         }
     }
     assert!(cluster.nodes[&at].disk.next.compact_to.is_some(), "a snapshot of its own");
-    // In the same drain another begins to arrive, and is damaged.
+    // In the same drain, another snapshot starts to arrive and is corrupt.
     let (index, term) = (cluster.nodes[&at].log.applied + 100, 2);
     tell(&mut cluster, leader, at, Body::SnapshotOffer { index, term });
     let bytes = Bytes::from_static(&[0xff; 512]);
@@ -183,7 +183,7 @@ fn rule_11_a_transfer_that_is_dropped_takes_no_local_snapshot_with_it() {
     cluster.assert_agreement();
 }
 
-/// Else the log would grow to twice its bound before the next one.
+/// Otherwise the log would grow to twice its limit before the next snapshot.
 #[test]
 fn a_local_snapshot_that_gave_way_to_a_transfer_is_begun_again_when_the_transfer_is_dropped() {
     let limits = Limits { snapshot_log_bytes: 30_000, snapshot_chunk_bytes: 1_024, ..small() };

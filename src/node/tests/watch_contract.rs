@@ -1,5 +1,5 @@
-//! What a watch promises, as etcd has it: ordered, unique, reliable, atomic, resumable and
-//! bookmarkable; while messages are lost, leaders change, and a snapshot is installed under it.
+//! Tests etcd's watch guarantees (ordered, unique, reliable, atomic, resumable and bookmarkable)
+//! under message loss, leader changes and snapshot installation.
 
 use std::{cell::Cell, num::NonZeroU32};
 
@@ -16,11 +16,11 @@ struct Reader {
     at: NodeId,
     watch: WatchId,
     filter: Filter,
-    /// Outputs of its member that it has seen.
+    /// The number of its member's outputs that it has processed.
     seen: usize,
-    /// What it was told, in order; no events where it was told how far it has come.
+    /// The received transactions, in order. Progress notifications have no events.
     told: Vec<(u64, Vec<Event>)>,
-    /// Where it resumed.
+    /// The positions at which it resumed.
     resumed: Vec<usize>,
 }
 
@@ -41,7 +41,7 @@ impl Reader {
         Zxid::new(self.told.last().map_or(0, |told| told.0))
     }
 
-    /// Takes what has come, and gives credit back.
+    /// Processes the new outputs, and returns credit.
     fn take(&mut self, cluster: &mut Cluster) {
         let outputs = cluster.outputs[&self.at][self.seen..].iter();
         let new: Vec<_> = outputs
@@ -65,7 +65,7 @@ impl Reader {
         }
     }
 
-    /// Goes on at another member, once that has applied what was seen.
+    /// Resumes on another member, once that member has applied the last received transaction.
     fn resume(&mut self, cluster: &mut Cluster, at: NodeId) {
         let from = self.last();
         for _ in 0..400 {
@@ -80,10 +80,10 @@ impl Reader {
     }
 }
 
-/// What happened to readers in a bad time for their cluster, and what truly was.
+/// The events that readers received during faults, and the actual history.
 struct FaultRun {
     readers: Vec<Reader>,
-    /// Each transaction's events, as the history of a member has them.
+    /// The events of each transaction, from a member's history.
     truth: Vec<(u64, Vec<Event>)>,
     progress: usize,
 }
@@ -143,7 +143,7 @@ impl FaultRun {
         Self { readers, truth, progress }
     }
 
-    /// What a reader was to be told.
+    /// Returns the events that a reader should have received.
     fn expected(&self, reader: &Reader) -> Vec<(u64, Vec<Event>)> {
         let matching = |(zxid, events): &(u64, Vec<Event>)| {
             let events = events.iter().filter(|it| reader.filter.matches(it)).cloned();
@@ -166,7 +166,7 @@ impl FaultRun {
         }
     }
 
-    /// The leader goes, and those who read there go elsewhere before it is back.
+    /// Kills the leader. Its readers move to other members before it restarts.
     fn kill(cluster: &mut Cluster, at: NodeId, random: &mut SplitMix, readers: &mut [Reader]) {
         for _ in 0..5 {
             Self::write(cluster, random, None);
@@ -179,14 +179,14 @@ impl FaultRun {
             Self::write(cluster, random, Some(at));
             cluster.run(1);
         }
-        // What happened meanwhile is told from the history.
+        // The missed events are delivered from the history.
         for reader in readers.iter_mut().filter(|reader| reader.at == at) {
             reader.resume(cluster, other);
         }
         cluster.start(at);
     }
 
-    /// A member hears nothing for longer than the log reaches back; its watches live on.
+    /// Partitions a member for longer than the log retains entries. Its watches stay active.
     fn cut_off(cluster: &mut Cluster, random: &mut SplitMix, readers: &mut [Reader]) -> usize {
         let leader = cluster.elect();
         let cut = readers.iter().map(|reader| reader.at).find(|at| *at != leader);
@@ -212,7 +212,7 @@ impl FaultRun {
         }
     }
 
-    /// Asks some member for some transaction, and waits for nothing.
+    /// Submits a random transaction to a random member, without waiting.
     fn write(cluster: &mut Cluster, random: &mut SplitMix, but: Option<NodeId>) {
         let at = loop {
             let at = id(random.below(3) + 1);
@@ -245,7 +245,7 @@ impl FaultRun {
     }
 }
 
-/// Later transactions come later, and what one did comes in the order in which it did it.
+/// Transactions are delivered in order, and so are the events within each.
 #[test]
 fn ordered() {
     let storm = FaultRun::new(1);
@@ -262,7 +262,7 @@ fn ordered() {
     }
 }
 
-/// Nothing is told twice, wherever the reader went.
+/// No event is delivered twice, even when the reader moves.
 #[test]
 fn unique() {
     let storm = FaultRun::new(2);
@@ -274,7 +274,7 @@ fn unique() {
     }
 }
 
-/// Nothing is left out between the first and the last.
+/// No event between the first and the last is skipped.
 #[test]
 fn reliable() {
     let storm = FaultRun::new(3);
@@ -286,7 +286,7 @@ fn reliable() {
     }
 }
 
-/// What one transaction did is told at once, or not at all.
+/// The events of a transaction are delivered together, or not at all.
 #[test]
 fn atomic() {
     let storm = FaultRun::new(4);
@@ -301,7 +301,7 @@ fn atomic() {
     assert!(several > 20, "{several}");
 }
 
-/// A watch that goes on at another member, from the last zxid that was told, goes on with the next.
+/// A watch that resumes on another member from its last zxid continues with the next transaction.
 #[test]
 fn resumable() {
     let storm = FaultRun::new(5);
@@ -318,7 +318,7 @@ fn resumable() {
     assert!(resumed > 3, "{resumed}");
 }
 
-/// Where a watch says how far it has come, all up to there was told before, and nothing after.
+/// A progress notification follows all events up to its zxid, and precedes all later ones.
 #[test]
 fn bookmarkable() {
     let storm = FaultRun::new(6);

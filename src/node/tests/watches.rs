@@ -1,4 +1,4 @@
-//! Watches: cursors that resume, lag within the history, and never skip silently.
+//! Tests that watches resume, can lag within the history, and never skip events silently.
 
 use super::*;
 use crate::{
@@ -11,7 +11,7 @@ fn subtree(path: &str, from: Option<Zxid>, credit: u32) -> Watch {
     Watch { from, ..Watch::of(Filter::Subtree(path.parse().expect("valid")), credit) }
 }
 
-/// What a watch was told: each transaction's zxid and the paths of its events.
+/// Returns the zxid and the event paths of each transaction that a watch delivered.
 fn told(cluster: &Cluster, at: NodeId, id: WatchId) -> Vec<(u64, Vec<String>)> {
     let outputs = cluster.outputs[&at].iter();
     outputs
@@ -69,7 +69,7 @@ fn a_watch_resumes_on_another_member_without_a_gap() {
     assert_eq!(paths, ["/n5", "/n6", "/n7", "/n8"]);
 }
 
-/// The member that a client comes to has not applied what the client has seen elsewhere.
+/// The client moves to a member that has not yet applied a transaction that it has seen.
 #[test]
 fn rule_8_a_watch_from_a_later_transaction_waits_for_it() {
     let mut cluster = Cluster::elected(3);
@@ -162,7 +162,7 @@ fn past_the_history_a_watch_ends_compacted_and_never_skips() {
     let again = cluster.node(id(1)).watch(subtree("/", Some(resume_at), 100)).expect("armed");
     cluster.settle();
     assert_eq!(told(&cluster, id(1), again.id).len(), 5);
-    // A watch that had nothing to tell has kept up, whatever was trimmed.
+    // A watch without matching events does not lag, however much history was trimmed.
     cluster.write(id(1), create("/quiet")).expect("written");
     assert_eq!(told(&cluster, id(1), quiet.id).len(), 1);
 }
@@ -244,7 +244,7 @@ fn set(path: &str, data: &'static str) -> Txn {
     Op::Set { path, data: Bytes::from_static(data.as_bytes()), version: None }.into()
 }
 
-/// All events that a watch was told.
+/// Returns all events that a watch delivered.
 fn events(cluster: &Cluster, at: NodeId, id: WatchId) -> Vec<Event> {
     let outputs = cluster.outputs[&at].iter();
     let told = outputs.filter_map(|output| match output {
@@ -254,7 +254,7 @@ fn events(cluster: &Cluster, at: NodeId, id: WatchId) -> Vec<Event> {
     told.flatten().collect()
 }
 
-/// What a watch was told, without the events themselves.
+/// Describes the outputs of a watch, without their events.
 fn marks(cluster: &Cluster, at: NodeId, id: WatchId) -> Vec<String> {
     let outputs = cluster.outputs[&at].iter();
     let mark = |output: &Output| match output {
@@ -266,7 +266,7 @@ fn marks(cluster: &Cluster, at: NodeId, id: WatchId) -> Vec<String> {
     outputs.filter_map(mark).collect()
 }
 
-/// ZooKeeper's watches of data, of existence and of children: each ends with its first event.
+/// ZooKeeper's data, existence and child watches each end with their first event.
 #[test]
 fn a_one_shot_watch_fires_once_and_is_gone() {
     let mut cluster = Cluster::elected(1);
@@ -296,11 +296,11 @@ fn a_one_shot_watch_fires_once_and_is_gone() {
     let told: Vec<_> = ids.iter().map(|id| marks(&cluster, at, *id)).collect();
     assert_eq!(told, [["3", "Fired"], ["6", "Fired"], ["5", "Fired"], ["1", "Fired"]]);
     assert_eq!(cluster.nodes[&at].status().watches, 0);
-    // From the history, too, it is told of one transaction alone.
+    // It also delivers only one transaction when it starts in the history.
     let again = cluster.node(at).watch(again).expect("armed").id;
     cluster.settle();
     assert_eq!(marks(&cluster, at, again), ["1", "Fired"]);
-    // The end of the parent is an event of its children's watch, too.
+    // The deletion of the parent also triggers its child watch.
     let child = cluster.node(at).watch(child).expect("armed").id;
     let path = path("/a");
     cluster.write(at, Op::DeleteTree { path }.into()).expect("deleted");
@@ -319,7 +319,7 @@ fn a_watch_tells_of_the_kinds_and_in_the_detail_that_it_asks_for() {
     let plain = cluster.node(at).watch(subtree("/", None, 100)).expect("armed").id;
     cluster.write(at, create("/a")).expect("written");
     cluster.write(at, set("/a", "1")).expect("written");
-    // It lags, and what comes from the history is as full as what comes at once.
+    // The watch lags. Events from the history have the same detail as live ones.
     cluster.write(at, set("/a", "2")).expect("written");
     cluster.node(at).credit(watch, 10);
     cluster.settle();
@@ -358,7 +358,7 @@ fn a_watch_says_how_far_it_has_come() {
     cluster.write(at, create("/c")).expect("written");
     cluster.run(2);
     assert_eq!(marks(&cluster, at, quiet), ["to 2", "3", "to 4"]);
-    // Its credit is used up; the other one, too, when it was asked once.
+    // Its credit is used up, and so is the other's after one request.
     cluster.write(at, create("/d")).expect("written");
     cluster.run(10);
     assert_eq!(marks(&cluster, at, quiet).len(), 3);

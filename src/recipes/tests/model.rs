@@ -27,13 +27,13 @@ pub(super) struct Znode {
     next: u64,
 }
 
-/// One tree, every change an event; nodes of a session go with it.
+/// A tree that records an event for every change, and deletes a session's znodes with it.
 #[derive(Default)]
 pub(super) struct Model {
     pub(super) zxid: u64,
     pub(super) nodes: BTreeMap<String, Znode>,
     pub(super) events: Vec<Event>,
-    /// What stale reads see: the tree after each zxid.
+    /// The tree after each zxid, for stale reads.
     history: Vec<BTreeMap<String, Znode>>,
 }
 
@@ -148,14 +148,14 @@ impl Model {
     }
 }
 
-/// One recipe, its session, and what is under way to and from it.
+/// The session of one recipe, and its requests and responses in flight.
 pub(super) struct Client {
     pub(super) session: SessionId,
     pub(super) out: Option<Action>,
     watches: Vec<(Filter, u64)>,
     pub(super) inputs: VecDeque<Input>,
     pub(super) events_seen: usize,
-    /// What the session's writes get from the end of the session until the client learns of it.
+    /// The error of the session's writes, from its end until the client learns of it.
     pub(super) over: Option<OpError>,
 }
 
@@ -182,7 +182,7 @@ impl Client {
         }
     }
 
-    /// Answers what is out, by chance with a failure, a stale tree or small pages.
+    /// Responds to the pending request, randomly with a failure, a stale tree or small pages.
     pub(super) fn answer(&mut self, model: &mut Model, rng: &mut XorShift, faults: bool) {
         let Some(action) = self.out.take() else {
             return;
@@ -234,13 +234,14 @@ impl Client {
         self.inputs.push_back(input);
     }
 
-    /// Any tree that is fresh enough and not older than what this replica has told.
+    /// Returns a random zxid that is at least `at_least`, and not older than this replica has
+    /// reported.
     fn stale(&self, model: &Model, rng: &mut XorShift, at_least: Zxid) -> u64 {
         let from = at_least.as_u64().max(self.events_seen as u64);
         from + rng.below(model.zxid - from + 1)
     }
 
-    /// Delivers events up to a point of the history that moves on by chance.
+    /// Delivers events up to a randomly advancing point in the history.
     pub(super) fn watch(&mut self, model: &Model, rng: &mut XorShift, faults: bool) {
         let upto = self.events_seen + rng.below(3) as usize;
         self.events_seen = upto.min(model.events.len()).max(self.events_seen);

@@ -18,7 +18,7 @@ fn path(text: &str) -> Path {
     text.parse().expect("valid")
 }
 
-/// Run 10: a cluster that was restored from a backup counts anew.
+/// A cluster that was restored from a backup has a new sequence of zxids.
 #[test]
 fn nothing_waits_for_a_history_that_is_gone() {
     let options = LinkOptions { max_drift_ppm: 0, request_timeout: Duration::from_secs(10) };

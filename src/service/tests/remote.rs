@@ -1,4 +1,4 @@
-//! Clients outside the cluster, whose members come and go (docs/design/remote.md).
+//! Tests of remote clients while members fail and restart (docs/design/remote.md).
 
 use std::{sync::Arc, time::Duration};
 
@@ -39,19 +39,19 @@ fn held(state: State) -> bool {
     matches!(state, State::Held { .. })
 }
 
-/// A client outside the cluster, with a connection to one of three members.
+/// A remote client, connected to one of three members.
 pub(super) struct RemoteClient {
     pub(super) trio: Trio,
     pub(super) host: RemoteHost,
     pub(super) client: Client,
     line: Option<Connection>,
     lines: u64,
-    /// Members that it may be connected to, the next one first.
+    /// The members to connect to, in order.
     members: Vec<u64>,
-    /// What of the member's words gets lost.
+    /// Returns whether a message from the member is lost.
     loses: fn(&ServerMessage) -> bool,
     who: Identities,
-    /// Whether nothing passes, and nobody notices.
+    /// Whether the connection silently drops everything.
     swallows: bool,
     pub(super) told: Vec<ServerMessage>,
 }
@@ -101,7 +101,7 @@ impl RemoteClient {
         }
     }
 
-    /// The connection breaks.
+    /// Breaks the connection.
     pub(super) fn hang_up(&mut self) {
         if let Some(line) = self.line.take() {
             self.connection_events(&line, vec![ConnectionEvent::Disconnected]);
@@ -262,7 +262,7 @@ fn a_member_tells_how_it_is_and_gives_its_image_to_a_superuser() {
     assert!(matches!(refused.op(), Some(OpError::NoAuth { .. })), "{refused}");
     out.who = Identities::new([Identity::Super]).expect("one");
     out.hang_up();
-    // Another member may have applied more, or the clock of the cluster has gone on.
+    // Another member may have applied more, or the replicated clock may have advanced.
     let (image, known) = (0..50)
         .find_map(|_| {
             let image = out.wait(client.image()).expect("it may");
@@ -275,7 +275,7 @@ fn a_member_tells_how_it_is_and_gives_its_image_to_a_superuser() {
     assert!(image.chunks().count() > 2 && image.checksum() == known.checksum());
 }
 
-/// Then it matters most how it is.
+/// The status matters most when there is no leader.
 #[test]
 fn a_member_without_a_leader_tells_how_it_is() {
     let mut out = RemoteClient::new();
@@ -307,7 +307,7 @@ fn a_watch_and_what_is_followed_go_on_at_the_next_member() {
         out.hang_up();
         let (at, made) = (1 + round % 3, path(&format!("/t/{round}")));
         let other = out.trio.client(at);
-        // While the client is away.
+        // Write while the client is disconnected.
         let set = other.set(&path("/t/a"), round.to_string(), None);
         out.trio.wait(set).expect("a leader");
         out.trio.wait(other.create(&made, "", CreateMode::Persistent)).expect("a leader");
@@ -326,7 +326,7 @@ fn a_watch_and_what_is_followed_go_on_at_the_next_member() {
     }
 }
 
-/// A value of any size that a transaction may have, also where the znode has to be made.
+/// This holds for any value that fits into a transaction, even if the znode must be created.
 #[test]
 fn a_value_is_sent_once() {
     let mut out = RemoteClient::new();
@@ -338,7 +338,7 @@ fn a_value_is_sent_once() {
     }
 }
 
-/// Run 1: the member dies after the commit and before the reply.
+/// The member crashes after the commit and before the reply.
 #[test]
 fn run_1_an_answer_that_was_lost_comes_from_the_next_member() {
     let mut out = RemoteClient::new();
@@ -362,7 +362,7 @@ fn run_1_an_answer_that_was_lost_comes_from_the_next_member() {
     assert!(matches!(session.state(), LeaseState::Held { .. }));
 }
 
-/// Run 2: the line swallows everything without a reset.
+/// The connection drops everything, without a reset.
 #[test]
 fn run_2_a_guard_is_not_held_for_longer_than_its_session_lives() {
     let mut out = RemoteClient::new();
@@ -385,7 +385,7 @@ fn run_2_a_guard_is_not_held_for_longer_than_its_session_lives() {
     panic!("the lock never came free");
 }
 
-/// Run 3: the client's member is cut off.
+/// The client's member is partitioned.
 #[test]
 fn run_3_a_member_without_a_majority_is_left_in_time() {
     let mut out = RemoteClient::new();
@@ -403,7 +403,7 @@ fn run_3_a_member_without_a_majority_is_left_in_time() {
     assert_ne!(out.line.as_ref().expect("it is connected").member, at);
 }
 
-/// Run 5: it learns how far it has come while nothing happens that it looks for.
+/// The watch learns its position from progress notifications while it has no events.
 #[test]
 fn run_5_a_quiet_watch_outlives_its_member_and_the_history() {
     let mut out = RemoteClient::new();
@@ -429,7 +429,7 @@ fn run_5_a_quiet_watch_outlives_its_member_and_the_history() {
     }
 }
 
-/// Run 6: answers to attach are lost three times, and then somebody else has the session.
+/// Three responses to attach requests are lost, and then another client takes over the session.
 #[test]
 fn run_6_a_link_knows_its_own_lost_attempts_from_a_rival() {
     let mut out = RemoteClient::new();
@@ -453,7 +453,7 @@ fn run_6_a_link_knows_its_own_lost_attempts_from_a_rival() {
     assert_eq!(taken.over(), None, "it is not taken back");
 }
 
-/// Run 7: write 5 is refused, with four behind it.
+/// Write 5 is refused, with four more queued behind it.
 #[test]
 fn run_7_nothing_behind_a_refused_write_takes_effect() {
     let mut out = RemoteClient::new();
@@ -477,9 +477,8 @@ fn run_7_nothing_behind_a_refused_write_takes_effect() {
     assert_eq!(names, ["1", "5", "6"]);
 }
 
-/// Run 12: what was done is answered by a member whose disk is full.
-/// Run 12: the next member has a full disk. It still answers what was done, and what is new goes on
-/// to a member that has room.
+/// The next member has a full disk. It still responds to writes that were applied, and new writes
+/// move on to a member with free space.
 #[test]
 fn run_12_a_full_disk_answers_again_and_is_left_for_what_is_new() {
     let (mut trio, disks) = on_disks();
@@ -511,7 +510,7 @@ fn a_plain_write_that_may_have_left_is_not_repeated() {
     out.swallows = false;
     let lost = Error::Request(RequestError::Unknown(Unknown::ConnectionLost));
     assert_eq!(out.wait(write), Err(lost));
-    // Nothing has left yet of this one.
+    // This write has not been sent yet.
     out.hang_up();
     let write = client.create(&path("/b"), "", CreateMode::Persistent);
     out.wait(write).expect("it was sent once");

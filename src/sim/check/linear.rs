@@ -79,7 +79,7 @@ struct Entry {
     began: u64,
     /// The time and the result of the response, or `None` while the operation is in flight.
     ended: Option<(u64, Seen)>,
-    /// It was refused and did nothing.
+    /// Whether the operation was refused, and had no effect.
     void: bool,
 }
 
@@ -213,7 +213,8 @@ mod tests {
         Operation::Set { value, expected }
     }
 
-    /// (operation, beginning, end, answer) on a node that is made with 0 before.
+    /// Checks a history of (operation, start, end, result) on a znode that was created with the
+    /// value 0.
     fn verdict(history: &[(Operation, u64, u64, Seen)]) -> bool {
         let mut linear = Linear::new();
         let create = linear.begin(1, Operation::Create { value: 0 });
@@ -237,7 +238,7 @@ mod tests {
     fn histories_that_some_order_explains_pass() {
         let good: [&[_]; 5] = [
             &[(set(1, None), 1, 2, Seen::Set(1)), (READ, 3, 4, Seen::Found(1, 1))],
-            // A read beside a write sees either.
+            // A read that is concurrent with a write may see either value.
             &[(set(1, None), 1, 9, Seen::Set(1)), (READ, 2, 3, Seen::Found(0, 0))],
             &[(set(1, None), 1, 9, Seen::Set(1)), (READ, 2, 3, Seen::Found(1, 1))],
             // An operation with an unknown outcome may happen late, or never.
@@ -258,7 +259,7 @@ mod tests {
         let bad: [&[_]; 9] = [
             // A stale read.
             &[(set(1, None), 1, 2, Seen::Set(1)), (READ, 3, 4, Seen::Found(0, 0))],
-            // A read that goes back, beside a long write.
+            // A read that goes back in time during a long write.
             &[
                 (set(1, None), 1, 9, Seen::Set(1)),
                 (READ, 2, 3, Seen::Found(1, 1)),
@@ -266,15 +267,15 @@ mod tests {
             ],
             // A lost update: both replaced the same version.
             &[(set(1, Some(0)), 1, 5, Seen::Set(1)), (set(2, Some(0)), 2, 6, Seen::Set(1))],
-            // A write that happened twice.
+            // A write that was applied twice.
             &[(set(1, None), 1, 2, Seen::Set(1)), (READ, 3, 4, Seen::Found(1, 2))],
-            // Out of nowhere.
+            // A value that was never written.
             &[(READ, 1, 2, Seen::Found(7, 0))],
             &[(READ, 1, 2, Seen::NoNode)],
             // A refusal without a cause.
             &[(set(1, Some(0)), 1, 2, Seen::BadVersion)],
             &[(Operation::Create { value: 3 }, 1, 2, Seen::Done)],
-            // An unknown one that happened before it was asked for.
+            // A write with an unknown outcome that took effect before it was submitted.
             &[(READ, 1, 2, Seen::Found(1, 1)), (set(1, None), 3, 4, Seen::Unknown)],
         ];
         for history in bad {

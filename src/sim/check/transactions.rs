@@ -77,7 +77,7 @@ struct Entry {
     began: u64,
     /// The time and the result of the response, or `None` if it is pending or unknown.
     ended: Option<(u64, Told)>,
-    /// It was refused and did nothing.
+    /// Whether the transaction was refused, and had no effect.
     void: bool,
 }
 
@@ -185,7 +185,7 @@ impl Transaction {
 mod tests {
     use super::*;
 
-    /// A transaction, its beginning and end, and what was answered.
+    /// A transaction with its start, end and result.
     #[derive(Clone, Debug)]
     struct Moment(Transaction, u64, u64, Option<Told>);
 
@@ -208,7 +208,7 @@ mod tests {
         Seen::Found(value, value)
     }
 
-    /// On nodes 0 and 1, which are made with 0 before.
+    /// Checks a history on znodes 0 and 1, which were created with the value 0.
     fn verdict(history: &[Moment]) -> bool {
         let mut transactions = Transactions::new();
         let create = Operation::Create { value: 0 };
@@ -250,13 +250,13 @@ mod tests {
         }
     }
 
-    /// Removes the first one and sets the second.
+    /// Deletes the first znode and sets the second.
     fn swap() -> Moment {
         let swap = all(&[(0, Operation::Delete { expected: Some(0) }), set(1, 1)]);
         Moment(swap, 1, 2, done(&[Seen::Done, Seen::Set(1)]))
     }
 
-    /// Each pair: one that some order explains, and one like it that none does.
+    /// Checks pairs of a linearizable history and a similar one that is not.
     fn judge(pairs: &[(&[Moment], &[Moment])]) {
         for (good, bad) in pairs {
             assert!(verdict(good), "{good:?}");
@@ -268,11 +268,12 @@ mod tests {
     fn who_sees_a_transaction_in_part_is_told_from_who_sees_it_whole() {
         let unknown = || Moment(all(&[set(0, 1), set(1, 1)]), 1, 2, None);
         judge(&[
-            // Half of one.
+            // A read that sees half of a transaction.
             (&[write(), look(2, [1, 1])], &[write(), look(2, [1, 0])]),
-            // The one node after it, and later the other before it: each node alone is in order.
+            // One read sees the transaction, and a later read of the other znode does not. Each
+            // znode alone is linearizable.
             (&[write(), read(1, 0, 2), read(0, 1, 4)], &[write(), read(0, 1, 2), read(1, 0, 4)]),
-            // What was answered is not seen.
+            // An acknowledged transaction is not visible.
             (&[write(), look(10, [1, 1])], &[write(), look(10, [0, 0])]),
             // A transaction with an unknown outcome happens late and whole, or not at all.
             (
@@ -283,7 +284,7 @@ mod tests {
                 &[unknown(), read(0, 0, 3), read(1, 0, 5)],
                 &[unknown(), read(0, 1, 3), read(1, 0, 5)],
             ),
-            // A deletion without the rest.
+            // A deletion without the rest of its transaction.
             (&[swap(), read(1, 1, 3)], &[swap(), read(0, 0, 3)]),
         ]);
     }
@@ -299,16 +300,16 @@ mod tests {
         };
         let made = || Moment(once(1), 3, 6, done(&[Seen::Done]));
         judge(&[
-            // Two hold the same guard: a lost update.
+            // Two transactions pass the same guard: a lost update.
             (
                 &[Moment(guarded(1), 1, 9, done(&BOTH)), Moment(guarded(2), 2, 8, not_held(1))],
                 &[Moment(guarded(1), 1, 9, done(&BOTH)), Moment(guarded(2), 2, 8, done(&BOTH))],
             ),
             // The wrong branch.
             (&[Moment(guarded(1), 1, 2, done(&BOTH))], &[Moment(guarded(1), 1, 2, not_held(0))]),
-            // What was refused leaves something behind.
+            // A refused transaction has an effect.
             (&[clash(), read(0, 0, 3)], &[clash(), read(0, 1, 3)]),
-            // A node that is made twice without having been removed.
+            // A znode that is created twice without a deletion.
             (
                 &[swap(), made(), Moment(once(2), 4, 5, Some(Told::GuardFailed))],
                 &[swap(), made(), Moment(once(2), 4, 5, done(&[Seen::Done]))],

@@ -35,7 +35,7 @@ pub(super) struct Network {
     dns_delay: Duration,
     /// A machine whose name resolves to this address instead of its own.
     pub(super) stale_name: Option<(usize, Ipv4Addr)>,
-    /// The address and the expiry, by the machine that asks and the machine that is named.
+    /// The address and its expiry, by the resolving machine and the resolved one.
     dns_cache: BTreeMap<(usize, usize), (Ipv4Addr, Duration)>,
     /// Whether incoming connections appear to come from a sidecar proxy.
     has_sidecars: bool,

@@ -148,7 +148,7 @@ impl Run {
         self.crash(at);
         self.restore(at, &backup)?;
         self.world.run_for(Duration::from_secs(10))?;
-        // A member that now finds its store damaged must not take the restored cluster's word.
+        // A member that now finds its store damaged must not trust the restored cluster.
         let other = (at + 1) % self.world.founders();
         self.shut_down(other);
         let copy = self.world.machines[other].disk.image();

@@ -29,7 +29,7 @@ pub(super) struct AclReader {
     reads: Vec<(Path, Completion<crate::client::Answer>)>,
     /// Pending writes that the ACL must deny.
     denied_writes: Vec<Completion<Written>>,
-    /// Pending replacements by the keeper.
+    /// Pending replacements by the owner.
     writes: Vec<Completion<Written>>,
     watch: Option<(Path, Result<Watcher, Completion<Watcher>>)>,
 }
@@ -114,7 +114,7 @@ impl AclReader {
         watch || !(self.reads.is_empty() && self.denied_writes.is_empty() && self.writes.is_empty())
     }
 
-    /// Returns the keeper's transaction for the next version of a vault, usually based on the
+    /// Returns the owner's transaction for the next version of a znode, usually based on the
     /// current one.
     fn replace(&self, number: u64, records: &mut Records, rng: &mut Rng) -> Txn {
         let protected_path = protected_path(number);
@@ -236,7 +236,7 @@ impl AclReader {
     }
 }
 
-/// Returns the versions that an event reveals: those of a vault, or the one in a child's name.
+/// Returns the versions that an event reveals: those of a znode, or the one in a child's name.
 fn versions_of(event: &Event) -> Vec<u64> {
     let contents = [&event.before, &event.after];
     let contents = contents.into_iter().flatten();

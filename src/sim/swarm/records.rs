@@ -54,7 +54,7 @@ pub(super) struct Records {
     expired: Vec<(Path, Duration)>,
     /// The latest observed value of the replicated clock.
     pub(super) clock: Duration,
-    /// The newest version that was seen of each vault.
+    /// The newest version that was seen of each ACL-protected znode.
     pub(super) protected_versions: BTreeMap<u64, u64>,
     /// Sessions that any worker may attach.
     pub(super) offered: VecDeque<SessionKey>,

@@ -383,7 +383,7 @@ impl Worker {
             () if !self.local.is_empty() => Some("a local read"),
             () if matches!(self.session, SessionState::Opening(..)) => Some("a session"),
             () if matches!(self.session, SessionState::Attaching(_)) => Some("an attachment"),
-            () if queue() => Some("a place in the queue"),
+            () if queue() => Some("a write to the queue"),
             () if self.txn_workload.is_waiting() => Some("a transaction"),
             () if self.acl_reader.is_waiting() => Some("a request under an ACL"),
             () if self.moving_client.is_waiting() => Some("a read with a minimum zxid"),

@@ -19,13 +19,13 @@ use crate::{
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// One that begins so long after the grace, in seconds, and lasts so long.
+/// Returns a fault that begins `at` seconds after the grace period, and lasts `lasts` seconds.
 fn event(kind: FaultKind, number: u32, at: u32, lasts: u32) -> FaultEvent {
     let id = FaultId { kind, number };
     FaultEvent { id, at: at * SECOND, lasts: lasts * SECOND, draw: 1 }
 }
 
-/// Up to the end of the grace.
+/// Returns a cluster that has run to the end of the grace period.
 fn cluster(nodes: u64, script: Vec<FaultEvent>) -> Cluster {
     let strengths = Strengths { drift_ppm: 1_000..=1_000, ..Strengths::default() };
     let faults = Faults::scripted(script).strengths(strengths);
@@ -35,7 +35,7 @@ fn cluster(nodes: u64, script: Vec<FaultEvent>) -> Cluster {
     cluster
 }
 
-/// Each of the faults that a seed draws happens alone, and is counted when it does.
+/// Each kind of fault can occur alone, and is counted when it does.
 #[test]
 fn each_kind_happens_when_it_is_asked_for() {
     let stride = if cfg!(debug_assertions) { 7 } else { 1 };
@@ -81,7 +81,7 @@ fn the_clock_of_a_machine_that_does_not_run_is_left_alone() {
     }
 }
 
-/// Whether the only member, or its network, has this fault now.
+/// Returns whether the only member, or its network, currently has this fault.
 fn lasts(cluster: &Cluster, kind: FaultKind) -> bool {
     let (weather, member) = (&cluster.network.weather, &cluster.members[0]);
     match kind {
@@ -112,7 +112,7 @@ fn of_two_faults_of_a_kind_the_first_to_end_does_not_end_the_other() {
         FaultKind::Pause,
     ];
     for kind in kinds {
-        // The one within the other, and the one after the other.
+        // Nested faults, and overlapping ones.
         for [first, second] in [[(0, 20), (5, 5)], [(0, 10), (5, 15)]] {
             let events = [event(kind, 0, first.0, first.1), event(kind, 1, second.0, second.1)];
             let mut cluster = cluster(1, events.into());
@@ -145,8 +145,8 @@ fn a_power_loss_lasts_as_long_as_it_says() {
     }
 }
 
-/// The disk under the one that lies had gone on lying, and what was written after the end of all
-/// faults was lost with the power.
+/// The end of the fault must reach the underlying disk, so that later synced writes survive a power
+/// loss.
 #[test]
 fn a_disk_that_lied_keeps_what_is_synced_after_that() {
     for heals in [true, false] {
@@ -168,7 +168,7 @@ fn a_disk_that_lied_keeps_what_is_synced_after_that() {
         drop(disk.create(file).expect("there is room"));
         disk.sync_dir(dir).expect("names are no matter of this fault");
         write(b"lies");
-        // Nothing runs there when the fault ends.
+        // The member is down when the fault ends.
         cluster.crash(victim, None, LONG);
         if heals {
             cluster.heal();
@@ -182,10 +182,10 @@ fn a_disk_that_lied_keeps_what_is_synced_after_that() {
     }
 }
 
-/// Found by a seed: of three members one is down, one was put back to an image from before it was
-/// last started, and one has not heard of that start, for it was cut off. These two elect a leader
-/// in a term in which the second has voted for the first. That is two faults of three, and nobody
-/// can tell; so a rollback waits until all have heard (docs/design/identity.md, "What can pass
+/// Of three members, one is down, one is rolled back to before its last boot, and one missed that
+/// boot during a partition. The latter two could elect a leader in a term in which the rolled-back
+/// member voted for the first. Two faults among three members are undetectable, so the simulator
+/// delays a rollback until all members know the boot (docs/design/identity.md, "What can pass
 /// unnoticed").
 #[test]
 fn a_start_that_not_all_have_heard_of_is_not_taken_back() {
@@ -197,7 +197,7 @@ fn a_start_that_not_all_have_heard_of_is_not_taken_back() {
     cluster.cut(cut_off, victim);
     cluster.cut(cut_off, others[1]);
     cluster.run_for(15 * SECOND).expect("nothing breaks");
-    // The first one has only taken the image: without it the third would do nothing.
+    // The first fault only takes the image. Without it, the third would do nothing.
     assert_eq!((cluster.faults().len(), cluster.fault_counts().len()), (1, 0));
     cluster.mend(cut_off, victim);
     cluster.mend(cut_off, others[1]);
@@ -206,10 +206,9 @@ fn a_start_that_not_all_have_heard_of_is_not_taken_back() {
     assert!(cluster.is_destroyed(victim));
 }
 
-/// Found by two seeds: the flipped bit was one of the clock, which put a session's end on that
-/// member one entry later, or earlier, and its watches told so before states were compared. What a
-/// bad memory tells until then nobody can take back; the fault is now one that decides nothing
-/// before: a time that nobody reads.
+/// A corrupt member can deliver wrong events before states are compared, for example if a flipped
+/// clock bit shifts a session's expiry. That cannot be undone, so the fault must corrupt only a
+/// time that affects nothing before the comparison.
 #[test]
 fn a_bad_memory_is_found_before_it_tells_anything() {
     let mut cluster = cluster(3, vec![event(FaultKind::MemoryRot, 0, 10, 1)]);
@@ -233,9 +232,9 @@ fn a_bad_memory_is_found_before_it_tells_anything() {
     assert!(bad, "the state is another one");
 }
 
-/// Found by a seed: a leader whose memory had gone bad gave its state to a member that lagged, as a
-/// snapshot, before states were compared; then two of five died, and the two that were right were
-/// too few. That asks for an operator, and the members say so.
+/// A leader with corrupt memory sends its state to a lagging member before states are compared.
+/// Then two of five members die, and the two correct ones are not a majority. The members must
+/// report that an operator is needed.
 #[test]
 fn a_bad_state_and_deaths_that_leave_no_majority_ask_for_an_operator() {
     let faults = Faults::scripted(vec![event(FaultKind::MemoryRot, 0, 0, 1)]);
@@ -275,7 +274,7 @@ fn who_holds_a_lock_and_is_paused_for_long_holds_it_no_more() {
     assert!(cluster.is_up(nodes[0]), "it does not know");
 }
 
-/// What the code under test does by mistake: it would hang without a word.
+/// Returns a request that gets no response. A blocking wait for it would hang silently.
 fn never_answered() -> (Cluster, Completion<(Bytes, Stat)>) {
     let cluster = cluster(1, Vec::new());
     let client = cluster.client(cluster.nodes()[0]).expect("it runs");
@@ -283,21 +282,21 @@ fn never_answered() -> (Cluster, Completion<(Bytes, Stat)>) {
 }
 
 #[test]
-#[should_panic(expected = "look with `try_take`")]
+#[should_panic(expected = "use `try_take`")]
 fn to_wait_in_a_simulation_panics() {
     let (_cluster, read) = never_answered();
     let _ = read.wait();
 }
 
 #[test]
-#[should_panic(expected = "look with `try_take`")]
+#[should_panic(expected = "use `try_take`")]
 fn to_wait_for_a_while_in_a_simulation_panics() {
     let (_cluster, mut read) = never_answered();
     let _ = read.wait_timeout(LONG);
 }
 
 #[test]
-#[should_panic(expected = "look with `try_take`")]
+#[should_panic(expected = "use `try_take`")]
 fn to_wait_for_news_in_a_simulation_panics() {
     let cluster = cluster(1, Vec::new());
     let client = cluster.client(cluster.nodes()[0]).expect("it runs");

@@ -21,7 +21,7 @@ pub(super) fn answer<T>(cluster: &mut Cluster, mut of: Completion<T>) -> Result<
     cluster.run_until(LONG, |_| of.try_take()).expect("it is answered")
 }
 
-/// The world of a power cut: all members at once, at any moment, and nothing acknowledged is lost.
+/// The power of all members fails at once, at an arbitrary time. No acknowledged write may be lost.
 #[test]
 fn what_was_acknowledged_outlives_a_power_cut_of_all_members() {
     let seeds = if cfg!(debug_assertions) { 6 } else { 20 };
@@ -84,13 +84,14 @@ fn a_member_that_is_cut_off_answers_nothing_linearizable_until_it_heals() {
     cluster.run_until(LONG, |it| it.agree(&nodes).then_some(())).expect("it catches up");
     cluster.kill(leader);
     assert_eq!(cluster.is_dead(leader), Some("killed"));
-    // Two lines, both ways, and the end: no plan has them, so a violation says so.
+    // Two links in both directions, and the kill. They are not part of a plan, so a violation lists
+    // them.
     assert_eq!(cluster.by_hand().len(), 5);
     let told = cluster.violation("any", "a promise").to_string();
     assert!(told.contains(&format!("{leader} killed at")), "{told}");
 }
 
-/// Counts how often it is asked, and by which clock.
+/// An application that counts its polls, and records its clock.
 struct Counter(Rc<Cell<u64>>, Rc<Cell<Duration>>);
 
 impl Application for Counter {
@@ -152,7 +153,7 @@ fn members_come_and_go_under_load_and_the_last_founder_too() {
     }
 }
 
-/// Writes all the time, at most fifty times a second.
+/// An application that writes continuously, at most 50 times per second.
 #[derive(Default)]
 pub(super) struct Writer {
     write: Option<Completion<crate::client::Written>>,
@@ -171,9 +172,8 @@ impl Application for Writer {
     }
 }
 
-/// The promises rest on disks that keep what they say that they have synced: whoever has one that
-/// does not breaks them, or finds its store damaged, or is told by those to whom it has
-/// acknowledged what it lost.
+/// The guarantees depend on honest syncs. A disk that lies must lead to a violation, to a damaged
+/// store, or to a rollback that the peers detect.
 #[test]
 fn a_disk_that_lies_is_found_out() {
     let seeds = if cfg!(debug_assertions) { 2 } else { 10 };
@@ -194,7 +194,8 @@ fn a_disk_that_lies_is_found_out() {
     assert!(found_out >= seeds * 8 / 10, "{found_out}");
 }
 
-/// How long each of many writes takes under one fault, one after the other, if they are answered.
+/// Measures the latency of sequential writes under one fault. Returns `None` if they get no
+/// response.
 fn write_under(kind: FaultKind, nodes: u64, strengths: &Strengths) -> Option<Duration> {
     let (id, lasts) = (FaultId { kind, number: 0 }, Duration::from_secs(60));
     let event = FaultEvent { id, at: Duration::ZERO, lasts, draw: 1 };
@@ -230,7 +231,7 @@ fn faults_are_as_strong_as_they_are_set() {
     assert_eq!(write_under(FaultKind::Loss, 3, &strengths), None);
 }
 
-/// Members still know the connections of its earlier lives, and must not answer on those.
+/// Members still know the connections from before the restart, and must not respond on those.
 #[test]
 fn a_client_outside_is_answered_at_once_after_each_restart() {
     let answered = Rc::new(Cell::new(0));

@@ -19,7 +19,7 @@ fn swarm() -> Swarm {
     Swarm { faulty: Duration::from_secs(seconds), ..Swarm::default() }
 }
 
-/// What the swarm tries here.
+/// The number of seeds for the swarm.
 const SEEDS: u64 = if cfg!(debug_assertions) { 2 } else { 100 };
 
 #[test]
@@ -46,7 +46,7 @@ fn seeds_of_the_swarm_break_nothing_and_meet_every_fault() {
     }
     let [answered, told, acquired] = [answered, told, acquired].map(|sum| sum / SEEDS);
     assert!(answered > 0, "the workload did nothing");
-    // A few seeds do not draw everything, and their averages vary too much.
+    // A few seeds do not cover every case, and their averages vary too much.
     if SEEDS == 100 {
         assert!(answered > 200 && told > 100 && acquired > 5, "{answered} {told} {acquired}");
         assert!(undecided * 100 <= histories, "{undecided} of {histories} histories are undecided");
@@ -69,7 +69,7 @@ fn one_seed_is_one_run() {
     }
 }
 
-/// This test in a process of its own says which trace a seed has; it must be that of this process.
+/// Runs this test in a child process, whose trace for the seed must match this process's.
 #[test]
 fn one_seed_is_one_run_in_every_process() {
     const ASKED: &str = "QUORATE_TRACE_OF";
@@ -91,8 +91,8 @@ fn one_seed_is_one_run_in_every_process() {
     }
 }
 
-/// The counter of the next opening is higher than any that the peers have seen; what was promised
-/// since the image was taken tells (docs/design/identity.md, "Greetings").
+/// The next boot has a higher number than the peers have seen, so only the entries acknowledged
+/// since the image reveal the rollback (docs/design/identity.md, "Greetings").
 #[test]
 fn a_disk_that_goes_back_within_an_opening_is_found_out() {
     let faults = Faults::none()
@@ -104,7 +104,7 @@ fn a_disk_that_goes_back_within_an_opening_is_found_out() {
         .unwrap_or_else(|why| panic!("{why}"));
 }
 
-/// After the run all members have the same state: that is what the swarm waits for.
+/// The swarm waits until all members have the same state.
 #[test]
 fn a_memory_that_goes_bad_is_put_right_and_a_forged_frame_is_refused() {
     for kind in [FaultKind::MemoryRot, FaultKind::Forgery] {
@@ -115,9 +115,8 @@ fn a_memory_that_goes_bad_is_put_right_and_a_forged_frame_is_refused() {
     }
 }
 
-/// Found by seed 0: a plain write happened twice, because the frame that carried it to the leader
-/// came twice. A leader now takes each frame of commands once (docs/design/requests.md, "Frames of
-/// commands").
+/// A duplicated frame must not apply a write without a session twice (docs/design/requests.md,
+/// "Frames of commands").
 #[test]
 fn a_network_that_repeats_frames_repeats_no_write() {
     let seeds = if cfg!(debug_assertions) { 1 } else { 5 };
@@ -129,7 +128,7 @@ fn a_network_that_repeats_frames_repeats_no_write() {
 
 #[test]
 fn a_violation_is_made_small() {
-    // What breaks is the third crash, whatever else happens.
+    // The third crash violates the invariant, regardless of other faults.
     let run = |plan: &Plan| {
         let mut cluster = Cluster::builder()
             .plan(plan)
@@ -156,7 +155,7 @@ fn a_violation_is_made_small() {
     assert!(run(&"5 crash:1".parse().expect("a plan")).is_ok());
 }
 
-/// The first rollback of a member takes the image that the second one puts back: both are needed.
+/// A member's first rollback fault takes the image that the second restores, so both are needed.
 #[test]
 fn what_a_violation_names_breaks_it_again() {
     let run = |plan: &Plan| {
@@ -188,7 +187,7 @@ fn a_plan_that_breaks_nothing_is_not_given() {
     assert!(run(&violation.plan).is_err(), "{violation}");
 }
 
-/// A panic with fewer faults would take what was found with it.
+/// A panic during shrinking must not lose the violation that was found.
 #[test]
 fn a_violation_outlives_smaller_runs_that_panic() {
     let [one, other] = ["crash:0", "crash:1"].map(|it| it.parse::<FaultId>().expect("a fault"));
@@ -206,7 +205,7 @@ fn a_violation_outlives_smaller_runs_that_panic() {
     assert_eq!((violation.check.as_str(), violation.faults.len()), ("both", 2));
 }
 
-/// The search runs in a process of its own, which shows what is on the standard error.
+/// The search runs in a child process, so that its standard error can be checked.
 #[test]
 fn a_run_that_panics_tells_how_to_make_it_again() {
     const ASKED: &str = "QUORATE_PANIC_IN";

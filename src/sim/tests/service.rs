@@ -21,15 +21,15 @@ use crate::{
     service::{Followed, Service, Term},
 };
 
-/// What the programs of all members have seen.
+/// The observations of the programs on all members.
 #[derive(Default)]
 struct Seen {
     /// The newest term in which a job was polled, anywhere.
     newest: Zxid,
     terms: BTreeSet<Zxid>,
-    /// The first promise that was broken.
+    /// The first violation.
     broken: Option<String>,
-    /// Who lives, and the value, as each member says.
+    /// The registered members and the followed value, as seen by each member.
     now: BTreeMap<NodeId, (Vec<Bytes>, Option<Bytes>)>,
 }
 
@@ -50,7 +50,7 @@ impl Seen {
     }
 }
 
-/// The program of each member: it registers, follows a value, and writes it while it leads.
+/// The program of each member. It registers, follows a value, and writes it while it leads.
 async fn serve(node: NodeId, client: Client, seen: Rc<RefCell<Seen>>) {
     let service = Service::with_ttl(client.clone(), Duration::from_secs(2));
     let _ = client.create(&path("/value"), "", CreateMode::Persistent).await;
@@ -86,7 +86,7 @@ async fn serve(node: NodeId, client: Client, seen: Rc<RefCell<Seen>>) {
     .await;
 }
 
-/// Writes larger and larger values; the cluster refuses those of terms that are over.
+/// Writes increasing values. The cluster refuses those of terms that have ended.
 async fn work(
     node: NodeId,
     client: Client,
@@ -104,7 +104,7 @@ async fn work(
     }
 }
 
-/// Notes each poll of a job.
+/// A wrapper that records each poll of a job.
 struct Polled<J> {
     node: NodeId,
     term: Term,
@@ -128,7 +128,7 @@ fn run(plan: &Plan, faults: Faults) -> Result<usize, Violation> {
     let seen = Rc::<RefCell<Seen>>::default();
     let (told, looked_at) = (Rc::clone(&seen), Rc::clone(&seen));
     let limits = Limits {
-        // Members that come back get a snapshot, and watches end `Compacted`.
+        // Members that return need a snapshot, and watches end with `Compacted`.
         snapshot_log_bytes: 24 << 10,
         log_tail_bytes_max: 4 << 10,
         history_count_max: 16,
@@ -166,7 +166,7 @@ fn run(plan: &Plan, faults: Faults) -> Result<usize, Violation> {
     Ok(terms)
 }
 
-/// Hard on those who lead: each of these can end a session, or keep its end from being heard.
+/// Each of these faults can end a leader's session, or delay the news of its end.
 #[test]
 fn services_never_lead_twice_nor_read_what_is_stale_and_are_all_back_in_the_end() {
     let faults = Faults::none()

@@ -12,12 +12,12 @@ fn changing(options: TcpOptions) -> TcpOptions {
     TcpOptions { accept_unproven: true, ..options }
 }
 
-/// Whether frames pass in both directions.
+/// Asserts that frames are delivered in both directions.
 fn assert_talk(what: &str, one: TcpOptions, other: TcpOptions) {
     let (mut a, mut b) = (member(1, one), member(2, other));
     a.dial(&b);
     b.dial(&a);
-    // What is sent while an attempt fails is dropped.
+    // Frames that are sent during a failed connection attempt are dropped.
     until(what, || {
         a.send(2, "to b");
         b.arrived.try_recv().is_some_and(|it| it == (node(1), "to b".into()))
@@ -28,7 +28,7 @@ fn assert_talk(what: &str, one: TcpOptions, other: TcpOptions) {
     });
 }
 
-/// Whether no frame passes from the one to the other; gives why, as the one that dials hears it.
+/// Asserts that no frame is delivered, and returns the reason that the connecting side sees.
 fn assert_refused(one: TcpOptions, other: TcpOptions, refusal: Option<TcpRefusal>) -> String {
     let (mut a, b) = (member(1, one), member(2, other));
     a.dial(&b);
@@ -52,7 +52,7 @@ fn members_prove_that_they_know_the_secret_to_each_other() {
     assert!(why.contains("secret"), "{why}");
     let why = assert_refused(quick(), secret(ours), unproven);
     assert!(why.contains("secret"), "{why}");
-    // Who listens has to prove it, too.
+    // The listening side must authenticate too.
     let why = assert_refused(secret(ours), quick(), None);
     assert!(why.contains("authenticate"), "{why}");
 }
@@ -233,7 +233,7 @@ mod certificates {
         let (mut a, b) = (member(1, with(own("one"))), member(2, with(own("two"))));
         a.dial(&b);
         until("connected", || a.peer(2).connected);
-        // To each of them the other side answers with its certificate and a signature.
+        // For each of these, the other side must send its certificate and compute a signature.
         let mut handshake = Vec::new();
         let name = "member.tests".try_into().expect("a plain name");
         let mut client = own("three").connect(name).expect("sound certificates");
@@ -255,7 +255,7 @@ mod certificates {
         }
         let greeted = crowd.join().expect("it has ended");
         println!("{greeted} greeted; {beats} beats, the slowest after {longest:?}");
-        // A busy machine delays some, too.
+        // The bound allows for a busy machine.
         assert!(longest < Duration::from_secs(1), "{longest:?}: others stand for election");
     }
 }

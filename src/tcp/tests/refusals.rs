@@ -3,7 +3,7 @@
 use super::*;
 use crate::tcp::hello::Hello;
 
-/// Speaks to `member` by hand; what is read back before it hangs up.
+/// Sends raw bytes to `member`, and returns its response up to the close of the connection.
 fn speak(member: &Member, bytes: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(member.transport.local_addr()).expect("it listens");
     stream.write_all(bytes).expect("the buffer takes a hello");
@@ -18,7 +18,7 @@ fn hello(from: u64, to: u64) -> Hello {
     Hello { cluster, from, to, hears: false, proves: false, serves: true }
 }
 
-/// A connection that was welcomed as member `from`.
+/// Returns a connection that was accepted as member `from`.
 fn joined(member: &Member, from: u64) -> TcpStream {
     let mut stream = TcpStream::connect(member.transport.local_addr()).expect("it listens");
     stream.write_all(&hello(from, member.id).encode()).expect("the buffer takes a hello");
@@ -77,14 +77,15 @@ fn a_dialer_learns_why_it_is_refused() {
         a.peer(3).last_failure.is_some_and(|why| why.contains("meant for another member"))
     });
     assert!(!a.peer(3).connected);
-    // Someone who is no member at all: the dialer goes away within the deadline.
+    // The peer is not a member and never responds. The dialer disconnects within the timeout.
     let silent = TcpListener::bind("127.0.0.1:0").expect("loopback has a port");
     let address = silent.local_addr().expect("it is bound");
     a.transport.connect(node(4), address).expect("the address is right");
     until("the silence is noticed", || a.peer(4).failures > 0);
 }
 
-/// A member whose address nobody has here dials this one, and would never hear why it is refused.
+/// A member whose address is unknown here connects, and could not otherwise learn why it is
+/// refused.
 #[test]
 fn who_is_not_dialed_gets_small_answers_on_its_own_connection() {
     let (dialer, mut other) = (member(1, quick()), member(2, quick()));
@@ -116,7 +117,7 @@ fn closes_a_member_that_sends_damage_or_too_much() {
         until("the damage is noticed", || b.inbound().damaged == at);
         assert!(matches!(stream.read(&mut [0; 1]), Ok(0) | Err(_)));
     }
-    // An honest member with another limit drops such frames before they leave.
+    // A correct member with a different limit drops such frames before sending them.
     let mut a = member(1, options);
     a.dial(&b);
     b.dial(&a);
@@ -133,7 +134,7 @@ fn half_open_connections_make_room_and_end() {
     let handshake_timeout = Duration::from_secs(1);
     let options = TcpOptions { handshakes_max: 4, handshake_timeout, ..quick() };
     let b = member(2, options);
-    // Slow on purpose: a byte now and then does not move the deadline.
+    // Sending a byte occasionally does not extend the timeout.
     let mut slow: Vec<_> = (0..12)
         .map(|_| TcpStream::connect(b.transport.local_addr()).expect("it listens"))
         .collect();
@@ -172,7 +173,7 @@ fn silent_connections_end_on_both_sides() {
     let b = member(2, quick());
     let _mute = joined(&b, 7);
     until("the silence is noticed", || b.inbound().silent == 1);
-    // A peer that takes everything and answers no probe.
+    // A peer that reads everything, but does not respond to probes.
     let deaf = TcpListener::bind("127.0.0.1:0").expect("loopback has a port");
     let address = deaf.local_addr().expect("it is bound");
     b.transport.connect(node(3), address).expect("the address is right");
@@ -185,7 +186,7 @@ fn silent_connections_end_on_both_sides() {
     until("it is given up", || {
         b.peer(3).last_failure.is_some_and(|why| why.contains("liveness probes"))
     });
-    // An idle connection between members that live stays.
+    // An idle connection between live members stays open.
     let a = member(1, quick());
     a.dial(&b);
     until("it is connected", || a.peer(2).connected);

@@ -78,7 +78,7 @@ fn reads_a_list_of_members() {
     }
 }
 
-/// Member, cluster and inbox are given to the transport and to the host: they must be the same.
+/// The transport and the host must have the same member id, cluster and inbox.
 #[test]
 fn a_transport_serves_the_host_that_it_was_made_for() {
     let cluster = cluster();

@@ -1,4 +1,4 @@
-//! The power goes at every operation of the disk; what was acknowledged is there afterwards.
+//! Tests that acknowledged writes survive a power failure at every disk operation.
 
 use super::{
     dir,
@@ -13,8 +13,8 @@ use crate::{
 /// The distance between the disk operations at which a fault is injected.
 const STRIDE: usize = if cfg!(debug_assertions) { 37 } else { 1 };
 
-/// Runs the script until a fault ends it; the states that may be found then, or `None` when the
-/// script ended before. Chores run after every third write.
+/// Runs the script until the fault occurs, with chores after every third write. Returns the
+/// possible states, or `None` if the script finished first.
 fn run_until(fs: &MemoryFs, writes: &[Write], fault: Fault) -> Option<Vec<Model>> {
     fs.arm(&[fault]);
     let mut model = Model::default();
@@ -38,7 +38,7 @@ fn run_until(fs: &MemoryFs, writes: &[Write], fault: Fault) -> Option<Vec<Model>
     None
 }
 
-/// Opens what a crash left, which must be one of `states`; returns which.
+/// Opens the disk after a crash. It must contain one of `states`, which is returned.
 pub(super) fn check(fs: &MemoryFs, states: &[Model], what: &str) -> Model {
     let (mut wal, restored) = match open_small(fs) {
         Ok(opened) => opened,
@@ -47,7 +47,7 @@ pub(super) fn check(fs: &MemoryFs, states: &[Model], what: &str) -> Model {
     let Some(found) = states.iter().rev().find(|state| state.is(&restored)) else {
         panic!("{what}: restored {restored:#?}, possible were {states:#?}");
     };
-    // It goes on from there.
+    // The log must accept further writes.
     let mut model = found.clone();
     let next = super::entries(model.last_index() + 1..=model.last_index() + 2, 99);
     wal.persist(&next).expect("the disk is sound again");
@@ -83,8 +83,8 @@ fn power_cut_at_every_operation_loses_nothing() {
     }
 }
 
-/// An error is no crash: the process goes on, and what it does then must do no harm; the page cache
-/// stays, or goes with a later power cut.
+/// After an error the process keeps running, and must do no harm. The page cache either survives,
+/// or is lost in a later power failure.
 #[test]
 fn s1_an_error_at_every_operation_loses_nothing() {
     for seed in 0..2 {
@@ -107,12 +107,12 @@ fn s1_an_error_at_every_operation_loses_nothing() {
                 check(&fs, &states, &format!("seed {seed}, error {nth}, {keep:?}"));
             }
         }
-        // A file that could not be renamed or removed is in nobody's way.
+        // Failures to rename or remove a file are harmless, and are not reported.
         assert!(survived < 60, "{survived} errors were not told");
     }
 }
 
-/// The disk of these tests does what its documentation says.
+/// Checks that the test disk behaves as documented.
 #[test]
 fn any_prefix_of_what_was_not_synced_is_kept() {
     let fs = MemoryFs::new();
@@ -195,7 +195,8 @@ fn s1_after_a_failed_sync_only_what_is_durable_counts() {
             };
             assert!(wal.persist(&writes[0]).is_err(), "poisoned for good");
             drop(wal);
-            // The pages are still read; what the reopened log tells must survive the next cut.
+            // The pages can still be read from the cache. The state that the reopened log returns
+            // must survive the next power failure.
             fs.arm(&[]);
             let (wal, restored) = open_small(&fs).expect("after a failed sync");
             let told = states.iter().rev().find(|state| state.is(&restored));
@@ -209,8 +210,8 @@ fn s1_after_a_failed_sync_only_what_is_durable_counts() {
 
 #[test]
 fn a_disk_that_lies_about_syncs_is_noticed_by_the_test() {
-    // Without the fsync, or with a lying one, acknowledged writes are lost: the tests above must
-    // be able to see that.
+    // With a missing or ineffective fsync, acknowledged writes are lost. The tests above must be
+    // able to detect that.
     let writes = script(1, 60);
     let mut lost = 0;
     for nth in 5..30 {
@@ -219,7 +220,7 @@ fn a_disk_that_lies_about_syncs_is_noticed_by_the_test() {
         fs.arm(&[Fault::LieSync(nth)]);
         let mut model = Model::default();
         for write in &writes {
-            // A snapshot is read back from the disk before the last one goes.
+            // A snapshot is read back from the disk before the previous one is deleted.
             if wal.persist(write).is_err() {
                 break;
             }

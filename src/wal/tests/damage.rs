@@ -1,4 +1,5 @@
-//! Bits flip, files are cut, bytes are anything: a typed error, or a safe prefix.
+//! Tests that flipped bits, truncated files and arbitrary bytes give a typed error or a safe prefix
+//! of the log.
 
 use super::{
     model::{Model, draw},
@@ -38,8 +39,8 @@ fn reopen(fs: &MemoryFs) -> Result<(Wal, Restored), WalError> {
     Wal::open_with(Arc::new(fs.clone()), dir(), cluster(), node(1), options)
 }
 
-/// A damaged store opens whole, or without its last batch and with `tail_cut`, or not at all and
-/// then with its files untouched. Returns whether it was cut.
+/// Checks that a damaged store opens intact, opens without its last batch and with `tail_cut`, or
+/// fails with its files unchanged. Returns whether the tail was cut.
 fn check_damaged(fs: &MemoryFs, path: &Path, [before, after]: &[Model; 2], what: &str) -> bool {
     let damaged = fs.contents(path);
     match reopen(fs).map(|(_, restored)| restored) {
@@ -48,7 +49,7 @@ fn check_damaged(fs: &MemoryFs, path: &Path, [before, after]: &[Model; 2], what:
             let whole = after.is(&restored);
             let prefix = cut && before.is(&restored);
             assert!(whole || prefix, "{what}: {restored:#?}");
-            // A cut is not forgotten.
+            // The truncation is still reported at the next open.
             if cut {
                 let (_, again) = reopen(fs).expect("it was opened before");
                 assert!(again.tail_cut, "{what}");
@@ -144,7 +145,7 @@ fn s4_zeros_are_the_end_only_if_nothing_follows() {
     }
 }
 
-/// Where the last batch of a segment begins; its end for any other file.
+/// Returns the offset of a segment's last batch, or the length of any other file.
 fn last_batch(bytes: &[u8]) -> usize {
     let magic = |at: &usize| bytes.get(at + 8..at + 12) == Some(b"QRB1");
     let mut places = (0..bytes.len()).step_by(512).filter(magic);
@@ -153,7 +154,7 @@ fn last_batch(bytes: &[u8]) -> usize {
 
 #[test]
 fn s5_a_torn_batch_is_cut_without_suspicion() {
-    // Any set of its sectors that lacks one was never acknowledged: the node may go on voting.
+    // A batch with a missing sector was never acknowledged, so the node may continue to vote.
     let (fs, [_, after]) = small_store();
     for seed in 0..200 {
         let fork = fs.fork();
@@ -295,8 +296,7 @@ fn on_a_real_disk_a_torn_tail_is_cut_and_a_flipped_bit_refused() {
     assert!(matches!(error, WalError::Corrupt { .. }), "{error}");
 }
 
-/// Writes another number into the header of the only snapshot, which gets the name that goes with
-/// it.
+/// Changes a number in the header of the only snapshot, and renames the file to match.
 fn renumber(fs: &MemoryFs, change: impl FnOnce(&mut SnapshotFile)) -> SnapshotFile {
     let names = fs.list(dir()).expect("a sound disk");
     let old = dir().join(names.iter().find(|it| it.ends_with(".snap")).expect("there is one"));
@@ -330,8 +330,8 @@ fn a_snapshot_that_nothing_can_follow_is_refused() {
     }
 }
 
-/// What is left of a snapshot that was not installed counts for nothing, and must not take the
-/// numbers of the next ones with it.
+/// The remains of an uninstalled snapshot are ignored, and must not use up the numbers of later
+/// snapshots.
 #[test]
 fn a_staged_snapshot_with_the_last_number_is_dropped() {
     for serial in [u64::MAX, (1 << 62) - 1] {

@@ -1,4 +1,4 @@
-//! What is lacking for a while ends no log and loses nothing.
+//! Tests that a temporary lack of space or file descriptors neither stops the log nor loses data.
 
 use super::{
     crash::check,
@@ -11,7 +11,8 @@ use crate::{
     wal::{Fault, Fs, Keep, MemoryFs, Wal, WalError},
 };
 
-/// Persists `write`; if something is lacking, a crash is tried there, then it is no more.
+/// Persists `write`. If a resource is exhausted, tests a crash at that point, ends the shortage and
+/// retries.
 fn insist(fs: &MemoryFs, wal: &mut Wal, write: &Write, states: &[Model], what: &str) -> u32 {
     let mut lacks = 0;
     while let Err(error) = wal.persist(write) {
@@ -89,7 +90,7 @@ fn work_on_files_that_lacks_descriptors_is_done_later() {
     assert!(wal.status().segments < segments && wal.status().spares > 0, "{:?}", wal.status());
 }
 
-/// The snapshot waits, and what comes with it does not.
+/// The snapshot is delayed, but the rest of its write is not.
 #[test]
 fn a_snapshot_without_room_is_given_up_and_the_disk_is_never_filled() {
     let fs = MemoryFs::new();
@@ -114,7 +115,7 @@ fn a_snapshot_without_room_is_given_up_and_the_disk_is_never_filled() {
     drop(wal.scrub());
     assert!(!wal.status().no_space, "it has seen that there is room");
     wal.persist(&installed(5, 1, &vec![5; 5 << 20], false)).expect("there is room");
-    // What a leader's snapshot replaces is not there without it.
+    // A write that depends on a leader's snapshot cannot proceed without it.
     fs.set_capacity(0);
     let steps = staged(90, 1, &[1; 100]);
     let install = SnapshotWrite::Install { index: 90, term: 1, reset_log: true };
@@ -167,7 +168,8 @@ fn a_log_is_as_large_as_it_has_to_be() {
     assert!(most <= 136 << 20, "{most} bytes more than what was written");
 }
 
-/// Whoever is stopped each time before the snapshot was read back still drops what it covers.
+/// A member that always stops before its snapshot is read back must still drop the covered
+/// segments.
 #[test]
 fn an_opening_drops_the_segments_that_the_snapshot_covers() {
     let fs = MemoryFs::new();
@@ -186,7 +188,8 @@ fn an_opening_drops_the_segments_that_the_snapshot_covers() {
     assert!(files.len() < 12, "{files:?}");
 }
 
-/// A manifest may be in place though nobody could sync its directory: what it names stays.
+/// A manifest may be in place even though the directory sync failed, so the files that it names
+/// must stay.
 #[test]
 fn a_snapshot_that_is_given_up_goes_only_when_no_manifest_names_it() {
     let (mut given_up, write) = (0, installed(5, 1, b"state", false));
@@ -218,7 +221,7 @@ fn a_snapshot_that_is_given_up_goes_only_when_no_manifest_names_it() {
     assert!(given_up > 3, "{given_up}");
 }
 
-/// The log gets a free segment by growing shorter while a new one is refused.
+/// Compaction frees a segment while the creation of a new one is failing.
 #[test]
 fn a_disk_has_room_again_though_the_segment_that_it_refused_is_not_needed_any_more() {
     let fs = MemoryFs::new();
@@ -240,7 +243,7 @@ fn a_disk_has_room_again_though_the_segment_that_it_refused_is_not_needed_any_mo
     assert!(status.spares > 0 && !status.no_space, "{status:?}");
 }
 
-/// A record would hold up the member until there is room for what it says nothing of.
+/// Otherwise the record would block the member until there is space for an unrelated snapshot.
 #[test]
 fn a_record_does_not_wait_for_bytes_of_a_snapshot() {
     let fs = MemoryFs::new();
@@ -254,13 +257,14 @@ fn a_record_does_not_wait_for_bytes_of_a_snapshot() {
     wal.persist(&write).expect_err("it is too large");
     assert!(wal.skip_snapshot());
     wal.persist(&write).expect("the record has room");
-    // It may say that the state in the snapshot is a good one.
+    // With an installation, the record may declare the snapshot's state to be correct.
     write.snapshot.extend(install);
     wal.persist(&write).expect_err("it is too large");
     assert!(!wal.skip_snapshot());
 }
 
-/// The last segment may be there before its first batch is: the vote stands in the one before it.
+/// The last segment may exist before its first batch, in which case the vote is in the previous
+/// one.
 #[test]
 fn an_opening_that_shortens_the_log_keeps_the_vote() {
     let fs = MemoryFs::new();

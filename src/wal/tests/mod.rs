@@ -1,4 +1,4 @@
-//! The promises of the log, each broken by a test if it does not hold.
+//! Tests of the log's guarantees.
 
 mod crash;
 mod damage;

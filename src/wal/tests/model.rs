@@ -1,4 +1,4 @@
-//! What a log should hold, and a script of writes that a node could make.
+//! A model of the log's contents, and a script of writes that a node could make.
 
 use bytes::Bytes;
 
@@ -60,7 +60,8 @@ impl Model {
         last.max(self.snapshot_index())
     }
 
-    /// All states that a crash during `write` may leave: before it, after each part, after it.
+    /// Returns every state that a crash during `write` may leave: before it, after each of its
+    /// parts, and after it.
     pub(super) fn through(&self, write: &Write) -> Vec<Self> {
         let mut states = vec![self.clone()];
         let mut now = self.clone();
@@ -73,7 +74,7 @@ impl Model {
         states
     }
 
-    /// Whether that is what was restored; entries below the snapshot may be missing.
+    /// Returns whether `restored` matches this state. Entries below the snapshot may be missing.
     pub(super) fn is(&self, restored: &Restored) -> bool {
         let floor = self.snapshot_index();
         let above = |entries: &[LogEntry]| {
@@ -82,7 +83,7 @@ impl Model {
         };
         let below = restored.entries.iter().filter(|entry| entry.index <= floor);
         let same_below = below.clone().all(|entry| {
-            // What is kept below the snapshot is what was written there.
+            // Retained entries below the snapshot must match the written ones.
             self.entries.iter().any(|known| known == entry)
         });
         let gapless = restored.entries.windows(2).all(|pair| pair[0].index + 1 == pair[1].index);
@@ -96,8 +97,8 @@ impl Model {
     }
 }
 
-/// A script of `count` writes: appends, overwritten ends, hard states, own and foreign snapshots,
-/// compactions, each allowed at its place.
+/// Returns a valid script of `count` writes: appends, overwritten tails, hard states, local and
+/// received snapshots, and compactions.
 pub(super) fn script(seed: u64, count: usize) -> Vec<Write> {
     let mut random = seed;
     let mut model = Model::default();
@@ -170,7 +171,7 @@ fn with_install(random: &mut u64, index: u64, term: u64, reset_log: bool) -> Vec
     steps
 }
 
-/// A number below `below` (SplitMix64).
+/// Returns a number below `below` (SplitMix64).
 pub(super) fn draw(state: &mut u64, below: u64) -> u64 {
     let mut random = testkit::random::SplitMix(*state);
     let number = random.below(below);

@@ -1,4 +1,4 @@
-//! The rules of the storage, which the tests are named after (docs/design/storage.md, "Rules").
+//! Tests of the storage rules, named after them (docs/design/storage.md, "Rules").
 
 use std::sync::Arc;
 
@@ -100,7 +100,8 @@ fn s7_old_snapshots_go_after_the_new_one_was_read_back() {
     run_chores(&mut wal);
     assert_eq!(count(&fs), 2);
     wal.persist(&installed(4, 1, &[4; 2000], false)).expect("a sound disk");
-    // The newest rots before it is read back: the others stay, and the log says so.
+    // The newest snapshot is corrupted before it is read back. The log keeps the others, and
+    // reports the error.
     let names = fs.list(dir()).expect("a sound disk");
     let newest = names.iter().filter(|name| name.ends_with(".snap")).max();
     let path = dir().join(newest.expect("three are there"));
@@ -351,7 +352,7 @@ fn s7_the_log_stays_until_the_snapshot_was_read_back() {
     assert_eq!(wal.status().segments, 1);
 }
 
-/// The cache still has what the disk never wrote.
+/// The page cache can contain data that never reached the disk.
 #[test]
 fn s12_what_is_read_back_comes_from_the_disk() {
     let fs = MemoryFs::new();
@@ -367,7 +368,7 @@ fn s12_what_is_read_back_comes_from_the_disk() {
     drop(chores);
     wal.chore_done(done).expect_err("what it replaces must stay");
 
-    // The same of a full segment.
+    // The same holds for a full segment.
     let fs = MemoryFs::new();
     let (mut wal, _) = open_small(&fs).expect("a new store");
     for index in 1..=60 {
@@ -394,7 +395,7 @@ fn entries_after_the_last_index_are_a_misuse() {
     }
 }
 
-/// Direct I/O is not simulated: it writes blocks, into segments that hold older sectors.
+/// Direct I/O is not simulated. It writes whole blocks into segments that contain older sectors.
 #[test]
 fn s8_real_segments_hold_all_batches_when_they_are_used_again() {
     let temp = tempfile::tempdir().expect("a folder");

@@ -1,5 +1,5 @@
-//! Another build of the same benchmark, run in turn with this one. The two runs of a round follow
-//! each other, so whatever else the machine does meets both; only they are compared.
+//! Compares this build of a benchmark with another one. Each round runs both programs in
+//! succession, so that background load affects both. Only runs of the same round are compared.
 
 use std::{
     error::Error,
@@ -12,7 +12,7 @@ use std::{
 
 use super::comparison::{self, Pair, Run};
 
-/// Two programs, and how they are run.
+/// The two programs to compare, and their options.
 #[derive(Debug)]
 pub struct Baseline {
     /// The build to compare with.
@@ -21,12 +21,12 @@ pub struct Baseline {
     pub this: PathBuf,
     /// The number of runs of each program.
     pub rounds: usize,
-    /// Of both programs.
+    /// The arguments of both programs.
     pub arguments: Vec<String>,
 }
 
-/// Compares if the command line asks for that, and says whether it did. `common` are arguments for
-/// both programs; those of the command line come later, and win.
+/// Runs the comparison if the command line requests it, and returns whether it did. Both programs
+/// get the arguments `common`, followed by those of the command line, which take precedence.
 pub fn compare(common: &[&str]) -> Result<bool, Box<dyn Error>> {
     let this = std::env::current_exe()?;
     match Baseline::from_words(this, common, std::env::args().skip(1))? {
@@ -36,7 +36,7 @@ pub fn compare(common: &[&str]) -> Result<bool, Box<dyn Error>> {
 }
 
 impl Baseline {
-    /// What the words of a command line ask for: nothing, without `--beside`.
+    /// Parses a command line. Returns `None` if it has no `--beside`.
     pub fn from_words(
         this: PathBuf,
         common: &[&str],
@@ -65,12 +65,12 @@ impl Baseline {
         }
     }
 
-    /// Runs both programs once a round, and prints how their figures compare.
+    /// Runs both programs once per round, and prints a comparison of their results.
     pub fn run(&self, out: &mut dyn Write) -> Result<(), Box<dyn Error>> {
         let mut pairs = Vec::new();
         for round in 0..self.rounds {
             let start = Instant::now();
-            // Neither is always the one that finds the machine warm.
+            // Alternate the order, so that neither program always runs on a warm machine.
             let (other, this) = if round % 2 == 0 {
                 let other = self.measure(&self.other)?;
                 (other, self.measure(&self.this)?)
@@ -110,5 +110,5 @@ impl Baseline {
     }
 }
 
-/// Even, so that each program is the first one equally often.
+/// An even number, so that each program runs first equally often.
 const ROUNDS: usize = 6;

@@ -1,12 +1,12 @@
-//! The figures of two programs, pair by pair.
+//! Pairwise comparison of the results of two programs.
 
 use std::{error::Error, io::Write};
 
-/// What one run of a benchmark measured.
+/// The results of one run of a benchmark.
 #[derive(Debug)]
 pub(crate) struct Run(Vec<Figure>);
 
-/// One run of each program, right after each other.
+/// Two consecutive runs, one of each program.
 #[derive(Debug)]
 pub(crate) struct Pair {
     pub(crate) other: Run,
@@ -15,7 +15,7 @@ pub(crate) struct Pair {
 
 #[derive(Debug)]
 struct Figure {
-    /// What names the row: scenario, storage, requests in flight.
+    /// The key of the row: scenario, storage and requests in flight.
     row: String,
     name: String,
     value: f64,
@@ -30,7 +30,7 @@ struct Compared<'a> {
 }
 
 impl Run {
-    /// Reads what `--json` writes: one flat object a line.
+    /// Parses the output of `--json`, which has one flat object per line.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let text = text.trim().strip_prefix('[')?.strip_suffix(']')?;
         let mut figures = Vec::new();
@@ -68,7 +68,7 @@ impl Run {
         alike.next().map(|it| it.value)
     }
 
-    /// Names what the other run lacks: whole rows, or single figures.
+    /// Returns the names of the rows and single figures that `other` lacks.
     fn beyond(&self, other: &Self) -> Vec<String> {
         let lacking = self.0.iter().filter(|it| other.value(it).is_none());
         let name = |figure: &Figure| match other.0.iter().any(|its| its.row == figure.row) {
@@ -86,7 +86,7 @@ impl<'a> Compared<'a> {
         let values = |pair: &Pair| Some((pair.other.value(figure)?, pair.this.value(figure)?));
         let values: Vec<(f64, f64)> = pairs.iter().filter_map(values).collect();
         let (other, this): (Vec<f64>, Vec<f64>) = values.iter().copied().unzip();
-        // What is too small to be counted has no ratio.
+        // A value that was too small to measure has no ratio.
         let ratios = values.iter().map(|(other, this)| this / other);
         let ratios = ascending(ratios.filter(|it| it.is_finite() && *it > 0.0).collect());
         let some = !ratios.is_empty();
@@ -124,7 +124,7 @@ impl<'a> Compared<'a> {
     }
 }
 
-/// Prints a line for each figure that both programs have, and names the others.
+/// Prints a line for each figure that both programs report, and lists the other figures.
 pub(crate) fn print(pairs: &[Pair], out: &mut dyn Write) -> Result<(), Box<dyn Error>> {
     let Some(Pair { other, this }) = pairs.first() else {
         return Ok(());
@@ -165,7 +165,7 @@ pub(crate) fn print(pairs: &[Pair], out: &mut dyn Write) -> Result<(), Box<dyn E
         writeln!(
             out,
             "NOISE: the pairs of {noisy} of {figures} figures differ by more than {percent:.0} %. \
-             Take more rounds, or a machine that does nothing else."
+             Use more rounds, or an idle machine."
         )?;
     }
     let chance = 2_f64.powi(count as i32 - 1);
@@ -182,7 +182,7 @@ fn ascending(mut values: Vec<f64>) -> Vec<f64> {
     values
 }
 
-/// Of values in ascending order.
+/// Returns the median of values in ascending order.
 fn median(values: &[f64]) -> f64 {
     let half = values.len() / 2;
     match values.len() % 2 {
@@ -198,5 +198,5 @@ fn number(value: f64) -> String {
     }
 }
 
-/// The highest ratio of a quiet figure, divided by its lowest.
+/// A figure is noisy if its highest ratio exceeds its lowest by more than this factor.
 const NOISE: f64 = 1.2;

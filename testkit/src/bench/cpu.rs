@@ -1,8 +1,8 @@
-//! Processor time by thread.
+//! CPU time by thread.
 
 use std::{fs, time::Duration};
 
-/// Processor time of this process's threads whose name starts with `prefix`, as Linux counts it.
+/// Returns the CPU time of this process's threads whose name starts with `prefix`. Needs Linux.
 pub fn cpu_of(prefix: &str) -> Duration {
     let mut total = 0;
     for task in fs::read_dir("/proc/self/task").into_iter().flatten().flatten() {

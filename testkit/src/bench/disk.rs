@@ -1,4 +1,4 @@
-//! What benchmarks say of the machine.
+//! A description of the machine, for benchmark reports.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -7,12 +7,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The file system under `dir`, its fsyncs and the processor's cores, in one line; an error where
-/// nothing is synced.
+/// Describes the file system of `dir`, its fsync rate and the number of cores in one line. Fails if
+/// the file system does not sync.
 pub fn machine(dir: &Path) -> io::Result<String> {
     let kind = file_system(dir)?;
     if kind == "tmpfs" || kind == "ramfs" {
-        let why = format!("{} is on {kind}, which syncs nothing: give --dir", dir.display());
+        let why = format!("{} is on {kind}, which does not sync: set --dir", dir.display());
         return Err(io::Error::other(why));
     }
     let fsyncs = fsyncs_per_s(dir)?;
@@ -20,7 +20,7 @@ pub fn machine(dir: &Path) -> io::Result<String> {
     Ok(format!("{kind}, {fsyncs:.0} fsyncs/s (4 KiB rewritten), {cores} cores"))
 }
 
-/// The type of the file system that holds `path`, as Linux names it.
+/// Returns the Linux type of the file system that contains `path`.
 fn file_system(path: &Path) -> io::Result<String> {
     let path = path.canonicalize()?;
     let mounts = fs::read_to_string("/proc/mounts")?;
@@ -38,7 +38,7 @@ fn file_system(path: &Path) -> io::Result<String> {
     Ok(best.1)
 }
 
-/// Rewrites 4 KiB of a file that was written before, and syncs it, for half a second.
+/// Measures the fsync rate by overwriting and syncing 4 KiB of an existing file for half a second.
 fn fsyncs_per_s(dir: &Path) -> io::Result<f64> {
     let path = dir.join("fsync-probe");
     let mut file: File = OpenOptions::new().create(true).truncate(true).write(true).open(&path)?;

@@ -1,6 +1,6 @@
-//! Numbers of benchmarks.
+//! Statistics and number formatting for benchmarks.
 
-/// The value below which `share` of the samples lie, in microseconds; sorts them.
+/// Sorts the samples, and returns the quantile `share` in microseconds.
 pub fn percentile(samples_ns: &mut [u64], share: f64) -> f64 {
     if samples_ns.is_empty() {
         return f64::NAN;
@@ -10,7 +10,7 @@ pub fn percentile(samples_ns: &mut [u64], share: f64) -> f64 {
     *value as f64 / 1_000.0
 }
 
-/// A number for JSON, which has no infinite ones.
+/// Formats a number for JSON, which cannot represent infinity.
 pub fn json_number(value: f64) -> String {
     match value.is_finite() {
         true => format!("{value:.3}"),

@@ -1,4 +1,4 @@
-//! Members of one process, with sockets and disks.
+//! Members in one process, with real sockets and disks.
 
 use std::{
     error::Error,
@@ -10,7 +10,7 @@ use quorate::{Member, node::Role};
 
 use crate::cluster::Founders;
 
-/// Members that have founded a cluster of their own.
+/// Starts `count` members that bootstrap a new cluster.
 pub fn members(dir: &Path, count: usize) -> Result<Vec<Member>, Box<dyn Error>> {
     let founders = Founders::new("bench", count, dir);
     let start = |index| founders.founder(index).start();

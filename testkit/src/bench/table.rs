@@ -1,10 +1,10 @@
-//! Rows of results: as a table for people, as JSON for programs.
+//! Benchmark results, as a table and as JSON.
 
 use std::{fmt::Write as _, fs, io, path::Path};
 
 use super::measure::json_number;
 
-/// One line of the table.
+/// One row of the table.
 #[derive(Debug)]
 pub struct Row {
     /// The name of the scenario.
@@ -19,9 +19,9 @@ pub struct Row {
     pub p50_us: f64,
     /// The 99th percentile of the latency.
     pub p99_us: f64,
-    /// Of the node threads, all nodes together.
+    /// The CPU time of the threads of all nodes.
     pub cpu_us_per_op: f64,
-    /// Of the clients' threads.
+    /// The CPU time of the client threads.
     pub client_cpu_us_per_op: f64,
     /// Operations per second divided by those of `ratio_to`.
     pub ratio: Option<f64>,
@@ -29,7 +29,7 @@ pub struct Row {
     pub ratio_to: &'static str,
 }
 
-/// Prints the head of the table.
+/// Prints the table header.
 pub fn head() {
     println!(
         "{:<18} {:<7} {:>9} {:>12} {:>9} {:>9} {:>10} {:>11}  ratio",

@@ -1,6 +1,6 @@
-//! What was durable is not any more what was written: bits flip, files are cut, sectors go back to
-//! zeros or change places. A store that is damaged says so with a typed error and leaves its files
-//! as they are, or gives back a prefix that it is known to be.
+//! Corruption of durable data: flipped bits, truncated files, and zeroed or swapped sectors. A
+//! damaged store must either fail with a typed error and leave its files unchanged, or recover a
+//! known prefix of its log.
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +20,7 @@ use super::{
     script::{Plan, Script, Step, dir},
 };
 
-/// A store at rest, and what it holds: with its last batch, and without.
+/// A closed store, and its contents with and without the last batch.
 pub struct Store {
     plan: Plan,
     segment_bytes: u64,
@@ -28,27 +28,27 @@ pub struct Store {
     whole: Model,
     before: Model,
     old: BTreeMap<u64, LogEntry>,
-    /// The last batch: its file, where it begins and ends.
+    /// The file of the last batch, and the offsets of its start and end.
     last: (PathBuf, usize, usize),
     files: Vec<(PathBuf, Vec<u8>)>,
     snapshot: RestoredSnapshot,
-    /// Whether it was opened since: then its manifest knows of the last batch.
+    /// Whether the store has been reopened, so that its manifest covers the last batch.
     sealed: bool,
     /// The checksum of the state in the snapshot.
     state: u32,
 }
 
-/// What was tried, and what came of it.
+/// The outcomes of the tested cases.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Report {
     pub cases: u64,
-    /// A typed error.
+    /// Cases that gave a typed error.
     pub refused: u64,
-    /// Nothing that counts was hit.
+    /// Cases in which no data was affected.
     pub whole: u64,
-    /// The last batch was cut off, and the store says so.
+    /// Cases in which the last batch was truncated, and the store reported it.
     pub cut: u64,
-    /// The last batch looks as if it had never been written whole: whole sectors of it went.
+    /// Cases in which the last batch lost whole sectors, and so looks like a torn write.
     pub torn: u64,
 }
 
@@ -62,7 +62,7 @@ impl Report {
     }
 }
 
-/// What came of one case.
+/// The outcome of one case.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Found {
     Refused,
@@ -72,8 +72,8 @@ enum Found {
 }
 
 impl Store {
-    /// The store that a script leaves, at a moment with a long log and a large snapshot: both of at
-    /// least `bytes_min`, sectors that count alone.
+    /// Replays a script until the log and the snapshot each have at least `bytes_min` bytes,
+    /// counting only sectors in use, and returns that store.
     pub fn of(script: &Script, segment_bytes: u64, bytes_min: usize) -> Self {
         let fs = MemoryFs::new();
         let (mut wal, _) = script.plan.open(&fs, segment_bytes).expect("a sound disk");
@@ -89,7 +89,7 @@ impl Store {
             let plain = write.snapshot.is_empty() && write.compact_to.is_none();
             let whole = states.last().expect("there is one").clone();
             let before = std::mem::replace(&mut model, whole);
-            // Chores may wait: what they take away is what can be damaged.
+            // Delay the chores, because they delete files that could be damaged.
             let status = wal.status();
             if status.segments > SEGMENTS_MAX || write.compact_to.is_some() {
                 run_chores(&mut wal);
@@ -103,7 +103,7 @@ impl Store {
                 return Self::new(script, segment_bytes, &fs, models, old);
             }
         }
-        panic!("no moment has so large files");
+        panic!("the files never reach the requested size");
     }
 
     fn new(
@@ -127,7 +127,7 @@ impl Store {
         Self { plan, segment_bytes, fs, whole, before, old, last, files, snapshot, sealed, state }
     }
 
-    /// The same, opened once more: nothing of it may be cut any more.
+    /// Reopens the store, after which no part of its log may be truncated.
     pub fn sealed(mut self) -> Self {
         self.open(&self.fs).expect("a sound disk");
         self.files = files(&self.fs);
@@ -135,20 +135,20 @@ impl Store {
         self
     }
 
-    /// How many bytes of log and of snapshot are there.
+    /// Returns the sizes of the log and the snapshot, in bytes.
     pub fn sizes(&self) -> (usize, usize) {
         (log_bytes(&self.fs), snapshot_bytes(&self.fs))
     }
 
-    /// How many cases there are, of files and of the state in the snapshot.
+    /// Returns the number of cases, for the files and for the state in the snapshot.
     pub fn cases(&self) -> u64 {
         let files = self.files.iter().map(|(path, sound)| changes(path, sound).len());
         let bits = self.snapshot.chunks.iter().map(|chunk| chunk.len() * 8);
         files.chain(bits).sum::<usize>() as u64
     }
 
-    /// Every `stride`-th case, of which this is share `share.0` of `share.1`; panics where a state
-    /// is wrong.
+    /// Tests every `stride`-th case of shard `share.0` of `share.1`. Panics if a wrong state is
+    /// recovered.
     pub fn damage(&self, stride: u64, share: (u64, u64), done: &AtomicU64) -> Report {
         let mut report = Report::default();
         let mut number = 0;
@@ -199,7 +199,7 @@ impl Store {
         let cut = std::mem::take(&mut restored.tail_cut);
         if cut {
             let (_, again) = self.open(&fs).expect("it was opened before");
-            assert!(again.tail_cut, "{}: a cut is not forgotten", what());
+            assert!(again.tail_cut, "{}: the truncation must still be reported", what());
         }
         if self.whole.is(&restored, &self.old) {
             return Found::Whole;
@@ -209,15 +209,15 @@ impl Store {
         if cut {
             return Found::Cut;
         }
-        // Nothing tells a sector that was lost from one that was never written.
+        // A lost sector cannot be distinguished from one that was never written.
         let (last, from, to) = &self.last;
         let lost = change.is_of_sectors() && path == last.as_path() && change.touches(*from, *to);
-        assert!(lost, "{}: an acknowledged batch is gone, and nobody is told", what());
+        assert!(lost, "{}: an acknowledged batch was lost without an error", what());
         Found::Torn
     }
 
-    /// Every `stride`-th bit of the state in the snapshot flips before its checksum is made: what
-    /// is inside is checked for itself.
+    /// Flips every `stride`-th bit of the snapshot's state before its checksum is computed, to test
+    /// the validation of the contents.
     pub fn damage_state(&self, stride: u64, share: (u64, u64), done: &AtomicU64) -> Report {
         let mut report = Report::default();
         let bytes = self.snapshot.chunks.concat();
@@ -246,7 +246,7 @@ impl Store {
     }
 }
 
-/// One kind of damage, at one place.
+/// One kind of damage at one position.
 #[derive(Clone, Copy, Debug)]
 enum Change {
     Flip {
@@ -270,7 +270,7 @@ enum Change {
         from: usize,
         to: usize,
     },
-    /// Two batches, by number.
+    /// Swaps two batches, given by number.
     Batches {
         one: usize,
         other: usize,
@@ -310,7 +310,7 @@ impl Change {
         !matches!(self, Self::Flip { .. } | Self::Byte { .. } | Self::Cut { .. })
     }
 
-    /// Whether it changes something from byte `from` to byte `to`.
+    /// Returns whether the change affects a byte between `from` and `to`.
     fn touches(self, from: usize, to: usize) -> bool {
         let inside = |sector: usize| (from..to).contains(&(sector * 512));
         match self {
@@ -324,7 +324,7 @@ impl Change {
     }
 }
 
-/// All damage to one file that is tried.
+/// Returns all changes to test on one file.
 fn changes(path: &Path, sound: &[u8]) -> Vec<Change> {
     let mut all: Vec<Change> = (0..sound.len() * 8).map(|bit| Change::Flip { bit }).collect();
     for at in 0..sound.len() {
@@ -352,7 +352,7 @@ fn changes(path: &Path, sound: &[u8]) -> Vec<Change> {
     all
 }
 
-/// The files that count: segments, snapshots, the manifest.
+/// Returns the segments, the snapshots and the manifest.
 fn files(fs: &MemoryFs) -> Vec<(PathBuf, Vec<u8>)> {
     let names = fs.list(dir()).expect("a sound disk");
     let counts = |name: &&String| {
@@ -370,20 +370,20 @@ fn is_log(path: &Path) -> bool {
     path.file_name().and_then(|name| name.to_str()).is_some_and(|name| name.starts_with("wal-"))
 }
 
-/// Bytes of the log that were written.
+/// Returns the number of bytes written to the log.
 fn log_bytes(fs: &MemoryFs) -> usize {
     files(fs).iter().filter(|it| is_log(&it.0)).map(|it| end_of(&it.1)).sum()
 }
 
-/// Bytes of the newest snapshot.
+/// Returns the size of the newest snapshot.
 fn snapshot_bytes(fs: &MemoryFs) -> usize {
     let files = files(fs);
     let snapshots = files.iter().filter(|it| it.0.extension().is_some_and(|it| it == "snap"));
     snapshots.map(|it| it.1.len()).next_back().unwrap_or_default()
 }
 
-/// Where batches begin: each follows the one before, and has the next number. What stands behind
-/// the last one is of an older life of the file.
+/// Returns the offsets of the batches, which are contiguous and numbered consecutively. Data after
+/// the last one is left over from an earlier use of the file.
 fn batches(bytes: &[u8]) -> Vec<usize> {
     let number = |at: usize| u64::from_le_bytes(*bytes[at + 24..].first_chunk().expect("inside"));
     let (mut at, mut starts) = (512, Vec::<usize>::new());
@@ -397,13 +397,13 @@ fn batches(bytes: &[u8]) -> Vec<usize> {
     starts
 }
 
-/// The bytes of a batch in its segment.
+/// Returns the size of a batch in its segment.
 fn extent(bytes: &[u8], at: usize) -> usize {
     let body = u32::from_le_bytes(*bytes[at + 16..].first_chunk().expect("inside")) as usize;
     (56 + body).div_ceil(504) * 512
 }
 
-/// Where the last batch ends.
+/// Returns the offset of the end of the last batch.
 fn end_of(bytes: &[u8]) -> usize {
     batches(bytes).last().map_or(0, |last| last + extent(bytes, *last))
 }
@@ -414,5 +414,5 @@ fn run_chores(wal: &mut Wal) {
     }
 }
 
-/// From here on the log is made shorter.
+/// The number of segments above which the log is compacted.
 const SEGMENTS_MAX: usize = 64;

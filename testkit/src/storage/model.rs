@@ -1,4 +1,4 @@
-//! What a log must give back after a sequence of writes.
+//! A model of the state that a log must recover after a sequence of writes.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use quorate::{
 /// The state that a sequence of writes leads to.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Model {
-    /// Those after the last compaction.
+    /// The entries after the last compaction.
     entries: Vec<LogEntry>,
     hard_state: Option<HardState>,
     local: Option<Bytes>,
@@ -19,7 +19,7 @@ pub(super) struct Model {
     staged: Option<Snapshot>,
 }
 
-/// Index, term and chunks.
+/// The index, term and chunks of a snapshot.
 #[derive(Clone, Debug, Default)]
 struct Snapshot {
     index: u64,
@@ -28,8 +28,8 @@ struct Snapshot {
 }
 
 impl Model {
-    /// All states that a crash during `write` may leave: before it, after each part, after it. What
-    /// is compacted away goes into `old`.
+    /// Returns every state that a crash during `write` may leave: before it, after each of its
+    /// parts, and after it. Moves compacted entries to `old`.
     pub(super) fn through(&self, write: &Write, old: &mut BTreeMap<u64, LogEntry>) -> Vec<Self> {
         let mut states = vec![self.clone()];
         let mut now = self.clone();
@@ -72,7 +72,7 @@ impl Model {
         }
     }
 
-    /// The last entry, or the last one that the snapshot covers.
+    /// Returns the index of the last entry, or of the last one that the snapshot covers.
     pub(super) fn last_index(&self) -> u64 {
         let last = self.entries.last().map_or(0, |entry| entry.index);
         last.max(self.floor())
@@ -82,8 +82,8 @@ impl Model {
         self.snapshot.as_ref().map_or(0, |snapshot| snapshot.index)
     }
 
-    /// Whether that is what was restored; of the entries below the snapshot, any end may be left,
-    /// compacted or not.
+    /// Returns whether `restored` matches this state. It may keep any suffix of the entries that
+    /// the snapshot covers, even if they were compacted.
     pub(super) fn is(&self, restored: &Restored, old: &BTreeMap<u64, LogEntry>) -> bool {
         let floor = self.floor();
         let below = restored.entries.partition_point(|entry| entry.index <= floor);

@@ -1,11 +1,12 @@
-//! A crash at every boundary of the disk's work, and again at every boundary of the recovery.
+//! Crashes at every boundary between disk operations, and again at every boundary of the recovery.
 //!
-//! The script is replayed against a disk that keeps a copy of itself after each change. Each copy
-//! is what a crash can find; of what was not synced in it, each prefix is kept in turn (sector by
-//! sector, name by name, so nothing, everything and every torn write are among them), and random
-//! subsets. Each such image is opened: it must hold a state that the writes so far may have left,
-//! and nothing less than what was acknowledged. Then the same is done to the recovery, and to a
-//! write after it. And a process is killed at each boundary while its machine goes on.
+//! The script is replayed on a disk that copies itself after each change. Each copy is a crash
+//! point. Of its unsynced sectors and directory entries, every prefix is kept in turn, which covers
+//! none, all and every torn write. Random subsets are kept as well.
+//!
+//! Each resulting image must open in a state that the writes so far could have produced, and
+//! contain every acknowledged write. The recovery and a subsequent write are then crashed in the
+//! same way. At each boundary the process is also killed without a power loss.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,27 +27,27 @@ use super::{
 };
 use crate::random::SplitMix;
 
-/// Which of the boundaries are looked at.
+/// The selection of boundaries to test.
 #[derive(Clone, Copy, Debug)]
 pub struct Stride {
-    /// Every so many of the run's.
+    /// The interval between tested boundaries of the run.
     pub run: u64,
-    /// Every so many of each recovery's.
+    /// The interval between tested boundaries of each recovery.
     pub recovery: u64,
-    /// This share of them: number, and of how many.
+    /// The shard to test, and the number of shards.
     pub share: (u64, u64),
 }
 
-/// What was done.
+/// The counts of the tested cases.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Report {
-    /// Boundaries of the run, those that were passed over included.
+    /// Boundaries of the run, including skipped ones.
     pub boundaries: u64,
-    /// Images of a crash of the run.
+    /// Disk images from crashes of the run.
     pub images: u64,
-    /// Images of a crash of one of their recoveries, or of what came after it.
+    /// Disk images from crashes during or after a recovery.
     pub again: u64,
-    /// Different states of which a node was made.
+    /// Distinct states from which a node was opened.
     pub nodes: u64,
 }
 
@@ -59,8 +60,8 @@ impl Report {
     }
 }
 
-/// Replays a script and crashes it; panics where something is lost. `done` counts the boundaries
-/// that were looked at or passed over.
+/// Replays a script with crashes, and panics if data is lost. `done` counts the boundaries that
+/// were tested or skipped.
 pub fn crash(script: &Script, segment_bytes: u64, stride: Stride, done: &AtomicU64) -> Report {
     let mut run = Replay {
         script,
@@ -106,17 +107,17 @@ struct Replay<'a> {
     stride: Stride,
     done: &'a AtomicU64,
     model: Model,
-    /// Entries that were compacted away, and may be there still.
+    /// Compacted entries, which may still be on disk.
     old: BTreeMap<u64, LogEntry>,
     /// The last transaction that was acknowledged.
     acked: Zxid,
-    /// States of which a node was made already.
+    /// The states from which a node has already been opened.
     seen: BTreeSet<(u64, Zxid)>,
     report: Report,
     draw: SplitMix,
 }
 
-/// Work that is out: it runs and is taken back at any time, as another thread would do it.
+/// Pending chores. They run and complete at arbitrary times, as on another thread.
 #[derive(Default)]
 struct Chores {
     waiting: Option<Chore>,
@@ -173,7 +174,7 @@ impl Replay<'_> {
         }
     }
 
-    /// Opens what a crash left, and crashes that again.
+    /// Opens the image of a crash, and crashes that recovery too.
     fn check(&mut self, image: &MemoryFs, states: &[Model], what: &str) {
         self.report.images += 1;
         let recovery = image.fork();
@@ -202,8 +203,8 @@ impl Replay<'_> {
         }
     }
 
-    /// The process ends and the machine goes on: what the next one gives back it has made durable,
-    /// though the one before may not have.
+    /// Kills the process without a power loss. The next process must make the state that it
+    /// recovers durable, even if the killed one had not.
     fn kill(&mut self, moment: &MemoryFs, states: &[Model], what: &str) {
         self.report.again += 1;
         let fs = moment.fork();
@@ -211,7 +212,7 @@ impl Replay<'_> {
         self.found(&crashed(&fs, Keep::Nothing), &[found], what);
     }
 
-    /// Opens an image, which must hold one of `states`; says which.
+    /// Opens an image, which must contain one of `states`, and returns that state.
     fn found<'a>(&self, image: &MemoryFs, states: &'a [Model], what: &str) -> &'a Model {
         let (_, restored) = match self.plan().open(image, self.segment_bytes) {
             Ok(opened) => opened,
@@ -222,7 +223,7 @@ impl Replay<'_> {
         found.unwrap_or_else(|| panic!("{what}: restored {restored:#?}"))
     }
 
-    /// What is restored is a log that can be written on, and crashed again at that.
+    /// Checks that the recovered log accepts a write, and survives a crash during it.
     fn go_on(&mut self, fs: &MemoryFs, wal: &mut Wal, found: &Model, what: &str) {
         let mut write = Write::default();
         let index = found.last_index() + 1;
@@ -241,8 +242,8 @@ impl Replay<'_> {
         self.found(&crashed(fs, Keep::Nothing), last, what);
     }
 
-    /// A node that is made of it is in the state that the log says, and knows all that it had
-    /// acknowledged.
+    /// Checks that a node opened from the recovered data has the state of its log, including every
+    /// acknowledged write.
     fn make_node(&mut self, restored: Restored, found: &Model, what: &str) {
         if self.script.states.is_empty() || restored.snapshot.is_none() {
             return;
@@ -262,10 +263,10 @@ impl Replay<'_> {
             let (status, image) = (node.status(), node.image());
             assert_eq!(status.ended, None, "{what}");
             if last < FOUNDED && image.index() > last + 1 {
-                // It finishes the founding once more; nothing was acknowledged yet.
+                // The node repeats the end of the bootstrap. Nothing has been acknowledged yet.
                 return drop((ready, node));
             }
-            // The first entry of a new leader is empty: it changes nothing.
+            // The first entry of a new leader is empty, and does not change the state.
             let known = self.script.states.get(&image.index().min(last));
             assert_eq!(known, Some(&image.checksum()), "{what}: after {}", image.index());
             let led = alone && status.applied > last;
@@ -289,7 +290,7 @@ impl Replay<'_> {
     }
 }
 
-/// What may be left of what is not synced: every prefix of it, and some of its subsets.
+/// Returns the selections of unsynced data that survive: every prefix, and some random subsets.
 fn keeps(moment: &MemoryFs, seed: u64) -> Vec<Keep> {
     let unsynced = moment.unsynced();
     let mut keeps = Vec::new();

@@ -1,5 +1,5 @@
-//! A scripted run of a cluster, as what one of its members writes: recorded once, then replayed
-//! against disks that fail.
+//! Records the writes of one member during a scripted run of a cluster, for replay on failing
+//! disks.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -18,12 +18,12 @@ use quorate::{
 
 use crate::random::SplitMix;
 
-/// What is recorded.
+/// The parameters of a recording.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
-    /// With one, it leads and acknowledges; with three, it follows, is cut off, gets snapshots, and
-    /// loses the end of its log to another leader.
-    /// The last one is recorded.
+    /// The number of members, of which the last is recorded. A single member leads and acknowledges
+    /// writes. In a cluster of three it follows, is partitioned, receives snapshots, and has its
+    /// log tail replaced by another leader.
     pub members: u64,
     pub operations: u64,
     pub payload_bytes_max: u64,
@@ -34,15 +34,15 @@ pub struct Plan {
 pub struct Script {
     pub plan: Plan,
     pub steps: Vec<Step>,
-    /// The checksum of the state after each entry: alike on every member that applied it.
+    /// The checksum of the state after each entry, which is the same on every member.
     pub states: BTreeMap<u64, u32>,
 }
 
-/// What the member does to its disk.
+/// An action of the member on its disk.
 pub enum Step {
-    /// It writes; the last transaction that is acknowledged once that is durable.
+    /// A write, and the last transaction that is acknowledged once it is durable.
     Write { write: Write, acked: Zxid },
-    /// The process ends and starts again.
+    /// A restart of the process.
     Restart,
 }
 
@@ -51,12 +51,12 @@ pub fn dir() -> &'static Directory {
 }
 
 impl Plan {
-    /// Opens the store of the member that is recorded.
+    /// Opens the store of the recorded member.
     pub fn open(&self, fs: &MemoryFs, segment_bytes: u64) -> Result<(Wal, Restored), WalError> {
         open_of(fs, self.members, segment_bytes)
     }
 
-    /// How that member is set up.
+    /// Returns the configuration of the recorded member.
     pub fn config(&self) -> Config {
         config_of(self, self.members)
     }
@@ -92,7 +92,7 @@ pub fn record(plan: Plan) -> Script {
         if plan.members == 1 && at % 250 == 249 {
             run.restart();
         }
-        // For long, so that it needs a snapshot; or not, so that its log's end is replaced.
+        // A long partition forces a snapshot transfer, and a short one replaces the log tail.
         let heal = if at / 200 % 2 == 0 { 160 } else { 60 };
         match at % 200 {
             20 => run.lead(plan.members),
@@ -116,7 +116,7 @@ struct Member {
     seen: u64,
 }
 
-/// A session, and how far its commands have come.
+/// A session, and the progress of its commands.
 #[derive(Clone, Copy)]
 struct Owner {
     session: SessionId,
@@ -128,7 +128,7 @@ struct Run {
     plan: Plan,
     members: Vec<Member>,
     network: VecDeque<(NodeId, NodeId, Bytes)>,
-    /// Whether the member that is recorded is cut off.
+    /// Whether the recorded member is partitioned.
     cut: bool,
     steps: Vec<Step>,
     states: BTreeMap<u64, u32>,
@@ -170,7 +170,7 @@ impl Run {
         member.running = Some((node, wal));
     }
 
-    /// The only member starts again.
+    /// Restarts the only member.
     fn restart(&mut self) {
         self.members[0].running = None;
         self.steps.push(Step::Restart);
@@ -183,7 +183,7 @@ impl Run {
         &mut self.members[at].running.as_mut().expect("it runs").0
     }
 
-    /// Drains a member, and notes what it writes and comes to.
+    /// Drains a member, and records its writes and states.
     fn drain(&mut self, at: usize) {
         let recorded = at + 1 == self.members.len();
         loop {
@@ -283,12 +283,12 @@ impl Run {
         panic!("member {id} does not lead");
     }
 
-    /// One operation; it is answered before the next one, unless nobody leads.
+    /// Submits one operation, and waits for its response unless there is no leader.
     fn operation(&mut self) {
         self.operations += 1;
         let request = self.request();
         let at = match self.cut && self.draw.below(3) == 0 {
-            // What a leader that is cut off takes is never committed.
+            // Writes that a partitioned leader accepts are never committed.
             true => self.members.len() - 1,
             false => 0,
         };

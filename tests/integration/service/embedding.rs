@@ -196,8 +196,8 @@ fn a_reused_recipe_forgets_the_deadline_of_its_previous_session() {
     }
 }
 
-/// A process that can be stopped, as by `SIGSTOP`: its member is not turned then, and its job
-/// stands still in the middle of a step.
+/// A process that can be paused, as by `SIGSTOP`. Its member is then not turned, and its job stops
+/// in the middle of a step.
 #[derive(Clone, Default)]
 struct Process {
     stopped: Arc<AtomicBool>,

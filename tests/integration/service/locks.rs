@@ -21,7 +21,7 @@ use super::fixture::{
     on_member_and_remote, path, wait_until,
 };
 
-/// What became of a job whose lock path lacks a permission.
+/// The outcome of a job whose lock path lacks a permission.
 struct Denied {
     error: Error,
     has_run: bool,

@@ -1,5 +1,5 @@
-//! Disks that lose, tear and change what is on them, over a recorded run of a member. Here at a
-//! stride; `examples/storage_faults.rs` takes every point.
+//! Crashes and corruption during a recorded run of a member. These tests sample the cases at a
+//! stride; `examples/storage_faults.rs` runs all of them.
 
 mod member_directories;
 mod releases;
@@ -31,8 +31,7 @@ fn crash(script: &Script, run: u64, share: (u64, u64)) -> Report {
     points::crash(script, 4096, stride, &AtomicU64::new(0))
 }
 
-/// What was acknowledged is there after a crash at any boundary, and after another crash in the
-/// recovery from that.
+/// Acknowledged writes survive a crash at any boundary, and a second crash during the recovery.
 #[test]
 fn g5_a_crash_at_any_boundary_loses_nothing_acknowledged() {
     let script = script::record(ALONE);
@@ -46,8 +45,8 @@ fn g5_a_crash_at_any_boundary_loses_nothing_acknowledged() {
     assert!(report.again > expected(20_000) && report.nodes > expected(300), "{report:?}");
 }
 
-/// The same of a member that follows: snapshots of a leader take the place of its log, and another
-/// leader that of its log's end.
+/// The same holds for a follower, whose log is replaced by snapshots and whose log tail is replaced
+/// by a new leader.
 #[test]
 fn g5_a_follower_that_crashes_at_any_boundary_keeps_what_it_acknowledged() {
     let script = script::record(FOLLOWS);
@@ -66,8 +65,7 @@ fn g5_a_follower_that_crashes_at_any_boundary_keeps_what_it_acknowledged() {
     assert!(report.boundaries > 1_500 && report.again > expected(10_000), "{report:?}");
 }
 
-/// A log, a snapshot and a manifest in which anything may have changed: a typed error, or a prefix
-/// that is told of.
+/// Any corruption of a log, a snapshot or a manifest gives a typed error, or a reported truncation.
 #[test]
 fn g6_damage_is_refused_or_told_of() {
     let script = script::record(LARGE);

@@ -10,7 +10,7 @@ use crate::{
 };
 
 impl Model {
-    /// Whether somebody has a right on a node, or there is none.
+    /// Checks that the caller has a permission on a znode, or that the znode does not exist.
     pub(in crate::namespace) fn right(
         &self,
         path: &str,
@@ -33,12 +33,13 @@ impl Model {
         }
     }
 
-    /// What an error tells of a node.
+    /// Returns `number` if an error may reveal it to the caller.
     pub(super) fn shown(&self, path: &str, who: &Identities, number: u64) -> Option<u64> {
         self.right(path, who, Rights::READ).is_ok().then_some(number)
     }
 
-    /// The longest part of a path, not above `top`, whose nodes above may all be read.
+    /// Returns the longest prefix of a path, not above `top`, whose ancestors the caller may all
+    /// read.
     pub(super) fn known(&self, top: &str, path: &str, who: &Identities) -> String {
         let mut parts = vec![path.to_string()];
         while parts[0].len() > top.len() {
@@ -102,7 +103,7 @@ impl Model {
         Ok(Outcome::QuotaSet)
     }
 
-    /// Whether all quotas at and above a path let this much come.
+    /// Checks that all quotas at and above a path allow this much growth.
     pub(super) fn quotas(
         &self,
         path: &str,
@@ -136,7 +137,7 @@ impl Model {
     }
 }
 
-/// The grants that are kept of a list; none if it grants everything to everybody.
+/// Returns the stored entries of an ACL, which are empty for the open ACL.
 pub(super) fn resolved(path: &Path, acl: &Acl, who: &Identities) -> Result<Vec<Grant>, OpError> {
     let mut grants = Vec::new();
     for Grant { principal, rights } in acl.grants() {

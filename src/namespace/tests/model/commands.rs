@@ -16,10 +16,10 @@ use crate::{
     path::Path,
 };
 
-/// A source of commands, from a seed or from an input; most make sense in the model's state.
+/// A generator of commands, from a seed or from fuzzer input. Most are valid in the model's state.
 pub(in crate::namespace) struct Random {
     seed: u64,
-    /// Chooses first, as far as it goes; the last byte comes first.
+    /// Input that determines the choices until it is used up, starting with its last byte.
     input: Vec<u8>,
 }
 
@@ -61,7 +61,7 @@ impl Random {
         self.below(n) == 0
     }
 
-    /// One of two openings of a node.
+    /// Returns one of two boots of a node.
     fn opener(&mut self) -> Origin {
         let origin = origin(self.below(100));
         Origin { boot_nonce: origin.counter % 2, ..origin }
@@ -244,7 +244,7 @@ impl Random {
         path
     }
 
-    /// Mostly one of the session's leases, or its own.
+    /// Returns a lease, usually the session's own or one of its additional leases.
     fn lease(&mut self, model: &Model, session: SessionId) -> LeaseId {
         let leases = match self.one_in(8) {
             true => model.granted.keys().copied().collect(),
@@ -267,7 +267,7 @@ impl Random {
                 };
                 Op::SetQuota { path, quota: (!self.one_in(3)).then_some(quota) }
             }
-            // The root stays open to somebody.
+            // Keep the root accessible.
             _ if at == "/" => Op::GetAcl { path },
             _ => Op::SetAcl { path, acl: self.acl(), version: some(self, 3) },
         }
@@ -340,7 +340,7 @@ impl Random {
         list
     }
 
-    /// Mostly one that exists.
+    /// Returns a path, usually of an existing znode.
     fn node(&mut self, model: &Model) -> String {
         let at = self.below(model.nodes.len() as u64) as usize;
         let mut text = model.nodes.keys().nth(at).unwrap().clone();
@@ -355,7 +355,7 @@ fn user_id(user: u64) -> DigestId {
     DigestId::new(["ann", "bob"][user as usize - 4], "hash").unwrap()
 }
 
-/// Limits that the generator meets often.
+/// Returns limits that the generator often reaches.
 pub(in crate::namespace) fn tight() -> Parameters {
     Parameters {
         tick_us: 10,
@@ -380,7 +380,7 @@ pub(in crate::namespace) fn tight() -> Parameters {
     }
 }
 
-/// Bytes before `/` among them, and what collides with numbered names.
+/// Includes bytes that sort before `/`, and a name that collides with sequential names.
 const NAMES: [&str; 6] = ["a", "b", "a-", "a b", "b.x", "a-0000000003"];
 
 pub(in crate::namespace) fn origin(counter: u64) -> Origin {

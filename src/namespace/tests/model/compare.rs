@@ -22,7 +22,7 @@ use crate::{
     path::Path,
 };
 
-/// The view shows the model's nodes, in every way that there is to look at them.
+/// Asserts that every kind of read of the view matches the model.
 fn compare_tree(view: &View, model: &Model, random: &mut Random) {
     assert_eq!(view.zxid().as_u64(), model.zxid);
     for (text, node) in &model.nodes {
@@ -60,7 +60,7 @@ fn compare_tree(view: &View, model: &Model, random: &mut Random) {
     }
 }
 
-/// The past is what the model copied whole: at any zxid, and between any two.
+/// Asserts that historical reads and diffs match the model's copies of earlier states.
 pub(in crate::namespace) fn compare_past(ns: &Namespace, model: &Model, random: &mut Random) {
     let past = ns.past();
     assert_eq!((past.oldest(), past.newest()), (model.floor, Zxid::new(model.zxid)));
@@ -101,8 +101,8 @@ pub(in crate::namespace) fn compare_past(ns: &Namespace, model: &Model, random: 
     assert_eq!(diff.collect::<Vec<_>>(), expected);
 }
 
-/// A command does to the state machine what it does to the model: the same reply, the same events,
-/// the same zxid.
+/// Applies a command to the state machine and the model, and asserts the same reply, events and
+/// zxid.
 pub(in crate::namespace) fn apply_to_both(
     ns: &mut Namespace,
     model: &mut Model,
@@ -204,7 +204,7 @@ pub(in crate::namespace) fn snapshot(ns: &Namespace) -> Vec<u8> {
     std::iter::from_fn(|| encoder.next_chunk(1 << 16)).flatten().collect()
 }
 
-/// The same state after its snapshot was written and read in pieces of this size.
+/// Writes a snapshot, and restores it from chunks of this size.
 pub(in crate::namespace) fn restored(ns: &Namespace, piece: usize) -> Namespace {
     let bytes = snapshot(ns);
     let mut decoder = Decoder::new(ClusterId::named("test"));
@@ -218,7 +218,7 @@ pub(in crate::namespace) fn restored(ns: &Namespace, piece: usize) -> Namespace 
     restored
 }
 
-/// Makes every index anew from what it indexes.
+/// Rebuilds every index from the primary data, and compares the two.
 pub(in crate::namespace) fn check_indexes(ns: &Namespace) {
     let state = &ns.state;
     let (mut deadlines, mut secrets) = (Vec::new(), Vec::new());

@@ -30,8 +30,8 @@ use self::{
     compare::{apply_to_both, check_indexes, compare, compare_past, restored},
 };
 
-/// Commands drawn from an input: the state machine does what the model does, and goes through its
-/// snapshot with its digest.
+/// Runs commands generated from `input`. The state machine must match the model, and keep its
+/// digest through a snapshot.
 pub(crate) fn run(input: &[u8]) {
     let parameters = tight();
     let (mut model, mut ns) = (Model::new(parameters), Namespace::new(parameters));
@@ -63,27 +63,27 @@ pub(in crate::namespace) struct Model {
     pub(in crate::namespace) wall_ms: u64,
     pub(in crate::namespace) nodes: BTreeMap<String, Node>,
     pub(in crate::namespace) sessions: BTreeMap<SessionId, Lease>,
-    /// Leases beside the sessions' own.
+    /// The additional leases of all sessions.
     pub(in crate::namespace) granted: BTreeMap<LeaseId, Granted>,
-    /// Whether the transaction under way wrote what is no change of a node.
+    /// Whether the current transaction changed state other than a znode.
     pub(in crate::namespace) quiet: bool,
-    /// Of the transaction under way: whether counters are 32 bits wide.
+    /// Whether the current transaction uses 32-bit counters.
     zookeeper: bool,
-    /// Of the transaction under way: nodes that it may still remove as subtrees, or count.
+    /// The number of znodes that the current transaction may still delete recursively or count.
     pub(in crate::namespace) nodes_left: u64,
     pub(in crate::namespace) next_session: u64,
     pub(in crate::namespace) history: Vec<Change>,
     pub(in crate::namespace) floor: Zxid,
     pub(in crate::namespace) changes: Vec<Event>,
-    /// All nodes after each transaction from the floor on, copied whole.
+    /// A full copy of the znodes after each transaction since the history floor.
     pub(in crate::namespace) states: BTreeMap<u64, Rc<BTreeMap<String, Node>>>,
 }
 
-/// One change; a node's data, stat and list before and after.
+/// One change, with the znode's data, stat and ACL before and after it.
 #[derive(Clone)]
 pub(in crate::namespace) struct Change {
     pub(in crate::namespace) zxid: u64,
-    /// Of a quota, none.
+    /// `None` for a change of a quota.
     kind: Option<EventKind>,
     path: Path,
     before: Option<(Content, Option<Acl>)>,
@@ -98,9 +98,9 @@ pub(in crate::namespace) struct Node {
     sequence: u64,
     /// The replicated clock when the data was replaced.
     touched_us: u64,
-    /// The replicated clock when the last child went.
+    /// The replicated clock when the last child was deleted.
     emptied_us: u64,
-    /// Who may do what; nothing is for everybody.
+    /// The ACL entries. Empty means the open ACL.
     acl: Vec<Grant>,
     quota: Option<Quota>,
 }
@@ -124,7 +124,7 @@ pub(in crate::namespace) struct Granted {
     pub(in crate::namespace) session: SessionId,
     pub(in crate::namespace) ttl_us: u64,
     pub(in crate::namespace) deadline_us: u64,
-    /// Of the newest keep-alive: the attachment, and the number.
+    /// The attachment and the number of the newest keep-alive.
     pub(in crate::namespace) heard: (u64, u64),
 }
 
@@ -247,7 +247,7 @@ impl Model {
         Reply { zxid: Zxid::new(self.zxid), result }
     }
 
-    /// The same, but with the nodes as they were after a transaction.
+    /// Returns a copy with the znodes as they were after a transaction.
     pub(in crate::namespace) fn at(&self, zxid: u64) -> Self {
         Self { zxid, nodes: (*self.states[&zxid]).clone(), ..self.clone() }
     }
@@ -271,7 +271,7 @@ impl Model {
         Some((self.content(path)?, acl_of(&self.nodes[path])))
     }
 
-    /// Takes a node out of the tree; the transaction is the next one.
+    /// Removes a znode from the tree, as part of the next transaction.
     fn unlink(&mut self, path: &str) -> Change {
         let image = self.image(path);
         self.nodes.remove(path).unwrap();
@@ -285,7 +285,7 @@ impl Model {
         self.change(EventKind::Deleted, path, image)
     }
 
-    /// From when on the cluster may remove a node.
+    /// Returns the time from which the cluster may reap a znode.
     pub(in crate::namespace) fn node_deadline(&self, path: &str) -> Option<u64> {
         let node = &self.nodes[path];
         if !self.children(path).is_empty() {
@@ -311,7 +311,7 @@ impl Model {
         Applied::Reaped { path }
     }
 
-    /// One transaction: its changes, and the history cut back to its bounds.
+    /// Records the changes of a transaction, and trims the history to its limits.
     fn commit(&mut self, changes: Vec<Change>) {
         self.zxid += 1;
         self.changes.extend(changes.iter().filter_map(Change::event));
@@ -339,7 +339,7 @@ impl Model {
 }
 
 impl Change {
-    /// With what was before and after.
+    /// Returns the event, with the contents before and after the change.
     pub(in crate::namespace) fn event(&self) -> Option<Event> {
         let (content, _) = self.after.as_ref().or(self.before.as_ref())?;
         let boxed = |it: &(Content, Option<Acl>)| Box::new(it.0.clone());
@@ -356,12 +356,12 @@ impl Change {
     }
 }
 
-/// The list as it stands in an event.
+/// Returns the ACL as it appears in an event.
 fn acl_of(node: &Node) -> Option<Acl> {
     (!node.acl.is_empty()).then(|| Acl::new(node.acl.clone()).unwrap())
 }
 
-/// What stands before the last `/`: the parent of a path, or of a sequential prefix.
+/// Returns the text before the last `/`: the parent of a path or of a sequential prefix.
 fn before(path: &str) -> &str {
     match path.rsplit_once('/') {
         Some(("", _)) | None => "/",
@@ -373,7 +373,8 @@ fn name(path: &str) -> &str {
     path.rsplit('/').next().unwrap()
 }
 
-/// What a kept reply counts for: replicated, so it never changes.
+/// Returns the accounted size of a cached reply. The formula is replicated, so it must never
+/// change.
 fn reply_bytes(reply: &Reply) -> u64 {
     192 + match &reply.result {
         Ok(outcome) => outcome_bytes(outcome),

@@ -31,7 +31,7 @@ impl Model {
             index: index as u64,
             path: txn.guards()[index].path.clone(),
         });
-        // A single operation looks before it does anything.
+        // A single operation validates before it changes anything, so it needs no copy.
         let copy = matches!(txn.body(), Body::Many { .. }).then(|| self.clone());
         let mut done = Vec::new();
         self.quiet = false;
@@ -118,7 +118,7 @@ impl Model {
             }
             sum += bytes;
             if let Op::Create { acl: Some(acl), .. } = op {
-                // Alone, it has a bound of its own.
+                // A single operation has its own limit.
                 sum += acl.bytes();
             }
         }
@@ -240,7 +240,7 @@ impl Model {
         }
     }
 
-    /// The path of a node to be made, and its parent's counter after it.
+    /// Returns the path of a new znode, and its parent's next sequence number.
     fn named(&self, prefix: &str, mode: CreateMode, mut sequence: u64) -> (String, u64) {
         if !mode.is_sequential() {
             return (prefix.to_string(), sequence + 1);
@@ -350,7 +350,7 @@ impl Model {
         Ok(Outcome::DeletedTree { nodes })
     }
 
-    /// A node and all below it: each before its children, those by name.
+    /// Returns a znode and its descendants in pre-order, with children sorted by name.
     pub(in crate::namespace) fn subtree(&self, top: &str) -> Vec<String> {
         let mut paths = vec![top.to_string()];
         for child in self.children(top) {
@@ -393,7 +393,7 @@ impl Model {
         Page { children, resume, stat: self.stat(top).unwrap() }
     }
 
-    /// Whether a guard holds, if it may be asked.
+    /// Evaluates a guard, if the caller has permission to.
     fn asked(&self, guard: &Guard, who: &Identities) -> Result<bool, OpError> {
         self.right(guard.path.as_str(), who, Rights::READ)?;
         Ok(self.holds(guard))
@@ -437,7 +437,7 @@ impl Model {
         }
     }
 
-    /// Whether two counters are the same to whoever asks.
+    /// Returns whether two counters are equal at the caller's counter width.
     pub(super) fn same(&self, one: u64, other: u64) -> bool {
         let seen = |counter: u64| if self.zookeeper { counter % (1 << 32) } else { counter };
         seen(one) == seen(other)
