@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_has_a_name_of_its_own_and_says_what_it_breaks() {
+    fn each_has_a_unique_name_and_a_description() {
         let names: BTreeSet<&str> = Mutant::ALL.iter().map(|it| it.name()).collect();
         assert_eq!(names.len(), Mutant::ALL.len());
         let texts: BTreeSet<&str> = Mutant::ALL.iter().map(|it| it.breaks()).collect();

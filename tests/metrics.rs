@@ -235,7 +235,7 @@ fn an_instance_publishes_while_it_waits_and_retires_the_series_of_an_old_id() {
 
 /// `docs/observing.md` must list the name, kind, unit and labels of each metric.
 #[test]
-fn the_manual_lists_what_is_published() {
+fn the_manual_lists_every_metric() {
     let (exporter, data) = (Exporter::installed(), tempfile::tempdir().unwrap());
     let members = drivers(data.path(), 21..=22, |it| it);
     members[0].client().open_session(Duration::from_secs(10)).wait().unwrap();

@@ -110,7 +110,7 @@ impl Trio {
 }
 
 #[test]
-fn a_cluster_that_is_well_is_quiet_and_one_without_a_majority_says_why() {
+fn a_healthy_cluster_is_quiet_and_one_without_a_quorum_logs_why() {
     let lines = Lines::default();
     tracing::subscriber::with_default(lines.clone(), || {
         let mut trio = Trio::new();
@@ -139,7 +139,7 @@ fn a_cluster_that_is_well_is_quiet_and_one_without_a_majority_says_why() {
 }
 
 #[test]
-fn connections_are_told_of_with_member_peer_and_cause() {
+fn connections_are_logged_with_member_peer_and_cause() {
     let lines = Lines::default();
     tracing::subscriber::set_global_default(lines.clone()).unwrap();
     let bind = |id, cluster| {

@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pause_takes_its_part_of_what_was_renewed_before_it() {
+    fn a_pause_shortens_earlier_renewals() {
         let second = Duration::from_secs(1);
         let clock = Clock::new(move || 20 * second);
         let mut pauses = Pauses::NONE;

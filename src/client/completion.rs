@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dropped_promise_answers_and_says_whether_the_outcome_is_known() {
+    fn a_dropped_promise_reports_whether_the_outcome_is_known() {
         let (completion, promise) = Completion::<u64>::pair();
         drop(promise);
         let error = completion.wait().expect_err("nobody answered");

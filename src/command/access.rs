@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_come_back_as_they_were_and_nothing_else_is_one() {
+    fn acls_round_trip_and_invalid_ones_are_rejected() {
         let id = DigestId::new("ann", "hash").unwrap();
         let subject = Subject::new("CN=ann").unwrap();
         let (v4, v6) = ("10.0.0.1".parse().unwrap(), "fe80::1".parse().unwrap());

@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn every_transaction_comes_back_as_it_was() {
+    fn every_transaction_round_trips() {
         let all = operations();
         let mut txns: Vec<_> = all.iter().cloned().map(Txn::new).collect();
         txns.extend(all.iter().cloned().map(|op| Txn::all([op])));
@@ -465,7 +465,7 @@ mod tests {
 
     /// Values that a later release may add are reported as unknown, and impossible ones as invalid.
     #[test]
-    fn unknown_and_impossible_operations_are_told_apart() {
+    fn unknown_and_invalid_operations_are_distinguished() {
         let record = |op| proto::TxnRecord { op, ..proto::TxnRecord::default() };
         assert_eq!(txn_from_record(Some(record(None))), Err(CommandError::UnknownKind));
         let other = |kind| record(Some(txn_record::Op::Other(proto::OpRecord { kind })));

@@ -290,7 +290,7 @@ mod tests {
 
     /// The digest hashes the parameters in this order.
     #[test]
-    fn settings_stand_where_the_record_numbers_them() {
+    fn settings_are_in_the_order_of_the_record_fields() {
         for number in 1..=PARAMETERS {
             let mut bytes = Vec::new();
             encoding::uint64::encode(number as u32, &7, &mut bytes);

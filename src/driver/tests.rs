@@ -308,7 +308,7 @@ fn an_election_is_observed_through_a_proclamation_and_a_succession() {
 /// Only reading the refusal itself may resume a session's writes. If reading a withheld write did
 /// so, one task could release the writes of another task that has not seen the refusal.
 #[test]
-fn after_a_refusal_nothing_is_sent_until_the_application_has_seen_it() {
+fn after_a_refusal_nothing_is_sent_until_the_application_has_read_it() {
     let mut trio = Trio::new();
     let session = trio.session(1);
     let big = vec![0; 2 << 20];
@@ -375,7 +375,7 @@ fn a_watch_shows_every_change_from_its_view_on_and_gives_credit_back() {
 }
 
 #[test]
-fn rule_8_a_watch_from_what_the_member_has_not_applied_waits_for_it() {
+fn rule_8_a_watch_from_an_unapplied_zxid_waits_for_it() {
     let mut trio = Trio::new();
     let leader = trio.leader();
     let away = leader % 3 + 1;
@@ -398,7 +398,7 @@ fn rule_8_a_watch_from_what_the_member_has_not_applied_waits_for_it() {
 }
 
 #[test]
-fn a_view_is_at_most_one_turn_old_while_somebody_reads() {
+fn a_view_is_at_most_one_turn_old_while_views_are_read() {
     let mut trio = Trio::new();
     let client = trio.client(1);
     let first = client.view();
@@ -556,7 +556,7 @@ fn a_guard_never_says_held_once_its_session_was_closed_or_left() {
 
 /// The caller of `turn` supplies the time, which can be any value.
 #[test]
-fn a_clock_at_its_end_stands_still_and_the_host_goes_on() {
+fn a_clock_at_its_maximum_saturates_and_the_host_continues() {
     let mut trio = Trio::new();
     trio.leader();
     *trio.now.lock().unwrap() = Duration::MAX;

@@ -221,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_changed_is_a_real_disk() {
+    fn the_unmodified_input_is_a_real_disk() {
         let disk = real_disk();
         assert!(disk.snapshot.as_ref().is_some_and(|it| it.0 > 1), "it has taken a snapshot");
         assert!(disk.entries.len() > 3 && disk.local.is_some() && disk.hard_state.is_some());

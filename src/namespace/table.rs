@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_with_the_same_hash_are_told_apart_also_if_it_is_that_of_free_slots() {
+    fn znodes_with_the_same_hash_are_distinguished_even_with_the_free_slot_hash() {
         let hashes = [u32::MAX, 0, 1 << 31, u32::MAX - 1].into_iter().cycle();
         let all: Vec<_> = hashes.zip(0..21).map(|(hash, n)| (hash, format!("/{n}"))).collect();
         let mut bucket = Bucket::new(Vec::new());

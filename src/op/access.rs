@@ -524,7 +524,7 @@ mod tests {
     }
 
     #[test]
-    fn rights_of_several_grants_add_up() {
+    fn permissions_of_several_grants_add_up() {
         let ann = DigestId::new("ann", "hash").unwrap();
         let (read, write) = (Rights::READ, Rights::WRITE);
         let grants = [(Principal::World, read), (Principal::Digest(ann.clone()), write)];
@@ -558,7 +558,7 @@ mod tests {
     }
 
     #[test]
-    fn the_creator_is_who_is_verified_and_at_least_one() {
+    fn the_creator_needs_at_least_one_verified_identity() {
         let id = |user| DigestId::new(user, "secret").unwrap();
         let (ann, bob) = (Identity::Digest(id("ann")), Identity::Digest(id("bob")));
         let ip = Identity::Ip("10.0.0.1".parse().unwrap());

@@ -177,7 +177,7 @@ fn settle(model: &mut Model, clients: &mut [(Client, Lock)], rng: &mut XorShift,
 }
 
 #[test]
-fn one_holder_per_token_tokens_grow_and_nobody_is_left_behind() {
+fn one_holder_per_token_tokens_increase_and_every_contender_finishes() {
     let seeds = if cfg!(debug_assertions) { 30 } else { 300 };
     let mut held = 0;
     for seed in 1..=seeds {
@@ -256,7 +256,7 @@ fn past_until_it_is_suspended_and_held_again_with_the_same_token_when_renewed() 
 }
 
 #[test]
-fn after_a_loss_the_own_node_goes_before_it_contends_again() {
+fn after_a_loss_the_old_znode_is_deleted_before_contending_again() {
     let (mut model, mut client) = (Model::new(), Client::new(1));
     let mut lock = Lock::new(Layout::Curator, "/l".parse().expect("valid"));
     lock.handle(Input::Renewed(FOREVER));
@@ -342,7 +342,7 @@ fn observers_see_each_leader_in_order_and_never_an_older_proposal() {
 }
 
 #[test]
-fn a_predecessor_that_goes_between_two_pages_is_not_missed() {
+fn a_predecessor_deleted_between_two_pages_is_not_missed() {
     let mut lock = Lock::new(Layout::Kazoo, "/l".parse().expect("valid"));
     lock.handle(Input::Renewed(FOREVER));
     lock.acquire([1; 16], Bytes::new());

@@ -256,7 +256,7 @@ fn tells() -> Vec<ServerPayload> {
 }
 
 #[test]
-fn every_word_comes_back_as_it_was() {
+fn every_message_round_trips() {
     let asks: Vec<ClientMessage> =
         asks().into_iter().zip(1..).map(|(what, number)| ClientMessage { number, what }).collect();
     let mut frame = BytesMut::new();
@@ -273,7 +273,7 @@ fn every_word_comes_back_as_it_was() {
 }
 
 #[test]
-fn what_is_cut_off_is_refused() {
+fn truncated_messages_are_refused() {
     for what in asks() {
         let mut frame = BytesMut::new();
         ClientMessage { number: 300, what }.put(&mut frame);
@@ -289,7 +289,7 @@ fn what_is_cut_off_is_refused() {
 /// Pins the encoding of each message of version 1, which later releases must still read and send.
 /// Add a line for a new message, and never change an existing one.
 #[test]
-fn the_words_of_version_1_stay_as_they_are() {
+fn the_encoding_of_version_1_is_unchanged() {
     let line = |kind: &str, frame: BytesMut| {
         let hex: String = frame.iter().map(|byte| format!("{byte:02x}")).collect();
         format!("{kind} {hex}")

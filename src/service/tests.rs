@@ -174,7 +174,7 @@ fn after_a_pause_the_old_job_is_not_polled_again() {
 /// The clocks of a paused machine do not count the pause. When its wall clock is corrected, earlier
 /// deadlines must be shortened.
 #[test]
-fn a_paused_machine_suspends_what_it_holds() {
+fn a_paused_machine_suspends_its_leases() {
     let mut trio = Trio::new();
     let (now, paused) = (Arc::clone(&trio.now), Arc::new(Mutex::new(Duration::ZERO)));
     let shown = Arc::clone(&paused);
@@ -196,7 +196,7 @@ fn a_paused_machine_suspends_what_it_holds() {
 }
 
 #[test]
-fn the_host_wakes_whoever_waits_at_the_very_end_of_a_lease() {
+fn the_host_wakes_waiters_exactly_at_the_end_of_a_lease() {
     let mut trio = Trio::new();
     let (trace, service) = (Trace::default(), service(&trio, 1));
     let mut lead = pin!(service.lead("/leader", |term| trace.begin(term)));
@@ -224,7 +224,7 @@ fn the_host_wakes_whoever_waits_at_the_very_end_of_a_lease() {
 }
 
 #[test]
-fn states_are_told_once_each_and_only_the_newest() {
+fn states_are_delivered_once_each_and_only_the_newest() {
     let mut trio = Trio::new();
     let session = trio.session(1);
     let (mut states, mut late) = (session.states(), session.states());
@@ -247,7 +247,7 @@ fn states_are_told_once_each_and_only_the_newest() {
 }
 
 #[test]
-fn what_a_lease_and_a_lock_say_ends_with_them_and_with_the_member() {
+fn the_states_of_a_lease_and_a_lock_end_with_them_and_with_the_member() {
     let mut trio = Trio::new();
     let session = trio.session(1);
     let lease = trio.wait(session.grant_lease(TTL)).expect("granted");
@@ -287,7 +287,7 @@ fn a_job_that_returns_resigns_first() {
 }
 
 #[test]
-fn work_under_a_lock_is_alone_and_says_when_it_lost_the_lock() {
+fn work_under_a_lock_is_exclusive_and_reports_a_lost_lock() {
     let mut trio = Trio::new();
     let (one, two) = (service(&trio, 1), service(&trio, 2));
     let (first, second) = (Trace::default(), Trace::default());
@@ -344,7 +344,7 @@ fn a_service_uses_the_names_of_the_layout_that_it_is_given() {
 }
 
 #[test]
-fn a_registration_comes_back_when_somebody_has_deleted_it() {
+fn a_registration_is_recreated_after_its_deletion() {
     let mut trio = Trio::new();
     let (one, two) = (service(&trio, 1), service(&trio, 2));
     let here = trio.wait(one.register("/workers", "one")).expect("made");
@@ -366,7 +366,7 @@ fn a_registration_comes_back_when_somebody_has_deleted_it() {
 }
 
 #[test]
-fn a_registration_comes_back_after_a_lost_session() {
+fn a_registration_is_recreated_after_a_lost_session() {
     let mut trio = Trio::new();
     let (one, two) = (service(&trio, 1), service(&trio, 2));
     let here = trio.wait(one.register("/a/workers", "one")).expect("made");
@@ -444,7 +444,7 @@ fn a_followed_value_is_as_new_as_any_answer() {
 
 /// A reader that has started over is ahead of the events that are still in flight.
 #[test]
-fn what_a_reader_began_with_is_not_replaced_by_what_came_before_it() {
+fn the_initial_value_of_a_reader_is_not_replaced_by_older_events() {
     let mut trio = Trio::new();
     let (path, client) = (Path::new("/value").expect("valid"), trio.client(1));
     trio.wait(client.create(&path, "old", CreateMode::Persistent)).expect("made");
@@ -463,7 +463,7 @@ fn what_a_reader_began_with_is_not_replaced_by_what_came_before_it() {
 }
 
 #[test]
-fn changes_are_told_to_each_reader_and_end_with_the_member() {
+fn changes_reach_each_reader_and_end_with_the_member() {
     let mut trio = Trio::new();
     let (service, writer) = (service(&trio, 1), service(&trio, 2));
     let mut config = trio.wait(service.follow("/a/b")).expect("armed");
@@ -528,7 +528,7 @@ fn the_error_for_an_invalid_path_names_the_path() {
 }
 
 #[test]
-fn what_trying_again_cannot_mend_is_an_error() {
+fn a_permanent_failure_is_an_error() {
     let mut trio = Trio::new();
     let (service, client) = (service(&trio, 1), trio.client(1));
     let (path, read) = (Path::new("/mine").expect("valid"), crate::Rights::READ);

@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_beyond_its_limit_is_at_it() {
+    fn values_are_clamped_to_their_limits() {
         let bounded = Strengths {
             loss_ppm: 5..=u32::MAX,
             drift_ppm: u32::MAX..=u32::MAX,

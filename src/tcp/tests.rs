@@ -176,7 +176,7 @@ fn answer_requests(member: &Member) {
 }
 
 #[test]
-fn delivers_in_order_and_says_from_whom() {
+fn delivers_in_order_with_the_sender() {
     // Not `quick`: on a busy machine its 400 ms idle timeout could expire and drop frames in
     // flight.
     let patient = TcpOptions::default;

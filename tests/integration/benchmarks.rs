@@ -92,7 +92,7 @@ fn a_program_that_measures_nothing_is_named() {
 }
 
 #[test]
-fn the_command_line_says_what_is_compared() {
+fn the_command_line_selects_the_comparison() {
     assert!(asked(&["--quick", "--json", "FILE"]).unwrap().is_none());
     assert!(!baseline::compare(&[]).unwrap());
     let baseline = asked(&["--only", "write", "--beside", "old"]).unwrap().unwrap();

@@ -252,7 +252,7 @@ fn two_snapshots_in_quick_succession_are_taken() {
 /// openraft issue 2080: a leader that could reach only one member kept sending heartbeats, which
 /// prevented that member from electing a new leader with a connected majority.
 #[test]
-fn a_leader_without_a_majority_gives_way_to_those_who_have_one() {
+fn a_leader_without_a_quorum_does_not_block_an_election() {
     let mut cluster = Cluster::new(5);
     cluster.elect(1);
     cluster.write(1, create("/a", "")).expect("written");
@@ -279,7 +279,7 @@ fn a_leader_without_a_majority_gives_way_to_those_who_have_one() {
 /// openraft issue 2111: a member that can reach a follower but not the leader must neither raise
 /// the term nor depose the leader.
 #[test]
-fn who_does_not_hear_the_leader_does_not_disturb_it() {
+fn a_member_that_cannot_reach_the_leader_does_not_disrupt_it() {
     let mut cluster = Cluster::new(5);
     cluster.elect(1);
     cluster.write(1, create("/a", "")).expect("written");
@@ -301,7 +301,7 @@ fn who_does_not_hear_the_leader_does_not_disturb_it() {
 /// etcd issue 20418: after a pause, a leader counted late responses to earlier heartbeats towards a
 /// read, and returned stale data.
 #[test]
-fn a_leader_that_stood_still_answers_no_read_from_before() {
+fn a_paused_leader_serves_no_stale_read() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.write(1, create("/a", "old")).expect("written");
@@ -361,7 +361,7 @@ fn a_leader_that_stood_still_answers_no_read_from_before() {
 /// etcd issue 14571: each member checked permissions against its local state at the time, and their
 /// states diverged.
 #[test]
-fn a_right_is_decided_alike_on_every_member() {
+fn permissions_are_decided_identically_on_every_member() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     let alice = Identity::X509(Subject::new("alice").expect("short"));

@@ -372,7 +372,7 @@ fn nothing_acknowledged_is_lost_when_the_power_fails() {
 /// Tests the harness itself. If fsync does nothing, acknowledged writes must be lost, or the
 /// members must refuse to open their stores.
 #[test]
-fn an_fsync_that_does_nothing_is_found_out() {
+fn an_fsync_that_does_nothing_is_detected() {
     let lost = (1..=10).filter(|&seed| {
         let run = std::panic::catch_unwind(|| power_cuts(seed, Disks::Lying));
         !matches!(run, Ok(Ok(_)))

@@ -55,7 +55,7 @@ fn path(text: &str) -> quorate::Path {
 /// The client starts with one address. Each member is restarted once, beginning with the connected
 /// one.
 #[test]
-fn writes_go_on_exactly_once_and_in_order_while_each_member_is_restarted() {
+fn writes_continue_exactly_once_and_in_order_while_each_member_is_restarted() {
     let mut cluster = Cluster::start(TcpOptions::default());
     let client = Client::connect([&cluster.founders.addresses()[0]]).start().unwrap();
     let session = client.open_session(Duration::from_secs(10)).wait().unwrap();
@@ -145,7 +145,7 @@ fn the_connection_ends_with_the_last_handle() {
 }
 
 #[test]
-fn only_who_knows_the_secret_is_served_and_others_are_told_why() {
+fn only_clients_with_the_secret_are_served_and_others_get_the_reason() {
     let secret = |text: &str| ClusterSecret::new(text).unwrap();
     let mut options = TcpOptions::default();
     options.secret = Some(secret("0123456789abcdef"));
@@ -207,7 +207,7 @@ fn credentials_on_the_builder_survive_transport_options() {
 
 /// A user without permission is refused. An authenticated superuser can change the membership.
 #[test]
-fn lists_of_rights_hold_for_users() {
+fn acls_apply_to_users() {
     let (ann, chief) = (("ann", "pw"), ("chief", "secret"));
     let mut options = TcpOptions::default();
     options.superusers = vec![Identity::Digest(DigestId::of_password(chief.0, chief.1).unwrap())];
@@ -232,7 +232,7 @@ fn lists_of_rights_hold_for_users() {
 
 #[cfg(feature = "tls")]
 #[test]
-fn a_certificate_is_who_a_client_is_and_none_is_no_way_in() {
+fn a_certificate_identifies_a_client_and_is_required() {
     use quorate::tls::{Certificates, MemberCertificates};
     use testkit::certificates::Authority;
 

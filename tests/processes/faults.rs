@@ -24,13 +24,13 @@ use crate::{
 };
 
 #[test]
-fn histories_are_right_while_processes_are_stopped_killed_and_cut_off() {
+fn histories_are_correct_while_processes_are_stopped_killed_and_partitioned() {
     histories_are_right(Vec::new());
 }
 
 #[cfg(feature = "tls")]
 #[test]
-fn histories_are_right_while_members_with_certificates_are_stopped_killed_and_cut_off() {
+fn histories_are_correct_while_tls_members_are_stopped_killed_and_partitioned() {
     let authority = testkit::certificates::Authority::new();
     let files = authority.write(&["member.member"], "member", 2040);
     let mut trust = Vec::new();

@@ -71,7 +71,7 @@ impl Cluster {
 }
 
 #[test]
-fn a_client_outside_loses_nothing_while_members_are_killed_stopped_and_cut_off() {
+fn a_remote_client_loses_nothing_while_members_are_killed_stopped_and_partitioned() {
     let mut random = XorShift(seed());
     let listen = ports::addresses::<3>().to_vec();
     let wires: Vec<Link> = listen.iter().map(|it| Link::to(it)).collect();

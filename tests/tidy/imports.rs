@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn every_form_of_import_is_seen() {
+    fn every_form_of_import_is_found() {
         let bad = [
             "use crate::node::Message;",
             "use crate::{id::NodeId, node::Message};",
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_allowed_is_not_found() {
+    fn allowed_imports_are_not_reported() {
         let good = [
             "use crate::{id::{NodeId, Zxid}, op::Op, command::Command, proto};",
             "use super::{tree, View};",
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_and_strangers_hold() {
+    fn rows_and_forbidden_imports_are_enforced() {
         let bad = [
             ("src/id.rs", "use crate::op::Op;"),
             ("src/command.rs", "use crate::wire::Frame;"),
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn raft_is_seen_outside_its_room() {
+    fn raft_is_found_outside_consensus() {
         let count = |path, text| raft(&Source::new(path, text)).len();
         assert_eq!(count("src/node/mod.rs", "use raft::RawNode;"), 1);
         assert_eq!(count("src/node/mod.rs", "use raft;"), 1);
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn dead_files_are_seen() {
+    fn dead_files_are_found() {
         let files = [
             Source::new("src/lib.rs", "mod a; mod b;"),
             Source::new("src/a.rs", ""),

@@ -137,7 +137,7 @@ fn files_and_lines_are_short() {
 }
 
 #[test]
-fn names_say_what_things_are() {
+fn type_names_are_descriptive() {
     report(all_code().iter().flat_map(names::types).collect());
 }
 
@@ -154,7 +154,7 @@ fn programs_print_the_sentence_of_an_error() {
 }
 
 #[test]
-fn the_manual_tells_of_each_end_refusal_and_wait() {
+fn the_manual_documents_every_error_and_wait() {
     let page = files("docs", &["problems.md"]).pop().expect("it is in the manual");
     report(core().iter().flat_map(|file| manual::undocumented(file, &page.text)).collect());
 }
@@ -173,7 +173,7 @@ fn sources_and_documents_are_ascii_and_name_no_machine() {
 }
 
 #[test]
-fn each_dependency_says_why() {
+fn each_dependency_has_a_reason() {
     let is_manifest = |file: &Source| ["Cargo.toml", "cli/Cargo.toml"].contains(&&*file.path);
     let manifests: Vec<_> = documents().into_iter().filter(is_manifest).collect();
     assert_eq!(manifests.len(), 2);

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn empty_words_are_seen() {
+    fn empty_words_are_found() {
         let count = |text| types(&Source::new("src/a.rs", text)).len();
         for text in [
             "struct PeerImpl;",

@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn links_that_lead_nowhere_are_seen() {
+    fn broken_links_are_found() {
         let text = "[a](../a.md) [b](../b.md)\n[c](../a.md#one-thing-and-more)\n[d](../a.md#two)\n\
             [e](https://e)\n# F\n[f](#f)\n```\n[g](g)\n```\n";
         let found = links(&Source::new("docs/design/x.md", text), read);
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_and_headings_that_are_gone_are_seen() {
+    fn missing_pages_and_headings_are_found() {
         let text = "//! See docs/a.md, \"One thing,\n//! and `more`\".\n// docs/b.md has it.\n\
             /// (docs/a.md, \"Two\")\n// (docs/a.md)\n";
         let found = pages(&Source::new("src/x.rs", text), read);

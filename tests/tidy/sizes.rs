@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_files_are_seen() {
+    fn long_files_are_found() {
         let code = "x;\n";
         let tests = |count| format!("mod tests {{\n{}}}\n", code.repeat(count));
         let size = |path, text: &str| file(&Source::new(path, text)).is_some();
@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn long_lines_are_seen() {
+    fn long_lines_are_found() {
         let text = format!("{}\n{}\n", "x".repeat(100), "x".repeat(101));
         let found = lines(&Source::new("src/a.rs", &text));
         assert_eq!(found.iter().map(|it| it.line).collect::<Vec<_>>(), [2]);

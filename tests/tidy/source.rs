@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blanks_what_is_not_code() {
+    fn blanks_comments_and_literals() {
         let rows = [
             ("a // use crate::x\nb", "a b"),
             ("a /* x /* y */ z */ b", "a b"),

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn leftovers_are_seen() {
+    fn leftovers_are_found() {
         let text =
             "f();\ntodo!();\n// FIXME later\n#[ignore]\nunimplemented!(\"x\");\nlet todo = 1;";
         assert_eq!(lines(leftovers(&Source::new("src/a.rs", text))), [2, 4, 5, 3]);
@@ -167,14 +167,14 @@ mod tests {
     }
 
     #[test]
-    fn programs_that_print_debug_are_seen() {
+    fn programs_that_print_debug_are_found() {
         let text = "fn main() -> Result<(), Box<dyn Error>> {}\nfn main() -> Outcome<()> {}\n\
             fn main() -> ExitCode {}\nfn main() {}\nfn run() -> Outcome<()> {}\n";
         assert_eq!(lines(mains(&Source::new("examples/a.rs", text))), [1, 2]);
     }
 
     #[test]
-    fn let_chains_are_seen() {
+    fn let_chains_are_found() {
         let bad = [
             "if let Some(x) = y && z {}",
             "if a && let Some(x) = y {}",
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn wide_characters_and_machines_are_seen() {
+    fn non_ascii_characters_and_machine_paths_are_found() {
         let text = "a\n\u{2014}\n";
         assert_eq!(lines(ascii(&Source::new("README.md", text))), [2]);
         let text = "see /home/me/x\nsee /jobs/a\n";
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn dependencies_without_a_reason_are_seen() {
+    fn dependencies_without_a_reason_are_found() {
         let text = "[package]\nname = 'x'\n[dependencies]\na = '1' # because of this and that\n\
             b = '1'\nc = '1' # x\n[dev-dependencies]\nd = '1'\n[dependencies.e]\nversion = '1'\n";
         assert_eq!(lines(dependencies(&Source::new("Cargo.toml", text))), [5, 6, 8, 9]);

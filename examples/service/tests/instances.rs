@@ -105,7 +105,7 @@ impl Drop for World {
 }
 
 #[test]
-fn one_instance_works_at_a_time_whatever_befalls_them() {
+fn one_instance_works_at_a_time_under_faults() {
     let at = testkit::ports::addresses::<6>();
     let mut world = World::new(&at[..3]);
     (0..3).for_each(|it| world.start(it, &it.to_string(), &at[it], false));

@@ -4,7 +4,7 @@
 use super::*;
 
 #[test]
-fn c1_what_does_not_fit_together_does_not_open() {
+fn c1_inconsistent_state_does_not_open() {
     let open = |hard_state, entries| {
         let restored = RestoredLog {
             hard_state,
@@ -83,7 +83,7 @@ fn c1_entries_that_the_snapshot_covers_are_kept_when_contiguous() {
 }
 
 #[test]
-fn c2_only_what_is_applied_leaves_memory_and_a_snapshot_waits_for_its_receiver() {
+fn c2_only_applied_entries_are_compacted_and_a_snapshot_waits_for_its_receiver() {
     let mut node = follower();
     let bytes = node.raw.store().bytes();
     node.compact(99);
@@ -123,7 +123,7 @@ fn c3_nothing_is_fed_while_a_barrier_is_out() {
 }
 
 #[test]
-fn c3_raft_hears_of_a_change_only_when_no_barrier_is_out() {
+fn c3_a_change_is_applied_only_when_no_barrier_is_pending() {
     let mut node = follower();
     let data = MembershipChange::AddLearner(id(4)).encode(Bytes::new());
     let change = LogEntry::new(6, 2, EntryKind::Membership, data);
@@ -174,7 +174,7 @@ fn c6_appends_are_durable_in_order_and_nothing_is_acknowledged_before() {
 }
 
 #[test]
-fn what_only_tells_of_a_commit_is_answered_once_after_each_heartbeat() {
+fn commit_only_appends_get_one_response_per_heartbeat() {
     let mut node = follower();
     let mut answers = |message| -> Vec<u64> {
         node.step(id(2), message).unwrap();
@@ -193,7 +193,7 @@ fn what_only_tells_of_a_commit_is_answered_once_after_each_heartbeat() {
 }
 
 #[test]
-fn c6_a_leader_goes_on_behind_its_appends_and_does_not_count_them() {
+fn c6_a_leader_continues_with_pending_appends_and_does_not_count_them() {
     let mut node = leader();
     for data in ["a", "b"] {
         node.propose(Bytes::from_static(data.as_bytes())).unwrap();
@@ -222,7 +222,7 @@ fn flush_unpersisted(node: &mut Consensus) {
 }
 
 #[test]
-fn c4_nobody_campaigns_on_entries_that_are_not_durable() {
+fn c4_no_node_campaigns_on_entries_that_are_not_durable() {
     // A single voter would lead at once, and raft asserts that its log is durable by then.
     let mut node = Consensus::open(options(1), founding(&[1], &[])).unwrap();
     node.step(id(2), append(2, (1, 1), 1, entries(2, 3, 2))).unwrap();

@@ -96,7 +96,7 @@ fn h3_an_append_after_nothing_is_not_acknowledged() {
 }
 
 #[test]
-fn h5_what_was_restored_counts_as_durable_and_what_was_not_drained_does_not() {
+fn h5_restored_entries_count_as_durable_and_undrained_ones_do_not() {
     // raft assumes that restored entries are durable, which the log must ensure. Later entries
     // count only after `persisted`.
     let mut restored = founding(&[1], &[]);
@@ -149,7 +149,7 @@ fn h7_terms_of_entries_neither_fall_nor_pass_the_leaders() {
 }
 
 #[test]
-fn h8_nobody_has_a_priority() {
+fn h8_no_node_has_a_priority() {
     let mut node = follower();
     for priority in [-1, 1, i64::MIN, i64::MAX] {
         let request = RaftMessage { priority, ..vote_request(VOTE, 3, 5, 2) };
@@ -216,7 +216,7 @@ fn h10_a_restarted_node_gets_the_changes_after_its_snapshot_again() {
 }
 
 #[test]
-fn h11_node_0_is_nobody() {
+fn h11_node_0_does_not_exist() {
     // `NodeId` excludes 0, so no sender is 0, and the absence of a vote is not a vote for node 0.
     assert_eq!(NodeId::new(0), None);
     let result = follower().step(id(1), vote_request(VOTE, 3, 5, 2));

@@ -269,7 +269,7 @@ fn l6_each_refusal_of_a_proposal_has_its_name() {
 }
 
 #[test]
-fn l7_a_removed_node_disturbs_nobody() {
+fn l7_a_removed_node_does_not_disrupt_the_cluster() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[]);
     cluster.elect(1);
     // Node 3 does not learn of its removal, and campaigns forever.

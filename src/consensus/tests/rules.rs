@@ -70,7 +70,7 @@ fn v_each_type_has_its_own_fields_only() {
 }
 
 #[test]
-fn v_nobody_asks_for_a_snapshot() {
+fn v_snapshot_requests_are_rejected() {
     for kind in KINDS {
         let message = RaftMessage { request_snapshot: 1, ..message(kind, 2) };
         let expected = Rejected::Misbehaving(Misbehaving::RequestSnapshot);
@@ -124,7 +124,7 @@ fn v_a_pre_vote_of_another_campaign_does_not_count() {
 }
 
 #[test]
-fn v_votes_of_strangers_do_not_count() {
+fn v_votes_of_non_members_do_not_count() {
     let mut node = candidate();
     let result = node.step(id(9), message(VOTE_RESPONSE, 3));
     assert_eq!(result, Err(Rejected::Ignored(Ignored::NotAMember)));

@@ -41,7 +41,7 @@ fn view(trio: &mut Trio, view: impl Fn() -> Completion<View>) -> View {
 }
 
 #[test]
-fn a_handle_may_what_its_identities_may() {
+fn a_handle_has_the_permissions_of_its_identities() {
     let mut trio = Trio::new();
     let world = trio.client(1);
     let owner = world.with_identities(ann());
@@ -122,7 +122,7 @@ fn take(trio: &mut Trio, watcher: &mut Watcher) -> Option<Changes> {
 }
 
 #[test]
-fn watches_locks_and_elections_have_the_rights_of_who_asks() {
+fn watches_locks_and_elections_have_the_permissions_of_their_caller() {
     let mut trio = Trio::new();
     let world = trio.client(2);
     let owner = world.with_identities(ann());
@@ -179,7 +179,7 @@ fn watches_locks_and_elections_have_the_rights_of_who_asks() {
 
 /// A session takes the identities of the client that attaches it.
 #[test]
-fn a_session_that_is_attached_has_the_identities_of_who_attaches_it() {
+fn an_attached_session_has_the_identities_of_the_attaching_client() {
     let mut trio = Trio::new();
     let owner = trio.client(1).with_identities(ann());
     let at = path("/ann");
@@ -200,7 +200,7 @@ fn a_session_that_is_attached_has_the_identities_of_who_attaches_it() {
 }
 
 #[test]
-fn what_is_asked_too_often_is_refused_with_a_time_and_nothing_passes_it() {
+fn a_rate_limited_request_gets_a_retry_delay_and_is_not_overtaken() {
     let mut trio = Trio::new();
     trio.hosts[0] = None;
     let (board, now) = (trio.board.clone(), Arc::clone(&trio.now));

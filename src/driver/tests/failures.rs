@@ -54,7 +54,7 @@ pub(super) fn make(client: &Client, name: &str, bytes: usize) -> Completion<Writ
 }
 
 #[test]
-fn a_disk_that_fails_ends_its_host_and_the_others_go_on() {
+fn a_disk_failure_stops_its_host_and_the_others_continue() {
     for fault in [Fault::FailSync(1), Fault::FailWrite(1)] {
         let (mut trio, disks) = on_disks();
         let leader = trio.leader();
@@ -127,7 +127,7 @@ pub(crate) fn fill_up(trio: &mut Trio, disks: &[MemoryFs; 3], leader: u64) {
 }
 
 #[test]
-fn a_nearly_full_disk_refuses_what_grows_and_takes_what_shrinks() {
+fn a_nearly_full_disk_refuses_growth_and_accepts_deletes() {
     let (mut trio, disks) = on_disks();
     let leader = trio.leader();
     let (client, session) = (trio.client(leader), trio.session(leader));
@@ -162,7 +162,7 @@ fn a_nearly_full_disk_refuses_what_grows_and_takes_what_shrinks() {
 }
 
 #[test]
-fn rot_at_rest_ends_the_node_though_nobody_writes() {
+fn corruption_at_rest_stops_an_idle_node() {
     let (mut trio, disks) = on_disks();
     let client = trio.client(1);
     for n in 0..40 {
@@ -186,7 +186,7 @@ fn rot_at_rest_ends_the_node_though_nobody_writes() {
 }
 
 #[test]
-fn a_driver_says_why_its_node_has_ended() {
+fn a_driver_reports_why_its_node_stopped() {
     let fs = MemoryFs::new();
     let config = Config::founding(ClusterId::named("trio"), id(1), [id(1)])
         .found_at_once(true)
@@ -294,7 +294,7 @@ fn rule_7_a_full_inbox_leaves_no_hole_in_a_session() {
 }
 
 #[test]
-fn rule_9_an_opening_whose_outcome_is_unknown_is_repeated_with_its_secret() {
+fn rule_9_an_open_with_an_unknown_outcome_is_retried_with_its_secret() {
     let mut trio = Trio::new();
     let away = trio.leader() % 3 + 1;
     let (client, ttl) = (trio.client(away), Duration::from_secs(3));
@@ -311,7 +311,7 @@ fn rule_9_an_opening_whose_outcome_is_unknown_is_repeated_with_its_secret() {
 }
 
 #[test]
-fn without_random_bytes_there_are_no_secrets_and_the_node_goes_on() {
+fn without_random_bytes_there_are_no_secrets_and_the_node_continues() {
     let mut trio = Trio::new();
     let session = trio.session(1);
     let host = trio.hosts[0].take().expect("it runs");

@@ -8,7 +8,7 @@ use crate::{
 };
 
 /// Returns the next response for a gateway client, skipping renewals.
-fn told(trio: &mut Trio, gateway: &Gateway, client: u64) -> GatewayAnswer {
+fn next_response(trio: &mut Trio, gateway: &Gateway, client: u64) -> GatewayAnswer {
     let mut events = Vec::new();
     trio.until("the client is told", |_| {
         gateway.take(&mut events);
@@ -26,13 +26,13 @@ fn attach(session: SessionId, secret: Secret) -> GatewayRequest {
 }
 
 #[test]
-fn a_session_goes_from_a_handle_to_a_gateway_and_back_and_each_owner_learns_of_it() {
+fn a_session_moves_between_a_handle_and_a_gateway_and_each_owner_is_notified() {
     let mut trio = Trio::new();
     let handle = trio.session(1);
     let key = handle.key();
     let gateway = trio.client(1).gateway(|| {});
     gateway.send(vec![(7, attach(key.session, key.secret))]);
-    let GatewayAnswer::Session(Ok(attachment)) = told(&mut trio, &gateway, 7) else {
+    let GatewayAnswer::Session(Ok(attachment)) = next_response(&mut trio, &gateway, 7) else {
         panic!("the secret is right");
     };
     assert_eq!(handle.over(), Some(Detach::Moved), "it is told no later than the next owner");
@@ -45,7 +45,7 @@ fn a_session_goes_from_a_handle_to_a_gateway_and_back_and_each_owner_learns_of_i
         acl: None,
     };
     gateway.send(vec![(7, GatewayRequest::Txn(create.into()))]);
-    let answer = told(&mut trio, &gateway, 7);
+    let answer = next_response(&mut trio, &gateway, 7);
     let GatewayAnswer::Reply { result: Ok(Outcome::Created { .. }), .. } = answer else {
         panic!("{answer:?}");
     };
@@ -53,7 +53,7 @@ fn a_session_goes_from_a_handle_to_a_gateway_and_back_and_each_owner_learns_of_i
     let next = SessionKey::new(key.session, key.secret, attachment.epoch + 1);
     let attached = trio.client(1).attach(next);
     let back = trio.wait(attached).expect("the secret is right");
-    assert_eq!(told(&mut trio, &gateway, 7), GatewayAnswer::Over(Detach::Moved));
+    assert_eq!(next_response(&mut trio, &gateway, 7), GatewayAnswer::Over(Detach::Moved));
     // The client's departure must not affect the session's next owner.
     gateway.send(vec![(7, GatewayRequest::Leave)]);
     drop(gateway);
@@ -74,7 +74,7 @@ fn a_client_that_leaves_a_gateway_stops_its_session_and_no_other() {
     };
     let opened = [1, 2].map(|client| {
         gateway.send(vec![(client, open(client as u8))]);
-        match told(&mut trio, &gateway, client) {
+        match next_response(&mut trio, &gateway, client) {
             GatewayAnswer::Session(Ok(attachment)) => attachment.session,
             other => panic!("{other:?}"),
         }
@@ -100,7 +100,7 @@ fn a_session_with_the_last_epoch_is_refused_to_a_gateway() {
     let _session = trio.wait(attached).expect("the secret is right");
     let gateway = trio.client(1).gateway(|| {});
     gateway.send(vec![(7, attach(key.session, key.secret))]);
-    let refused = told(&mut trio, &gateway, 7);
+    let refused = next_response(&mut trio, &gateway, 7);
     let GatewayAnswer::Session(Err(Error::Request(RequestError::Op(error)))) = refused else {
         panic!("{refused:?}");
     };

@@ -39,7 +39,7 @@ fn a_lock_leaves_nothing_behind_and_can_be_taken_again() {
 }
 
 #[test]
-fn a_refusal_that_would_come_again_ends_a_wait_for_a_place() {
+fn a_permanent_refusal_ends_the_wait_to_join_a_queue() {
     let mut trio = Trio::new();
     let session = trio.session(1);
     let mut acquire = session.campaign(&path("/election"), vec![7; 2 << 20]);
@@ -148,7 +148,7 @@ impl Wake for ReadingWaker {
 }
 
 #[test]
-fn a_view_has_what_its_client_was_told() {
+fn a_view_reflects_every_response_of_its_client() {
     let mut trio = Trio::new();
     let client = trio.client(1);
     let watch = client.watch(Filter::Subtree(path("/")), None);
@@ -168,7 +168,7 @@ fn a_view_has_what_its_client_was_told() {
 }
 
 #[test]
-fn a_session_that_is_over_says_so_to_everything() {
+fn every_call_on_an_ended_session_reports_the_end() {
     let mut trio = Trio::new();
     let session = trio.session(1);
     let clone = session.clone();
@@ -190,7 +190,7 @@ fn a_session_that_is_over_says_so_to_everything() {
 }
 
 #[test]
-fn what_is_asked_of_a_host_that_is_gone_is_not_asked_again_there() {
+fn requests_to_a_stopped_host_are_not_retryable() {
     let mut trio = Trio::new();
     let client = trio.client(1);
     trio.hosts[0] = None;

@@ -97,7 +97,7 @@ fn a_lease_that_is_cut_off_is_suspended_before_it_ends() {
 }
 
 #[test]
-fn a_lease_goes_where_its_session_goes() {
+fn a_lease_moves_with_its_session() {
     let mut trio = Trio::new();
     let here = trio.session(1);
     let lease = granted(&mut trio, &here);

@@ -17,7 +17,7 @@ fn locked(trio: &mut Trio, n: u64) -> (Session, crate::client::LockGuard) {
 
 /// A graceful shutdown without a quorum must get a response, or it would never finish.
 #[test]
-fn a_release_without_a_majority_is_answered_in_time_and_goes_on() {
+fn a_release_without_a_quorum_is_answered_in_time_and_continues() {
     let mut trio = Trio::new();
     let at = trio.leader() % 3 + 1;
     let (session, guard) = locked(&mut trio, at);
@@ -37,7 +37,7 @@ fn a_release_without_a_majority_is_answered_in_time_and_goes_on() {
 /// A service drops its handles and then its node. The other members must not have to wait for its
 /// session to expire, or for an election timeout.
 #[test]
-fn an_orderly_end_leaves_nobody_waiting() {
+fn a_graceful_shutdown_does_not_delay_other_members() {
     let mut trio = Trio::new();
     let first = trio.leader();
     let (session, guard) = locked(&mut trio, first);

@@ -27,7 +27,7 @@ fn no_room(error: &Error) -> bool {
 }
 
 #[test]
-fn a_leader_without_room_hands_over_refuses_writes_answers_reads_and_goes_on() {
+fn a_leader_with_a_full_disk_hands_over_refuses_writes_and_serves_reads() {
     let (mut trio, disks) = on_disks();
     let full = trio.leader();
     let (client, other) = (trio.client(full), trio.client(full % 3 + 1));
@@ -58,7 +58,7 @@ fn a_leader_without_room_hands_over_refuses_writes_answers_reads_and_goes_on() {
 }
 
 #[test]
-fn members_that_fill_up_together_live_and_go_on_together() {
+fn members_whose_disks_fill_up_together_survive_and_recover() {
     let (mut trio, disks) = on_disks();
     let clients = [1, 2, 3].map(|n| trio.client(n));
     trio.wait(make(&clients[0], "/old", 1)).expect("there is room");
@@ -80,7 +80,7 @@ fn members_that_fill_up_together_live_and_go_on_together() {
 /// The write waits if the disk fails without reporting that it is full, or file descriptors run
 /// out.
 #[test]
-fn a_write_that_lacks_something_waits_and_the_member_lives() {
+fn a_write_waits_for_an_exhausted_resource_and_the_member_survives() {
     for fault in [Fault::NoSpace(1), Fault::NoDescriptors(1)] {
         let (mut trio, disks) = on_disks();
         let leader = trio.leader();

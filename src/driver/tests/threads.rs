@@ -23,11 +23,11 @@ use crate::{
 #[derive(Clone, Debug, Default)]
 struct FaultyFs {
     disk: MemoryFs,
-    oddity: Arc<Fault>,
+    control: Arc<FaultControl>,
 }
 
 #[derive(Default)]
-struct Fault {
+struct FaultControl {
     stalled: Gate<bool>,
     goes_on: Condvar,
     waited: AtomicU64,
@@ -37,7 +37,7 @@ struct Fault {
     loop_is_away: AtomicBool,
 }
 
-impl fmt::Debug for Fault {
+impl fmt::Debug for FaultControl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Oddity")
     }
@@ -46,18 +46,18 @@ impl fmt::Debug for Fault {
 #[derive(Debug)]
 struct FaultyFile {
     file: Box<dyn FsFile>,
-    oddity: Arc<Fault>,
+    control: Arc<FaultControl>,
 }
 
 impl FaultyFs {
     fn stall(&self, stalled: bool) {
-        *self.oddity.stalled.lock() = stalled;
-        self.oddity.goes_on.notify_all();
+        *self.control.stalled.lock() = stalled;
+        self.control.goes_on.notify_all();
     }
 
     fn wrap(&self, file: io::Result<Box<dyn FsFile>>) -> io::Result<Box<dyn FsFile>> {
-        let oddity = Arc::clone(&self.oddity);
-        Ok(Box::new(FaultyFile { file: file?, oddity }))
+        let control = Arc::clone(&self.control);
+        Ok(Box::new(FaultyFile { file: file?, control }))
     }
 }
 
@@ -105,16 +105,16 @@ impl FsFile for FaultyFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        if self.oddity.only_on_loop.load(Ordering::SeqCst) && !is_loops_thread() {
+        if self.control.only_on_loop.load(Ordering::SeqCst) && !is_loops_thread() {
             return Ok(());
         }
-        let mut stalled = self.oddity.stalled.lock();
+        let mut stalled = self.control.stalled.lock();
         if *stalled {
-            self.oddity.waited.fetch_add(1, Ordering::SeqCst);
-            self.oddity.goes_on.wait_while(&mut stalled, |stalled| *stalled);
+            self.control.waited.fetch_add(1, Ordering::SeqCst);
+            self.control.goes_on.wait_while(&mut stalled, |stalled| *stalled);
         }
         drop(stalled);
-        assert!(!self.oddity.panics.load(Ordering::SeqCst), "the disk's code has a bug");
+        assert!(!self.control.panics.load(Ordering::SeqCst), "the disk's code has a bug");
         self.file.sync_data()
     }
 
@@ -124,7 +124,7 @@ impl FsFile for FaultyFile {
 }
 
 /// Starts three drivers, each with a disk thread.
-fn on_odd_disks() -> (Vec<Driver>, [FaultyFs; 3]) {
+fn on_faulty_disks() -> (Vec<Driver>, [FaultyFs; 3]) {
     let (board, ids) = (MemoryNetwork::new(), [1, 2, 3].map(id));
     let disks = [(); 3].map(|()| FaultyFs::default());
     let drivers = ids.map(|id| {
@@ -161,8 +161,8 @@ fn make(client: &Client, name: &str) -> Completion<Written> {
 /// Another member becomes the leader during the stall. The stalled one then follows, and no write
 /// is lost or applied twice.
 #[test]
-fn a_disk_that_stalls_costs_its_node_the_leadership_and_nobody_a_write() {
-    let (drivers, disks) = on_odd_disks();
+fn a_disk_stall_moves_the_leadership_and_loses_no_write() {
+    let (drivers, disks) = on_faulty_disks();
     let first = leader(&drivers, None);
     let session = drivers[first].client().open_session(Duration::from_secs(30)).wait();
     let session = session.expect("a leader");
@@ -179,7 +179,7 @@ fn a_disk_that_stalls_costs_its_node_the_leadership_and_nobody_a_write() {
         let name = format!("/d{n}");
         until("a write beside the stall", || make(drivers[second].client(), &name).wait().ok());
     }
-    assert!(disks[first].oddity.waited.load(Ordering::SeqCst) > 0, "nothing met the stall");
+    assert!(disks[first].control.waited.load(Ordering::SeqCst) > 0, "nothing met the stall");
     assert!(stuck.iter_mut().all(|it| !it.is_done()), "answered before it was durable here");
     disks[first].stall(false);
     for answer in stuck {
@@ -203,7 +203,7 @@ fn a_disk_that_stalls_costs_its_node_the_leadership_and_nobody_a_write() {
 #[test]
 #[expect(clippy::disallowed_methods, reason = "these drivers run in real time")]
 fn a_disk_that_hangs_holds_up_no_answer_no_status_and_no_stop() {
-    let (mut drivers, disks) = on_odd_disks();
+    let (mut drivers, disks) = on_faulty_disks();
     let first = leader(&drivers, None);
     let client = drivers[first].client().clone();
     let session = client.open_session(Duration::from_secs(30)).wait().expect("a leader");
@@ -240,11 +240,11 @@ fn a_disk_that_hangs_holds_up_no_answer_no_status_and_no_stop() {
 /// members continue.
 #[test]
 fn a_disk_thread_that_panics_ends_its_node() {
-    let (mut drivers, disks) = on_odd_disks();
+    let (mut drivers, disks) = on_faulty_disks();
     let first = leader(&drivers, None);
     let client = drivers[first].client().clone();
     make(&client, "/before").wait().expect("all is well");
-    disks[first].oddity.panics.store(true, Ordering::SeqCst);
+    disks[first].control.panics.store(true, Ordering::SeqCst);
     let error = make(&client, "/lost").wait().expect_err("it is not durable here");
     assert!(error.outcome_unknown(), "{error:?}");
     until("the end of the node", || (!drivers[first].is_running()).then_some(()));
@@ -257,7 +257,7 @@ fn a_disk_thread_that_panics_ends_its_node() {
 }
 
 /// A transport that records the thread of the run loop.
-struct NullTransport(Arc<Fault>);
+struct NullTransport(Arc<FaultControl>);
 
 impl Transport for NullTransport {
     fn send(&mut self, _: crate::node::Message) {}
@@ -272,11 +272,11 @@ fn is_loops_thread() -> bool {
 }
 
 /// Starts a single member whose disk faults affect only the thread of its run loop.
-fn odd_to_the_loop() -> (Driver, FaultyFs) {
+fn with_faults_on_loop_thread() -> (Driver, FaultyFs) {
     let (cluster, disk, inbox) = (ClusterId::named("alone"), FaultyFs::default(), Inbox::new());
-    disk.oddity.only_on_loop.store(true, Ordering::SeqCst);
+    disk.control.only_on_loop.store(true, Ordering::SeqCst);
     let config = Config::founding(cluster, id(1), [id(1)]).found_at_once(true);
-    let line = NullTransport(Arc::clone(&disk.oddity));
+    let line = NullTransport(Arc::clone(&disk.control));
     let opened = Log::open(Arc::new(disk.clone()), FsPath::new("/data"), cluster, id(1));
     let (log, restored) = opened.expect("it opens");
     let host = Host::new(config.build().expect("in range"), log, restored, line, inbox);
@@ -285,7 +285,7 @@ fn odd_to_the_loop() -> (Driver, FaultyFs) {
 
 /// Writes repeatedly until the run loop's thread stalls in a write, and returns that write.
 fn stall_lone_write(client: &Client, disk: &FaultyFs) -> Completion<Written> {
-    let waited = || disk.oddity.waited.load(Ordering::SeqCst);
+    let waited = || disk.control.waited.load(Ordering::SeqCst);
     let before = waited();
     disk.stall(true);
     until("a write on the loop's thread", || {
@@ -302,9 +302,9 @@ fn stall_lone_write(client: &Client, disk: &FaultyFs) -> Completion<Written> {
 }
 
 #[test]
-fn the_loop_goes_on_beside_a_lone_write_that_stalls_and_then_returns_to_its_thread() {
-    let (driver, disk) = odd_to_the_loop();
-    let is_offloaded = || disk.oddity.loop_is_away.load(Ordering::SeqCst);
+fn the_loop_continues_during_a_stalled_lone_write_and_returns_to_its_thread() {
+    let (driver, disk) = with_faults_on_loop_thread();
+    let is_offloaded = || disk.control.loop_is_away.load(Ordering::SeqCst);
     for _ in 0..20 {
         let stuck = stall_lone_write(driver.client(), &disk);
         let status = driver.client().status().wait_timeout(Duration::from_secs(10));
@@ -320,7 +320,7 @@ fn the_loop_goes_on_beside_a_lone_write_that_stalls_and_then_returns_to_its_thre
 
 #[test]
 fn a_lone_write_that_hangs_holds_up_no_stop_and_its_log_is_closed_after_it() {
-    let (driver, disk) = odd_to_the_loop();
+    let (driver, disk) = with_faults_on_loop_thread();
     let stuck = stall_lone_write(driver.client(), &disk);
     assert_eq!(driver.stop(), None);
     assert!(stuck.wait().expect_err("it has stopped").outcome_unknown());
@@ -332,9 +332,9 @@ fn a_lone_write_that_hangs_holds_up_no_stop_and_its_log_is_closed_after_it() {
 
 #[test]
 fn a_lone_write_that_panics_ends_its_node() {
-    let (driver, disk) = odd_to_the_loop();
+    let (driver, disk) = with_faults_on_loop_thread();
     let stuck = stall_lone_write(driver.client(), &disk);
-    disk.oddity.panics.store(true, Ordering::SeqCst);
+    disk.control.panics.store(true, Ordering::SeqCst);
     disk.stall(false);
     assert!(stuck.wait().expect_err("it is not durable").outcome_unknown());
     until("the end of the node", || (!driver.is_running()).then_some(()));
@@ -343,7 +343,7 @@ fn a_lone_write_that_panics_ends_its_node() {
 
 #[test]
 fn the_loop_of_a_member_with_readers_waits_for_no_write() {
-    let (driver, disk) = odd_to_the_loop();
+    let (driver, disk) = with_faults_on_loop_thread();
     let (client, root) = (driver.client(), Path::root());
     make(client, "/a").wait().expect("it leads");
     disk.stall(true);
@@ -352,7 +352,7 @@ fn the_loop_of_a_member_with_readers_waits_for_no_write() {
         assert!(reads.into_iter().all(|read| read.wait().is_ok()));
         client.set(&root, "x", None).wait().expect("the disk's thread writes it");
     }
-    assert_eq!(disk.oddity.waited.load(Ordering::SeqCst), 0);
+    assert_eq!(disk.control.waited.load(Ordering::SeqCst), 0);
 }
 
 /// A transport that can be made to panic.
@@ -371,7 +371,7 @@ impl Transport for FaultyTransport {
 
 /// Pending calls fail instead of waiting forever.
 #[test]
-fn a_panic_in_an_embedders_transport_answers_everybody_who_waits() {
+fn a_panic_in_a_custom_transport_fails_all_pending_calls() {
     let (board, panics) = (MemoryNetwork::new(), Arc::new(AtomicBool::new(false)));
     let drivers = [1, 2, 3].map(|n| {
         let config = Config::founding(ClusterId::named("trio"), id(n), [1, 2, 3].map(id))

@@ -116,7 +116,7 @@ fn members_find_each_other_at_new_addresses_by_one_that_stayed() {
 }
 
 #[test]
-fn each_mistake_is_told_with_its_remedy_and_harms_nobody() {
+fn each_mistake_is_reported_with_its_remedy_and_does_no_harm() {
     let at: [String; 4] = addresses();
     let world = World::new(&at[..2]);
     let waits_for = |member: &Member, what: &str| {
@@ -206,7 +206,7 @@ fn the_next_one_may_stop_once_the_one_before_is_back() {
 
 /// Follows the procedure in docs/storage.md, "Backups".
 #[test]
-fn a_survivor_without_a_majority_gives_a_backup_from_which_instances_go_on() {
+fn instances_restore_the_backup_of_a_survivor_without_a_quorum() {
     let at: [String; 3] = addresses();
     let world = World::new(&at);
     let mut all = Vec::from(at.each_ref().map(|it| world.start(it, it)));
@@ -242,7 +242,7 @@ fn a_survivor_without_a_majority_gives_a_backup_from_which_instances_go_on() {
 
 /// A member that was removed during a partition rejoins, and its process keeps running.
 #[test]
-fn what_an_instance_does_goes_on_when_another_node_takes_the_place_of_its_own() {
+fn an_instance_keeps_working_when_its_node_is_replaced() {
     let at: [String; 2] = addresses();
     let world = World::new(&at[..1]);
     let (first, second) = (world.start("1", &at[0]), world.start("2", &at[1]));
@@ -274,7 +274,7 @@ fn what_an_instance_does_goes_on_when_another_node_takes_the_place_of_its_own() 
 
 /// A service may follow a znode as its first call, before the cluster exists.
 #[test]
-fn what_is_followed_before_there_is_a_cluster_is_there_once_it_is_founded() {
+fn a_value_followed_before_the_bootstrap_is_available_after_it() {
     let at: [String; 3] = addresses();
     let world = World::new(&at);
     let first = world.start("1", &at[0]);

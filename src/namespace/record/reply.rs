@@ -341,7 +341,7 @@ mod tests {
     use crate::op::{Acl, Stat};
 
     #[test]
-    fn every_reply_comes_back_as_it_was() {
+    fn every_reply_round_trips() {
         let path: Path = "/a/b".parse().unwrap();
         let session = SessionId::new(7).unwrap();
         let stat = Stat {

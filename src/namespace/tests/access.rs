@@ -71,7 +71,7 @@ fn principals() -> Vec<(Principal, Vec<Identity>, Vec<Identity>)> {
 }
 
 #[test]
-fn every_operation_needs_its_right_alone_and_in_a_transaction() {
+fn every_operation_needs_its_permission_alone_and_in_a_transaction() {
     let everything = [Rights::READ, Rights::WRITE, Rights::CREATE, Rights::DELETE, Rights::ADMIN];
     let mut refused = 0;
     for (principal, own, other) in principals() {
@@ -114,7 +114,7 @@ fn every_operation_needs_its_right_alone_and_in_a_transaction() {
 /// Checks each error that contains numbers or names, for callers with and without permission to
 /// read them.
 #[test]
-fn an_error_tells_no_more_of_a_node_than_its_caller_may_read() {
+fn an_error_reveals_no_more_of_a_znode_than_its_caller_may_read() {
     let at = |text: &str| path(text);
     let quota = Quota { bytes_hard: Some(9), ..Quota::default() };
     let bytes = LimitName::QuotaBytes;
@@ -225,7 +225,7 @@ fn a_deep_subtree_leaves_its_quotas_in_one_step() {
 
 /// A long ACL is stored once for all descendants, whether they inherit or specify it.
 #[test]
-fn a_list_that_is_the_parents_is_kept_once() {
+fn an_acl_equal_to_the_parents_is_stored_once() {
     let grants = (0..64).map(|n| Grant {
         principal: Principal::X509(Subject::new(&format!("CN={n}")).unwrap()),
         rights: Rights::ALL,
@@ -294,7 +294,7 @@ fn a_session_has_the_identities_of_its_newest_attachment() {
 }
 
 #[test]
-fn a_list_is_replaced_by_its_version_and_shown_without_its_secrets() {
+fn an_acl_is_replaced_by_version_and_read_without_its_secrets() {
     let mut fixture = Fixture::new();
     fixture.plain(create("/a", "", CreateMode::Persistent));
     let ann = Identity::Digest(DigestId::new("ann", "secret").unwrap());
@@ -358,7 +358,7 @@ fn a_page_shows_of_unreadable_children_only_their_names() {
 /// An event is delivered to callers that could read the znode at the time and, if it still exists,
 /// can read it now.
 #[test]
-fn rule_12_an_event_is_told_to_those_who_could_read_the_node() {
+fn rule_12_an_event_is_delivered_to_callers_that_could_read_the_znode() {
     let mut fixture = Fixture::new();
     let reader = || Identities::new([Identity::Ip([10, 0, 0, 1].into())]).unwrap();
     let principal = Principal::Ip { addr: [10, 0, 0, 1].into(), bits: 32 };

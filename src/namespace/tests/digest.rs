@@ -88,7 +88,7 @@ fn rule_2_the_digest_is_versioned() {
 
 /// A change on only one replica alters its digest, and its snapshot is refused.
 #[test]
-fn rule_2_a_state_that_went_bad_is_seen() {
+fn rule_2_a_corrupt_state_is_detected() {
     let mut fixture = Fixture::new();
     fixture.plain(create("/a", "data", CreateMode::Persistent));
     let znode = fixture.ns.state.tree.get("/a").unwrap().clone();

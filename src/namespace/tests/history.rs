@@ -11,7 +11,7 @@ fn newest(ns: &Namespace, detail: Detail) -> Event {
 }
 
 #[test]
-fn an_event_says_what_was_before_and_after_if_it_is_asked_to() {
+fn an_event_includes_the_old_and_new_contents_on_request() {
     let mut fixture = Fixture::new();
     fixture.plain(create("/a", "1", CreateMode::Persistent));
     fixture.plain(create("/a/b", "", CreateMode::Persistent));
@@ -40,7 +40,7 @@ fn an_event_says_what_was_before_and_after_if_it_is_asked_to() {
 }
 
 #[test]
-fn a_replaced_list_is_an_event_of_the_node_and_not_of_its_parent() {
+fn an_acl_change_is_an_event_of_the_znode_and_not_of_its_parent() {
     let mut fixture = Fixture::new();
     fixture.plain(create("/a", "", CreateMode::Persistent));
     let grant = Grant { principal: Principal::World, rights: Rights::ALL };
@@ -115,7 +115,7 @@ fn the_past_is_read_down_to_the_floor_and_no_further() {
 
 /// A parent whose only change is to its children appears in the diff only through them.
 #[test]
-fn a_diff_tells_of_each_node_once() {
+fn a_diff_lists_each_znode_once() {
     let mut fixture = Fixture::new();
     for at in ["/a", "/b", "/c", "/c/gone", "/d"] {
         fixture.plain(create(at, "1", CreateMode::Persistent));

@@ -231,7 +231,7 @@ fn the_tree_is_bounded() {
 
 /// However many are due, one step deletes no more znodes than one session may own.
 #[test]
-fn what_is_due_is_bounded_by_the_nodes_that_go() {
+fn an_expiry_step_is_bounded_by_the_deleted_znodes() {
     let mut fixture = Fixture::with(Parameters { ephemerals_max: 4, ..parameters() });
     let mut ids = Vec::new();
     for (number, nodes) in [(1, 3), (2, 1), (3, 4), (4, 0), (5, 0)] {

@@ -7,7 +7,7 @@ use super::*;
 use crate::{op::Lifetime, release::Release};
 
 #[test]
-fn a_container_goes_once_it_had_children_and_is_empty() {
+fn a_container_is_reaped_once_it_had_children_and_is_empty() {
     let mut fixture = Fixture::with(Parameters { container_grace_us: 300, ..quick() });
     let czxid = fixture.plain(create("/c", "", CreateMode::Container)).zxid;
     fixture.advance(10_000);

@@ -11,30 +11,30 @@ use crate::op::{Lifetime, LimitName, OpError};
 /// Replies, changes, tree, sessions and history must match the model, also after a snapshot is
 /// restored. A million commands are split over four tests, which run in parallel.
 #[test]
-fn the_first_commands_of_a_million_do_what_the_model_does() {
-    commands_do_what_the_model_does(1);
+fn random_commands_match_the_model_1() {
+    check_against_model(1);
 }
 
 #[test]
-fn the_second_commands_of_a_million_do_what_the_model_does() {
-    commands_do_what_the_model_does(2);
+fn random_commands_match_the_model_2() {
+    check_against_model(2);
 }
 
 #[test]
-fn the_third_commands_of_a_million_do_what_the_model_does() {
-    commands_do_what_the_model_does(3);
+fn random_commands_match_the_model_3() {
+    check_against_model(3);
 }
 
 #[test]
-fn the_fourth_commands_of_a_million_do_what_the_model_does() {
-    commands_do_what_the_model_does(4);
+fn random_commands_match_the_model_4() {
+    check_against_model(4);
 }
 
 /// Optimized builds run a quarter of a million.
 const STEPS: u64 = if cfg!(debug_assertions) { 5_000 } else { 250_000 };
 
 /// Runs under the rules of either the first release or this one.
-fn commands_do_what_the_model_does(seed: u64) {
+fn check_against_model(seed: u64) {
     let parameters = tight();
     let mut model = Model::new(parameters);
     let mut ns = Namespace::new(parameters);

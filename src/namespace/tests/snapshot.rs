@@ -18,7 +18,7 @@ use crate::{
 };
 
 #[test]
-fn an_empty_state_comes_back() {
+fn an_empty_state_round_trips() {
     let ns = Namespace::new(parameters());
     for piece in [1, 7, 1 << 20] {
         let restored = restored(&ns, piece);
@@ -29,7 +29,7 @@ fn an_empty_state_comes_back() {
 }
 
 #[test]
-fn chunks_are_cut_anywhere_and_hold_what_was_asked_for() {
+fn chunks_split_anywhere_and_have_the_requested_size() {
     let mut fixture = Fixture::new();
     fixture.plain(create("/a", &"x".repeat(100_000), CreateMode::Persistent));
     let whole = snapshot(&fixture.ns);
@@ -373,7 +373,7 @@ fn an_impossible_lease_is_refused() {
 
 /// Encoder and decoder hold nothing that grows with the tree beyond the tree.
 #[test]
-fn sizes_of_what_there_are_millions_of() {
+fn sizes_of_the_most_numerous_types() {
     assert!(size_of::<Znode>() + size_of::<Value>() <= 152, "{}", size_of::<Value>());
     assert!(size_of::<Session>() <= 280, "{}", size_of::<Session>());
 }

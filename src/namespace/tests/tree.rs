@@ -72,7 +72,7 @@ fn children_of_any_name_count_for_the_next_number() {
 }
 
 #[test]
-fn a_sequence_number_never_comes_twice() {
+fn a_sequence_number_is_never_reused() {
     let mut fixture = Fixture::new();
     fixture.plain(create("/q", "", CreateMode::Persistent));
     let next = |fixture: &mut Fixture, prefix: &str| {
@@ -180,7 +180,7 @@ fn a_payload_is_held_in_an_allocation_of_its_own() {
 }
 
 #[test]
-fn views_and_frozen_states_go_to_other_threads() {
+fn views_and_frozen_states_can_be_sent_to_other_threads() {
     fn shared<T: Send + Sync + Clone>() {}
     shared::<View>();
     shared::<Frozen>();

@@ -52,7 +52,7 @@ fn operations_happen_together_and_see_each_other() {
 }
 
 #[test]
-fn what_is_refused_changes_nothing_and_names_the_operation() {
+fn a_failed_transaction_changes_nothing_and_names_the_operation() {
     let mut fixture = Fixture::new();
     let id = fixture.open(1, 0);
     fixture.txn(id, 1, 0, create("/e", "", CreateMode::Ephemeral));
@@ -90,7 +90,7 @@ fn what_is_refused_changes_nothing_and_names_the_operation() {
 /// A failure completely rolls back the earlier operations' changes to znodes, ACLs, quotas, leases
 /// and deadlines, including state that only later transactions depend on.
 #[test]
-fn what_was_done_before_a_refusal_is_taken_back() {
+fn operations_before_a_failure_are_rolled_back() {
     let acl = || Acl::new([Grant { principal: Principal::World, rights: Rights::READ }]).unwrap();
     let quota = |max| Some(Quota { nodes_hard: Some(max), ..Quota::default() });
     let ttl = Duration::from_millis(5);
@@ -324,7 +324,7 @@ fn a_tree_is_deleted_at_once_within_its_bound() {
 }
 
 #[test]
-fn a_page_ends_by_count_and_by_bytes_and_says_where_to_go_on() {
+fn a_page_is_limited_by_count_and_bytes_and_has_a_continuation() {
     let mut fixture = Fixture::new();
     let id = fixture.open(1, 0);
     fixture.plain(create("/d", "", CreateMode::Persistent));

@@ -55,7 +55,7 @@ fn reads(at: &Path, session: SessionId) -> Vec<ReadOp> {
 
 /// Returns the events of a watch when the child `c`, which has its parent's ACL, is created, set
 /// and deleted. The match is exhaustive, so a new kind of watch must be added here.
-fn told_of(filter: &Filter) -> &'static [EventKind] {
+fn expected_events(filter: &Filter) -> &'static [EventKind] {
     match filter {
         Filter::Node(_) | Filter::Subtree(_) => {
             &[EventKind::Created, EventKind::DataChanged, EventKind::Deleted]
@@ -181,7 +181,7 @@ fn callers(cluster: &mut Cluster, number: u64, identities: &Identities) -> [Call
 }
 
 #[test]
-fn every_read_needs_its_right_whoever_reads() {
+fn every_read_needs_its_permission_for_every_principal() {
     let mut fixture = Fixture::new();
     let (mut refused, mut allowed) = (0, 0);
     for (number, (acl, identities, held)) in (0..).zip(cases()) {
@@ -226,7 +226,7 @@ fn every_read_needs_its_right_whoever_reads() {
 }
 
 #[test]
-fn every_watch_tells_what_may_be_read_whoever_watches() {
+fn every_watch_delivers_only_readable_events_for_every_principal() {
     let mut fixture = Fixture::new();
     for (number, (acl, identities, held)) in (0..).zip(cases()) {
         let own = principals().into_iter().find(|own| own.0 == acl.grants()[0].principal);
@@ -255,9 +255,9 @@ fn every_watch_tells_what_may_be_read_whoever_watches() {
             fixture.cluster.node(id(1)).credit(watch, 100);
             fixture.cluster.settle();
             let may = held.contains(Rights::READ);
-            let expected = if may { told_of(&filter) } else { &[] };
-            let told = told(&fixture.cluster, watch);
-            let kinds: Vec<EventKind> = told.iter().map(|event| event.0).collect();
+            let expected = if may { expected_events(&filter) } else { &[] };
+            let delivered = delivered(&fixture.cluster, watch);
+            let kinds: Vec<EventKind> = delivered.iter().map(|event| event.0).collect();
             assert_eq!(kinds, expected, "{filter:?} as {identities:?}, list {acl:?}");
             fixture.cluster.node(id(1)).unwatch(watch);
         }
@@ -265,7 +265,7 @@ fn every_watch_tells_what_may_be_read_whoever_watches() {
     }
 }
 
-fn told(cluster: &Cluster, id: WatchId) -> Vec<(EventKind, String)> {
+fn delivered(cluster: &Cluster, id: WatchId) -> Vec<(EventKind, String)> {
     let outputs = cluster.outputs.values().flatten();
     let events = outputs.filter_map(|output| match output {
         Output::Events { watch, events, .. } if *watch == id => Some(events),
@@ -281,7 +281,7 @@ fn shut() -> Acl {
 
 /// Both the ACL at the time of the event and, if the znode still exists, its current ACL apply.
 #[test]
-fn rule_12_a_list_that_is_replaced_hides_what_was_not_told_yet() {
+fn rule_12_a_replaced_acl_hides_undelivered_events() {
     let mut fixture = Fixture::new();
     let arm = |fixture: &mut Fixture, credit| {
         let (caller, filter) = (Caller::world(), Filter::Subtree(Path::root()));
@@ -306,20 +306,20 @@ fn rule_12_a_list_that_is_replaced_hides_what_was_not_told_yet() {
     let made = |names: &[&str]| -> Vec<(EventKind, String)> {
         names.iter().map(|name| (EventKind::Created, name.to_string())).collect()
     };
-    assert_eq!(told(&fixture.cluster, keeps_up), made(&["/a", "/b", "/c"]));
+    assert_eq!(delivered(&fixture.cluster, keeps_up), made(&["/a", "/b", "/c"]));
     fixture.cluster.node(id(1)).credit(lags, 1);
     fixture.cluster.settle();
-    assert_eq!(told(&fixture.cluster, lags), made(&["/c"]));
+    assert_eq!(delivered(&fixture.cluster, lags), made(&["/c"]));
     // Skipped events used no credit, and neither watch lags.
     fixture.write(all(), set_acl("/b", Acl::open()).into());
     fixture.cluster.node(id(1)).credit(lags, 2);
     fixture.write(all(), set("/b").into());
     let changed = (EventKind::DataChanged, "/b".to_string());
     for watch in [keeps_up, lags] {
-        assert_eq!(told(&fixture.cluster, watch).last(), Some(&changed));
+        assert_eq!(delivered(&fixture.cluster, watch).last(), Some(&changed));
     }
     assert_eq!(
-        (told(&fixture.cluster, keeps_up).len(), told(&fixture.cluster, lags).len()),
+        (delivered(&fixture.cluster, keeps_up).len(), delivered(&fixture.cluster, lags).len()),
         (5, 3)
     );
     // Also after a restart.
@@ -332,12 +332,12 @@ fn rule_12_a_list_that_is_replaced_hides_what_was_not_told_yet() {
     fixture.cluster.settle();
     let opened = (EventKind::AclChanged, "/b".to_string());
     let expected = [made(&["/b", "/c"]), vec![opened, changed]].concat();
-    assert_eq!(told(&fixture.cluster, again), expected);
+    assert_eq!(delivered(&fixture.cluster, again), expected);
 }
 
 /// An ACL that exists only between two operations of a transaction never grants access.
 #[test]
-fn rule_12_a_list_inside_a_transaction_opens_nothing() {
+fn rule_12_an_acl_inside_a_transaction_grants_nothing() {
     let mut fixture = Fixture::new();
     let arm = |fixture: &mut Fixture, from| {
         let (caller, filter) = (Caller::world(), Filter::Subtree(Path::root()));
@@ -384,7 +384,7 @@ fn rule_12_a_list_inside_a_transaction_opens_nothing() {
 }
 
 #[test]
-fn what_is_shown_when_a_watch_is_armed_is_for_the_same_eyes() {
+fn the_initial_view_of_a_watch_has_the_same_permissions() {
     let mut fixture = Fixture::new();
     fixture.write(Identities::superuser(), create_with("/shut", &shut()));
     let reader = who(&[Identity::Ip([10, 0, 0, 1].into())]);
@@ -411,7 +411,7 @@ fn what_is_shown_when_a_watch_is_armed_is_for_the_same_eyes() {
 
 /// The session is attached with more permissions while a read of the old attachment is pending.
 #[test]
-fn a_read_has_the_rights_of_the_attachment_that_asked() {
+fn a_read_has_the_permissions_of_the_attachment_that_submitted_it() {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
     let at = (1..=3).map(id).find(|&it| it != leader).expect("a follower");
@@ -440,7 +440,7 @@ fn a_read_has_the_rights_of_the_attachment_that_asked() {
 }
 
 #[test]
-fn the_new_reads_tell_what_is_there() {
+fn the_new_reads_return_the_current_state() {
     let mut fixture = Fixture::new();
     let all = Identities::superuser;
     let at = fixture.guarded("/q", &Acl::open(), &[]);
@@ -501,7 +501,7 @@ fn barrier(session: SessionId) -> Read {
 }
 
 #[test]
-fn rule_7_a_session_has_so_many_requests_under_way_and_a_refused_number_comes_again() {
+fn rule_7_requests_in_flight_are_limited_and_a_refused_number_is_reused() {
     let limits = Limits {
         session_pending_count_max: 3,
         session_pending_bytes_max: 1 << 10,
@@ -543,7 +543,7 @@ fn rule_7_a_session_has_so_many_requests_under_way_and_a_refused_number_comes_ag
 }
 
 #[test]
-fn rule_7_a_session_that_asks_too_often_is_told_when_to_come_again() {
+fn rule_7_a_rate_limited_session_gets_a_retry_delay() {
     // A tick of 50 ms refills half an operation.
     let (mut cluster, session) = limited(Limits::default(), Some((10, 2)));
     let at = id(1);

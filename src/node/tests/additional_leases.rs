@@ -147,7 +147,7 @@ fn rules_3_4_10_no_granted_lease_ends_early_and_each_ends() {
 /// A keep-alive that the old leader did not log is resent to the new one immediately, and the
 /// remaining time is unchanged.
 #[test]
-fn rule_10_a_new_leader_goes_on_with_what_is_left_of_a_lease() {
+fn rule_10_a_new_leader_keeps_the_remaining_time_of_a_lease() {
     let mut cluster = Cluster::elected(3);
     let old = cluster.leader().expect("elected");
     let at = follower(&cluster);
@@ -218,7 +218,7 @@ fn a_lease_outlives_a_move_of_its_session_and_ends_with_it() {
 
 /// The expiry is part of a snapshot, so this member never applies its entry.
 #[test]
-fn rule_8_a_lease_that_ended_before_an_installed_snapshot_is_told_of() {
+fn rule_8_a_lease_that_ended_before_an_installed_snapshot_is_reported() {
     let mut cluster = super::snapshots::cluster();
     let (at, leader) = (follower(&cluster), cluster.leader().expect("elected"));
     let session = cluster.open_session(at, 1, LONG).session;
@@ -247,7 +247,7 @@ fn rule_8_a_lease_that_ended_before_an_installed_snapshot_is_told_of() {
 }
 
 #[test]
-fn a_revoked_lease_is_told_of_before_its_reply() {
+fn a_revoked_lease_is_reported_before_its_reply() {
     let mut cluster = Cluster::elected(3);
     let at = follower(&cluster);
     let session = cluster.open_session(at, 1, LONG).session;

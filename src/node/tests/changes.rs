@@ -18,7 +18,7 @@ fn three() -> (Cluster, NodeId, [NodeId; 2]) {
 }
 
 #[test]
-fn any_member_takes_a_change_and_tells_the_same_refusal() {
+fn any_member_accepts_a_change_and_returns_the_same_refusal() {
     let (mut cluster, leader, [one, other]) = three();
     cluster.run(3);
     cluster.join(4);
@@ -146,7 +146,7 @@ fn rule_14_an_operator_may_insist() {
 
 /// It has no peer to send a handshake to, and would retry forever.
 #[test]
-fn a_joiner_that_was_removed_before_it_had_the_tree_is_told_so() {
+fn a_joiner_that_was_removed_before_it_had_the_tree_is_notified() {
     let (mut cluster, leader, _) = three();
     cluster.run(3);
     cluster.join(4);
@@ -200,7 +200,7 @@ fn a_member_that_asks_for_its_own_removal_is_answered() {
 }
 
 #[test]
-fn a_change_that_a_leader_had_got_goes_to_the_next_one() {
+fn a_change_that_a_leader_had_received_is_resent_to_the_next_one() {
     let (mut cluster, leader, [one, _]) = three();
     cluster.run(3);
     cluster.lose = Box::new(|frame| matches!(frame.body, Body::ChangeAsk(_)));
@@ -215,7 +215,7 @@ fn a_change_that_a_leader_had_got_goes_to_the_next_one() {
 }
 
 #[test]
-fn what_nobody_hears_of_is_unknown_and_what_no_leader_got_did_nothing() {
+fn an_unanswered_change_is_unknown_and_an_unsent_one_has_no_effect() {
     let (mut cluster, leader, [one, other]) = three();
     cluster.run(3);
     cluster.lose = Box::new(|frame| matches!(frame.body, Body::ChangeAsk(_)));
@@ -265,7 +265,7 @@ fn rule_9_a_change_is_taken_once_and_in_its_term_alone() {
 }
 
 #[test]
-fn what_is_no_change_is_refused() {
+fn a_request_that_is_not_a_change_is_refused() {
     let (mut cluster, leader, [one, _]) = three();
     cluster.run(3);
     cluster.record = true;
@@ -284,7 +284,7 @@ fn what_is_no_change_is_refused() {
 /// In a cluster of two, a leader steps down as soon as its own removal commits. The other member
 /// must learn of that commit from it before it can lead alone.
 #[test]
-fn who_was_removed_tells_the_last_one_so() {
+fn a_removed_leader_informs_the_last_member() {
     let mut cluster = Cluster::elected(2);
     let stays = cluster.leader().expect("elected");
     let goes = if stays == id(1) { id(2) } else { id(1) };

@@ -19,7 +19,7 @@ fn waiting(cluster: &Cluster, member: NodeId) -> Option<Waiting> {
 }
 
 #[test]
-fn s5_a_single_voter_waits_for_its_operator_and_goes_on_when_told() {
+fn s5_a_single_voter_waits_for_its_operator_to_accept_a_cut_tail() {
     let mut cluster = Cluster::elected(1);
     for n in 0..5 {
         cluster.write(id(1), create(&format!("/n{n}"))).expect("written");
@@ -45,7 +45,7 @@ fn s5_a_single_voter_waits_for_its_operator_and_goes_on_when_told() {
 }
 
 #[test]
-fn s5_a_majority_of_cut_tails_says_so_and_a_minority_catches_up() {
+fn s5_a_majority_of_cut_tails_is_reported_and_a_minority_catches_up() {
     let mut cluster = Cluster::elected(3);
     for n in 0..5 {
         cluster.write(id(1), create(&format!("/n{n}"))).expect("written");

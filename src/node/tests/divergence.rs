@@ -117,7 +117,7 @@ fn rule_2_a_bit_in_a_followers_tree_is_found_and_the_state_replaced() {
 }
 
 #[test]
-fn rule_2_a_bad_leader_stops_and_the_healthy_majority_goes_on() {
+fn rule_2_a_corrupt_leader_stops_and_the_healthy_majority_continues() {
     let (mut cluster, bad) = cluster(3);
     hold_states(&mut cluster);
     flip(&mut cluster, bad, b"y");
@@ -142,7 +142,7 @@ fn rule_2_a_bad_leader_stops_and_the_healthy_majority_goes_on() {
 
 /// The replacement completes before the followers time out.
 #[test]
-fn rule_2_a_leader_whose_state_is_replaced_at_once_leads_on() {
+fn rule_2_a_leader_whose_state_is_replaced_at_once_remains_leader() {
     let (mut cluster, bad) = cluster(3);
     cluster.node(bad).namespace.corrupt_clock();
     for _ in 0..4 * FEW {
@@ -195,7 +195,7 @@ fn rule_2_nothing_is_acknowledged_in_quarantine() {
 }
 
 #[test]
-fn rule_2_who_asks_too_early_is_answered_later() {
+fn rule_2_an_early_request_is_answered_later() {
     // No comparison happens this early.
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
@@ -213,7 +213,7 @@ fn rule_2_who_asks_too_early_is_answered_later() {
 }
 
 #[test]
-fn rule_2_without_a_majority_nobody_is_picked_and_nobody_halts() {
+fn rule_2_without_a_majority_no_member_is_quarantined_or_stops() {
     let (mut cluster, leader) = cluster(3);
     let bad = followers(&cluster, leader);
     flip(&mut cluster, bad[0], b"y");
@@ -240,7 +240,7 @@ fn rule_2_without_a_majority_nobody_is_picked_and_nobody_halts() {
 
 /// Two of three voters disagree, and the third is down. The lack of a majority must be reported.
 #[test]
-fn rule_2_a_difference_without_a_majority_is_told_though_a_voter_is_down() {
+fn rule_2_a_divergence_without_a_majority_is_reported_though_a_voter_is_down() {
     let (mut cluster, leader) = cluster(3);
     let others = followers(&cluster, leader);
     cluster.kill(others[1]);
@@ -260,7 +260,7 @@ fn rule_2_a_difference_without_a_majority_is_told_though_a_voter_is_down() {
 }
 
 #[test]
-fn rule_2_reports_that_are_lost_are_asked_for() {
+fn rule_2_lost_reports_are_requested_again() {
     let (mut cluster, leader) = cluster(3);
     let bad = followers(&cluster, leader)[0];
     cluster.node(bad).namespace.corrupt_clock();
@@ -288,7 +288,7 @@ fn rule_2_reports_that_are_lost_are_asked_for() {
 }
 
 #[test]
-fn rule_2_who_passes_by_a_snapshot_skips() {
+fn rule_2_a_member_that_installs_a_later_snapshot_skips_the_comparison() {
     let limits = Limits { log_tail_bytes_max: 2_000, ..Limits::default() };
     let (mut cluster, leader) = with_limits(3, limits);
     let other = followers(&cluster, leader)[0];
@@ -314,7 +314,7 @@ fn rule_2_who_passes_by_a_snapshot_skips() {
 }
 
 #[test]
-fn rule_2_two_of_five_that_are_bad_differently() {
+fn rule_2_two_of_five_with_different_corruptions() {
     let (mut cluster, leader) = cluster(5);
     let bad = followers(&cluster, leader)[..2].to_vec();
     hold_states(&mut cluster);
@@ -334,7 +334,7 @@ fn rule_2_two_of_five_that_are_bad_differently() {
 
 /// A peer's state is accepted only if a majority of the voters has it.
 #[test]
-fn rule_2_a_bad_state_is_not_replaced_by_another_bad_one() {
+fn rule_2_a_corrupt_state_is_not_replaced_by_another_corrupt_one() {
     let (mut cluster, leader) = cluster(5);
     let [bad, peer, ..] = followers(&cluster, leader)[..] else {
         panic!("four followers");
@@ -362,7 +362,7 @@ fn rule_2_a_bad_state_is_not_replaced_by_another_bad_one() {
 }
 
 #[test]
-fn rule_2_whatever_is_flipped_is_found() {
+fn rule_2_every_corruption_is_detected() {
     let limits = Limits { history_count_max: 8, ..Limits::default() };
     for part in ["reply", "clock", "history"] {
         let (mut cluster, leader) = with_limits(3, limits.clone());
@@ -443,7 +443,7 @@ fn rule_2_a_restart_does_not_end_a_quarantine() {
 
 /// Its disk lists three members, but the replacement state needs the agreement of three of four.
 #[test]
-fn rule_2_a_member_in_quarantine_asks_those_that_have_joined_since() {
+fn rule_2_a_quarantined_member_queries_peers_that_joined_later() {
     let (mut cluster, leader) = cluster(3);
     let bad = followers(&cluster, leader)[0];
     let restored = cluster.nodes[&bad].log.applied;
@@ -463,7 +463,7 @@ fn rule_2_a_member_in_quarantine_asks_those_that_have_joined_since() {
 
 /// All peers that it knows have been removed in the meantime.
 #[test]
-fn rule_2_a_member_in_quarantine_asks_strangers_that_have_its_place() {
+fn rule_2_a_quarantined_member_queries_unknown_peers_of_its_cluster() {
     let (mut cluster, leader) = cluster(3);
     let bad = followers(&cluster, leader)[0];
     let restored = cluster.nodes[&bad].log.applied;
@@ -494,7 +494,7 @@ fn rule_2_a_member_in_quarantine_asks_strangers_that_have_its_place() {
 /// If the new state is ahead of the log, entries are not applied twice, and pending requests are
 /// answered from it.
 #[test]
-fn rule_2_what_waited_is_answered_from_the_state_that_came() {
+fn rule_2_pending_requests_are_answered_from_the_replacement_state() {
     let (mut cluster, leader) = cluster(3);
     let bad = followers(&cluster, leader)[0];
     let session = cluster.open_session(bad, 7, Duration::from_secs(60)).session;

@@ -36,7 +36,7 @@ fn is_wiped(cluster: &Cluster, member: NodeId) -> bool {
 }
 
 #[test]
-fn rule_1_who_founds_alone_listens_first() {
+fn rule_1_a_sole_founder_listens_first() {
     let mut cluster = Cluster::new(0);
     cluster.found_at_once = false;
     cluster.founders = vec![id(1)];
@@ -76,7 +76,7 @@ fn rule_1_a_founder_that_lost_its_disk_founds_no_second_cluster() {
 }
 
 #[test]
-fn rule_1_a_second_cluster_ends_when_the_first_is_heard() {
+fn rule_1_a_second_cluster_stops_on_contact_with_the_first() {
     let mut cluster = grown();
     cluster.lose = Box::new(|it| it.from == id(1) || it.to == id(1));
     wipe(&mut cluster, id(1), 99);
@@ -94,7 +94,7 @@ fn rule_1_a_second_cluster_ends_when_the_first_is_heard() {
 
 /// Connecting another cluster to it must not stop a cluster.
 #[test]
-fn rule_1_other_clusters_of_the_same_name_refuse_each_other_and_go_on() {
+fn rule_1_other_clusters_of_the_same_name_refuse_each_other_and_continue() {
     let call = |cluster: &mut Cluster, member_since_ms| {
         let own = cluster.nodes[&id(1)].identity.greeting(true);
         let receiver = Some(StoreId::from_bytes([77; 16]));
@@ -142,7 +142,7 @@ fn rule_1_other_clusters_of_the_same_name_refuse_each_other_and_go_on() {
 /// Two founders commit while the third has missed a confirmation, and then one of the two loses its
 /// disk. The third must not wait forever.
 #[test]
-fn rule_1_who_hears_a_founded_founder_is_founded() {
+fn rule_1_contact_with_a_bootstrapped_founder_completes_the_bootstrap() {
     let mut cluster = Cluster::new(3);
     let is_last =
         |it: &Frame| matches!(&it.body, Body::Hello(hello) if hello.agrees || hello.founded);
@@ -185,7 +185,7 @@ fn rule_1_a_founder_that_loses_its_disk_before_the_founding_takes_part_with_the_
 }
 
 #[test]
-fn rule_1_a_founder_that_the_others_do_not_list_is_told_so() {
+fn rule_1_a_founder_that_the_others_do_not_list_is_notified() {
     for founded in [false, true] {
         let mut cluster = Cluster::new(0);
         cluster.founders = vec![id(1), id(2)];

@@ -10,7 +10,7 @@ fn fill(cluster: &mut Cluster, member: u64, is_full: bool) {
 /// Otherwise a client could be redirected from one full disk to the next forever.
 #[cfg(feature = "driver")]
 #[test]
-fn others_have_room_unless_they_have_said_that_they_have_none() {
+fn peers_are_assumed_to_have_space_until_they_report_a_full_disk() {
     use crate::request::Endpoint as _;
 
     let mut cluster = Cluster::elected(3);
@@ -29,7 +29,7 @@ fn others_have_room_unless_they_have_said_that_they_have_none() {
 /// A full log cannot accept many small commands at once, but such commands are needed to free
 /// space.
 #[test]
-fn a_burst_goes_into_the_room_that_a_full_log_has_left_bit_by_bit() {
+fn a_burst_enters_a_full_log_gradually() {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
     let paths: Vec<_> = (0..300).map(|n| format!("/{n}{}", "-".repeat(100))).collect();

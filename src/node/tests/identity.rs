@@ -107,7 +107,7 @@ fn rule_1_a_rolled_back_disk_is_refused() {
 }
 
 #[test]
-fn rule_1_the_newest_opening_is_durable_at_the_peers() {
+fn rule_1_the_newest_boot_is_durable_at_the_peers() {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
     let victim = (1..=3).map(id).find(|&it| it != leader).expect("a follower");
@@ -156,7 +156,7 @@ fn rule_1_a_rolled_back_disk_that_was_opened_often_is_refused() {
 /// The image is from the store's current boot, so only its acknowledged entries reveal the
 /// rollback.
 #[test]
-fn rule_1_a_disk_that_lost_what_it_has_acknowledged_is_refused() {
+fn rule_1_a_disk_that_lost_acknowledged_entries_is_refused() {
     for leads in [false, true] {
         let mut cluster = Cluster::elected(3);
         let leader = cluster.leader().expect("elected");
@@ -212,7 +212,7 @@ fn rule_1_a_disk_that_lost_a_vote_is_refused() {
 
 /// Unacknowledged entries may be lost in a power failure, even if a later leader replaces them.
 #[test]
-fn rule_1_a_disk_that_lost_what_it_has_promised_nobody_is_welcome() {
+fn rule_1_a_disk_that_lost_only_unacknowledged_entries_is_accepted() {
     for lost in 0..6 {
         let mut cluster = Cluster::elected(3);
         let leader = cluster.leader().expect("elected");
@@ -241,7 +241,7 @@ fn rule_1_a_disk_that_lost_what_it_has_promised_nobody_is_welcome() {
 }
 
 #[test]
-fn rule_1_nothing_of_an_opening_is_taken_before_its_greeting() {
+fn rule_1_no_frame_of_a_boot_is_accepted_before_its_handshake() {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
     let victim = (1..=3).map(id).find(|&it| it != leader).expect("a follower");
@@ -266,7 +266,7 @@ fn rule_1_nothing_of_an_opening_is_taken_before_its_greeting() {
 
 /// A frame from the previous boot may arrive after one from the current boot.
 #[test]
-fn rule_1_a_late_frame_of_an_earlier_opening_ends_nobody() {
+fn rule_1_a_late_frame_of_an_earlier_boot_stops_no_member() {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
     let late = (1..=3).map(id).find(|&it| it != leader).expect("a follower");
@@ -315,7 +315,7 @@ fn rule_1_a_founder_stays_one_and_a_joiner_stays_one() {
 }
 
 #[test]
-fn rule_1_founders_that_were_set_up_differently_say_so() {
+fn rule_1_founders_with_different_configurations_report_it() {
     let mut cluster = Cluster::new(3);
     cluster.kill(id(3));
     cluster.disks.insert(id(3), Disk::new(3));
@@ -368,7 +368,7 @@ fn frames_of_others_are_refused_and_have_no_effect() {
 
 /// The record comes from a disk, and can contain any value.
 #[test]
-fn a_record_of_an_opening_that_none_can_follow_is_read() {
+fn a_record_with_the_maximum_boot_number_is_read() {
     let mut cluster = Cluster::elected(1);
     let disk = cluster.disks.get_mut(&id(1)).expect("a disk");
     let record = disk.local.clone().expect("it was founded");

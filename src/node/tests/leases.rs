@@ -313,7 +313,7 @@ fn ephemeral_nodes_end_with_their_session() {
 
 /// The leader reaps due znodes in small batches, and advances the clock for them.
 #[test]
-fn rule_10_containers_and_ttl_nodes_go_on_replicated_time() {
+fn rule_10_containers_and_ttl_znodes_expire_on_replicated_time() {
     let container_grace = Duration::from_secs(1);
     let limits = Limits { container_grace, reaps_max: 2, ..Limits::default() };
     let mut cluster = Cluster::with_limits(3, limits);
@@ -351,7 +351,7 @@ fn rule_10_containers_and_ttl_nodes_go_on_replicated_time() {
 }
 
 #[test]
-fn rule_4_a_leader_without_room_makes_no_entries_and_loses_no_ticks() {
+fn rule_4_a_leader_with_a_full_disk_makes_no_entries_and_loses_no_ticks() {
     let limits =
         Limits { uncommitted_bytes_max: 4_096, entry_bytes_max: 1_024, ..Limits::default() };
     let mut cluster = Cluster::with_limits(3, limits);

@@ -37,7 +37,7 @@ fn limits_are_changed_at_any_member_and_hold_on_all_of_them() {
 }
 
 #[test]
-fn what_is_beyond_a_new_limit_stays_and_its_snapshot_can_be_read() {
+fn state_beyond_a_new_limit_stays_and_its_snapshot_can_be_read() {
     let mut cluster = Cluster::elected(3);
     cluster.run(3);
     let leader = cluster.leader().expect("elected");
@@ -72,7 +72,7 @@ fn what_is_beyond_a_new_limit_stays_and_its_snapshot_can_be_read() {
 }
 
 #[test]
-fn a_members_own_set_up_does_not_change_the_limits() {
+fn a_members_configuration_does_not_change_the_limits() {
     let mut cluster = Cluster::elected(3);
     cluster.run(3);
     let before = limits(&cluster, 2);
@@ -84,7 +84,7 @@ fn a_members_own_set_up_does_not_change_the_limits() {
 
 /// Until the bootstrap completes, a wrong configuration can be corrected without a new store.
 #[test]
-fn a_founder_that_is_not_done_follows_its_present_set_up() {
+fn a_founder_follows_its_current_configuration_until_the_bootstrap() {
     let mut cluster = Cluster::new(0);
     cluster.founders = vec![id(1), id(4)];
     cluster.limits.nodes_max = 5;
@@ -132,7 +132,7 @@ fn path(text: &str) -> crate::Path {
 
 /// An entry that does not fit into a frame would block replication.
 #[test]
-fn lists_and_names_of_a_transaction_count_together() {
+fn acls_and_paths_of_a_transaction_count_together() {
     let wide = Limits {
         payload_bytes_max: 64 << 20,
         window_bytes_max: 256 << 20,

@@ -102,7 +102,7 @@ fn a_lost_member_is_replaced_by_a_learner_that_is_promoted() {
 
 /// On its own connections it receives only a handshake, and the fact that there is a leader.
 #[test]
-fn a_member_that_was_added_and_cannot_be_reached_says_who_has_to_reach_it() {
+fn an_unreachable_new_member_reports_the_leader_that_must_reach_it() {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
     cluster.join(4);
@@ -186,7 +186,7 @@ fn a_member_that_was_away_follows_when_all_that_it_knew_have_gone() {
 
 /// Instances join and leave, each with a new id. A member's record of them must not grow.
 #[test]
-fn rule_1_pins_go_with_the_members_that_were_removed() {
+fn rule_1_pins_of_removed_members_are_dropped() {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
     for member in 4..=75 {
@@ -316,7 +316,7 @@ fn the_same_inputs_give_the_same_bytes() {
 }
 
 #[test]
-fn a_member_takes_what_others_send_whatever_its_own_limits_are() {
+fn a_member_accepts_frames_of_peers_regardless_of_its_own_limits() {
     let limits = Limits { payload_bytes_max: 1_000, ..Limits::default() };
     let mut cluster = Cluster::with_limits(3, limits.clone());
     let leader = cluster.elect();

@@ -14,7 +14,7 @@ fn barrier() -> Read {
 }
 
 #[test]
-fn rule_6_a_read_that_nobody_confirms_is_answered_when_its_time_is_over() {
+fn rule_6_an_unconfirmed_read_times_out() {
     let mut cluster = Cluster::elected(3);
     let at = follower(&cluster);
     cluster.lose = Box::new(|frame| matches!(frame.body, Body::ReadIndexReply { .. }));

@@ -19,7 +19,7 @@ fn ended(entry: &proto::EntryRecord) -> Vec<Option<Ended>> {
 }
 
 #[test]
-fn what_this_release_cannot_apply_names_the_one_that_can() {
+fn an_entry_of_a_later_release_names_that_release() {
     let later = proto::EntryRecord { version: 2, needs_release: 7, ..Default::default() };
     // A command of an unknown kind, in an entry of the current version.
     let unknown = proto::EntryRecord {

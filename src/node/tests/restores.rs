@@ -39,7 +39,7 @@ fn state(cluster: &mut Cluster) -> (NodeId, Lineage, Zxid) {
 }
 
 #[test]
-fn rule_12_what_a_restored_cluster_gives_was_never_given_before() {
+fn rule_12_a_restored_cluster_never_reuses_identifiers() {
     let (mut old, backup, session) = old();
     let (at, lineage, saved) = state(&mut old);
     // Writes after the backup are lost, and the restored cluster has different events.

@@ -93,7 +93,7 @@ fn rule_5_inputs_are_refused_while_a_barrier_is_out() {
 }
 
 #[test]
-fn rule_5_behind_plain_entries_the_node_goes_on_and_answers_in_order() {
+fn rule_5_with_plain_entries_pending_the_node_continues_and_answers_in_order() {
     let (mut node, mut disk) = single();
     lead(&mut node, &mut disk);
     let mut out = VecDeque::new();
@@ -339,7 +339,7 @@ fn rule_5_a_new_term_releases_nothing_before_it_is_durable() {
 }
 
 #[test]
-fn a_write_that_nobody_hands_out_is_not_joined_to_another() {
+fn a_write_that_is_not_handed_out_is_not_joined_to_another() {
     let write = |index| {
         let entry = LogEntry::new(index, 1, crate::EntryKind::Normal, Bytes::new());
         Write { entries: vec![entry], ..Write::default() }
@@ -373,7 +373,7 @@ fn the_next_entry_goes_to_the_disk_before_the_last_one_is_applied() {
 /// A caller may submit a new request as soon as it has a response, and a node refuses requests
 /// behind a barrier.
 #[test]
-fn a_barrier_goes_ahead_of_no_answer() {
+fn a_barrier_never_precedes_a_response() {
     let mut cluster = Cluster::elected(1);
     let (node, mut early) = (between_two_entries(&mut cluster), None);
     node.disk.next.snapshot.push(SnapshotWrite::Discard);

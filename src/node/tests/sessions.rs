@@ -51,7 +51,7 @@ fn rule_7_a_gap_has_no_effect_and_everything_is_sent_again_in_order() {
 }
 
 #[test]
-fn rule_7_exactly_once_in_order_whatever_is_lost_or_killed() {
+fn rule_7_exactly_once_in_order_under_loss_and_crashes() {
     for seed in 0..30u64 {
         let mut cluster = Cluster::elected(3);
         let at = follower(&cluster);
@@ -148,7 +148,7 @@ fn rule_7_a_refused_number_must_be_submitted_again_before_later_ones() {
 /// The client has no response from the first member, and retries on a second one, whose disk is
 /// full.
 #[test]
-fn what_was_answered_elsewhere_is_answered_again_whatever_holds_there() {
+fn an_applied_write_is_answered_again_by_a_member_with_a_full_disk() {
     let mut cluster = Cluster::elected(3);
     let (first, next) = (follower(&cluster), cluster.leader().expect("elected"));
     let session = cluster.open_session(first, 1, TTL).session;
@@ -177,7 +177,7 @@ fn what_was_answered_elsewhere_is_answered_again_whatever_holds_there() {
 /// The open request goes to a leader that crashes, and again to the next one. Both entries are
 /// committed.
 #[test]
-fn rule_9_a_repeated_opening_gives_one_session() {
+fn rule_9_a_repeated_open_gives_one_session() {
     let mut cluster = Cluster::elected(3);
     let at = follower(&cluster);
     let old = cluster.leader().expect("elected");
@@ -209,7 +209,7 @@ fn rule_9_a_repeated_opening_gives_one_session() {
 /// The client repeats its open request on another member while the first one serves the session.
 /// Two attachments with one epoch would receive each other's responses.
 #[test]
-fn rule_9_a_repeated_opening_elsewhere_ends_the_first_attachment() {
+fn rule_9_a_repeated_open_elsewhere_ends_the_first_attachment() {
     let mut cluster = Cluster::elected(3);
     let leader = cluster.leader().expect("elected");
     let (first, second) = (follower(&cluster), leader);
@@ -245,7 +245,7 @@ fn rule_9_a_repeated_opening_elsewhere_ends_the_first_attachment() {
 }
 
 #[test]
-fn rule_9_a_repeated_opening_after_a_restart_is_a_new_attachment() {
+fn rule_9_a_repeated_open_after_a_restart_is_a_new_attachment() {
     let mut cluster = Cluster::elected(3);
     let at = follower(&cluster);
     let opened = cluster.open_session(at, 7, TTL);

@@ -72,7 +72,7 @@ fn a_member_behind_the_log_catches_up_by_a_snapshot_in_chunks() {
 /// A quarantined leader drops its transfers, and continues to lead if its state is replaced soon.
 /// raft must not keep waiting for such a snapshot, because it sends nothing else meanwhile.
 #[test]
-fn a_snapshot_that_its_leader_has_dropped_is_begun_anew() {
+fn a_transfer_that_its_leader_has_dropped_is_restarted() {
     let mut cluster = cluster();
     let (leader, lagging) = lagging(&mut cluster);
     cluster.start(lagging);
@@ -185,7 +185,7 @@ fn rule_8_pending_commands_are_answered_from_an_installed_snapshot() {
 
 /// The watches need more than one drain to catch up, and the replies must wait for them.
 #[test]
-fn rule_8_what_an_installed_snapshot_answers_comes_after_the_events_before_it() {
+fn rule_8_replies_from_an_installed_snapshot_follow_the_earlier_events() {
     let limits = Limits { log_tail_bytes_max: 2_000, ..Limits::default() };
     let mut cluster = Cluster::with_limits(3, limits);
     let leader = cluster.elect();
@@ -258,7 +258,7 @@ fn rule_8_a_session_that_expired_meanwhile_answers_unknown() {
 /// A member installs a state in which a session moved elsewhere long ago. The session's old watch
 /// must not deliver the events after the move.
 #[test]
-fn rule_8_a_watch_of_a_session_that_moved_meanwhile_tells_nothing_of_what_came_after_that() {
+fn rule_8_a_watch_of_a_moved_session_delivers_nothing_after_the_move() {
     let mut cluster = cluster();
     let leader = cluster.leader().expect("elected");
     let at = (1..=3).map(id).find(|&it| it != leader).expect("a follower");

@@ -44,7 +44,7 @@ fn rule_11_losses_under_a_stable_leader_delay_a_transfer_and_restart_nothing() {
 }
 
 #[test]
-fn rule_11_a_transfer_goes_on_where_it_stopped_after_a_long_silence() {
+fn rule_11_a_transfer_resumes_after_a_long_silence() {
     let mut cluster = cluster();
     let (leader, lagging) = lagging(&mut cluster);
     let before = begun(&cluster, lagging);
@@ -74,7 +74,7 @@ fn rule_11_a_transfer_goes_on_where_it_stopped_after_a_long_silence() {
 }
 
 #[test]
-fn rule_11_a_transfer_that_nobody_pulls_holds_the_log_no_longer_than_its_deadline() {
+fn rule_11_a_stalled_transfer_holds_the_log_no_longer_than_its_deadline() {
     let mut cluster = cluster();
     let (leader, lagging) = lagging(&mut cluster);
     cluster.lose = Box::new(|frame| is_transfer(&frame.body));
@@ -90,7 +90,7 @@ fn rule_11_a_transfer_that_nobody_pulls_holds_the_log_no_longer_than_its_deadlin
 }
 
 #[test]
-fn rule_11_a_finished_transfer_lets_go_of_the_log_at_once() {
+fn rule_11_a_finished_transfer_releases_the_log_at_once() {
     let mut cluster = cluster();
     let (leader, lagging) = lagging(&mut cluster);
     cluster.start(lagging);
@@ -125,7 +125,7 @@ fn tell(cluster: &mut Cluster, from: NodeId, to: NodeId, body: Body) {
 }
 
 #[test]
-fn rule_11_an_offer_behind_the_leaders_word_does_not_undo_what_is_staged() {
+fn rule_11_an_offer_after_the_install_message_keeps_the_staged_snapshot() {
     let mut cluster = cluster();
     let (leader, lagging, message) = staged(&mut cluster);
     let (index, term) = (message.snapshot.as_ref().expect("it is one").index, message.term);

@@ -19,7 +19,7 @@ struct Reader {
     /// The number of its member's outputs that it has processed.
     seen: usize,
     /// The received transactions, in order. Progress notifications have no events.
-    told: Vec<(u64, Vec<Event>)>,
+    delivered: Vec<(u64, Vec<Event>)>,
     /// The positions at which it resumed.
     resumed: Vec<usize>,
 }
@@ -27,8 +27,8 @@ struct Reader {
 impl Reader {
     fn new(cluster: &mut Cluster, at: NodeId, filter: Filter) -> Self {
         let watch = Self::arm(cluster, at, &filter, None);
-        let (seen, told, resumed) = (cluster.outputs[&at].len(), Vec::new(), Vec::new());
-        Self { at, watch, filter, seen, told, resumed }
+        let (seen, delivered, resumed) = (cluster.outputs[&at].len(), Vec::new(), Vec::new());
+        Self { at, watch, filter, seen, delivered, resumed }
     }
 
     fn arm(cluster: &mut Cluster, at: NodeId, filter: &Filter, from: Option<Zxid>) -> WatchId {
@@ -38,7 +38,7 @@ impl Reader {
     }
 
     fn last(&self) -> Zxid {
-        Zxid::new(self.told.last().map_or(0, |told| told.0))
+        Zxid::new(self.delivered.last().map_or(0, |delivered| delivered.0))
     }
 
     /// Processes the new outputs, and returns credit.
@@ -59,7 +59,7 @@ impl Reader {
             .collect();
         self.seen = cluster.outputs[&self.at].len();
         let taken = new.iter().map(|(_, events)| events.len().max(1) as u32).sum();
-        self.told.extend(new);
+        self.delivered.extend(new);
         if cluster.nodes.contains_key(&self.at) && taken > 0 {
             cluster.node(self.at).credit(self.watch, taken);
         }
@@ -76,7 +76,7 @@ impl Reader {
         }
         (self.at, self.seen) = (at, cluster.outputs[&at].len());
         self.watch = Self::arm(cluster, at, &self.filter, Some(from));
-        self.resumed.push(self.told.len());
+        self.resumed.push(self.delivered.len());
     }
 }
 
@@ -137,8 +137,8 @@ impl FaultRun {
                 None => truth.push((event.zxid.as_u64(), vec![event])),
             }
         }
-        let told = readers.iter().flat_map(|reader| &reader.told);
-        let progress = told.filter(|told| told.1.is_empty()).count();
+        let delivered = readers.iter().flat_map(|reader| &reader.delivered);
+        let progress = delivered.filter(|delivered| delivered.1.is_empty()).count();
         assert!(truth.len() > 100, "{}", truth.len());
         Self { readers, truth, progress }
     }
@@ -250,11 +250,11 @@ impl FaultRun {
 fn ordered() {
     let storm = FaultRun::new(1);
     for reader in &storm.readers {
-        for pair in reader.told.windows(2) {
+        for pair in reader.delivered.windows(2) {
             let marks = pair[0].1.is_empty() || pair[1].1.is_empty();
             assert!(pair[0].0 < pair[1].0 || (marks && pair[0].0 == pair[1].0), "{pair:?}");
         }
-        for (zxid, events) in &reader.told {
+        for (zxid, events) in &reader.delivered {
             let truth = storm.truth.iter().find(|it| it.0 == *zxid);
             let mut truth = truth.into_iter().flat_map(|it| &it.1);
             assert!(events.iter().all(|event| truth.any(|it| it == event)), "{zxid}: {events:?}");
@@ -267,7 +267,7 @@ fn ordered() {
 fn unique() {
     let storm = FaultRun::new(2);
     for reader in &storm.readers {
-        let all: Vec<_> = reader.told.iter().flat_map(|it| &it.1).collect();
+        let all: Vec<_> = reader.delivered.iter().flat_map(|it| &it.1).collect();
         let key = |event: &Event| (event.zxid, event.path.to_string(), format!("{:?}", event.kind));
         let once: std::collections::BTreeSet<_> = all.iter().map(|event| key(event)).collect();
         assert_eq!(all.len(), once.len());
@@ -279,10 +279,10 @@ fn unique() {
 fn reliable() {
     let storm = FaultRun::new(3);
     for reader in &storm.readers {
-        let told = reader.told.iter().flat_map(|it| &it.1);
+        let delivered = reader.delivered.iter().flat_map(|it| &it.1);
         let expected = storm.expected(reader);
         let expected = expected.iter().flat_map(|it| &it.1);
-        assert!(told.eq(expected), "{:?}", reader.filter);
+        assert!(delivered.eq(expected), "{:?}", reader.filter);
     }
 }
 
@@ -293,7 +293,7 @@ fn atomic() {
     let mut several = 0;
     for reader in &storm.readers {
         let expected: BTreeMap<u64, Vec<Event>> = storm.expected(reader).into_iter().collect();
-        for (zxid, events) in reader.told.iter().filter(|it| !it.1.is_empty()) {
+        for (zxid, events) in reader.delivered.iter().filter(|it| !it.1.is_empty()) {
             assert_eq!(Some(events), expected.get(zxid));
             several += usize::from(events.len() > 1);
         }
@@ -309,8 +309,8 @@ fn resumable() {
     for reader in &storm.readers {
         let expected = storm.expected(reader);
         for &at in &reader.resumed {
-            let last = reader.told[..at].last().map_or(0, |told| told.0);
-            let next = reader.told[at..].iter().find(|told| !told.1.is_empty());
+            let last = reader.delivered[..at].last().map_or(0, |delivered| delivered.0);
+            let next = reader.delivered[at..].iter().find(|delivered| !delivered.1.is_empty());
             assert_eq!(next, expected.iter().find(|it| it.0 > last), "after {last}");
             resumed += 1;
         }
@@ -325,11 +325,11 @@ fn bookmarkable() {
     assert!(storm.progress > 10, "{}", storm.progress);
     for reader in &storm.readers {
         let expected = storm.expected(reader);
-        for (at, (zxid, _)) in reader.told.iter().enumerate().filter(|it| it.1.1.is_empty()) {
-            let before: usize = reader.told[..at].iter().map(|it| it.1.len()).sum();
+        for (at, (zxid, _)) in reader.delivered.iter().enumerate().filter(|it| it.1.1.is_empty()) {
+            let before: usize = reader.delivered[..at].iter().map(|it| it.1.len()).sum();
             let up_to = expected.iter().take_while(|it| it.0 <= *zxid);
             assert_eq!(before, up_to.map(|it| it.1.len()).sum::<usize>(), "at {zxid}");
-            let later = reader.told[at + 1..].iter().filter(|it| !it.1.is_empty());
+            let later = reader.delivered[at + 1..].iter().filter(|it| !it.1.is_empty());
             assert!(later.into_iter().all(|it| it.0 > *zxid));
         }
     }

@@ -12,7 +12,7 @@ fn subtree(path: &str, from: Option<Zxid>, credit: u32) -> Watch {
 }
 
 /// Returns the zxid and the event paths of each transaction that a watch delivered.
-fn told(cluster: &Cluster, at: NodeId, id: WatchId) -> Vec<(u64, Vec<String>)> {
+fn delivered(cluster: &Cluster, at: NodeId, id: WatchId) -> Vec<(u64, Vec<String>)> {
     let outputs = cluster.outputs[&at].iter();
     outputs
         .filter_map(|output| match output {
@@ -26,7 +26,7 @@ fn told(cluster: &Cluster, at: NodeId, id: WatchId) -> Vec<(u64, Vec<String>)> {
 }
 
 #[test]
-fn a_watch_tells_each_change_once_and_before_the_reply() {
+fn a_watch_delivers_each_change_once_and_before_the_reply() {
     let mut cluster = Cluster::elected(3);
     let at = id(1);
     cluster.write(at, create("/a")).expect("written");
@@ -38,7 +38,7 @@ fn a_watch_tells_each_change_once_and_before_the_reply() {
     let ticket = cluster.submit(at, plain(create("/a/b")));
     cluster.write(at, create("/other")).expect("written");
     cluster.settle();
-    assert_eq!(told(&cluster, at, armed.id).len(), 1);
+    assert_eq!(delivered(&cluster, at, armed.id).len(), 1);
     let position = |wanted: &dyn Fn(&Output) -> bool| {
         cluster.outputs[&at].iter().position(wanted).expect("it is there")
     };
@@ -54,7 +54,7 @@ fn a_watch_resumes_on_another_member_without_a_gap() {
     for n in 0..5 {
         cluster.write(id(1), create(&format!("/n{n}"))).expect("written");
     }
-    let last = told(&cluster, id(1), first.id).last().expect("events").0;
+    let last = delivered(&cluster, id(1), first.id).last().expect("events").0;
     cluster.kill(id(1));
     cluster.elect();
     for n in 5..9 {
@@ -65,7 +65,7 @@ fn a_watch_resumes_on_another_member_without_a_gap() {
     let second = cluster.node(id(3)).watch(subtree("/", from, 100)).expect("armed");
     cluster.settle();
     let paths: Vec<String> =
-        told(&cluster, id(3), second.id).into_iter().flat_map(|(_, paths)| paths).collect();
+        delivered(&cluster, id(3), second.id).into_iter().flat_map(|(_, paths)| paths).collect();
     assert_eq!(paths, ["/n5", "/n6", "/n7", "/n8"]);
 }
 
@@ -93,7 +93,7 @@ fn rule_8_a_watch_from_a_later_transaction_waits_for_it() {
     assert!(armed.view.stat(&"/seen".parse().expect("valid")).is_ok_and(|it| it.is_some()));
     cluster.write(leader, create("/next")).expect("written");
     cluster.run(2);
-    assert_eq!(told(&cluster, behind, armed.id).len(), 1);
+    assert_eq!(delivered(&cluster, behind, armed.id).len(), 1);
 }
 
 #[test]
@@ -112,10 +112,10 @@ fn rule_9_a_session_that_moves_leaves_no_watch_behind() {
     cluster.run(2);
     cluster.write(second, create("/after")).expect("written");
     cluster.run(2);
-    assert_eq!(told(&cluster, first, watch).len(), 1, "nothing after it moved");
+    assert_eq!(delivered(&cluster, first, watch).len(), 1, "nothing after it moved");
     let ended = Output::WatchEnded { watch, cause: WatchEnd::Detached };
     assert_eq!(cluster.outputs[&first].iter().filter(|it| **it == ended).count(), 1);
-    assert_eq!(told(&cluster, first, other).len(), 2, "others go on");
+    assert_eq!(delivered(&cluster, first, other).len(), 2, "others go on");
     assert_eq!(cluster.nodes[&first].status().watches, 1);
 }
 
@@ -126,14 +126,14 @@ fn a_slow_consumer_lags_and_reads_on() {
     for n in 0..10 {
         cluster.write(id(1), create(&format!("/n{n}"))).expect("written");
     }
-    assert_eq!(told(&cluster, id(1), armed.id).len(), 2, "as many as it has credit for");
+    assert_eq!(delivered(&cluster, id(1), armed.id).len(), 2, "as many as it has credit for");
     cluster.node(id(1)).credit(armed.id, 3);
     cluster.settle();
-    assert_eq!(told(&cluster, id(1), armed.id).len(), 5);
+    assert_eq!(delivered(&cluster, id(1), armed.id).len(), 5);
     cluster.node(id(1)).credit(armed.id, 100);
     cluster.write(id(1), create("/last")).expect("written");
     let paths: Vec<String> =
-        told(&cluster, id(1), armed.id).into_iter().flat_map(|(_, paths)| paths).collect();
+        delivered(&cluster, id(1), armed.id).into_iter().flat_map(|(_, paths)| paths).collect();
     assert_eq!(paths.len(), 11);
     assert_eq!(paths.last().map(String::as_str), Some("/last"));
 }
@@ -161,14 +161,14 @@ fn past_the_history_a_watch_ends_compacted_and_never_skips() {
     ));
     let again = cluster.node(id(1)).watch(subtree("/", Some(resume_at), 100)).expect("armed");
     cluster.settle();
-    assert_eq!(told(&cluster, id(1), again.id).len(), 5);
+    assert_eq!(delivered(&cluster, id(1), again.id).len(), 5);
     // A watch without matching events does not lag, however much history was trimmed.
     cluster.write(id(1), create("/quiet")).expect("written");
-    assert_eq!(told(&cluster, id(1), quiet.id).len(), 1);
+    assert_eq!(delivered(&cluster, id(1), quiet.id).len(), 1);
 }
 
 #[test]
-fn filters_tell_what_they_name() {
+fn filters_select_their_paths() {
     let mut cluster = Cluster::elected(1);
     cluster.write(id(1), create("/a")).expect("written");
     let path: crate::Path = "/a".parse().expect("valid");
@@ -235,7 +235,7 @@ fn watches_that_catch_up_leave_time_for_ticks() {
     }
     assert!(drains > 3, "{drains}");
     for watch in watches {
-        assert_eq!(told(&cluster, at, watch).len(), 2_000, "none left out");
+        assert_eq!(delivered(&cluster, at, watch).len(), 2_000, "none left out");
     }
 }
 
@@ -247,11 +247,11 @@ fn set(path: &str, data: &'static str) -> Txn {
 /// Returns all events that a watch delivered.
 fn events(cluster: &Cluster, at: NodeId, id: WatchId) -> Vec<Event> {
     let outputs = cluster.outputs[&at].iter();
-    let told = outputs.filter_map(|output| match output {
+    let delivered = outputs.filter_map(|output| match output {
         Output::Events { watch, events, .. } if *watch == id => Some(events.clone()),
         _ => None,
     });
-    told.flatten().collect()
+    delivered.flatten().collect()
 }
 
 /// Describes the outputs of a watch, without their events.
@@ -293,8 +293,8 @@ fn a_one_shot_watch_fires_once_and_is_gone() {
     for name in ["/b", "/a/1", "/a/2"] {
         cluster.write(at, create(name)).expect("written");
     }
-    let told: Vec<_> = ids.iter().map(|id| marks(&cluster, at, *id)).collect();
-    assert_eq!(told, [["3", "Fired"], ["6", "Fired"], ["5", "Fired"], ["1", "Fired"]]);
+    let delivered: Vec<_> = ids.iter().map(|id| marks(&cluster, at, *id)).collect();
+    assert_eq!(delivered, [["3", "Fired"], ["6", "Fired"], ["5", "Fired"], ["1", "Fired"]]);
     assert_eq!(cluster.nodes[&at].status().watches, 0);
     // It also delivers only one transaction when it starts in the history.
     let again = cluster.node(at).watch(again).expect("armed").id;
@@ -309,7 +309,7 @@ fn a_one_shot_watch_fires_once_and_is_gone() {
 }
 
 #[test]
-fn a_watch_tells_of_the_kinds_and_in_the_detail_that_it_asks_for() {
+fn a_watch_delivers_the_requested_kinds_and_detail() {
     let mut cluster = Cluster::elected(3);
     let at = id(1);
     let filter = Filter::Subtree(crate::Path::root());
@@ -326,19 +326,19 @@ fn a_watch_tells_of_the_kinds_and_in_the_detail_that_it_asks_for() {
     let data = |content: &Option<Box<crate::Content>>| {
         content.as_ref().map(|it| String::from_utf8_lossy(&it.data).into_owned())
     };
-    let told: Vec<_> = events(&cluster, at, watch)
+    let delivered: Vec<_> = events(&cluster, at, watch)
         .iter()
         .map(|event| (data(&event.before), data(&event.after)))
         .collect();
     let some = |text: &str| Some(text.to_string());
-    assert_eq!(told, [(some("x"), some("1")), (some("1"), some("2"))]);
-    let told = events(&cluster, at, plain);
-    assert_eq!(told.len(), 3);
-    assert!(told.iter().all(|event| event.before.is_none() && event.after.is_none()));
+    assert_eq!(delivered, [(some("x"), some("1")), (some("1"), some("2"))]);
+    let delivered = events(&cluster, at, plain);
+    assert_eq!(delivered.len(), 3);
+    assert!(delivered.iter().all(|event| event.before.is_none() && event.after.is_none()));
 }
 
 #[test]
-fn a_watch_says_how_far_it_has_come() {
+fn a_watch_reports_its_progress() {
     let mut cluster = Cluster::elected(1);
     let at = id(1);
     let filter = Filter::Subtree("/quiet".parse().expect("valid"));

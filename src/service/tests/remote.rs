@@ -52,7 +52,7 @@ pub(super) struct RemoteClient {
     loses: fn(&ServerMessage) -> bool,
     who: Identities,
     /// Whether the connection silently drops everything.
-    swallows: bool,
+    is_black_hole: bool,
     pub(super) told: Vec<ServerMessage>,
 }
 
@@ -81,9 +81,9 @@ impl RemoteClient {
         let host = RemoteHost::new(options, &host_context, draw);
         let (client, members) = (host_context.client(), vec![1, 2, 3]);
         let (lines, told) = (0, Vec::new());
-        let (loses, swallows): (fn(&ServerMessage) -> bool, _) = (|_| false, false);
+        let (loses, is_black_hole): (fn(&ServerMessage) -> bool, _) = (|_| false, false);
         let who = Identities::none();
-        Self { trio, host, client, line: None, lines, members, loses, who, swallows, told }
+        Self { trio, host, client, line: None, lines, members, loses, who, is_black_hole, told }
     }
 
     fn now(&self) -> Duration {
@@ -102,7 +102,7 @@ impl RemoteClient {
     }
 
     /// Breaks the connection.
-    pub(super) fn hang_up(&mut self) {
+    pub(super) fn disconnect(&mut self) {
         if let Some(line) = self.line.take() {
             self.connection_events(&line, vec![ConnectionEvent::Disconnected]);
             self.host.disconnected(None);
@@ -130,7 +130,7 @@ impl RemoteClient {
             it.remote_queue.is_over() || self.trio.hosts[it.member as usize - 1].is_none()
         };
         if self.line.as_ref().is_some_and(is_over) || self.host.leaves().is_some() {
-            self.hang_up();
+            self.disconnect();
         }
         if self.line.is_none() {
             self.connect();
@@ -139,7 +139,7 @@ impl RemoteClient {
             let mut tells = Vec::new();
             line.remote_queue.take(&mut tells);
             for (number, tell) in tells {
-                if number == line.number && !self.swallows && !(self.loses)(&tell) {
+                if number == line.number && !self.is_black_hole && !(self.loses)(&tell) {
                     let mut frame = bytes::BytesMut::new();
                     tell.put(&mut frame);
                     self.host.receive(frame.freeze()).expect("it was written by a member");
@@ -154,7 +154,7 @@ impl RemoteClient {
                 ConnectionEvent::Message(Box::new(it.expect("it was written by a link")))
             });
             let asks: Vec<ConnectionEvent> = asks.collect();
-            if let Some(line) = self.line.as_ref().filter(|_| !self.swallows) {
+            if let Some(line) = self.line.as_ref().filter(|_| !self.is_black_hole) {
                 self.connection_events(line, asks);
             }
         }
@@ -197,7 +197,7 @@ impl RemoteClient {
 }
 
 #[test]
-fn handles_do_outside_what_they_do_at_a_member() {
+fn remote_handles_behave_like_those_of_a_member() {
     let mut out = RemoteClient::new();
     let (client, node) = (out.client.clone(), path("/a"));
     let made = out.wait(client.create(&node, "1", CreateMode::Persistent)).expect("a leader");
@@ -228,7 +228,7 @@ fn handles_do_outside_what_they_do_at_a_member() {
 }
 
 #[test]
-fn what_cannot_cross_is_refused_and_says_what_to_use() {
+fn unsupported_remote_calls_are_refused_with_an_alternative() {
     let mut out = RemoteClient::new();
     let client = out.client.clone();
     let refused = out.wait(client.view()).expect_err("it is elsewhere").to_string();
@@ -241,7 +241,7 @@ fn what_cannot_cross_is_refused_and_says_what_to_use() {
 }
 
 #[test]
-fn a_member_tells_how_it_is_and_gives_its_image_to_a_superuser() {
+fn a_member_reports_its_status_and_gives_its_image_to_a_superuser() {
     let mut out = RemoteClient::new();
     let client = out.client.clone();
     for name in ["/a", "/b", "/c"] {
@@ -261,7 +261,7 @@ fn a_member_tells_how_it_is_and_gives_its_image_to_a_superuser() {
     let refused = out.wait(client.image()).expect_err("all data is in it");
     assert!(matches!(refused.op(), Some(OpError::NoAuth { .. })), "{refused}");
     out.who = Identities::new([Identity::Super]).expect("one");
-    out.hang_up();
+    out.disconnect();
     // Another member may have applied more, or the replicated clock may have advanced.
     let (image, known) = (0..50)
         .find_map(|_| {
@@ -277,7 +277,7 @@ fn a_member_tells_how_it_is_and_gives_its_image_to_a_superuser() {
 
 /// The status matters most when there is no leader.
 #[test]
-fn a_member_without_a_leader_tells_how_it_is() {
+fn a_member_without_a_leader_reports_its_status() {
     let mut out = RemoteClient::new();
     let leader = out.trio.leader();
     for n in 1..=3 {
@@ -292,7 +292,7 @@ fn a_member_without_a_leader_tells_how_it_is() {
 }
 
 #[test]
-fn a_watch_and_what_is_followed_go_on_at_the_next_member() {
+fn watches_and_followers_resume_on_the_next_member() {
     let mut out = RemoteClient::new();
     let client = out.client.clone();
     for name in ["/t", "/t/a", "/t/b"] {
@@ -304,7 +304,7 @@ fn a_watch_and_what_is_followed_go_on_at_the_next_member() {
     let one = out.wait(service.follow("/t/a")).expect("it is there");
     assert_eq!((tree.get().len(), one.get()), (3, Some("1".into())));
     for round in 2..=7 {
-        out.hang_up();
+        out.disconnect();
         let (at, made) = (1 + round % 3, path(&format!("/t/{round}")));
         let other = out.trio.client(at);
         // Write while the client is disconnected.
@@ -340,7 +340,7 @@ fn a_value_is_sent_once() {
 
 /// The member crashes after the commit and before the reply.
 #[test]
-fn run_1_an_answer_that_was_lost_comes_from_the_next_member() {
+fn a_lost_response_is_repeated_by_the_next_member() {
     let mut out = RemoteClient::new();
     let session = out.session(6);
     out.wait(session.create(&path("/q"), "", CreateMode::Persistent)).expect("it lives");
@@ -352,7 +352,7 @@ fn run_1_an_answer_that_was_lost_comes_from_the_next_member() {
     out.run(Duration::from_secs(1));
     assert!(made.iter().all(|it| !it.is_done()));
     out.loses = |_| false;
-    out.hang_up();
+    out.disconnect();
     for (n, made) in made.into_iter().enumerate() {
         let made = out.wait(made).expect("it was done once");
         assert_eq!(made.path(), Some(&path(&format!("/q/n-{n:010}"))));
@@ -364,13 +364,13 @@ fn run_1_an_answer_that_was_lost_comes_from_the_next_member() {
 
 /// The connection drops everything, without a reset.
 #[test]
-fn run_2_a_guard_is_not_held_for_longer_than_its_session_lives() {
+fn a_guard_is_not_held_for_longer_than_its_session_lasts() {
     let mut out = RemoteClient::new();
     let session = out.session(4);
     let lock = out.lock(&session);
     let other = out.trio.session(2);
     let mut next = other.lock(&path("/lock"));
-    out.swallows = true;
+    out.is_black_hole = true;
     let mut left = false;
     for _ in 0..2_000 {
         out.step();
@@ -387,7 +387,7 @@ fn run_2_a_guard_is_not_held_for_longer_than_its_session_lives() {
 
 /// The client's member is partitioned.
 #[test]
-fn run_3_a_member_without_a_majority_is_left_in_time() {
+fn a_client_leaves_a_member_without_a_quorum_in_time() {
     let mut out = RemoteClient::new();
     let session = out.session(6);
     let at = out.line.as_ref().expect("it is connected").member;
@@ -405,7 +405,7 @@ fn run_3_a_member_without_a_majority_is_left_in_time() {
 
 /// The watch learns its position from progress notifications while it has no events.
 #[test]
-fn run_5_a_quiet_watch_outlives_its_member_and_the_history() {
+fn a_quiet_watch_outlives_its_member_and_the_history() {
     let mut out = RemoteClient::new();
     let client = out.client.clone();
     for name in ["/quiet", "/busy"] {
@@ -421,7 +421,7 @@ fn run_5_a_quiet_watch_outlives_its_member_and_the_history() {
             out.wait(set).expect("a leader");
         }
         out.run(Duration::from_secs(25));
-        out.hang_up();
+        out.disconnect();
         out.wait(client.set(&path("/quiet"), vec![round], None)).expect("a leader");
         let told = out.until("an event", |_| watcher.next_timeout(Duration::ZERO));
         assert_eq!(told.expect("no gap").events.len(), 1);
@@ -431,16 +431,16 @@ fn run_5_a_quiet_watch_outlives_its_member_and_the_history() {
 
 /// Three responses to attach requests are lost, and then another client takes over the session.
 #[test]
-fn run_6_a_link_knows_its_own_lost_attempts_from_a_rival() {
+fn a_link_distinguishes_its_own_lost_attempts_from_another_client() {
     let mut out = RemoteClient::new();
     let session = out.session(30);
     out.loses = |tell| matches!(tell.what, ServerPayload::Attached(_));
     for _ in 0..3 {
-        out.hang_up();
+        out.disconnect();
         out.run(Duration::from_secs(1));
     }
     out.loses = |_| false;
-    out.hang_up();
+    out.disconnect();
     let made = out.wait(session.create(&path("/a"), "", CreateMode::Ephemeral));
     made.expect("the session lives");
     let key = session.key();
@@ -455,7 +455,7 @@ fn run_6_a_link_knows_its_own_lost_attempts_from_a_rival() {
 
 /// Write 5 is refused, with four more queued behind it.
 #[test]
-fn run_7_nothing_behind_a_refused_write_takes_effect() {
+fn nothing_after_a_refused_write_takes_effect() {
     let mut out = RemoteClient::new();
     let session = out.session(6);
     let create = |name: &str, size: usize| {
@@ -480,7 +480,7 @@ fn run_7_nothing_behind_a_refused_write_takes_effect() {
 /// The next member has a full disk. It still responds to writes that were applied, and new writes
 /// move on to a member with free space.
 #[test]
-fn run_12_a_full_disk_answers_again_and_is_left_for_what_is_new() {
+fn a_member_with_a_full_disk_repeats_responses_and_is_left_for_new_writes() {
     let (mut trio, disks) = on_disks();
     let (leader, mut out) = (trio.leader(), RemoteClient::of(trio));
     out.members = [leader % 3 + 1, leader, (leader + 1) % 3 + 1].into();
@@ -491,7 +491,7 @@ fn run_12_a_full_disk_answers_again_and_is_left_for_what_is_new() {
     assert!(done.try_take().is_none());
     out.loses = |_| false;
     fill_up(&mut out.trio, &disks, leader);
-    out.hang_up();
+    out.disconnect();
     out.wait(done).expect("it was done once");
     let new = session.create(&path("/new"), "", CreateMode::Persistent);
     out.wait(new).expect("others have room");
@@ -503,21 +503,21 @@ fn a_plain_write_that_may_have_left_is_not_repeated() {
     let mut out = RemoteClient::new();
     let client = out.client.clone();
     out.run(Duration::from_secs(1));
-    out.swallows = true;
+    out.is_black_hole = true;
     let write = client.create(&path("/a"), "", CreateMode::Persistent);
     out.step();
-    out.hang_up();
-    out.swallows = false;
+    out.disconnect();
+    out.is_black_hole = false;
     let lost = Error::Request(RequestError::Unknown(Unknown::ConnectionLost));
     assert_eq!(out.wait(write), Err(lost));
     // This write has not been sent yet.
-    out.hang_up();
+    out.disconnect();
     let write = client.create(&path("/b"), "", CreateMode::Persistent);
     out.wait(write).expect("it was sent once");
 }
 
 #[test]
-fn a_client_that_finds_nobody_says_whom_it_tried() {
+fn a_client_that_reaches_no_member_lists_the_addresses_tried() {
     let mut out = RemoteClient::new();
     out.trio.hosts.iter_mut().for_each(|host| drop(host.take()));
     out.step();
@@ -528,7 +528,7 @@ fn a_client_that_finds_nobody_says_whom_it_tried() {
 }
 
 #[test]
-fn whatever_a_client_sends_its_member_goes_on() {
+fn a_member_survives_any_input_from_a_client() {
     let mut out = RemoteClient::new();
     let client = out.client.clone();
     out.wait(client.create(&path("/a"), "1", CreateMode::Persistent)).expect("a leader");

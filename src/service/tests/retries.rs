@@ -23,7 +23,7 @@ fn a_remote_client_with_more_watches_than_its_rate_limit_moves_to_another_member
         })
         .collect();
     world.run(Duration::from_secs(1));
-    world.hang_up();
+    world.disconnect();
     world.run(Duration::from_secs(3));
     world.wait(session.set(&path("/0"), "moved", None)).unwrap();
 }

@@ -62,7 +62,7 @@ mod tests {
     use super::{super::*, *};
 
     #[test]
-    fn an_entry_that_is_committed_twice_is_seen() {
+    fn an_entry_that_is_committed_twice_is_detected() {
         let mut committed = Committed::default();
         for (by, index) in [(1, 1), (2, 1), (1, 2)] {
             assert!(committed.commit(id(by), index, 2).is_ok());

@@ -48,7 +48,7 @@ mod tests {
     use super::{super::*, *};
 
     #[test]
-    fn an_incomplete_leader_is_seen() {
+    fn an_incomplete_leader_is_detected() {
         let mut committed = Committed::default();
         for index in 1..=2 {
             committed.commit(id(1), index, 2).expect("the first time");

@@ -27,7 +27,7 @@ mod tests {
     use super::{super::*, *};
 
     #[test]
-    fn two_leaders_of_a_term_are_seen() {
+    fn two_leaders_of_a_term_are_detected() {
         let mut election = Election::default();
         let leads = |term| BasicStatus { leads: true, ..basic_status(term, 0, 0) };
         assert!(election.observe(id(1), &leads(2)).is_ok());

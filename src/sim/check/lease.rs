@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_early_end_is_seen() {
+    fn an_early_expiry_is_detected() {
         let mut leases = Leases::new();
         let lease = LeaseId::new(7).unwrap();
         let node = NodeId::new(1).unwrap();

@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_refused_did_nothing() {
+    fn a_refused_operation_has_no_effect() {
         let mut linear = Linear::new();
         let create = linear.begin(1, Operation::Create { value: 1 });
         linear.refused(create);

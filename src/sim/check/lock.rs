@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_holders_old_tokens_and_stale_writes_are_seen() {
+    fn two_holders_old_tokens_and_stale_writes_are_detected() {
         let mut locks = Locks::new();
         assert!(locks.holds("a", Zxid::new(3)).is_ok());
         assert!(locks.holds("b", Zxid::new(5)).is_err(), "two");

@@ -86,7 +86,7 @@ mod tests {
     use super::{super::*, *};
 
     #[test]
-    fn logs_that_part_before_an_entry_that_both_have_are_seen() {
+    fn logs_that_diverge_before_a_common_entry_are_detected() {
         let content = |checksum, before| Content { checksum, before };
         let mut matching = Matching::default();
         assert!(matching.has(id(1), (5, 2), content(7, Some(1))).is_ok());

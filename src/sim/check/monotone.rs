@@ -94,7 +94,7 @@ mod tests {
     use super::{super::*, *};
 
     #[test]
-    fn what_goes_back_is_seen() {
+    fn a_decrease_is_detected() {
         let mut monotone = Monotone::default();
         assert!(monotone.observe(id(1), 1, &basic_status(2, 7, 6)).is_ok());
         assert!(monotone.observe(id(1), 2, &basic_status(2, 3, 3)).is_ok(), "it was started again");

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_attachment_that_goes_on_after_the_next_one_is_seen() {
+    fn an_attachment_that_continues_after_the_next_one_is_detected() {
         let session = |id| SessionId::new(id).unwrap();
         let mut moves = Moves::new();
         moves.wrote(session(1), 1, Zxid::new(3));

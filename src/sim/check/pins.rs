@@ -43,7 +43,7 @@ mod tests {
     use crate::id::{Boot, StoreId};
 
     #[test]
-    fn a_disk_that_was_put_back_is_seen() {
+    fn a_rolled_back_disk_is_detected() {
         let opening = |store, counter, nonce| {
             let (store, boot) = (StoreId::from_bytes([store; 16]), Boot { counter, nonce });
             std::iter::once((id(2), Incarnation { store, boot }))

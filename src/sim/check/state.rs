@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn another_state_after_the_same_entry_is_seen() {
+    fn a_different_state_after_the_same_entry_is_detected() {
         let mut states = States::default();
         assert!(states.observe(id(1), 5, 7).is_ok());
         assert!(states.observe(id(2), 5, 7).is_ok());
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_memory_excuses_its_member_alone_and_until_its_state_is_replaced() {
+    fn corrupt_memory_exempts_only_its_member_until_its_state_is_replaced() {
         let mut states = States::default();
         states.expect_rot(id(3));
         assert!(states.observe(id(3), 5, 9).is_ok());

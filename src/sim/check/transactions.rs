@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn who_sees_a_transaction_in_part_is_told_from_who_sees_it_whole() {
+    fn a_partially_visible_transaction_is_detected() {
         let unknown = || Moment(all(&[set(0, 1), set(1, 1)]), 1, 2, None);
         judge(&[
             // A read that sees half of a transaction.
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_taken_did_nothing() {
+    fn a_refused_transaction_has_no_effect() {
         let mut transactions = Transactions::new();
         let made = transactions.begin(all(&[(0, Operation::Create { value: 1 })]));
         transactions.refused(made);

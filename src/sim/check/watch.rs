@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_streams_are_seen() {
+    fn invalid_streams_are_detected() {
         let mut watches = Watches::new();
         watches.armed("a", Zxid::ZERO);
         watches.armed("b", Zxid::new(1));
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_that_comes_too_early_is_seen() {
+    fn an_early_progress_notification_is_detected() {
         let mark = |zxid| Changes { zxid: Zxid::new(zxid), events: Vec::new() };
         let mut watches = Watches::new();
         watches.armed("a", Zxid::ZERO);
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn what_all_leave_out_is_seen_by_who_wrote_it() {
+    fn an_acknowledged_write_that_all_watches_omit_is_detected() {
         let mut watches = Watches::new();
         watches.armed("a", Zxid::new(1));
         for zxid in [2, 5] {

@@ -37,7 +37,7 @@ fn cluster(nodes: u64, script: Vec<FaultEvent>) -> Cluster {
 
 /// Each kind of fault can occur alone, and is counted when it does.
 #[test]
-fn each_kind_happens_when_it_is_asked_for() {
+fn each_kind_occurs_when_it_is_requested() {
     let stride = if cfg!(debug_assertions) { 7 } else { 1 };
     for kind in FaultKind::ALL.into_iter().step_by(stride) {
         // A ring of three is complete.
@@ -52,7 +52,7 @@ fn each_kind_happens_when_it_is_asked_for() {
 }
 
 #[test]
-fn what_waits_for_a_write_has_not_happened_before_there_is_one() {
+fn a_write_fault_is_not_counted_before_a_write() {
     for kind in [FaultKind::FailedSync, FaultKind::FailedWrite] {
         let mut cluster = cluster(1, vec![event(kind, 0, 0, 60)]);
         cluster.run_for(SECOND).expect("nothing breaks");
@@ -125,7 +125,7 @@ fn of_two_faults_of_a_kind_the_first_to_end_does_not_end_the_other() {
 }
 
 #[test]
-fn a_power_loss_lasts_as_long_as_it_says() {
+fn a_power_loss_lasts_for_its_stated_duration() {
     for lasts in [1, 20] {
         let mut cluster = cluster(1, vec![event(FaultKind::PowerLoss, 0, 0, lasts)]);
         let (node, mut writes) = (cluster.nodes()[0], Vec::new());
@@ -148,7 +148,7 @@ fn a_power_loss_lasts_as_long_as_it_says() {
 /// The end of the fault must reach the underlying disk, so that later synced writes survive a power
 /// loss.
 #[test]
-fn a_disk_that_lied_keeps_what_is_synced_after_that() {
+fn a_disk_that_lied_keeps_data_synced_after_the_fault() {
     for heals in [true, false] {
         let mut cluster = cluster(3, vec![event(FaultKind::LyingSync, 0, 0, 2)]);
         cluster.run_for(SECOND).expect("nothing breaks");
@@ -188,7 +188,7 @@ fn a_disk_that_lied_keeps_what_is_synced_after_that() {
 /// delays a rollback until all members know the boot (docs/design/identity.md, "What can pass
 /// unnoticed").
 #[test]
-fn a_start_that_not_all_have_heard_of_is_not_taken_back() {
+fn a_boot_that_not_all_peers_know_is_not_rolled_back() {
     let rollback = |number, at| event(FaultKind::Rollback, number, at, 1);
     let mut cluster = cluster(3, vec![rollback(0, 1), rollback(1, 10), rollback(2, 20)]);
     let victim = cluster.victims()[0];
@@ -210,7 +210,7 @@ fn a_start_that_not_all_have_heard_of_is_not_taken_back() {
 /// clock bit shifts a session's expiry. That cannot be undone, so the fault must corrupt only a
 /// time that affects nothing before the comparison.
 #[test]
-fn a_bad_memory_is_found_before_it_tells_anything() {
+fn corrupt_memory_is_detected_before_it_affects_clients() {
     let mut cluster = cluster(3, vec![event(FaultKind::MemoryRot, 0, 10, 1)]);
     let victim = cluster.victims()[0];
     let client = cluster.client(victim).expect("it runs");
@@ -236,7 +236,7 @@ fn a_bad_memory_is_found_before_it_tells_anything() {
 /// Then two of five members die, and the two correct ones are not a majority. The members must
 /// report that an operator is needed.
 #[test]
-fn a_bad_state_and_deaths_that_leave_no_majority_ask_for_an_operator() {
+fn corruption_and_deaths_that_leave_no_majority_need_an_operator() {
     let faults = Faults::scripted(vec![event(FaultKind::MemoryRot, 0, 0, 1)]);
     let builder = Cluster::builder().faults(faults).application(|_| Writer::default());
     let mut cluster = builder.build().expect("possible");
@@ -253,7 +253,7 @@ fn a_bad_state_and_deaths_that_leave_no_majority_ask_for_an_operator() {
 }
 
 #[test]
-fn who_holds_a_lock_and_is_paused_for_long_holds_it_no_more() {
+fn a_lock_holder_that_is_paused_for_long_loses_the_lock() {
     let mut cluster = cluster(3, Vec::new());
     let nodes = cluster.nodes();
     let lock = |cluster: &mut Cluster, at: NodeId| {

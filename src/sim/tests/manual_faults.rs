@@ -23,7 +23,7 @@ pub(super) fn answer<T>(cluster: &mut Cluster, mut of: Completion<T>) -> Result<
 
 /// The power of all members fails at once, at an arbitrary time. No acknowledged write may be lost.
 #[test]
-fn what_was_acknowledged_outlives_a_power_cut_of_all_members() {
+fn acknowledged_writes_survive_a_power_cut_of_all_members() {
     let seeds = if cfg!(debug_assertions) { 6 } else { 20 };
     for seed in 0..seeds {
         let mut cluster = Cluster::builder().seed(seed).build().expect("possible");
@@ -103,7 +103,7 @@ impl Application for Counter {
 }
 
 #[test]
-fn an_application_is_asked_all_the_time_and_starts_anew_with_its_process() {
+fn an_application_is_polled_regularly_and_restarts_with_its_process() {
     let (polls, latest, starts) =
         (Rc::new(Cell::new(0)), Rc::new(Cell::new(Duration::ZERO)), Rc::new(Cell::new(0)));
     let seen = (Rc::clone(&polls), Rc::clone(&latest), Rc::clone(&starts));
@@ -126,7 +126,7 @@ fn an_application_is_asked_all_the_time_and_starts_anew_with_its_process() {
 }
 
 #[test]
-fn members_come_and_go_under_load_and_the_last_founder_too() {
+fn all_members_including_the_last_founder_are_replaced_under_load() {
     let sizes = if cfg!(debug_assertions) { 2 } else { 3 };
     for (seed, nodes) in [(0, 1), (1, 3), (2, 5)].into_iter().take(sizes) {
         let faults = Faults::none().every(FaultKind::Churn, Duration::from_secs(1));
@@ -175,7 +175,7 @@ impl Application for Writer {
 /// The guarantees depend on honest syncs. A disk that lies must lead to a violation, to a damaged
 /// store, or to a rollback that the peers detect.
 #[test]
-fn a_disk_that_lies_is_found_out() {
+fn a_disk_that_lies_is_detected() {
     let seeds = if cfg!(debug_assertions) { 2 } else { 10 };
     let mut found_out = 0;
     for seed in 0..seeds {
@@ -233,7 +233,7 @@ fn faults_are_as_strong_as_they_are_set() {
 
 /// Members still know the connections from before the restart, and must not respond on those.
 #[test]
-fn a_client_outside_is_answered_at_once_after_each_restart() {
+fn a_remote_client_is_answered_at_once_after_each_restart() {
     let answered = Rc::new(Cell::new(0));
     let count = Rc::clone(&answered);
     let builder = Cluster::builder().outside(true).application(move |_| {

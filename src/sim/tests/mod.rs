@@ -94,7 +94,7 @@ fn one_seed_is_one_run_in_every_process() {
 /// The next boot has a higher number than the peers have seen, so only the entries acknowledged
 /// since the image reveal the rollback (docs/design/identity.md, "Greetings").
 #[test]
-fn a_disk_that_goes_back_within_an_opening_is_found_out() {
+fn a_rollback_within_one_boot_is_detected() {
     let faults = Faults::none()
         .every(FaultKind::Rewind, Duration::from_secs(6))
         .every(FaultKind::Loss, Duration::from_secs(10))
@@ -106,7 +106,7 @@ fn a_disk_that_goes_back_within_an_opening_is_found_out() {
 
 /// The swarm waits until all members have the same state.
 #[test]
-fn a_memory_that_goes_bad_is_put_right_and_a_forged_frame_is_refused() {
+fn corrupt_memory_is_repaired_and_a_forged_frame_is_refused() {
     for kind in [FaultKind::MemoryRot, FaultKind::Forgery] {
         let faults = Faults::none().every(kind, Duration::from_secs(3));
         let swarm = Swarm { nodes: Some(3), faults, faulty: Duration::from_secs(20), ..swarm() };
@@ -157,7 +157,7 @@ fn a_violation_is_made_small() {
 
 /// A member's first rollback fault takes the image that the second restores, so both are needed.
 #[test]
-fn what_a_violation_names_breaks_it_again() {
+fn the_plan_of_a_violation_reproduces_it() {
     let run = |plan: &Plan| {
         let faults = Faults::none()
             .every(FaultKind::Rollback, Duration::from_secs(4))
@@ -207,7 +207,7 @@ fn a_violation_outlives_smaller_runs_that_panic() {
 
 /// The search runs in a child process, so that its standard error can be checked.
 #[test]
-fn a_run_that_panics_tells_how_to_make_it_again() {
+fn a_run_that_panics_prints_how_to_reproduce_it() {
     const ASKED: &str = "QUORATE_PANIC_IN";
     if std::env::var(ASKED).is_ok() {
         return drop(search(6..9, |plan| {
@@ -218,7 +218,7 @@ fn a_run_that_panics_tells_how_to_make_it_again() {
     let program = std::env::current_exe().expect("a test binary");
     let run = std::process::Command::new(program)
         .args(["--exact", "--nocapture"])
-        .arg("sim::tests::a_run_that_panics_tells_how_to_make_it_again")
+        .arg("sim::tests::a_run_that_panics_prints_how_to_reproduce_it")
         .env(ASKED, "it")
         .output()
         .expect("it runs");

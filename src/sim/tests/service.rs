@@ -168,7 +168,7 @@ fn run(plan: &Plan, faults: Faults) -> Result<usize, Violation> {
 
 /// Each of these faults can end a leader's session, or delay the news of its end.
 #[test]
-fn services_never_lead_twice_nor_read_what_is_stale_and_are_all_back_in_the_end() {
+fn services_have_one_leader_and_fresh_reads_and_all_recover() {
     let faults = Faults::none()
         .every(FaultKind::Pause, Duration::from_secs(8))
         .every(FaultKind::Isolation, Duration::from_secs(8))

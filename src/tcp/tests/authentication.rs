@@ -68,7 +68,7 @@ fn a_cluster_changes_over_to_a_secret_one_by_one() {
 }
 
 #[test]
-fn a_secret_is_rotated_without_accepting_strangers() {
+fn a_secret_is_rotated_without_accepting_unauthenticated_peers() {
     let (old, new) = ("0123456789abcdef", "0123456789abcdeg");
     let both = |own, accepted| {
         let accepted_secrets = vec![ClusterSecret::new(accepted).unwrap()];
@@ -129,7 +129,7 @@ fn secrets_that_would_not_protect_the_members_are_refused() {
 }
 
 #[test]
-fn a_port_that_strangers_reach_is_told_of_and_so_is_who_is_refused() {
+fn an_exposed_port_and_refused_peers_are_logged() {
     let logged = LogCapture::default();
     let open = TcpOptions { logger: logged.logger(), ..quick() };
     let [loopback, reachable] = ["127.0.0.1:7001", "192.0.2.1:7001"].map(|it| it.parse().unwrap());

@@ -29,7 +29,7 @@ fn joined(member: &Member, from: u64) -> TcpStream {
 }
 
 #[test]
-fn refuses_what_is_not_a_peer() {
+fn refuses_connections_that_are_not_from_peers() {
     let mut b = member(2, quick());
     let right = hello(1, 2).encode();
     let mut damaged = right;
@@ -87,7 +87,7 @@ fn a_dialer_learns_why_it_is_refused() {
 /// A member whose address is unknown here connects, and could not otherwise learn why it is
 /// refused.
 #[test]
-fn who_is_not_dialed_gets_small_answers_on_its_own_connection() {
+fn a_peer_that_is_not_dialed_gets_small_responses_on_its_own_connection() {
     let (dialer, mut other) = (member(1, quick()), member(2, quick()));
     dialer.dial(&other);
     until("connected", || other.inbound().members == [node(1)]);

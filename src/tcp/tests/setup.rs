@@ -9,7 +9,7 @@ use crate::{
 };
 
 #[test]
-fn refuses_a_wrong_set_up() {
+fn refuses_an_invalid_configuration() {
     let options = TcpOptions { silence_max: Duration::from_millis(10), ..quick() };
     let listen = SocketAddr::from(([127, 0, 0, 1], 0));
     let refused = TcpTransport::bind_with(node(1), cluster(), listen, inbox(1).0, options);

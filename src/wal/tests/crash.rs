@@ -114,7 +114,7 @@ fn s1_an_error_at_every_operation_loses_nothing() {
 
 /// Checks that the test disk behaves as documented.
 #[test]
-fn any_prefix_of_what_was_not_synced_is_kept() {
+fn any_prefix_of_unsynced_data_can_be_kept() {
     let fs = MemoryFs::new();
     fs.record();
     let (path, other) = (dir().join("a"), dir().join("b"));
@@ -173,7 +173,7 @@ fn power_cut_during_recovery_loses_nothing() {
 }
 
 #[test]
-fn s1_after_a_failed_sync_only_what_is_durable_counts() {
+fn s1_after_a_failed_sync_only_durable_data_counts() {
     for seed in 0..4 {
         let writes = script(seed, 60);
         for nth in 1.. {

@@ -13,7 +13,13 @@ use crate::{
 
 /// Persists `write`. If a resource is exhausted, tests a crash at that point, ends the shortage and
 /// retries.
-fn insist(fs: &MemoryFs, wal: &mut Wal, write: &Write, states: &[Model], what: &str) -> u32 {
+fn persist_with_retry(
+    fs: &MemoryFs,
+    wal: &mut Wal,
+    write: &Write,
+    states: &[Model],
+    what: &str,
+) -> u32 {
     let mut lacks = 0;
     while let Err(error) = wal.persist(write) {
         assert!(error.is_passing(), "{what}: {error}");
@@ -29,7 +35,7 @@ fn insist(fs: &MemoryFs, wal: &mut Wal, write: &Write, states: &[Model], what: &
 }
 
 #[test]
-fn a_lack_at_every_opening_and_write_ends_no_log_and_loses_nothing() {
+fn exhaustion_at_every_open_and_write_stops_no_log_and_loses_nothing() {
     let stride = if cfg!(debug_assertions) { 17 } else { 1 };
     let faults: [fn(u64) -> Fault; 2] = [Fault::NoDescriptors, Fault::NoSpace];
     for fault in faults {
@@ -43,7 +49,7 @@ fn a_lack_at_every_opening_and_write_ends_no_log_and_loses_nothing() {
             fs.arm(&[fault(nth)]);
             for (at, write) in writes.iter().enumerate() {
                 let states = model.through(write);
-                lacks += insist(&fs, &mut wal, write, &states, &what);
+                lacks += persist_with_retry(&fs, &mut wal, write, &states, &what);
                 model = states.last().expect("there is one").clone();
                 if at % 3 == 0 {
                     run_chores(&mut wal);
@@ -66,7 +72,7 @@ fn a_lack_at_every_opening_and_write_ends_no_log_and_loses_nothing() {
 }
 
 #[test]
-fn work_on_files_that_lacks_descriptors_is_done_later() {
+fn chores_without_file_descriptors_are_retried_later() {
     let fs = MemoryFs::new();
     let (mut wal, _) = open_small(&fs).expect("a new store");
     for index in 1..=200 {
@@ -92,7 +98,7 @@ fn work_on_files_that_lacks_descriptors_is_done_later() {
 
 /// The snapshot is delayed, but the rest of its write is not.
 #[test]
-fn a_snapshot_without_room_is_given_up_and_the_disk_is_never_filled() {
+fn a_snapshot_without_space_is_abandoned_and_the_disk_is_never_filled() {
     let fs = MemoryFs::new();
     fs.set_capacity(3 << 20);
     let (mut wal, _) = open_small(&fs).expect("a new store");
@@ -171,7 +177,7 @@ fn a_log_is_as_large_as_it_has_to_be() {
 /// A member that always stops before its snapshot is read back must still drop the covered
 /// segments.
 #[test]
-fn an_opening_drops_the_segments_that_the_snapshot_covers() {
+fn open_drops_the_segments_that_the_snapshot_covers() {
     let fs = MemoryFs::new();
     for round in 0..30u64 {
         let (mut wal, _) = open_small(&fs).expect("it opens");
@@ -191,7 +197,7 @@ fn an_opening_drops_the_segments_that_the_snapshot_covers() {
 /// A manifest may be in place even though the directory sync failed, so the files that it names
 /// must stay.
 #[test]
-fn a_snapshot_that_is_given_up_goes_only_when_no_manifest_names_it() {
+fn an_abandoned_snapshot_is_deleted_only_when_no_manifest_names_it() {
     let (mut given_up, write) = (0, installed(5, 1, b"state", false));
     for nth in 1.. {
         let fs = MemoryFs::new();
@@ -223,7 +229,7 @@ fn a_snapshot_that_is_given_up_goes_only_when_no_manifest_names_it() {
 
 /// Compaction frees a segment while the creation of a new one is failing.
 #[test]
-fn a_disk_has_room_again_though_the_segment_that_it_refused_is_not_needed_any_more() {
+fn a_disk_recovers_from_full_even_if_the_refused_segment_is_no_longer_needed() {
     let fs = MemoryFs::new();
     let (mut wal, _) = open_small(&fs).expect("a new store");
     for index in 1..=200 {
@@ -266,7 +272,7 @@ fn a_record_does_not_wait_for_bytes_of_a_snapshot() {
 /// The last segment may exist before its first batch, in which case the vote is in the previous
 /// one.
 #[test]
-fn an_opening_that_shortens_the_log_keeps_the_vote() {
+fn an_open_that_shortens_the_log_keeps_the_vote() {
     let fs = MemoryFs::new();
     let (mut wal, _) = open_small(&fs).expect("a new store");
     wal.persist(&entries(1..=9, 1)).expect("a sound disk");

@@ -6,7 +6,7 @@ use super::*;
 use crate::wal::{Fault, Keep};
 
 #[test]
-fn what_is_persisted_comes_back() {
+fn persisted_writes_are_recovered() {
     let fs = MemoryFs::new();
     let (mut wal, restored) = open_small(&fs).expect("a new store");
     assert_eq!(restored.boot.counter, 1);
@@ -85,7 +85,7 @@ fn s7_missing_files_are_errors() {
 }
 
 #[test]
-fn s7_old_snapshots_go_after_the_new_one_was_read_back() {
+fn s7_old_snapshots_are_deleted_after_the_new_one_was_read_back() {
     let fs = MemoryFs::new();
     let (mut wal, _) = open_small(&fs).expect("a new store");
     wal.persist(&entries(1..=60, 1)).expect("a sound disk");
@@ -354,7 +354,7 @@ fn s7_the_log_stays_until_the_snapshot_was_read_back() {
 
 /// The page cache can contain data that never reached the disk.
 #[test]
-fn s12_what_is_read_back_comes_from_the_disk() {
+fn s12_reading_back_bypasses_the_page_cache() {
     let fs = MemoryFs::new();
     let (mut wal, _) = open_small(&fs).expect("a new store");
     wal.persist(&entries(1..=9, 1)).expect("a sound disk");

@@ -252,7 +252,7 @@ impl Process {
 }
 
 #[test]
-fn a_process_that_was_stopped_does_not_go_on_with_the_job_of_another() {
+fn a_resumed_process_does_not_continue_a_job_that_another_has_taken_over() {
     let data = tempfile::tempdir().unwrap();
     let processes: [Process; 3] = Default::default();
     thread::scope(|scope| {

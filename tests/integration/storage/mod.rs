@@ -48,7 +48,7 @@ fn g5_a_crash_at_any_boundary_loses_nothing_acknowledged() {
 /// The same holds for a follower, whose log is replaced by snapshots and whose log tail is replaced
 /// by a new leader.
 #[test]
-fn g5_a_follower_that_crashes_at_any_boundary_keeps_what_it_acknowledged() {
+fn g5_a_follower_that_crashes_at_any_boundary_keeps_its_acknowledged_entries() {
     let script = script::record(FOLLOWS);
     let (mut resets, mut replaced, mut last) = (0, 0, 0);
     for step in &script.steps {
@@ -67,7 +67,7 @@ fn g5_a_follower_that_crashes_at_any_boundary_keeps_what_it_acknowledged() {
 
 /// Any corruption of a log, a snapshot or a manifest gives a typed error, or a reported truncation.
 #[test]
-fn g6_damage_is_refused_or_told_of() {
+fn g6_damage_is_refused_or_reported() {
     let script = script::record(LARGE);
     let (mut files, mut states) = (damage::Report::default(), damage::Report::default());
     let store = |segment_bytes| Store::of(&script, segment_bytes, 64 << 10);
