@@ -57,7 +57,7 @@ fn an_acl_change_is_an_event_of_the_znode_and_not_of_its_parent() {
     ] {
         assert_eq!(filter.matches(&event), sees, "{filter:?}");
     }
-    // Nobody may read less of the past than now, but what was granted then was granted.
+    // A view of the past reports the permissions that were granted at that time.
     let past = fixture.ns.past().at(Zxid::new(1)).unwrap();
     assert!(past.clone().seen_by(Identities::none()).allows(&path("/a"), Rights::WRITE));
     assert!(!fixture.ns.view().seen_by(Identities::none()).allows(&path("/a"), Rights::WRITE));

@@ -123,7 +123,7 @@ fn rule_12_the_first_entry_begins_the_lineage() {
 /// The distance between the lengths that are tried, and between the bits that are flipped.
 const STRIDE: usize = if cfg!(debug_assertions) { 61 } else { 1 };
 
-/// Every truncation and every flipped bit of a snapshot is detected.
+/// Every truncated snapshot is refused. A flipped bit is refused, or decodes canonically.
 #[test]
 fn a_torn_or_changed_snapshot_is_refused() {
     let bytes = snapshot(&busy(5, 200));

@@ -265,7 +265,7 @@ fn rule_9_a_change_is_taken_once_and_in_its_term_alone() {
 }
 
 #[test]
-fn a_request_that_is_not_a_change_is_refused() {
+fn a_malformed_change_is_refused() {
     let (mut cluster, leader, [one, _]) = three();
     cluster.run(3);
     cluster.record = true;
