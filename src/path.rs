@@ -267,14 +267,6 @@ pub enum PathError {
     },
 }
 
-impl PathError {
-    /// Returns the message without its subject, for an error that already names the path.
-    #[cfg(feature = "driver")]
-    pub(crate) fn requirement(&self) -> String {
-        self.to_string().trim_start_matches("path ").to_owned()
-    }
-}
-
 fn above(text: &str) -> Option<&str> {
     match text.rfind('/') {
         _ if text.len() == 1 => None,

@@ -7,7 +7,7 @@ use thiserror::Error;
 use crate::{
     id::SessionId,
     op::OpError,
-    path::{Path, PathError},
+    path::Path,
     recipes::Failure,
     request::{Detach, RequestError, SubmitError, Unknown, WatchEnd},
 };
@@ -102,16 +102,6 @@ pub enum Error {
     /// The result of the completion was already taken.
     #[error("the result was already taken")]
     Taken,
-    /// The string passed to a [`Service`](crate::service::Service) or one of its handles is not a
-    /// valid path. The call has no effect.
-    #[error("invalid path {}: {}", quoted(path), cause.requirement())]
-    #[non_exhaustive]
-    InvalidPath {
-        /// The string that was passed.
-        path: String,
-        /// The rule that it violates.
-        cause: PathError,
-    },
 }
 
 /// The reason why a node sends no more responses.
@@ -134,8 +124,8 @@ impl NodeGone {
     }
 }
 
-impl From<PathError> for Error {
-    fn from(error: PathError) -> Self {
+impl From<crate::path::PathError> for Error {
+    fn from(error: crate::path::PathError) -> Self {
         Self::Submit(error.into())
     }
 }
@@ -156,7 +146,7 @@ impl Error {
             Self::PlaceLost => true,
             Self::WatchEnded(_) | Self::SessionOver { .. } | Self::Taken => false,
             Self::LockLost | Self::TermLost { .. } | Self::NotReleased(_) => false,
-            Self::ServiceClosed | Self::InvalidPath { .. } => false,
+            Self::ServiceClosed => false,
         }
     }
 
@@ -281,13 +271,3 @@ impl From<RequestError> for Failure {
         }
     }
 }
-
-/// Quotes `path` for an error message, and truncates it if it is long.
-fn quoted(path: &str) -> String {
-    match path.char_indices().nth(QUOTED_CHARS_MAX) {
-        Some((end, _)) => format!("{:?}...", &path[..end]),
-        None => format!("{path:?}"),
-    }
-}
-
-const QUOTED_CHARS_MAX: usize = 256;

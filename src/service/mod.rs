@@ -46,6 +46,7 @@ use crate::{
     client::{Client, Completion, Error, state::services::Shutdown},
     path::Path,
     recipes::Layout,
+    request::SubmitError,
     service::{inner::Inner, job::Kind},
 };
 
@@ -302,8 +303,7 @@ impl fmt::Debug for Service {
 }
 
 fn parse_path(path: impl AsRef<str>) -> Result<Path, Error> {
-    let path = path.as_ref();
-    Path::new(path).map_err(|cause| Error::InvalidPath { path: path.to_owned(), cause })
+    Path::new(path.as_ref()).map_err(|error| SubmitError::from(error).into())
 }
 
 /// Makes a call with the parsed path, or returns the parse error as its result.
