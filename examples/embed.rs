@@ -1,149 +1,246 @@
-//! Drives `Node` from the application's own event loop, without a driver, threads or client
-//! handles. Three members exchange messages. The election's winner fails, and another takes over.
+//! Drives a bare `Node`, without a host, threads or handles.
 //!
-//! `cargo run --example embed`
+//! Three members run an election in virtual time. Its winner fails, and another takes over.
+//! `Host::manual` does the work of `Member` below for you; see docs/embedding.md.
+//!
+//! `cargo run --example embed --no-default-features --features wal`
 
-use std::{error::Error, process::ExitCode, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, error::Error, hash::BuildHasher, sync::Arc, time::Duration};
 
 use quorate::{
-    ClusterId, Config, Identities, List, NodeId, Now, Secret,
-    node::{Message, Node, Output, Request, Seq, Watch},
+    ClusterId, Config, Filter, Identities, List, NodeId, Now, Secret, Txn, Zxid,
+    node::{Detach, Message, Node, Output, Request, Seq, SubmitError, Watch, WatchId},
     recipes::{Action, Election, Failure, Input, Layout, State},
     wal::{MemoryFs, Wal},
 };
+
+type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
+
+const TICK: Duration = Duration::from_millis(50);
+const TTL: Duration = Duration::from_secs(2);
 
 /// A node, its log, and a candidate that campaigns through it.
 struct Member {
     node: Node,
     wal: Wal,
     election: Election,
-    /// The session's last command.
-    last: Option<Seq>,
-    renew_at: Duration,
+    session: Session,
+    watches: BTreeMap<WatchId, Filter>,
+    /// The response to an action that the node has refused. It waits for the next tick, because the
+    /// election would repeat the action immediately.
+    refusal: Option<Input>,
+    outbox: Vec<Message>,
 }
 
-#[rustfmt::skip] // short literals stay on one line
-impl Member {
-    fn new(id: NodeId, ids: [NodeId; 3]) -> Result<Self, Box<dyn Error>> {
-        let cluster = ClusterId::named("embed");
-        let fs = Arc::new(MemoryFs::new()); // `OsFs` keeps it on disk
-        let (wal, restored) = Wal::open(fs, "data".as_ref(), cluster, id)?;
-        let mut node = Node::open(Config::founding(cluster, id, ids).build()?, restored)?;
-        let (secret, ttl) = (Secret::from_bytes([id.as_u64() as u8; 16]), TTL); // use random bytes
-        node.submit(Request::OpenSession { secret, ttl, identities: Identities::none() })?;
-        let (election, last) = (Election::new(Layout::Curator, "/app/leader".parse()?), None);
-        let renew_at = Duration::ZERO;
-        Ok(Self { node, wal, election, last, renew_at })
-    }
-
-    /// Delivers frames to the node and drains its output. A node must be drained before a tick.
-    fn turn(&mut self, now: Now, frames: Frames) -> Result<Vec<Message>, Box<dyn Error>> {
-        for (from, message) in frames {
-            let _ = self.node.step(from, message.bytes); // an invalid frame is rejected and counted
-        }
-        let due = self.last.filter(|_| now.mono >= self.renew_at);
-        if let Some(Seq { session, epoch, seq: acked, .. }) = due {
-            self.renew_at = now.mono + TTL / 3;
-            self.node.submit(Request::KeepAlive { session, epoch, acked })?;
-        }
-        let mut messages = Vec::new();
-        while let Some(ready) = self.node.ready() {
-            messages.extend(ready.messages); // can be sent immediately
-            if let Some((write, token)) = ready.write {
-                self.wal.persist(&write)?; // one fsync
-                messages.extend(self.node.persisted(token)?); // only sent after the fsync
-            }
-            ready.outputs.into_iter().for_each(|output| self.deliver(output));
-            self.act()?;
-        }
-        self.node.tick(now)?;
-        Ok(messages)
-    }
-
-    /// Passes an output of the node to the election.
-    fn deliver(&mut self, output: Output) {
-        let input = match output {
-            Output::Session { result: Ok(attached), .. } => {
-                let (session, epoch, seq) = (attached.session, attached.epoch, attached.last_seq);
-                self.last = Some(Seq { session, epoch, seq, acked: seq });
-                let id = [session.as_u64() as u8; 16]; // use random bytes
-                self.election.campaign(id, "my address".into());
-                Input::Renewed(attached.until)
-            }
-            Output::Renewed { until, .. } => Input::Renewed(until),
-            Output::Detached { .. } => Input::SessionOver { moved: false },
-            Output::Reply { zxid, result, .. } => {
-                let result = result.map(|it| it.expect("a transaction has an outcome"));
-                Input::Replied { zxid, result: result.map_err(Failure::from) }
-            }
-            Output::Events { mut events, .. } => Input::Event(events.remove(0)),
-            _ => return,
-        };
-        self.election.handle(input);
-    }
-
-    /// Performs the actions that the election requests.
-    fn act(&mut self) -> Result<(), Box<dyn Error>> {
-        while let Some(action) = self.election.action() {
-            let (view, zxid) = (self.node.view(), self.node.status().zxid);
-            match action {
-                Action::Submit(txn) => {
-                    let last = self.last.as_mut().ok_or("cannot campaign without a session")?;
-                    (last.seq, last.acked) = (last.seq + 1, last.seq);
-                    self.node.submit(Request::SessionTxn { seq: *last, txn })?;
-                }
-                Action::List { path, after, .. } => {
-                    let page = view.list(&after.into_iter().fold(List::of(path), List::after));
-                    let result = page.map_err(Failure::Op).map(|page| (page.children.into_iter()
-                        .map(|child| child.name).collect(), page.resume.is_some()));
-                    self.election.handle(Input::Listed { zxid, result });
-                }
-                Action::Get { path, .. } => {
-                    let result = Ok(view.read(&path).ok());
-                    self.election.handle(Input::Read { zxid, result });
-                }
-                Action::Watch { filter, from } => {
-                    self.node.watch(Watch { from: Some(from), ..Watch::of(filter, 1000) })?;
-                }
-                _ => {} // a watch that is never cancelled is cheap and harmless
-            }
-        }
-        Ok(())
-    }
+enum Session {
+    None,
+    Opening,
+    Open { last_write: Seq, renew_at: Duration },
 }
 
-fn main() -> ExitCode {
-    let Err(error) = run() else { return ExitCode::SUCCESS };
-    eprintln!("error: {error}");
-    ExitCode::FAILURE
-}
-
-fn run() -> Result<(), Box<dyn Error>> {
-    let ids = [1, 2, 3].map(|id| NodeId::new(id).expect("ids start at 1"));
-    let members = ids.into_iter().map(|id| Member::new(id, ids));
-    let mut members: Vec<Member> = members.collect::<Result<_, _>>()?;
-    let mut wire: Frames = Vec::new();
+fn main() -> Result {
+    let ids: Vec<NodeId> = (1..=3).filter_map(NodeId::new).collect();
+    let mut members = BTreeMap::new();
+    for &id in &ids {
+        members.insert(id, Member::open(id, &ids)?);
+    }
     for step in 1..4_000 {
-        let mono = Duration::from_millis(50) * step; // simulated time
-        let frames = std::mem::take(&mut wire);
-        for member in &mut members {
-            let id = member.node.status().id;
-            let mine = frames.iter().filter(|it| it.1.to == id).cloned().collect();
-            let sent = member.turn(Now { mono, wall_ms: 0 }, mine)?;
-            wire.extend(sent.into_iter().map(|it| (id, it)));
+        let now = Now { mono: TICK * step, wall_ms: 0 };
+        let mut network = Vec::new();
+        for (&id, member) in &mut members {
+            member.tick(now)?;
+            network.extend(member.outbox.drain(..).map(|message| (id, message)));
         }
-        let leads = |it: &Member| matches!(it.election.state(mono), State::Held { .. });
-        if let Some(at) = members.iter().position(leads) {
-            let leader = members.remove(at); // it fails; the others wait for its lease to expire
-            let (id, fence) = (leader.node.status().id, leader.election.fence());
-            println!("after {mono:?} member {id} is the leader, fenced by {fence:?}");
-            if members.len() == 1 {
+        for (from, message) in network {
+            if let Some(member) = members.get_mut(&message.to) {
+                member.receive(from, message)?;
+            }
+        }
+        let leader = members.iter().find_map(|(&id, it)| match it.election.state(now.mono) {
+            State::Held { token, .. } => Some((id, token)),
+            _ => None,
+        });
+        if let Some((id, token)) = leader {
+            println!("after {:?} member {id} is the leader, with fencing token {token}", now.mono);
+            if members.len() < ids.len() {
                 return Ok(());
             }
+            // The leader crashes. The others take over once its session has expired.
+            members.remove(&id);
         }
     }
     Err("no leader was elected".into())
 }
 
-type Frames = Vec<(NodeId, Message)>;
-const TTL: Duration = Duration::from_secs(2);
+impl Member {
+    fn open(id: NodeId, ids: &[NodeId]) -> Result<Self> {
+        let cluster = ClusterId::named("embed");
+        let config = Config::founding(cluster, id, ids.iter().copied()).tick_interval(TICK);
+        // `OsFs` keeps the log on disk.
+        let (wal, restored) = Wal::open(Arc::new(MemoryFs::new()), "data".as_ref(), cluster, id)?;
+        Ok(Self {
+            node: Node::open(config.build()?, restored)?,
+            wal,
+            election: Election::new(Layout::Curator, "/app/leader".parse()?),
+            session: Session::None,
+            watches: BTreeMap::new(),
+            refusal: None,
+            outbox: Vec::new(),
+        })
+    }
+
+    fn receive(&mut self, from: NodeId, message: Message) -> Result {
+        // The node counts the frames that it rejects.
+        let _ = self.node.step(from, message.bytes);
+        self.drain()
+    }
+
+    fn tick(&mut self, now: Now) -> Result {
+        self.drain()?;
+        self.node.tick(now)?;
+        self.maintain_session(now)?;
+        if let Some(refusal) = self.refusal.take() {
+            self.election.handle(refusal);
+        }
+        // Without these, the log never frees disk space. They may run on another thread.
+        while let Some(chore) = self.wal.chore() {
+            self.wal.chore_done(chore.run())?;
+        }
+        self.drain()
+    }
+
+    fn maintain_session(&mut self, now: Now) -> Result {
+        match &mut self.session {
+            Session::None => {
+                let secret = Secret::from_bytes(random_bytes());
+                let identities = Identities::none();
+                self.node.submit(Request::OpenSession { secret, ttl: TTL, identities })?;
+                self.session = Session::Opening;
+            }
+            Session::Open { last_write, renew_at } if now.mono >= *renew_at => {
+                let Seq { session, epoch, acked, .. } = *last_write;
+                self.node.submit(Request::KeepAlive { session, epoch, acked })?;
+                *renew_at = now.mono + TTL / 3;
+            }
+            Session::Opening | Session::Open { .. } => {}
+        }
+        Ok(())
+    }
+
+    /// Processes the output of the node and the actions of the election, until neither has any.
+    fn drain(&mut self) -> Result {
+        loop {
+            if let Some(ready) = self.node.ready() {
+                self.outbox.extend(ready.messages);
+                if let Some((write, token)) = ready.write {
+                    self.wal.persist(&write)?;
+                    self.node.confirm(token)?;
+                }
+                ready.outputs.into_iter().for_each(|output| self.deliver(output));
+            } else if let Some(action) = self.election.action() {
+                self.perform(action)?;
+            } else if !self.node.has_more() {
+                return self.node.ended().map_or(Ok(()), |ended| Err(ended.clone().into()));
+            }
+        }
+    }
+
+    /// Passes an output of the node to the election.
+    fn deliver(&mut self, output: Output) {
+        match output {
+            Output::Session { result: Ok(attached), .. } => {
+                let (session, epoch, seq) = (attached.session, attached.epoch, attached.last_seq);
+                let last_write = Seq { session, epoch, seq, acked: seq };
+                self.session = Session::Open { last_write, renew_at: Duration::ZERO };
+                self.election.handle(Input::Renewed(attached.until));
+                self.election.campaign(random_bytes(), "my address".into());
+            }
+            Output::Session { result: Err(_), .. } => self.session = Session::None,
+            Output::Renewed { until, .. } => self.election.handle(Input::Renewed(until)),
+            Output::Detached { cause, .. } => {
+                self.session = Session::None;
+                self.election.handle(Input::SessionOver { moved: cause == Detach::Moved });
+            }
+            Output::Reply { zxid, result, .. } => {
+                // The election has one write in flight. After a timeout, that write is still open.
+                let is_answered = !result.as_ref().is_err_and(|error| error.outcome_unknown());
+                if let (Session::Open { last_write, .. }, true) = (&mut self.session, is_answered) {
+                    last_write.acked = last_write.seq;
+                }
+                if let Some(result) = result.map_err(Failure::from).transpose() {
+                    self.election.handle(Input::Replied { zxid, result });
+                }
+            }
+            Output::Events { watch, events, .. } => {
+                self.node.credit(watch, events.len() as u32);
+                events.into_iter().for_each(|event| self.election.handle(Input::Event(event)));
+            }
+            Output::WatchEnded { watch, .. } => {
+                if let Some(filter) = self.watches.remove(&watch) {
+                    self.election.handle(Input::WatchEnded(filter));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Performs an action of the election. It has seen only this node's outputs, so the node's own
+    /// tree is recent enough for its reads.
+    fn perform(&mut self, action: Action) -> Result {
+        let zxid = self.node.zxid();
+        match action {
+            Action::Submit(txn) => {
+                let result = self.submit(txn).err().map(Err);
+                self.refusal = result.map(|result| Input::Replied { zxid, result });
+            }
+            Action::List { path, after, .. } => {
+                let list = after.into_iter().fold(List::of(path), List::after);
+                let result = self.node.view().list(&list).map_err(Failure::Op).map(|page| {
+                    let names = page.children.into_iter().map(|child| child.name).collect();
+                    (names, page.resume.is_some())
+                });
+                self.election.handle(Input::Listed { zxid, result });
+            }
+            Action::Get { path, .. } => {
+                let result = self.node.view().read(&path).map(Some).map_err(Failure::Op);
+                self.election.handle(Input::Read { zxid, result });
+            }
+            Action::Watch { filter, from } => self.watch(filter, from)?,
+            Action::Unwatch(filter) => {
+                if let Some((&watch, _)) = self.watches.iter().find(|(_, it)| **it == filter) {
+                    self.watches.remove(&watch);
+                    self.node.unwatch(watch);
+                }
+            }
+            other => return Err(format!("unsupported action {other:?}").into()),
+        }
+        Ok(())
+    }
+
+    fn submit(&mut self, txn: Txn) -> std::result::Result<(), Failure> {
+        let Session::Open { last_write, .. } = &mut self.session else {
+            return Err(Failure::NotDone);
+        };
+        let seq = Seq { seq: last_write.seq + 1, ..*last_write };
+        self.node.submit(Request::SessionTxn { seq, txn })?;
+        // A refused write does not use up its sequence number.
+        *last_write = seq;
+        Ok(())
+    }
+
+    fn watch(&mut self, filter: Filter, from: Zxid) -> Result {
+        match self.node.watch(Watch { from: Some(from), ..Watch::of(filter.clone(), 16) }) {
+            Ok(armed) => drop(self.watches.insert(armed.id, filter)),
+            Err(SubmitError::Compacted { .. }) => self.election.handle(Input::WatchEnded(filter)),
+            Err(error) => return Err(error.into()),
+        }
+        Ok(())
+    }
+}
+
+/// Returns bytes derived from the random keys of the standard library's hasher. An application
+/// would use the `getrandom` crate.
+fn random_bytes() -> [u8; 16] {
+    let random = || u128::from(std::hash::RandomState::new().hash_one(0));
+    (random() << 64 | random()).to_le_bytes()
+}

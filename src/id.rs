@@ -129,7 +129,7 @@ impl fmt::Debug for StoreId {
 pub struct Boot {
     /// The number of times that the store has been opened, including this boot.
     pub counter: u64,
-    /// A random number generated for this boot.
+    /// A random number generated for this boot. It must differ from that of every earlier boot.
     pub nonce: u64,
 }
 

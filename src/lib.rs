@@ -46,8 +46,9 @@
 //! |---|---|
 //! | make each instance of a service a cluster member | [`Member`] |
 //! | use a cluster from a process that is not a member | [`Client::connect`] |
-//! | assign ids yourself, or bring your own transport | [`driver`], optionally with [`tcp`] |
-//! | drive the sans-IO core from your own loop | the tick-and-ready API in [`node`] |
+//! | assign ids yourself, and let the library run the threads | [`driver`], optionally with [`tcp`] |
+//! | run a member on your own loop, transport or storage | [`Host::manual`](driver::Host::manual), and [`store`] |
+//! | drive the sans-IO core without handles | the tick-and-ready API in [`node`] |
 //! | serve existing ZooKeeper clients | the `zookeeper` module, or the `quorate serve` command |
 //! | test an application under simulated faults | the `sim` module |
 //!
@@ -89,7 +90,7 @@
 //!
 //! | feature | adds | default |
 //! |---|---|---|
-//! | `wal` | the write-ahead log and snapshot files | yes |
+//! | `wal` | the write-ahead log, and the trait for other stores | yes |
 //! | `driver` | the run loop, its threads, and the handles | yes |
 //! | `tcp` | the TCP transport, `Member` and remote clients | yes |
 //! | `tls` | TLS for members and clients | no |
@@ -140,6 +141,8 @@ mod request;
 pub mod service;
 #[cfg(feature = "sim")]
 pub mod sim;
+#[cfg(feature = "wal")]
+pub mod store;
 #[cfg(feature = "tcp")]
 pub mod tcp;
 mod time;

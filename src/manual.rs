@@ -21,6 +21,9 @@ pub mod data_model {}
 #[doc = include_str!("../docs/clients.md")]
 pub mod clients {}
 
+#[doc = include_str!("../docs/embedding.md")]
+pub mod embedding {}
+
 #[doc = include_str!("../docs/members.md")]
 pub mod members {}
 

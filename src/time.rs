@@ -12,7 +12,12 @@ use std::time::Duration;
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Now {
-    /// Monotonic time since any fixed point in this process. It may run slow, but not fast.
+    /// Monotonic time since any fixed point in this process.
+    ///
+    /// It must keep pace with real time, within [`max_drift_ppm`]. If it runs fast, a leader expires
+    /// leases early. If it runs slow or stops, a lock holder relies on a lease that has expired.
+    ///
+    /// [`max_drift_ppm`]: crate::ConfigBuilder::max_drift_ppm
     pub mono: Duration,
     /// Milliseconds since the Unix epoch. Used only for ctime and mtime, never for decisions.
     pub wall_ms: u64,

@@ -8,6 +8,7 @@
 //! Options, with their defaults: `--seeds N` (1000), `--from SEED` (0), `--nodes N` (1, 3, 5 and 7
 //! in turn), `--seconds N` of faults (40), `--threads N` (2), and `--calm 1` to inject no faults.
 //! `--outside 1` uses remote clients in all runs, and `--outside 0` in none (one run in four).
+//! `--small-messages` does the same for a transport limit of 256 bytes (one run in eight).
 //!
 //! A failure is shrunk and printed with the command that reproduces it. For example,
 //! `QUORATE_SIM="17 crash:0" cargo run ..` performs only that run.
@@ -67,6 +68,7 @@ fn main() -> ExitCode {
     swarm.nodes = options.get("--nodes");
     swarm.faulty = Duration::from_secs(options.or("--seconds", 40));
     swarm.outside = options.get("--outside").map(|it| it != 0);
+    swarm.small_messages = options.get("--small-messages").map(|it| it != 0);
     if options.or("--calm", 0) != 0 {
         swarm.faults = Faults::none();
     }
@@ -126,7 +128,7 @@ fn run(swarm: &Swarm, seeds: Range<u64>, threads: u64) -> (Totals, Option<Failur
 
 /// Each kind of fault that the swarm never injects gets one run per this many seeds.
 const SEEDS_PER_UNSURVIVABLE_RUN: u64 = 100;
-const OPTIONS: [&str; 8] = [
+const OPTIONS: [&str; 9] = [
     "--seeds",
     "--from",
     "--nodes",
@@ -134,5 +136,6 @@ const OPTIONS: [&str; 8] = [
     "--threads",
     "--calm",
     "--outside",
+    "--small-messages",
     "--instances",
 ];

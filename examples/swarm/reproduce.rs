@@ -92,4 +92,4 @@ fn panic_message(panic: &(dyn Any + Send)) -> String {
 }
 
 /// The options that affect the course of a run.
-const RUN_OPTIONS: [&str; 4] = ["--nodes", "--seconds", "--calm", "--outside"];
+const RUN_OPTIONS: [&str; 5] = ["--nodes", "--seconds", "--calm", "--outside", "--small-messages"];

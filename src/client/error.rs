@@ -8,7 +8,6 @@ use crate::{
     id::SessionId,
     op::OpError,
     path::Path,
-    recipes::Failure,
     request::{Detach, RequestError, SubmitError, Unknown, WatchEnd},
 };
 
@@ -247,27 +246,5 @@ impl Error {
     /// Returns the error of a request that was in flight when its session ended.
     pub(crate) fn session_ended() -> Self {
         Self::Request(RequestError::Unknown(Unknown::SessionEnded))
-    }
-}
-
-impl From<SubmitError> for Failure {
-    /// Converts a rejection for a recipe. An exceeded limit is permanent, like a cluster error.
-    fn from(error: SubmitError) -> Self {
-        match error {
-            SubmitError::Limit { limit, value, max } => {
-                Self::Op(OpError::Limit { limit, value, max })
-            }
-            _ => Self::NotDone,
-        }
-    }
-}
-
-impl From<RequestError> for Failure {
-    fn from(error: RequestError) -> Self {
-        match error {
-            RequestError::Op(error) => Self::Op(error),
-            error if error.outcome_unknown() => Self::Unknown,
-            _ => Self::NotDone,
-        }
     }
 }

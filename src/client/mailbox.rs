@@ -10,11 +10,12 @@ use std::{
         OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
+    task::{Poll, Waker},
     time::Duration,
 };
 
 use bytes::Bytes;
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::{
     client::{
@@ -50,6 +51,8 @@ struct State {
     turn_requested: bool,
     /// Whether a status request is waiting. The host can answer it even while blocked.
     status_requested: bool,
+    /// The task of a loop that awaits the host.
+    task: Option<Waker>,
     /// Whether a host is attached.
     occupied: bool,
     stopped: bool,
@@ -127,9 +130,8 @@ impl Mailbox {
             state.arrivals.frames.push_back((from, bytes));
             taken += 1;
         }
-        drop(state);
         if taken > 0 {
-            self.wake();
+            self.wake(state);
         }
         taken
     }
@@ -157,8 +159,7 @@ impl Mailbox {
             state.status_requested |= matches!(call, Call::Local(LocalCall::Status(_)));
             let now = Duration::from_micros(self.now_us.load(Ordering::Relaxed));
             state.arrivals.calls.push_back((now, call));
-            drop(state);
-            self.wake();
+            self.wake(state);
             return;
         };
         drop(state);
@@ -178,8 +179,9 @@ impl Mailbox {
 
     /// Wakes the host, or makes its next wait return immediately.
     pub(crate) fn request_turn(&self) {
-        self.state.lock().turn_requested = true;
-        self.wake();
+        let mut state = self.state.lock();
+        state.turn_requested = true;
+        self.wake(state);
     }
 
     /// Returns whether nothing has arrived.
@@ -192,8 +194,7 @@ impl Mailbox {
     pub(crate) fn stop(&self) {
         let mut state = self.state.lock();
         (state.stopped, state.turn_requested) = (true, true);
-        drop(state);
-        self.wake();
+        self.wake(state);
     }
 
     /// Returns whether the mailbox is stopped permanently, so that no other host will attach.
@@ -221,15 +222,28 @@ impl Mailbox {
 
     /// Returns whether the host has work. For a blocked host, only turn and status requests count.
     pub(crate) fn has_work(&self, takes_nothing: bool) -> bool {
-        let state = self.state.lock();
-        match takes_nothing {
-            true => state.turn_requested || state.status_requested,
-            false => !state.is_quiet(),
-        }
+        self.state.lock().has_work(takes_nothing)
     }
 
-    fn wake(&self) {
+    /// Acknowledges a wake-up if the host has work. Otherwise wakes `task` when that may change.
+    pub(crate) fn poll_work(&self, takes_nothing: bool, task: &Waker) -> Poll<()> {
+        let mut state = self.state.lock();
+        if state.has_work(takes_nothing) {
+            state.turn_requested = false;
+            return Poll::Ready(());
+        }
+        let previous = state.task.replace(task.clone());
+        // Dropping a waker can drop its task, and with it handles that lock this mailbox.
+        drop(state);
+        drop(previous);
+        Poll::Pending
+    }
+
+    fn wake(&self, mut state: MutexGuard<'_, State>) {
+        let task = state.task.take();
+        drop(state);
         self.arrived.notify_one();
+        task.into_iter().for_each(Waker::wake);
         if let Some(event_loop) = self.event_loop.get() {
             event_loop.wake();
         }
@@ -237,10 +251,15 @@ impl Mailbox {
 
     /// Blocks for at most `timeout` until something arrives.
     pub(crate) fn wait(&self, timeout: Duration) {
+        self.wait_for_work(false, timeout);
+    }
+
+    /// Blocks for at most `timeout` until the host [has work](Self::has_work).
+    pub(crate) fn wait_for_work(&self, takes_nothing: bool, timeout: Duration) {
         let mut state = self.state.lock();
         if !timeout.is_zero() {
             // Wait in a loop, because a wake-up may be for arrivals that were already taken.
-            self.arrived.wait_while_for(&mut state, |state| state.is_quiet(), timeout);
+            self.arrived.wait_while_for(&mut state, |it| !it.has_work(takes_nothing), timeout);
         }
         state.turn_requested = false;
     }
@@ -294,6 +313,13 @@ impl Mailbox {
 const NO_TURN: u64 = u64::MAX;
 
 impl State {
+    fn has_work(&self, takes_nothing: bool) -> bool {
+        match takes_nothing {
+            true => self.turn_requested || self.status_requested,
+            false => !self.is_quiet(),
+        }
+    }
+
     fn is_quiet(&self) -> bool {
         let empty = self.arrivals.frames.is_empty() && self.arrivals.calls.is_empty();
         empty && !self.turn_requested

@@ -57,6 +57,8 @@ pub struct Config {
     pub(crate) max_drift_ppm: u32,
     pub(crate) limits: Limits,
     pub(crate) session_rate: Option<SessionRate>,
+    /// The size limit of the transport.
+    pub(crate) frame_bytes_max: Option<usize>,
     pub(crate) accept_cut_tail: bool,
     pub(crate) found_at_once: bool,
     pub(crate) upgrade_delay: Duration,
@@ -164,7 +166,7 @@ impl Config {
         self.cluster
     }
 
-    /// Returns the interval at which the znode must be ticked.
+    /// Returns the interval at which the node must be ticked.
     pub fn tick_interval(&self) -> Duration {
         self.tick_interval
     }
@@ -174,6 +176,14 @@ impl Config {
     /// The actual timeout is less than twice this value.
     pub fn election_timeout(&self) -> Duration {
         self.tick_interval * self.election_ticks
+    }
+
+    /// Lowers the size limit of frames to that of a transport.
+    #[cfg(feature = "driver")]
+    pub(crate) fn limit_frames(&mut self, bytes: usize) -> Result<(), ConfigError> {
+        check_frame_limit(bytes)?;
+        self.frame_bytes_max = Some(self.frame_bytes_max.map_or(bytes, |it| it.min(bytes)));
+        Ok(())
     }
 
     pub(crate) fn upgrade_delay_ticks(&self) -> u64 {
@@ -216,6 +226,7 @@ impl fmt::Debug for Config {
             .field("max_drift_ppm", &self.max_drift_ppm)
             .field("limits", &self.limits)
             .field("session_rate", &self.session_rate)
+            .field("frame_bytes_max", &self.frame_bytes_max)
             .field("accept_cut_tail", &self.accept_cut_tail)
             .field("found_at_once", &self.found_at_once)
             .field("upgrade_delay", &self.upgrade_delay)
@@ -251,6 +262,7 @@ impl ConfigBuilder {
                 max_drift_ppm: 10_000,
                 limits: Limits::default(),
                 session_rate: None,
+                frame_bytes_max: None,
                 accept_cut_tail: false,
                 found_at_once: false,
                 upgrade_delay: Duration::from_secs(3600),
@@ -261,7 +273,7 @@ impl ConfigBuilder {
         }
     }
 
-    /// Sets the interval at which the znode must be ticked. Default: 50 ms.
+    /// Sets the interval at which the node must be ticked. Default: 50 ms.
     pub fn tick_interval(mut self, interval: Duration) -> Self {
         self.config.tick_interval = interval;
         self
@@ -323,6 +335,18 @@ impl ConfigBuilder {
     /// session attaches.
     pub fn session_rate(mut self, per_second: u32, burst: u32) -> Self {
         self.config.session_rate = Some(SessionRate { per_second, burst });
+        self
+    }
+
+    /// Declares the size of the largest message that the transport can carry, which must be at
+    /// least 256 bytes. Default: no limit.
+    ///
+    /// Larger frames are then sent in pieces, and the receiver reassembles them. **Set this if the
+    /// transport has any limit.** A single frame can exceed 5 MB, and one that never arrives stalls
+    /// all later writes. Members may have different limits, but all must run release 0.3 or later.
+    #[doc(alias("mtu", "max_message_size", "fragment"))]
+    pub fn frame_bytes_max(mut self, bytes: usize) -> Self {
+        self.config.frame_bytes_max = Some(bytes);
         self
     }
 
@@ -445,6 +469,7 @@ impl ConfigBuilder {
             in_range("session rate in operations per second", per_second.into(), 1..=10_000_000)?;
             in_range("session rate burst", burst.into(), 1..=10_000_000)?;
         }
+        config.frame_bytes_max.map_or(Ok(()), check_frame_limit)?;
         config.limits.check(renewal_ms)?;
         Ok(config)
     }
@@ -491,6 +516,8 @@ const INTERVAL_US_MAX: u64 = 1 << 52;
 const OP_OVERHEAD_BYTES: u64 = 8 << 10;
 /// The hard limit on operations per transaction, regardless of the cluster's limits.
 pub(crate) const TXN_OPS_MAX: u64 = 1 << 16;
+/// The smallest size limit that a transport may have.
+pub(crate) const FRAME_LIMIT_MIN: usize = 256;
 /// The maximum number of members in a cluster, including learners.
 pub(crate) const MEMBERS_MAX: usize = 64;
 
@@ -503,6 +530,10 @@ pub(crate) fn default_logger() -> Logger {
 /// Converts a duration to milliseconds, saturating on overflow.
 fn as_millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn check_frame_limit(bytes: usize) -> Result<(), ConfigError> {
+    in_range("frame_bytes_max", bytes as u64, FRAME_LIMIT_MIN as u64..=u64::MAX)
 }
 
 fn in_range(

@@ -1,6 +1,11 @@
 //! Slow work that a host passes to another thread.
 
-use crate::{node::Garbage, wal::Chore, wal::ChoreDone};
+use std::{mem, sync::Arc, time::Duration};
+
+use crossbeam_channel::Sender;
+use parking_lot::Mutex;
+
+use crate::{client::mailbox::Mailbox, node::Garbage, wal::Chore, wal::ChoreDone};
 
 /// A task that is slow and not urgent.
 #[derive(Debug)]
@@ -14,7 +19,7 @@ enum Work {
     Log(Chore),
     /// Disconnects the channel, to show that all earlier tasks have finished.
     #[cfg(feature = "tcp")]
-    Barrier(crossbeam_channel::Sender<()>),
+    Barrier(Sender<()>),
 }
 
 /// The result of a [`BackgroundTask`], to be passed to
@@ -29,11 +34,6 @@ impl BackgroundTask {
 
     pub(super) fn log(chore: Chore) -> Self {
         Self(Work::Log(chore))
-    }
-
-    #[cfg(feature = "tcp")]
-    pub(super) fn barrier(reached: crossbeam_channel::Sender<()>) -> Self {
-        Self(Work::Barrier(reached))
     }
 
     /// Runs the task. A result must be passed back to the host.
@@ -52,3 +52,48 @@ impl BackgroundTask {
         }
     }
 }
+
+/// The queue of the thread that runs background tasks. Dropping it ends the thread.
+#[derive(Debug)]
+pub(super) struct TaskQueue {
+    tasks: Sender<BackgroundTask>,
+    done: Arc<Mutex<Vec<BackgroundTaskDone>>>,
+}
+
+impl TaskQueue {
+    /// Returns a queue, and the body of its thread.
+    pub(super) fn new() -> (Self, impl FnOnce(&Mailbox) + Send + 'static) {
+        let (tasks, received) = crossbeam_channel::bounded(TASKS_MAX);
+        let done = Arc::new(Mutex::new(Vec::new()));
+        let results = Arc::clone(&done);
+        let body = move |mailbox: &Mailbox| {
+            for finished in received.into_iter().filter_map(BackgroundTask::run) {
+                results.lock().push(finished);
+                mailbox.request_turn();
+            }
+        };
+        (Self { tasks, done }, body)
+    }
+
+    /// Queues a task. If the queue is full, runs it on this thread and returns its result.
+    pub(super) fn submit(&self, task: BackgroundTask) -> Option<BackgroundTaskDone> {
+        self.tasks.try_send(task).err()?.into_inner().run()
+    }
+
+    pub(super) fn take_done(&self) -> Vec<BackgroundTaskDone> {
+        mem::take(&mut self.done.lock())
+    }
+
+    /// Waits until the queued tasks have run, or the disk appears to hang.
+    #[cfg(feature = "tcp")]
+    pub(super) fn flush(&self) {
+        let (reached, barrier) = crossbeam_channel::bounded(0);
+        let _ = self.tasks.send_timeout(BackgroundTask(Work::Barrier(reached)), DISK_TIMEOUT);
+        let _ = barrier.recv_timeout(DISK_TIMEOUT);
+    }
+}
+
+/// The time to wait for threads that may be blocked on the disk.
+pub(super) const DISK_TIMEOUT: Duration = Duration::from_secs(5);
+/// The capacity of a [`TaskQueue`].
+const TASKS_MAX: usize = 64;

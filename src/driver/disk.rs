@@ -16,17 +16,26 @@ pub(super) use self::queue::Queue;
 #[cfg(feature = "sim")]
 pub(crate) use self::queue::Writer;
 use crate::{
-    driver::{DiskTimer, Log},
+    driver::{DiskTimer, Log, log::WriteError},
     id::NodeId,
     node::{DiskError, DiskUse, Token, Write},
-    wal::{Chore, ChoreDone, WalError},
+    wal::{Chore, ChoreDone},
 };
 
 /// The host's interface to its log.
 #[derive(Debug)]
 pub(super) enum Disk {
-    Inline(Worker, VecDeque<JobResult>),
+    Inline(Box<Inline>),
     Offloaded(Offloaded),
+}
+
+/// A log whose jobs run on the thread that turns the host.
+#[derive(Debug)]
+pub(super) struct Inline {
+    worker: Worker,
+    ends: VecDeque<JobResult>,
+    /// The jobs that wait for [`Disk::run_deferred`], or `None` if jobs run on submission.
+    deferred: Option<Vec<Job>>,
 }
 
 /// The queue of the disk thread. Dropping it stops the thread.
@@ -35,6 +44,8 @@ pub(super) struct Offloaded {
     queue: Arc<Queue>,
     /// The number of frames and requests since the last job.
     inputs: usize,
+    /// Whether the loop's thread performs lone writes.
+    writes_lone: bool,
 }
 
 /// An operation on the log.
@@ -73,18 +84,42 @@ pub(super) struct Worker {
 
 impl Disk {
     pub(super) fn new(log: Log, member: NodeId) -> Self {
-        Self::Inline(Worker::new(log, member), VecDeque::new())
+        let worker = Worker::new(log, member);
+        Self::Inline(Box::new(Inline { worker, ends: VecDeque::new(), deferred: None }))
     }
 
-    /// Moves the jobs to the thread that calls [`Queue::work`].
-    pub(super) fn offload(&mut self, tick_interval: Duration) -> Option<Arc<Queue>> {
+    /// Makes jobs wait for [`run_deferred`](Self::run_deferred).
+    pub(super) fn defer(&mut self) {
+        if let Self::Inline(inline) = self {
+            inline.deferred.get_or_insert_default();
+        }
+    }
+
+    pub(super) fn has_deferred(&self) -> bool {
+        matches!(self, Self::Inline(it) if it.deferred.as_ref().is_some_and(|it| !it.is_empty()))
+    }
+
+    pub(super) fn run_deferred(&mut self) {
+        if let Self::Inline(inline) = self {
+            if let Some(jobs) = inline.deferred.as_mut().filter(|jobs| !jobs.is_empty()) {
+                inline.worker.run(mem::take(jobs), &mut inline.ends);
+            }
+        }
+    }
+
+    /// Moves the jobs to the thread that calls [`Queue::work`]. If `writes_lone` is set, the loop's
+    /// thread must call [`Queue::write_lone`].
+    pub(super) fn offload(
+        &mut self,
+        tick_interval: Duration,
+        writes_lone: bool,
+    ) -> Option<Arc<Queue>> {
+        self.run_deferred();
         let queue = Arc::new(Queue::new(tick_interval));
-        match mem::replace(
-            self,
-            Self::Offloaded(Offloaded { queue: Arc::clone(&queue), inputs: 0 }),
-        ) {
-            Self::Inline(worker, _) if !matches!(worker.log, Log::Memory) => {
-                queue.set_worker(worker);
+        let offloaded = Offloaded { queue: Arc::clone(&queue), inputs: 0, writes_lone };
+        match mem::replace(self, Self::Offloaded(offloaded)) {
+            Self::Inline(inline) if !matches!(inline.worker.log, Log::Memory) => {
+                queue.set_worker(inline.worker, inline.ends);
                 Some(queue)
             }
             before => {
@@ -104,10 +139,13 @@ impl Disk {
     /// Submits a job. [`ended`](Self::ended) returns its result.
     pub(super) fn give(&mut self, job: Job) {
         match self {
-            Self::Inline(worker, ends) => worker.run([job], ends),
-            Self::Offloaded(Offloaded { queue, inputs }) => {
+            Self::Inline(inline) => match &mut inline.deferred {
+                Some(jobs) => jobs.push(job),
+                None => inline.worker.run([job], &mut inline.ends),
+            },
+            Self::Offloaded(Offloaded { queue, inputs, writes_lone }) => {
                 let is_lone = mem::take(inputs) <= LONE_INPUTS_MAX && job.is_small();
-                queue.give(job, is_lone);
+                queue.give(job, is_lone && *writes_lone);
             }
         }
     }
@@ -115,11 +153,11 @@ impl Disk {
     /// Returns the results since the last call, in order.
     pub(super) fn ended(&mut self) -> VecDeque<JobResult> {
         match self {
-            Self::Inline(worker, ends) => {
-                if worker.is_waiting() {
-                    worker.run([], ends);
+            Self::Inline(inline) => {
+                if inline.worker.is_waiting() {
+                    inline.worker.run([], &mut inline.ends);
                 }
-                mem::take(ends)
+                mem::take(&mut inline.ends)
             }
             Self::Offloaded(away) => away.queue.ended(),
         }
@@ -127,7 +165,7 @@ impl Disk {
 
     pub(super) fn disk_use(&self) -> DiskUse {
         match self {
-            Self::Inline(worker, _) => worker.disk_use,
+            Self::Inline(inline) => inline.worker.disk_use,
             Self::Offloaded(away) => away.queue.disk_use(),
         }
     }
@@ -139,7 +177,7 @@ impl Disk {
     #[cfg(test)]
     pub(super) fn log(&self) -> Option<&Log> {
         match self {
-            Self::Inline(worker, _) => Some(&worker.log),
+            Self::Inline(inline) => Some(&inline.worker.log),
             Self::Offloaded(_) => None,
         }
     }
@@ -218,14 +256,15 @@ impl Worker {
         while let Some((write, _)) = self.waiting.front() {
             let persist = |log: &mut Log| self.timer.time(write, || log.persist(write));
             let mut result = persist(&mut self.log);
-            if result.as_ref().is_err_and(WalError::is_passing) && self.log.skip_snapshot() {
+            if matches!(result, Err(WriteError::Transient)) && self.log.skip_snapshot() {
                 ends.push_back(JobResult::SnapshotDropped);
                 result = persist(&mut self.log);
             }
-            if result.as_ref().is_err_and(WalError::is_passing) {
-                return;
-            }
-            let result = result.map_err(DiskError::from);
+            let result = match result {
+                Ok(()) => Ok(()),
+                Err(WriteError::Fatal(why)) => Err(why),
+                Err(WriteError::Transient) => return,
+            };
             for token in self.waiting.pop_front().into_iter().flat_map(|(_, tokens)| tokens) {
                 ends.push_back(match &result {
                     Ok(()) => JobResult::Durable(token),
@@ -281,7 +320,7 @@ mod tests {
     fn syncs(worker: &Worker) -> u64 {
         match &worker.log {
             Log::Wal(wal) => wal.status().syncs,
-            Log::Memory => 0,
+            _ => 0,
         }
     }
 

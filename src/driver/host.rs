@@ -4,22 +4,25 @@
 //! is ticked. A turn takes a bounded amount of input, and none while the node waits for its disk.
 
 mod drain;
+mod manual;
 mod ticks;
 
 use std::{collections::BTreeSet, fmt, io, path::Path, sync::Arc, thread, time::Duration};
 
 use thiserror::Error;
 
+use self::manual::Manual;
+pub use self::manual::Woken;
 use crate::{
     client::{
         Client, Clock, Error, NodeGone, Shared,
         call::Call,
         mailbox::{Answerable, Arrivals},
     },
-    config::Config,
+    config::{Config, ConfigError},
     driver::{
-        BackgroundTask, BackgroundTaskDone, Differs, HostContext, Inbox, Log, Meter, SystemClock,
-        Transport,
+        BackgroundTask, BackgroundTaskDone, Differs, HostContext, Inbox, Log, Meter, Storage,
+        SystemClock, Transport,
         clock::TurnClock,
         disk::{Disk, Job, Queue},
         dispatcher::{Dispatcher, Entropy},
@@ -27,16 +30,18 @@ use crate::{
     },
     id::NodeId,
     net::LoopHandle,
-    node::{Ended, Node, OpenError, Restored},
+    node::{Ended, Message, Node, OpenError, Restored},
     op::Identities,
+    store::StoreError,
     time::Now,
-    wal::{OsFs, WalError},
+    wal::WalError,
 };
 
 /// A node together with its log, its transport and the requests of its client handles.
 ///
-/// [`Driver::spawn`](crate::driver::Driver::spawn) runs it on a thread. To drive it manually, call
-/// [`turn`](Self::turn) whenever input has arrived or the next tick is due.
+/// [`Driver::spawn`](crate::driver::Driver::spawn) runs it on a thread, and
+/// [`Host::manual`] opens one for the application's own loop. Any host can also be turned by hand,
+/// whenever input has arrived or the next tick is due:
 ///
 /// ```
 /// use std::time::Duration;
@@ -46,11 +51,11 @@ use crate::{
 /// let id = NodeId::new(1).expect("not 0");
 /// let config = Config::founding(ClusterId::named("alone"), id, [id]).found_at_once(true).build()?;
 /// let inbox = Inbox::new();
-/// let line = MemoryNetwork::new().connect(id, inbox.clone());
+/// let transport = MemoryNetwork::new().connect(id, inbox.clone());
 /// # let (log, restored) = (Log::Memory, Restored::new(
 /// #     StoreId::from_bytes([1; 16]), Boot { counter: 1, nonce: 1 }));
 /// // `log` and `restored` come from opening the data directory.
-/// let mut host = Host::new(config, log, restored, line, inbox)?;
+/// let mut host = Host::new(config, log, restored, transport, inbox)?;
 /// let client = host.client();
 /// let write = client.create(&"/a".parse()?, "1", quorate::CreateMode::Persistent);
 /// let mut mono = Duration::ZERO;
@@ -93,6 +98,8 @@ pub struct Host {
     /// Whether this turn has notified any handle.
     told: bool,
     over: bool,
+    /// Declared after `disk`, whose thread it waits for when it is dropped.
+    manual: Option<Manual>,
 }
 
 /// An error from opening a host.
@@ -111,17 +118,29 @@ pub enum HostError {
     /// The transport was created for another host.
     #[error(transparent)]
     Transport(#[from] Differs),
+    /// The application's store cannot be opened.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The transport's size limit is too small.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
 }
 
 /// The result of [`Host::turn`].
 #[derive(Debug)]
 #[non_exhaustive]
+#[doc(alias = "Ready")]
 pub struct Turn {
+    /// The messages to send to other members. Empty unless the host is from [`Host::manual`].
+    pub messages: Vec<Message>,
+    /// The longest time to wait before the next turn. It is zero if [`more`](Self::more) is set.
+    pub timeout: Duration,
     /// Whether work remains, in which case the host should be turned again immediately.
     pub more: bool,
     /// The time of the next tick or of a handle's next timer, on the clock of [`Now::mono`].
     pub next_tick: Duration,
-    /// Tasks to run on another thread, or on this one if the delay is acceptable.
+    /// Tasks to run on another thread, or on this one if the delay is acceptable. Always empty
+    /// for a host from [`Host::manual`], which runs them itself.
     pub housework: Vec<BackgroundTask>,
     /// Whether any handle may have been notified. An application that turns the host on its own
     /// thread should then check its completions.
@@ -143,7 +162,22 @@ impl Host {
         transport: impl Transport + 'static,
         inbox: Inbox,
     ) -> Result<Self, HostError> {
-        let (log, restored) = Log::open(Arc::new(OsFs), dir, config.cluster(), config.id())?;
+        Self::with_storage(config, dir, transport, inbox)
+    }
+
+    /// Opens a host like [`open`](Self::open), on any [`Storage`], such as a
+    /// [`Store`](crate::store::Store) of the application.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the storage cannot be opened, and in the same cases as [`new`](Self::new).
+    pub fn with_storage(
+        config: Config,
+        storage: impl Into<Storage>,
+        transport: impl Transport + 'static,
+        inbox: Inbox,
+    ) -> Result<Self, HostError> {
+        let (log, restored) = storage.into().open(config.cluster(), config.id())?;
         Self::new(config, log, restored, transport, inbox)
     }
 
@@ -172,7 +206,7 @@ impl Host {
 
     /// Creates one of the successive hosts that share `host_context`.
     pub(crate) fn with_context(
-        config: Config,
+        mut config: Config,
         log: Log,
         restored: Restored,
         transport: impl Transport + 'static,
@@ -182,6 +216,9 @@ impl Host {
         let (shared, clock) = (Arc::clone(shared), *clock);
         let made_for = transport.made_for();
         made_for.differs(config.id(), config.cluster(), inbox).map_or(Ok(()), Err)?;
+        if let Some(bytes) = transport.frame_bytes_max() {
+            config.limit_frames(bytes)?;
+        }
         if !inbox.mailbox.occupy() {
             return Err(HostError::InboxTaken);
         }
@@ -189,7 +226,8 @@ impl Host {
         let request_timeout = tick_interval.saturating_mul(config.limits().request_ticks_max);
         *shared.request_timeout.lock() = request_timeout;
         let id = config.id();
-        let node = Node::open(config, restored)?;
+        let mut node = Node::open(config, restored)?;
+        node.set_hosted();
         let meter = Meter::new(id, &transport);
         let dispatcher = Dispatcher::new(Arc::clone(&shared), Entropy::new(random_bytes));
         Ok(Self {
@@ -216,6 +254,7 @@ impl Host {
             meter,
             told: false,
             over: false,
+            manual: None,
         })
     }
 
@@ -254,14 +293,18 @@ impl Host {
 
     /// Runs one iteration of the loop: takes input, ticks if due, drains the node, and responds.
     ///
-    /// This blocks only on the log, and under a [`Driver`](crate::driver::Driver) not at all.
+    /// This blocks only on the log, and not at all under a [`Driver`](crate::driver::Driver) or
+    /// with [disk threads](Self::with_disk_threads).
     ///
     /// [`Now::mono`] may have any origin: the handles' clock ([`Client::now`]) adopts it. It must
-    /// keep pace with real time, as [`SystemClock`] does. If it falls behind, handles report their
+    /// keep pace with real time, as [`now`](Self::now) does. If it falls behind, handles report their
     /// leases as suspended early. For virtual time, use [`simulated`](Self::simulated).
     #[doc(alias = "poll")]
-    #[doc(alias = "step")]
     pub fn turn(&mut self, now: Now) -> Turn {
+        if self.is_manual() { self.manual_turn(now) } else { self.run_turn(now) }
+    }
+
+    fn run_turn(&mut self, now: Now) -> Turn {
         if let Some(clock) = &self.turn_clock {
             clock.align(now.mono);
         }
@@ -339,13 +382,17 @@ impl Host {
     pub(super) fn log_status(&self) -> Option<crate::wal::WalStatus> {
         match self.disk.log()? {
             Log::Wal(wal) => Some(wal.status()),
-            Log::Memory => None,
+            _ => None,
         }
     }
 
-    /// Returns whether a graceful shutdown must still wait for releases by handles to commit, or
-    /// for a leadership transfer.
-    pub(crate) fn is_leaving(&mut self) -> bool {
+    /// Starts a transfer of the Raft leadership, if this member has it. Returns `true` while that
+    /// transfer, or the release of a dropped guard or session, is in progress.
+    ///
+    /// For a graceful shutdown, [close](crate::service::Service::close) the services first. Then
+    /// keep turning the host while this returns `true`, for at most about a second, and drop it.
+    #[doc(alias = "shutdown")]
+    pub fn prepare_to_stop(&mut self) -> bool {
         let calls = &self.arrivals.calls;
         !self.over
             && (self.shared.mailbox.gives_back()
@@ -372,7 +419,7 @@ impl Host {
 
     /// Moves the log's writes to the thread that calls [`Queue::work`].
     pub(super) fn offload_disk(&mut self) -> Option<Arc<Queue>> {
-        self.disk.offload(self.tick_interval)
+        self.disk.offload(self.tick_interval, true)
     }
 
     /// Moves the log's writes to a simulated disk thread.
@@ -517,9 +564,12 @@ impl Host {
             true => self.next_tick.max(now.saturating_add(self.tick_interval)),
             false => self.next_tick,
         };
+        let next_tick = self.shared.timers.next_deadline(next_tick);
         Turn {
+            messages: Vec::new(),
+            timeout: if more { Duration::ZERO } else { next_tick.saturating_sub(now) },
             more,
-            next_tick: self.shared.timers.next_deadline(next_tick),
+            next_tick,
             housework: std::mem::take(&mut self.background),
             told: std::mem::take(&mut self.told) || self.over,
             ended: self.node.ended().cloned(),

@@ -1,14 +1,86 @@
-//! The storage of a host: the write-ahead log, or none.
+//! The storage of a host: the write-ahead log, a store of the application, or none.
 
-use std::{path::Path, sync::Arc};
-
-use crate::{
-    id::{ClusterId, NodeId},
-    node::{DiskError, DiskUse, Restored, Write},
-    wal::{Chore, ChoreDone, Fs, Wal, WalError},
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+    sync::Arc,
 };
 
-/// The storage to which a host persists the writes of its node.
+use crate::{
+    driver::HostError,
+    id::{ClusterId, NodeId},
+    node::{DiskError, DiskUse, Restored, Write},
+    store::{Store, StoreLog},
+    wal::{Chore, ChoreDone, Fs, OsFs, Wal, WalError},
+};
+
+/// The place where a host keeps its state.
+///
+/// It converts from:
+///
+/// - a `&Path` or `PathBuf`: the write-ahead log in that directory, which is created if necessary;
+/// - the result of [`Wal::open_with`], for other options or another file system;
+/// - any [`Store`].
+pub struct Storage(Source);
+
+enum Source {
+    Directory(PathBuf),
+    Opened(Box<(Wal, Restored)>),
+    Store(Box<dyn Store>),
+}
+
+impl Storage {
+    pub(super) fn open(self, cluster: ClusterId, id: NodeId) -> Result<(Log, Restored), HostError> {
+        Ok(match self.0 {
+            Source::Directory(dir) => Log::open(Arc::new(OsFs), &dir, cluster, id)?,
+            Source::Opened(opened) => (Log::Wal(Box::new(opened.0)), opened.1),
+            Source::Store(store) => {
+                let (log, restored) = StoreLog::open(store, cluster, id)?;
+                (Log::Store(Box::new(log)), restored)
+            }
+        })
+    }
+}
+
+impl<S: Store> From<S> for Storage {
+    fn from(store: S) -> Self {
+        Self(Source::Store(Box::new(store)))
+    }
+}
+
+impl From<PathBuf> for Storage {
+    fn from(dir: PathBuf) -> Self {
+        Self(Source::Directory(dir))
+    }
+}
+
+impl From<&Path> for Storage {
+    fn from(dir: &Path) -> Self {
+        dir.to_path_buf().into()
+    }
+}
+
+impl From<(Wal, Restored)> for Storage {
+    fn from(opened: (Wal, Restored)) -> Self {
+        Self(Source::Opened(Box::new(opened)))
+    }
+}
+
+impl fmt::Debug for Storage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Storage").finish_non_exhaustive()
+    }
+}
+
+/// The failure of a write.
+#[derive(Debug)]
+pub(super) enum WriteError {
+    /// The same write must be retried later.
+    Transient,
+    Fatal(DiskError),
+}
+
+/// The open log to which a host persists the writes of its node.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Log {
@@ -17,6 +89,8 @@ pub enum Log {
     /// No storage, for tests and benchmarks. A member that uses it must never be restarted, because
     /// it would forget the writes that it acknowledged.
     Memory,
+    /// A log in a store of the application.
+    Store(Box<StoreLog>),
 }
 
 impl Log {
@@ -36,9 +110,13 @@ impl Log {
     }
 
     /// Makes `write` durable. After a transient error, it must be called with the same write.
-    pub(super) fn persist(&mut self, write: &Write) -> Result<(), WalError> {
+    pub(super) fn persist(&mut self, write: &Write) -> Result<(), WriteError> {
         match self {
-            Self::Wal(wal) => wal.persist(write),
+            Self::Wal(wal) => wal.persist(write).map_err(|error| match error.is_passing() {
+                true => WriteError::Transient,
+                false => WriteError::Fatal(error.into()),
+            }),
+            Self::Store(log) => log.persist(write).map_err(|it| WriteError::Fatal(it.into())),
             Self::Memory => Ok(()),
         }
     }
@@ -47,14 +125,14 @@ impl Log {
     pub(super) fn skip_snapshot(&mut self) -> bool {
         match self {
             Self::Wal(wal) => wal.skip_snapshot(),
-            Self::Memory => false,
+            Self::Store(_) | Self::Memory => false,
         }
     }
 
     pub(super) fn chore(&mut self) -> Option<Chore> {
         match self {
             Self::Wal(wal) => wal.chore(),
-            Self::Memory => None,
+            Self::Store(_) | Self::Memory => None,
         }
     }
 
@@ -64,7 +142,7 @@ impl Log {
         match self {
             Self::Wal(wal) if reads => wal.scrub(),
             Self::Wal(wal) => wal.try_again(),
-            Self::Memory => None,
+            Self::Store(_) | Self::Memory => None,
         }
     }
 
@@ -72,19 +150,22 @@ impl Log {
     pub(super) fn chore_done(&mut self, done: ChoreDone) -> Result<(), DiskError> {
         match self {
             Self::Wal(wal) => wal.chore_done(done).map_err(DiskError::from),
-            Self::Memory => Ok(()),
+            Self::Store(_) | Self::Memory => Ok(()),
         }
     }
 
     pub(super) fn disk_use(&self) -> DiskUse {
-        let mut disk = DiskUse::default();
-        if let Self::Wal(wal) = self {
-            let status = wal.status();
-            (disk.log_bytes, disk.snapshot_bytes) = (status.bytes, status.snapshot_bytes);
-            disk.is_full = status.no_space;
-            disk.log_room_bytes = status.no_space.then_some(status.room_bytes);
-            disk.free_bytes = Some(status.free_bytes).filter(|free| *free < u64::MAX);
+        let status = match self {
+            Self::Wal(wal) => wal.status(),
+            Self::Store(log) => return log.disk_use(),
+            Self::Memory => return DiskUse::default(),
+        };
+        DiskUse {
+            log_bytes: status.bytes,
+            snapshot_bytes: status.snapshot_bytes,
+            is_full: status.no_space,
+            log_room_bytes: status.no_space.then_some(status.room_bytes),
+            free_bytes: Some(status.free_bytes).filter(|free| *free < u64::MAX),
         }
-        disk
     }
 }

@@ -1,9 +1,8 @@
 //! The run loop that connects a node to its log and transport, and the threads that run it.
 //!
-//! [`Host::turn`] runs one iteration of the loop and blocks only on the disk, so a simulator can
-//! call it directly. [`Driver`] calls it on one thread, and writes the log on another. An
-//! application can also build its own loop on the tick-and-ready API of
-//! [`Node`](crate::node::Node).
+//! [`Host::turn`] runs one iteration of the loop. [`Driver`] calls it on one thread, and writes the
+//! log on another. With [`Host::manual`], the application calls it from its own loop; see the
+//! [manual](crate::manual::embedding).
 
 mod background;
 mod clock;
@@ -38,8 +37,8 @@ pub use clock::SystemClock;
 pub(crate) use context::HostContext;
 #[cfg(feature = "sim")]
 pub(crate) use disk::Writer;
-pub use host::{Host, HostError, Turn};
-pub use log::Log;
+pub use host::{Host, HostError, Turn, Woken};
+pub use log::{Log, Storage};
 pub use memory_network::{MemoryNetwork, MemoryTransport};
 #[cfg(feature = "metrics")]
 use meter::{DiskTimer, Meter};

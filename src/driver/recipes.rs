@@ -504,6 +504,8 @@ fn input(recipe_request: RecipeRequest, output: Output) -> Option<Input> {
             zxid,
             result: match result {
                 Ok(outcome) => Ok(outcome?),
+                // The recipe's next read is in the same session, so it waits for the write.
+                Err(error) if error.outcome_unknown() => Err(Failure::Unknown),
                 Err(error) => Err(error.into()),
             },
         },

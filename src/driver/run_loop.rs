@@ -19,8 +19,12 @@ use parking_lot::Mutex;
 #[cfg(feature = "tcp")]
 pub(crate) use self::hosts::HostSequence;
 use crate::{
-    client::{mailbox::Mailbox, state::timers::HOST_SLEEP_MAX},
-    driver::{BackgroundTask, BackgroundTaskDone, Host, SystemClock, disk::Queue},
+    client::mailbox::Mailbox,
+    driver::{
+        Host, SystemClock,
+        background::{DISK_TIMEOUT, TaskQueue},
+        disk::Queue,
+    },
     net::{EventLoop, LoopHandle},
     node::Ended,
 };
@@ -34,8 +38,7 @@ pub(super) struct RunLoop {
     clock: SystemClock,
     sockets: EventLoop,
     spawner: Spawner,
-    work: Sender<BackgroundTask>,
-    done: Arc<Mutex<Vec<BackgroundTaskDone>>>,
+    tasks: TaskQueue,
     loop_status: Arc<Mutex<LoopStatus>>,
     /// Declared last, so that it is dropped after the sockets are closed.
     _runs: Sender<()>,
@@ -99,15 +102,8 @@ impl RunLoop {
         let (runs, loop_runs) = crossbeam_channel::bounded(0);
         let (name, mailbox) = (name.to_owned(), Arc::clone(mailbox));
         let spawner = Spawner { name, mailbox, sockets: sockets.handle(), running };
-        let (work, tasks) = crossbeam_channel::bounded(TASKS_MAX);
-        let done = Arc::new(Mutex::new(Vec::new()));
-        let results = Arc::clone(&done);
-        spawner.spawn("-tasks", move |mailbox| {
-            for finished in tasks.into_iter().filter_map(BackgroundTask::run) {
-                results.lock().push(finished);
-                mailbox.request_turn();
-            }
-        })?;
+        let (tasks, run_tasks) = TaskQueue::new();
+        spawner.spawn("-tasks", run_tasks)?;
         let threads = Threads { loop_status: Arc::default(), loop_runs, any_runs };
         let run_loop = Self {
             running_host: None,
@@ -116,8 +112,7 @@ impl RunLoop {
             clock,
             sockets,
             spawner,
-            work,
-            done,
+            tasks,
             loop_status: Arc::clone(&threads.loop_status),
             _runs: runs,
         };
@@ -157,7 +152,7 @@ impl RunLoop {
             let has_write = queue.as_ref().is_some_and(|it| it.has_lone_write());
             let (mailbox, takes_nothing) =
                 (&self.spawner.mailbox, running_host.host.node().is_blocked());
-            let pause = if has_write { Duration::ZERO } else { pause.min(HOST_SLEEP_MAX) };
+            let pause = if has_write { Duration::ZERO } else { pause };
             self.sockets.serve_until(pause, || mailbox.has_work(takes_nothing));
             let kept = match &queue {
                 // Allocators keep per-thread arenas, so one thread should modify the tree.
@@ -177,22 +172,17 @@ impl RunLoop {
         if self.spawner.mailbox.poll_stopped() {
             let now = self.clock.now().mono;
             let waited = now.saturating_sub(*stopped_at.get_or_insert(now));
-            if waited >= SHUTDOWN_TIMEOUT || !host.is_leaving() {
+            if waited >= SHUTDOWN_TIMEOUT || !host.prepare_to_stop() {
                 self.loop_status.lock().ended = None;
                 return None;
             }
         }
-        for finished in self.done.lock().drain(..) {
+        for finished in self.tasks.take_done() {
             host.background_task_done(finished);
         }
         let turn = host.turn(self.clock.now());
-        for task in turn.housework {
-            if let Err(refused) = self.work.try_send(task) {
-                // The task queue is full, so run the task here.
-                if let Some(finished) = refused.into_inner().run() {
-                    host.background_task_done(finished);
-                }
-            }
+        for finished in turn.housework.into_iter().filter_map(|task| self.tasks.submit(task)) {
+            host.background_task_done(finished);
         }
         if turn.ended.is_some() {
             self.loop_status.lock().ended = turn.ended;
@@ -200,7 +190,7 @@ impl RunLoop {
         }
         Some(match turn.more {
             true => Duration::ZERO,
-            false => host.sleep_until(turn.next_tick).saturating_sub(self.clock.now().mono),
+            false => host.sleep_for(turn.next_tick, self.clock.now().mono),
         })
     }
 
@@ -279,7 +269,3 @@ impl fmt::Debug for RunLoop {
 
 /// The time for which a stopping node may finish releases and the leadership transfer.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
-/// The time to wait for threads that may be blocked on the disk.
-const DISK_TIMEOUT: Duration = Duration::from_secs(5);
-/// The capacity of the queue of background tasks.
-const TASKS_MAX: usize = 64;

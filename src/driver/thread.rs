@@ -42,8 +42,13 @@ impl Driver {
     ///
     /// # Errors
     ///
-    /// Fails if the operating system cannot provide a thread or a file descriptor.
+    /// Fails if the operating system cannot provide a thread or a file descriptor, or if the host
+    /// is from [`Host::manual`], which has no transport.
     pub fn spawn(mut host: Host) -> io::Result<Self> {
+        if host.is_manual() {
+            let message = "a host from `Host::manual` has no transport: use `Host::with_storage`";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
+        }
         let client = host.client();
         let name = host.id().to_string();
         let clock = host.take_clock();

@@ -26,6 +26,12 @@ pub trait Transport: Send {
     /// Sends all buffered messages. The host calls this after each batch of messages.
     fn flush(&mut self) {}
 
+    /// Returns the size of the largest message that the transport can carry, if it has a limit. See
+    /// [`ConfigBuilder::frame_bytes_max`](crate::ConfigBuilder::frame_bytes_max).
+    fn frame_bytes_max(&self) -> Option<usize> {
+        None
+    }
+
     /// Returns the member, cluster and inbox for which the transport was created, if known. A host
     /// rejects a transport that was created for another host.
     fn made_for(&self) -> MadeFor {
@@ -210,8 +216,11 @@ impl Inbox {
             .call(Call::Remote { remote_queue: Arc::clone(remote_queue), connection_events });
     }
 
-    /// Takes the received frames, each with its sender, for a custom run loop. Waits up to
-    /// `timeout` for the first one.
+    /// Takes the received frames, each with its sender, for a loop around a bare
+    /// [`Node`](crate::node::Node). Waits up to `timeout` for the first one.
+    ///
+    /// This discards the calls of handles. A loop around a host uses
+    /// [`Host::wait`](crate::driver::Host::wait) instead.
     pub fn take_frames(&self, timeout: Duration) -> Vec<(NodeId, Bytes)> {
         self.mailbox.wait(timeout);
         let mut arrivals = Arrivals::default();

@@ -319,7 +319,7 @@ pub(super) fn drained(node: &mut Node, disk: &mut Disk) -> Vec<(NodeId, Bytes)> 
         messages.extend(ready.messages);
         if let Some((write, token)) = ready.write {
             disk.persist(&write);
-            match node.persisted(token) {
+            match node.confirm_and_take(token) {
                 Ok(acknowledged) => messages.extend(acknowledged),
                 Err(misuse) => panic!("its own token: {misuse}"),
             }

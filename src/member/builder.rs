@@ -26,7 +26,9 @@ use crate::{
     driver::{Driver, Host, HostContext, HostError, Inbox, PlaceholderEndpoint, SystemClock},
     id::ClusterId,
     service::Service,
-    tcp::{ClusterSecret, DiscoveryHandler, TcpHandle, TcpOptions, TcpTransport, is_address},
+    tcp::{
+        ClusterSecret, DiscoveryHandler, Streams, TcpHandle, TcpOptions, TcpTransport, is_address,
+    },
     wal::OsFs,
 };
 
@@ -113,22 +115,24 @@ impl Builder {
         self
     }
 
-    /// How long after an instance has died others take over what it leads, locks and has
-    /// registered, from 2 s to 1 h. Default: 10 s. See [`Service::with_ttl`].
+    /// Sets the TTL of this member's session, from 2 s to 1 h. Default: 10 s.
+    ///
+    /// If the instance dies, others take over its leaderships and locks after this time. See
+    /// [`Service::with_ttl`].
     pub fn session_ttl(mut self, ttl: Duration) -> Self {
         self.session_ttl = ttl;
         self
     }
 
-    /// Lets [`Member::stop`] leave the cluster for good, as [`Member::leave`] does with this
-    /// patience: for instances that come and go, each with an empty directory. Default: it stays a
-    /// member, and comes back.
+    /// Makes [`Member::stop`] remove the instance from the cluster, like [`Member::leave`] with this
+    /// timeout. Use it for instances that always start with an empty directory. By default, a
+    /// stopped instance remains a member.
     pub fn leave_on_stop(mut self, patience: Duration) -> Self {
         self.leaves = Some(patience);
         self
     }
 
-    /// What every instance of the cluster knows, and nobody else: each connection proves it.
+    /// Sets the shared secret with which all instances authenticate their connections.
     pub fn secret(mut self, secret: ClusterSecret) -> Self {
         self.transport.secret = Some(secret);
         self
@@ -155,22 +159,32 @@ impl Builder {
         self
     }
 
-    /// Certificates with which the instances know each other.
+    /// Enables mutual TLS between the instances.
     #[cfg(feature = "tls-no-provider")]
     pub fn certificates(mut self, certificates: crate::tls::MemberCertificates) -> Self {
         self.transport.certificates = Some(certificates);
         self
     }
 
-    /// For the time in which a running cluster changes over to a secret or to certificates: see
+    /// Permits unauthenticated peers while a running cluster migrates to a secret or to TLS. See
     /// [`TcpOptions::accept_unproven`]. Default: false.
     pub fn accept_unproven(mut self, accepts: bool) -> Self {
         self.transport.accept_unproven = accepts;
         self
     }
 
-    /// Other bounds and deadlines of the connections. The secrets, the certificates, the
-    /// superusers and `accept_unproven` stay as they were given, unless `options` sets them.
+    /// Uses byte streams that the application accepts and dials, instead of a port of its own.
+    ///
+    /// The [`listen`](Self::listen) address is then not bound. Set it to the address on which the
+    /// application listens, from which the instance derives the address that it announces. If the
+    /// application's addresses are not IP addresses, set [`advertise`](Self::advertise) instead.
+    pub fn streams(mut self, streams: Streams) -> Self {
+        self.transport.streams = Some(streams);
+        self
+    }
+
+    /// Sets the limits and timeouts of the connections. Secrets, certificates, superusers, streams
+    /// and `accept_unproven` keep their values, unless `options` sets them.
     pub fn transport(mut self, mut options: TcpOptions) -> Self {
         options.secret = options.secret.or(self.transport.secret);
         if options.accepted_secrets.is_empty() {
@@ -186,12 +200,14 @@ impl Builder {
         {
             options.certificates = options.certificates.or(self.transport.certificates);
         }
+        options.streams = options.streams.or(self.transport.streams);
         options.accept_unproven |= self.transport.accept_unproven;
         self.transport = options;
         self
     }
 
-    /// Where to log. Default: nowhere, or to `tracing` with the feature of that name.
+    /// Sets the logger. By default, logs are discarded, or go to `tracing` if that feature is
+    /// enabled.
     pub fn logger(mut self, logger: Logger) -> Self {
         self.logger = logger;
         self
@@ -217,7 +233,10 @@ impl Builder {
     ///
     /// Fails if an option is invalid, or the port or the data directory cannot be used. A damaged
     /// store is an error only if there is no other member to replace it from.
-    pub fn start(self) -> Result<Member, MemberError> {
+    pub fn start(mut self) -> Result<Member, MemberError> {
+        if self.transport.streams.is_some() && self.advertise.is_some() && self.listen.is_empty() {
+            self.listen = "0.0.0.0:0".to_owned();
+        }
         self.check()?;
         let cluster = ClusterId::named(&self.cluster);
         let nonce = u64::from_le_bytes(random()?[..8].try_into().expect("it has 16 bytes"));
@@ -292,10 +311,10 @@ impl Builder {
         let (change, logger) = (Arc::clone(&self.configure), self.logger.clone());
         let configure =
             Box::new(move |config: ConfigBuilder| change(config.logger(logger.clone())));
-        let (transport, host_seat) = (transport.clone(), host_context.clone());
+        let (transport, shared) = (transport.clone(), host_context.clone());
         let make_host = Box::new(move |config: Config, log, restored| {
             transport.set_id(config.id());
-            Host::with_context(config, log, restored, transport.shared_transport(), &host_seat)
+            Host::with_context(config, log, restored, transport.shared_transport(), &shared)
         });
         let controller = Controller::new(settings);
         Instance::new(

@@ -170,7 +170,7 @@ impl Member {
     ///
     /// # Errors
     ///
-    /// [`MemberError::StillNeeded`]; the instance has ended all the same.
+    /// Returns [`MemberError::StillNeeded`] if the instance has stopped but remains a member.
     pub fn leave(&self, patience: Duration) -> Result<(), MemberError> {
         // A removed member can no longer close its sessions.
         self.close_services();

@@ -38,6 +38,8 @@ impl OwnAddress {
     /// Records the source address that the peer at `address` saw, and that of the local socket.
     /// They differ behind NAT or a proxy.
     pub(super) fn observe(&mut self, address: &str, seen: Option<IpAddr>, local: Option<IpAddr>) {
+        // The peer sees no address if its application accepts streams without one.
+        let seen = seen.filter(|ip| !ip.is_unspecified());
         let ips = seen.into_iter().chain(local).map(|ip| ip.to_canonical());
         self.paths.insert(address.to_owned(), ips.collect());
     }

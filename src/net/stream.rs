@@ -25,6 +25,9 @@ pub(crate) struct Stream {
 #[derive(Debug)]
 struct Socket {
     tcp: TcpStream,
+    /// Whether `tcp` is really one of a pair of Unix sockets. Both kinds take the same system calls,
+    /// except for those that concern addresses and TCP options.
+    is_paired: bool,
     readable: bool,
     writable: bool,
     /// Whether the peer has closed or the socket has failed. If so, read until EOF or the error.
@@ -38,7 +41,14 @@ impl Stream {
     pub(crate) fn new(tcp: TcpStream) -> Self {
         let (readable, writable) = (true, true);
         Self {
-            socket: Socket { tcp, readable, writable, ends: false, is_broken: false },
+            socket: Socket {
+                tcp,
+                is_paired: false,
+                readable,
+                writable,
+                ends: false,
+                is_broken: false,
+            },
             readable,
             writable,
             #[cfg(feature = "tls-no-provider")]
@@ -48,6 +58,16 @@ impl Stream {
 
     pub(crate) fn connect(address: SocketAddr) -> io::Result<Self> {
         TcpStream::connect(address).map(Self::new)
+    }
+
+    /// Creates a connected pair of a stream and a blocking Unix socket.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn pair() -> io::Result<(Self, std::os::unix::net::UnixStream)> {
+        let (own, other) = std::os::unix::net::UnixStream::pair()?;
+        own.set_nonblocking(true)?;
+        let mut stream = Self::new(TcpStream::from_std(std::os::fd::OwnedFd::from(own).into()));
+        stream.socket.is_paired = true;
+        Ok((stream, other))
     }
 
     /// Registers the socket with the event loop, which reports its events under `number`.
@@ -117,6 +137,9 @@ impl Stream {
 
     /// Returns the result of connecting, or `None` while the attempt is in progress.
     pub(crate) fn is_connected(&self) -> Option<io::Result<()>> {
+        if self.socket.is_paired {
+            return Some(Ok(()));
+        }
         let tcp = &self.socket.tcp;
         if let Ok(Some(error)) = tcp.take_error() {
             return Some(Err(error));
@@ -135,7 +158,7 @@ impl Stream {
 
     /// Sets `TCP_NODELAY`, so that small responses are sent immediately.
     pub(crate) fn set_nodelay(&self) -> io::Result<()> {
-        self.socket.tcp.set_nodelay(true)
+        if self.socket.is_paired { Ok(()) } else { self.socket.tcp.set_nodelay(true) }
     }
 }
 

@@ -1,21 +1,31 @@
 //! The sans-IO core of a member, which combines Raft with the replicated tree.
 //!
-//! **Feed inputs, then drain [`Node::ready`] until it is empty. Tick only a drained node. Messages
-//! that depend on a durable write are returned only by [`Node::persisted`].**
+//! Most applications with their own loop should use [`Host::manual`](crate::driver::Host::manual),
+//! which adds sessions, locks and the other handles. The [manual](crate::manual::embedding) compares
+//! the two.
+//!
+//! **Drain [`Node::ready`] after every input, and directly before every tick.**
 //!
 //! ```text
 //! loop {
-//!     inputs:   node.tick(now) | node.step(from, bytes) | node.submit(request) | ..
+//!     inputs: node.step(from, bytes) | node.submit(request) | node.credit(watch, events) | ..
+//!     drain()
+//!     if a tick is due { node.tick(now)?; drain() }
+//! }
+//!
+//! fn drain() {
 //!     while let Some(ready) = node.ready() {
-//!         send     ready.messages               // may be sent immediately
+//!         send    ready.messages
 //!         if let Some((write, token)) = ready.write {
-//!             persist  write                    // one fsync; on error: node.failed(token, why)
-//!             send     node.persisted(token)    // votes and acks that needed the write
+//!             persist write                  // one fsync; on error: node.failed(token, why)
+//!             node.confirm(token)?           // releases the votes and acks that needed the write
 //!         }
-//!         deliver  ready.outputs                // responses and watch events, in apply order
+//!         deliver ready.outputs              // responses and watch events, in apply order
 //!     }
 //! }
 //! ```
+//!
+//! [`Status::mistakes`] and the log name the mistakes that the node detects in such a loop.
 //!
 //! Each drain does a bounded amount of work. If [`Node::has_more`] returns `true`, run the next
 //! iteration immediately, including the tick if it is due.
@@ -57,6 +67,7 @@ pub use cluster::peers::StepError;
 pub use cluster::releases::Upgrade;
 #[cfg(feature = "sim")]
 pub(crate) use reporting::basic_status::BasicStatus;
+pub use reporting::mistakes::Mistake;
 pub use reporting::status::{
     DiskError, DiskFault, DiskUse, Divergence, Ended, MemberEntry, Mismatch, Peer, Role, Status,
 };
@@ -80,6 +91,7 @@ use crate::{
     node::{
         cluster::configured::ConfiguredPeers,
         cluster::founding::ClusterDetector,
+        cluster::fragments::Fragments,
         cluster::full_disks::FullDisks,
         cluster::heard::PeerActivity,
         cluster::identity::Identity,
@@ -88,6 +100,7 @@ use crate::{
         cluster::releases::Releases,
         replication::leader::Leadership,
         replication::log::AppliedLog,
+        reporting::mistakes::Mistakes,
         requests::following::Following,
         requests::pending::{PendingCommands, refuse_if},
         requests::reads::Reads,
@@ -106,7 +119,7 @@ use crate::{
 /// The sans-IO state machine of one cluster member.
 ///
 /// Its methods fall into four groups: inputs (`tick`, `step`, `unreachable`), requests (`submit`,
-/// `read`, `watch` and others), outputs (`ready`, `persisted`, `failed`), and getters that take
+/// `read`, `watch` and others), outputs (`ready`, `confirm`, `failed`), and getters that take
 /// `&self`. The [module documentation](crate::node) shows the run loop.
 #[derive(Debug)]
 #[doc(alias("RawNode"))]
@@ -117,6 +130,8 @@ pub struct Node {
     /// Connection states, as reported by the driver.
     peers: BTreeMap<NodeId, Peer>,
     drain: Drain,
+    fragments: Fragments,
+    mistakes: Mistakes,
     /// The identity of this member's store, and the pinned stores of its peers.
     identity: Identity,
     refusals: Refusals,
@@ -155,8 +170,9 @@ impl Node {
     /// Returns [`Misuse`] if the node is blocked or not drained. The tick then has no effect.
     pub fn tick(&mut self, now: Now) -> Result<(), Misuse> {
         self.disk.update_blocked(now.mono, self.clock.tick);
-        self.check_no_write()?;
-        if self.drain.is_due {
+        self.disk.check(self.clock.tick)?;
+        if self.drain.is_due || self.disk.held.is_some() {
+            self.tick_refused(now.mono);
             return Err(Misuse::NotDrained);
         }
         if self.ended.is_some() {
@@ -185,6 +201,8 @@ impl Node {
         self.tick_releases();
         self.tick_restore();
         self.tick_disks();
+        self.tick_mistakes();
+        self.fragments.tick(&mut self.drain.messages);
         Ok(())
     }
 
@@ -492,6 +510,6 @@ impl Node {
 
     fn send(&mut self, to: NodeId, body: Body) {
         let message = self.frame(to, body);
-        self.drain.messages.push(message);
+        self.fragments.send(message, &mut self.drain.messages);
     }
 }

@@ -35,6 +35,8 @@ pub(crate) struct Contender {
     next: Option<(String, Bytes)>,
     /// Whether an action that expects a response is in flight.
     awaits_response: bool,
+    /// Whether a write has timed out, and no later one has had a result yet.
+    timed_out: bool,
     /// Whether the contender's znode must be read again because the watch on it has ended.
     recheck_own: bool,
     /// Whether the session moved while the outcome of creating the znode was unknown.
@@ -95,6 +97,7 @@ impl Contender {
             wanted: false,
             next: None,
             awaits_response: false,
+            timed_out: false,
             recheck_own: false,
             orphan: false,
             deletes_unguarded: false,
@@ -317,6 +320,7 @@ impl Contender {
 
     fn replied(&mut self, zxid: Zxid, result: Result<Outcome, Failure>) {
         self.seen = self.seen.max(zxid);
+        let Some(result) = self.resolve_timeout(result) else { return };
         match (&self.phase, result) {
             (_, Err(Failure::NotDone)) => {}
             (_, Err(Failure::Op(OpError::SessionEnded { .. }))) => {
@@ -358,6 +362,30 @@ impl Contender {
         }
         // A create that had no effect, or has not been sent, needs no cleanup.
         self.settle();
+    }
+
+    /// Returns the result of the phase's write, or `None` while that may still be applied.
+    fn resolve_timeout(
+        &mut self,
+        result: Result<Outcome, Failure>,
+    ) -> Option<Result<Outcome, Failure>> {
+        match (std::mem::take(&mut self.timed_out), result) {
+            (_, Err(Failure::TimedOut)) | (true, Err(Failure::NotDone)) => {
+                self.timed_out = true;
+                self.awaits_response = true;
+                self.actions.push_back(Action::Submit(Txn::new(Op::Exists { path: Path::root() })));
+                None
+            }
+            (true, Err(Failure::Op(OpError::Moved { .. }))) => {
+                self.awaits_response = true;
+                self.session_over(true);
+                None
+            }
+            (false, result) | (true, result @ Err(Failure::Op(OpError::SessionEnded { .. }))) => {
+                Some(result)
+            }
+            (true, _) => Some(Err(Failure::Unknown)),
+        }
     }
 
     fn created(&mut self, path: Path, stat: &Stat) {
@@ -536,6 +564,8 @@ impl Contender {
         };
         self.orphan = moved && (unsure || self.orphan);
         self.awaits_response = false;
+        self.timed_out = false;
+        self.actions.retain(|action| !action.has_answer());
         self.lost();
         // A moved session keeps its znodes, so ours must be deleted before the next attempt.
         self.own = own.filter(|_| moved);

@@ -69,7 +69,7 @@ impl Lock {
         self.contender.action()
     }
 
-    /// Returns the state at time `now` on the caller's monotonic clock, which must not run slow.
+    /// Returns the state at time `now` on the clock of [`Now::mono`](crate::Now::mono).
     pub fn state(&self, now: Duration) -> State {
         self.contender.state(now)
     }

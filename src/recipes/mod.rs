@@ -126,7 +126,7 @@ pub enum Input {
     },
 }
 
-/// The reason why an action failed.
+/// The reason why an action failed. Convert the errors of a node with `From`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Failure {
@@ -138,6 +138,10 @@ pub enum Failure {
     Unknown,
     /// The operation had no effect. The recipe retries it.
     NotDone,
+    /// A session write has timed out, and may still be applied. The recipe submits another
+    /// transaction in the session, and continues once that has a result, because the write has one
+    /// by then too.
+    TimedOut,
 }
 
 /// The state of a contender at a given time on the caller's clock.

@@ -21,7 +21,7 @@ use crate::{
     net::{EventLoop, NextTurn, Registration, Service, Stream},
     remote_client::{LinkOptions, RemoteHost},
     tcp::{
-        ClusterSecret, TcpError, TcpOptions,
+        ClusterSecret, Streams, TcpError, TcpOptions,
         dialing::{Connecting, DialFault, Next, OutboundHandshake},
         discovery::ANY_NODE,
         frames::{FrameBatch, FrameReader},
@@ -111,6 +111,13 @@ impl Connect {
     #[must_use]
     pub fn tls(mut self, certificates: crate::tls::MemberCertificates) -> Self {
         self.options.certificates = Some(certificates);
+        self
+    }
+
+    /// Connects through byte streams that the application dials, instead of TCP sockets.
+    #[must_use]
+    pub fn streams(mut self, streams: Streams) -> Self {
+        self.options.streams = Some(streams);
         self
     }
 
@@ -299,7 +306,8 @@ impl Connector {
                     self.left = shuffled(&self.given, host.addresses());
                 }
                 self.address = self.left.pop().ok_or(DialFault::NoAddress)?;
-                let connecting = Connecting::to(&self.address, &self.registration)?;
+                let connecting =
+                    Connecting::to(&self.address, SOCKET, &self.options, &self.registration)?;
                 self.state = State::Connecting(connecting);
             }
             State::Connecting(connecting) => {

@@ -9,6 +9,7 @@ use crate::{
     id::{LeaseId, NodeId, SessionId, Zxid},
     op::{LimitName, OpError},
     path::PathError,
+    recipes::Failure,
     release::Release,
 };
 
@@ -414,4 +415,37 @@ pub enum Misuse {
     /// A write token was dropped. The state of the disk is unknown, so the node has stopped.
     #[error("a write token was dropped: the state of the disk is unknown, so the node has stopped")]
     TokenDropped,
+    /// The session's reply window is full of replies that the node has delivered, because
+    /// [`Seq::acked`](crate::node::Seq::acked) does not advance.
+    #[error(
+        "the last {replies} replies of the session are unacknowledged: set `Seq::acked` to the \
+         sequence number of the last reply that was received"
+    )]
+    NotAcknowledged {
+        /// The size of the window, [`Limits::window_count_max`](crate::Limits::window_count_max).
+        replies: u64,
+    },
+}
+
+impl From<SubmitError> for Failure {
+    /// Converts a rejection for a recipe. An exceeded limit is permanent, like a cluster error.
+    fn from(error: SubmitError) -> Self {
+        match error {
+            SubmitError::Limit { limit, value, max } => {
+                Self::Op(OpError::Limit { limit, value, max })
+            }
+            _ => Self::NotDone,
+        }
+    }
+}
+
+impl From<RequestError> for Failure {
+    fn from(error: RequestError) -> Self {
+        match error {
+            RequestError::Op(error) => Self::Op(error),
+            RequestError::Unknown(Unknown::TimedOut) => Self::TimedOut,
+            error if error.outcome_unknown() => Self::Unknown,
+            _ => Self::NotDone,
+        }
+    }
 }

@@ -565,5 +565,5 @@ fn dropping_everything_closes_the_session() {
     let one = service(&trio, 1);
     let here = trio.wait(one.register("/workers", "")).expect("made");
     drop((here, one));
-    assert!(trio.hosts[0].as_mut().expect("it runs").is_leaving());
+    assert!(trio.hosts[0].as_mut().expect("it runs").prepare_to_stop());
 }

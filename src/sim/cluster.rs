@@ -253,6 +253,14 @@ impl Cluster {
             let holds = ended.is_none()
                 && self.members[at].process().is_some_and(|it| !it.node().is_blocked());
             for (after, message) in sent {
+                if self.members[at]
+                    .config
+                    .frame_bytes_max
+                    .is_some_and(|it| message.bytes.len() > it)
+                {
+                    let why = format!("{message:?} of member {id} exceeds the transport's limit");
+                    return Err(self.violation("message size", why));
+                }
                 // Otherwise the member's status is observed directly, below.
                 if dark || !holds {
                     self.agreement.sent(id, &message.bytes);

@@ -24,7 +24,7 @@ use crate::{
 pub(super) struct Member {
     pub(super) id: NodeId,
     seed: u64,
-    config: Config,
+    pub(super) config: Config,
     disk_thread: bool,
     pub(super) disk: Disk,
     pub(super) clock: LocalClock,

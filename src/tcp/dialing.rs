@@ -56,7 +56,17 @@ pub(crate) enum Next {
 
 impl Connecting {
     /// Starts an attempt to connect to `address`. A host name is resolved for each attempt.
-    pub(crate) fn to(address: &str, registration: &Registration) -> Result<Self, DialFault> {
+    pub(crate) fn to(
+        address: &str,
+        number: usize,
+        options: &TcpOptions,
+        registration: &Registration,
+    ) -> Result<Self, DialFault> {
+        if let Some(streams) = &options.streams {
+            let mut stream = streams.dial(address)?;
+            stream.register(registration, number)?;
+            return Ok(Self { stream: Some(stream), ..Self::new(Vec::new(), None) });
+        }
         if let Ok(address) = address.parse() {
             return Ok(Self::to_socket(address));
         }
@@ -137,8 +147,10 @@ impl OutboundHandshake {
         let _ = in_clear;
         let hello = hello.encode();
         // The send buffer of a new socket has room for it.
-        stream.write_all(&hello)?;
-        let until = now.saturating_add(options.handshake_timeout);
+        stream.write_all(&hello).map_err(|error| DialFault::before_response(error, options))?;
+        // The application may still be dialing.
+        let dialing = options.streams.as_ref().map_or(Duration::ZERO, |_| options.connect_timeout);
+        let until = now.saturating_add(options.handshake_timeout + dialing);
         Ok(Self { stream, until, hello, transcript: None, answer: Vec::new() })
     }
 
@@ -152,8 +164,8 @@ impl OutboundHandshake {
         match fill(stream, answer, CHALLENGE_MAGIC.len()) {
             Ok(false) => return Ok(None),
             Ok(true) => {}
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && answer.is_empty() => {
-                return Err(DialFault::ProbeError);
+            Err(error) if answer.is_empty() => {
+                return Err(DialFault::before_response(error, options));
             }
             Err(error) => return Err(error.into()),
         }
@@ -233,10 +245,27 @@ pub(crate) enum DialFault {
         "connection closed without a handshake response: check that members listen on this port"
     )]
     ProbeError,
+    #[error(
+        "the application closed the stream before the handshake: check that it can dial this \
+         address, and that the peer passes the stream to `Streams::accept`"
+    )]
+    StreamClosed,
     #[error("the peer stopped responding to liveness probes")]
     Silent,
     #[error("the connection was closed because the peer's address changed")]
     Closed,
+}
+
+impl DialFault {
+    /// Classifies an error that occurred before the peer had sent anything.
+    fn before_response(error: io::Error, options: &TcpOptions) -> Self {
+        use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+        match (error.kind(), &options.streams) {
+            (UnexpectedEof | ConnectionReset | BrokenPipe, Some(_)) => Self::StreamClosed,
+            (UnexpectedEof, None) => Self::ProbeError,
+            _ => error.into(),
+        }
+    }
 }
 
 /// The maximum number of addresses to try for one host name.

@@ -1,4 +1,4 @@
-//! The listening socket, and admission control for incoming handshakes.
+//! Admission control for incoming handshakes.
 //!
 //! Invariants: handshakes are bounded in number, in duration, and in the time that they take from
 //! one turn of the event loop. A handshake that is making progress is never closed for the sake of
@@ -11,12 +11,12 @@ use std::{
     time::Duration,
 };
 
-use mio::{event::Event, net::TcpListener};
-use rustix::process::{Resource, getrlimit};
+use mio::event::Event;
 use slog::{debug, warn};
 
 use super::{
     hello::{Hello, TcpRefusal, Welcome},
+    listener::{LISTENER, Listener},
     network::LocalContext,
     options::TcpOptions,
     responder::{Rejection, Responder},
@@ -27,7 +27,7 @@ use crate::net::{LogRateLimiter, Registration, Stream};
 /// The incoming connections that have not completed their handshake.
 #[derive(Debug)]
 pub(super) struct Handshakes {
-    listener: TcpListener,
+    listener: Listener,
     /// The time of the next `accept`. The event loop reports new connections, but not that file
     /// descriptors have become available again.
     accepts_at: Duration,
@@ -82,11 +82,11 @@ pub(super) struct Authenticated {
 }
 
 impl Handshakes {
-    pub(super) fn new(listener: TcpListener, options: &TcpOptions) -> io::Result<Self> {
+    pub(super) fn new(listener: Listener, options: &TcpOptions) -> io::Result<Self> {
         let this = Self {
+            descriptors_max: listener.connections_max(),
             listener,
             accepts_at: Duration::ZERO,
-            descriptors_max: descriptors_max(),
             pending: BTreeMap::new(),
             stages: Default::default(),
             ready: VecDeque::new(),
@@ -98,15 +98,14 @@ impl Handshakes {
         // With a backlog no longer than the limit, a connection waits for about one handshake. In a
         // longer one, every initiator could time out before its turn.
         let backlog = i32::try_from(this.shared_max(options)).unwrap_or(i32::MAX);
-        rustix::net::listen(&this.listener, backlog.clamp(BACKLOG_MIN, BACKLOG_MAX))?;
+        this.listener.set_backlog(backlog.clamp(BACKLOG_MIN, BACKLOG_MAX))?;
         Ok(this)
     }
 
     /// Handles an event for the listener or for a pending handshake.
     pub(super) fn notice(&mut self, number: usize, event: &Event) {
         if number == LISTENER {
-            self.accepts_at = Duration::ZERO;
-            self.descriptors_max = descriptors_max();
+            self.connection_arrived();
         }
         let Some(pending) = self.pending.get_mut(&number) else { return };
         pending.stream.notice(event);
@@ -124,8 +123,8 @@ impl Handshakes {
         local: &LocalContext,
         registration: &Registration,
     ) -> io::Result<()> {
-        local.registration.deregister(&mut self.listener);
-        registration.register(&mut self.listener, LISTENER, mio::Interest::READABLE)?;
+        self.listener.deregister(&local.registration);
+        self.listener.register(registration)?;
         self.accepts_at = Duration::ZERO;
         for (&number, pending) in &mut self.pending {
             pending.stream.deregister(&local.registration);
@@ -137,6 +136,9 @@ impl Handshakes {
     /// Advances handshakes and accepts connections for a bounded time, and returns the connections
     /// that have been authenticated.
     pub(super) fn turn(&mut self, local: &LocalContext, now: Duration) -> Vec<Authenticated> {
+        if self.listener.is_ready() {
+            self.connection_arrived();
+        }
         let steps_min = if local.options.has_certificates() { 1 } else { STEPS_MIN };
         for steps in 1.. {
             // Started handshakes come first, so that they finish before their deadlines under load.
@@ -232,8 +234,13 @@ impl Handshakes {
         self.accepts_at.max(evicts_at)
     }
 
+    fn connection_arrived(&mut self) {
+        self.accepts_at = Duration::ZERO;
+        self.descriptors_max = self.listener.connections_max();
+    }
+
     fn accept(&mut self, local: &LocalContext, now: Duration) {
-        let (socket, address) = match self.listener.accept() {
+        let (mut stream, address) = match self.listener.accept() {
             Ok(accepted) => accepted,
             Err(error) => return self.accept_failed(&error, local, now),
         };
@@ -243,7 +250,6 @@ impl Handshakes {
         }
         let number = self.next_number;
         self.next_number += 1;
-        let mut stream = Stream::new(socket);
         if let Err(error) =
             stream.register(&local.registration, number).and_then(|()| stream.set_nodelay())
         {
@@ -361,14 +367,7 @@ impl Pending {
     }
 }
 
-/// Returns the process's current limit of open files.
-fn descriptors_max() -> usize {
-    let limit = getrlimit(Resource::Nofile).current;
-    limit.and_then(|it| usize::try_from(it).ok()).unwrap_or(usize::MAX)
-}
-
-/// The number of the listening socket. Those of peers follow, and then those of connections.
-pub(super) const LISTENER: usize = 0;
+/// The socket number of the first connection. Lower ones belong to the listener and to peers.
 const FIRST_NUMBER: usize = 1 << 17;
 /// The bounds of the kernel's queue of connections. The upper one limits the time that a connection
 /// waits while TLS handshakes use all of the processor.

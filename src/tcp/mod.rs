@@ -14,6 +14,8 @@
 //! The thread of a [`Driver`](crate::driver::Driver) serves the sockets as well as its node. Until
 //! a driver is started, the transport uses a thread of its own.
 //!
+//! With [`Streams`], the same protocol runs over connections that the application accepts and dials.
+//!
 //! # Security
 //!
 //! Members may crash, stall or be partitioned, but are assumed not to be malicious. Without a
@@ -35,6 +37,7 @@ pub(crate) mod frames;
 mod handshakes;
 pub(crate) mod hello;
 mod inbound;
+mod listener;
 mod network;
 mod options;
 mod outbound;
@@ -42,13 +45,14 @@ mod remote_connections;
 mod responder;
 mod secret;
 mod status;
+mod streams;
 #[cfg(test)]
 mod tests;
 
 use std::{
     collections::BTreeMap,
     io,
-    net::{Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs},
+    net::{Ipv6Addr, SocketAddr, ToSocketAddrs},
     sync::Arc,
     thread::JoinHandle,
 };
@@ -56,7 +60,6 @@ use std::{
 use parking_lot::Mutex;
 
 pub(crate) use self::discovery::{Answer, DiscoveryHandler, PROBE_BYTES_MAX, ProbeError};
-use self::network::{LoopService, Network};
 #[cfg(all(any(test, fuzzing, feature = "sim"), feature = "tls"))]
 pub(crate) use self::secret::{handshake_seeds, read_handshake};
 pub use self::{
@@ -64,6 +67,11 @@ pub use self::{
     options::{TcpError, TcpOptions},
     secret::ClusterSecret,
     status::{InboundStatus, PeerStatus, TcpStatus},
+    streams::Streams,
+};
+use self::{
+    listener::Listener,
+    network::{LoopService, Network},
 };
 pub use crate::remote_client::Connect;
 use crate::{
@@ -118,9 +126,14 @@ impl TcpTransport {
     ) -> Result<Self, TcpError> {
         options.check()?;
         let refused = |source| TcpError::Listen { source };
-        let listener = bind_listener(listen).map_err(refused)?;
-        listener.set_nonblocking(true).map_err(refused)?;
-        let listener = mio::net::TcpListener::from_std(listener);
+        let listener = match &options.streams {
+            None => Listener::bind(listen).map_err(refused)?,
+            Some(streams) => {
+                let address = listen.to_socket_addrs().map_err(refused)?.next();
+                let acceptor = streams.acceptor().ok_or(TcpError::StreamsTaken)?;
+                Listener::Application(acceptor, address.unwrap_or(streams::UNKNOWN_ADDRESS))
+            }
+        };
         let mut made = None;
         let spawned = EventLoop::spawn(format!("quorate-tcp-{id}"), |registration| {
             let network = Network::new((id, cluster), listener, inbox, options, registration)?;
@@ -194,22 +207,6 @@ pub(crate) fn is_address(text: &str) -> bool {
     let is_name =
         !host.is_empty() && host.chars().all(|it| it.is_alphanumeric() || "-_.".contains(it));
     port.parse::<u16>().is_ok() && (is_name || is_v6(bare))
-}
-
-/// Binds a listener, and adds the addresses to an error that they have caused.
-///
-/// Other errors are returned unchanged, because only their OS error code identifies them.
-fn bind_listener(listen: impl ToSocketAddrs) -> io::Result<TcpListener> {
-    let addresses: Vec<SocketAddr> = listen.to_socket_addrs()?.collect();
-    TcpListener::bind(addresses.as_slice()).map_err(|error| match error.kind() {
-        kind @ (io::ErrorKind::AddrInUse
-        | io::ErrorKind::AddrNotAvailable
-        | io::ErrorKind::PermissionDenied) => {
-            let tried: Vec<String> = addresses.iter().map(SocketAddr::to_string).collect();
-            io::Error::new(kind, format!("cannot bind {}: {error}", tried.join(" or ")))
-        }
-        _ => error,
-    })
 }
 
 fn checked_address(address: impl ToString) -> Result<String, TcpError> {

@@ -15,14 +15,15 @@ use std::{
 };
 
 use bytes::Bytes;
-use mio::{event::Event, net::TcpListener};
+use mio::event::Event;
 use parking_lot::Mutex;
 
 use super::{
     TcpError,
     discovery::{ANY_NODE, DiscoveryHandler},
-    handshakes::{Handshakes, LISTENER},
+    handshakes::Handshakes,
     inbound::Inbound,
+    listener::Listener,
     options::TcpOptions,
     outbound::Peer,
     remote_connections::RemoteConnections,
@@ -72,7 +73,7 @@ pub(super) struct Network {
 impl Network {
     pub(super) fn new(
         (id, cluster): (NodeId, ClusterId),
-        mut listener: TcpListener,
+        mut listener: Listener,
         inbox: Inbox,
         mut options: TcpOptions,
         registration: Registration,
@@ -83,7 +84,7 @@ impl Network {
         let member = slog::FnValue(move |_: &slog::Record<'_>| shown.load(Ordering::Relaxed));
         options.logger = options.logger.new(slog::o!("member" => member));
         options.warn(local_addr);
-        registration.register(&mut listener, LISTENER, mio::Interest::READABLE)?;
+        listener.register(&registration)?;
         let handshakes = Handshakes::new(listener, &options)?;
         let wall_clock = SystemClock::start();
         let clock = wall_clock.handle();

@@ -5,7 +5,7 @@ use std::{io, net::SocketAddr, path::PathBuf, time::Duration};
 use slog::Logger;
 use thiserror::Error;
 
-use super::{hello::Hello, secret::ClusterSecret};
+use super::{Streams, hello::Hello, secret::ClusterSecret};
 use crate::{id::NodeId, wire::FRAME_BYTES_MAX};
 
 /// The limits, timeouts, authentication and logger of a [`TcpTransport`](super::TcpTransport).
@@ -73,6 +73,9 @@ pub struct TcpOptions {
     #[doc(alias = "unauthenticated")]
     #[doc(alias = "insecure")]
     pub accept_unproven: bool,
+    /// The application's source of connections, which replaces TCP sockets. The transport then does
+    /// not bind its listening address. Default: none.
+    pub streams: Option<Streams>,
     /// The logger. Each record includes the member's id. Default: records are discarded, or go to
     /// `tracing` if that feature is enabled.
     pub logger: Logger,
@@ -101,6 +104,7 @@ impl Default for TcpOptions {
             #[cfg(feature = "tls-no-provider")]
             certificates: None,
             accept_unproven: false,
+            streams: None,
             logger: crate::config::default_logger(),
         }
     }
@@ -270,6 +274,9 @@ pub enum TcpError {
         /// The limit.
         max: usize,
     },
+    /// Another running member uses the same [`Streams`].
+    #[error("the streams are already used by a running member: create one `Streams` for each")]
+    StreamsTaken,
     /// The transport was dropped.
     #[error("the transport is closed")]
     Closed,

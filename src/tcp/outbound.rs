@@ -229,7 +229,12 @@ impl Peer {
             State::Due | State::Pausing { .. } => {
                 self.began = now;
                 self.fallback.begin();
-                let connecting = Connecting::to(&self.status.address, &local.registration)?;
+                let connecting = Connecting::to(
+                    &self.status.address,
+                    self.number,
+                    options,
+                    &local.registration,
+                )?;
                 self.state = State::Connecting(connecting);
             }
             State::Connecting(connecting) => {

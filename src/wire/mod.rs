@@ -13,6 +13,7 @@
 
 mod body;
 mod entry;
+mod fragment;
 mod message;
 mod opening;
 
@@ -23,6 +24,7 @@ pub use self::entry::{EntryKind, HardState, LogEntry};
 pub(crate) use self::{
     body::{Body, ChangeAsk, ChangeRefusal, Chunk, DigestReport, Forward, MARKS_MAX, PeerProbe},
     entry::ENTRIES_MAX,
+    fragment::{Fragment, MISSING_MAX, Split},
     message::{RaftMessage, SnapshotMeta},
     opening::{Hello, Opening, Openings, Pin, Promise, Refusal},
 };

@@ -87,10 +87,10 @@ impl Cluster {
         }
         let node = self.nodes.get_mut(&at).expect("a member");
         while let Some(ready) = node.ready() {
-            let mut messages = ready.messages;
+            let messages = ready.messages;
             if let Some((write, token)) = ready.write {
                 self.writes.push((at, write));
-                messages.extend(node.persisted(token).expect("its own token"));
+                node.confirm(token).expect("its own token");
             }
             self.network.extend(messages.into_iter().map(|it| Frame(at, it.to, it.bytes)));
             self.outputs.extend(ready.outputs.into_iter().map(|output| (at, output)));

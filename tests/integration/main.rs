@@ -5,6 +5,8 @@
 
 #[cfg(unix)]
 mod benchmarks;
+#[cfg(feature = "tcp")]
+mod embedding;
 mod known_bugs;
 #[cfg(all(unix, feature = "zookeeper"))]
 mod options;

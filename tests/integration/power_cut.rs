@@ -166,6 +166,7 @@ impl Cluster {
             }
             wal.persist(&write).expect("the disk works");
             for token in tokens {
+                #[expect(deprecated, reason = "the test needs the messages of this write")]
                 let messages = node.persisted(token).expect("its own token, in order");
                 self.network.extend(messages.into_iter().map(|it| (id, it.to, it.bytes)));
             }

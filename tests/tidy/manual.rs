@@ -3,12 +3,13 @@
 use crate::{Finding, source::Source};
 
 /// Enums whose variants users see: errors, and reasons for stopping or waiting.
-const DOCUMENTED_ENUMS: [&str; 18] = [
+const DOCUMENTED_ENUMS: [&str; 19] = [
     "MemberError",
     "RescueError",
     "Waiting",
     "Ended",
     "WalError",
+    "StoreError",
     "LocalRecordError",
     "OpenError",
     "ConfigError",

@@ -52,8 +52,8 @@ impl Queue {
         Self { state: Mutex::default(), changed: Condvar::new(), check_interval }
     }
 
-    pub(super) fn set_worker(&self, worker: Worker) {
-        self.state.lock().publish_results(worker, VecDeque::new());
+    pub(super) fn set_worker(&self, worker: Worker, ends: VecDeque<JobResult>) {
+        self.state.lock().publish_results(worker, ends);
     }
 
     /// Returns a channel that disconnects when the log is closed. Call this before any job runs.

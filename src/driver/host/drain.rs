@@ -78,7 +78,7 @@ impl Host {
             settled = true;
             match end {
                 JobResult::Durable(token) => {
-                    if let Ok(messages) = self.node.persisted(token) {
+                    if let Ok(messages) = self.node.confirm_and_take(token) {
                         self.send(messages);
                     }
                 }

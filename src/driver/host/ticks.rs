@@ -6,7 +6,7 @@
 use std::{mem, time::Duration};
 
 use super::Host;
-use crate::{request::Endpoint, time::Now};
+use crate::{client::state::timers::HOST_SLEEP_MAX, request::Endpoint, time::Now};
 
 impl Host {
     /// Returns the wakeup time for a caller that also turns the host on any input. This is the
@@ -19,6 +19,11 @@ impl Host {
         }
         let idle_until = self.shared.timers.next_deadline(self.tick_after(self.deferred_ticks));
         self.dispatcher.next_keep_alive().map_or(idle_until, |at| at.min(idle_until)).max(next_tick)
+    }
+
+    /// Returns the time from `now` to [`sleep_until`](Self::sleep_until).
+    pub(in crate::driver) fn sleep_for(&mut self, next_tick: Duration, now: Duration) -> Duration {
+        self.sleep_until(next_tick).saturating_sub(now).min(HOST_SLEEP_MAX)
     }
 
     pub(super) fn tick(&mut self, now: Now) {

@@ -105,11 +105,7 @@ impl RunLoop {
             // The next host may open the same directory.
             let _ = closed.recv_timeout(DISK_TIMEOUT);
             // Chores name their files by path, and must not touch those of the next store.
-            let (reached, barrier) = crossbeam_channel::bounded(0);
-            let _ = self
-                .work
-                .send_timeout(crate::driver::BackgroundTask::barrier(reached), DISK_TIMEOUT);
-            let _ = barrier.recv_timeout(DISK_TIMEOUT);
+            self.tasks.flush();
         }
         next.lock().ended.clone_from(&self.loop_status.lock().ended);
         self.notify_observer();

@@ -44,7 +44,8 @@ fn a_graceful_shutdown_does_not_delay_other_members() {
     let mut next = trio.session(first % 3 + 1).lock(&path("/l"));
     trio.run(Duration::from_millis(100));
     drop((guard, session));
-    let leaves = |trio: &mut Trio| trio.hosts[first as usize - 1].as_mut().unwrap().is_leaving();
+    let leaves =
+        |trio: &mut Trio| trio.hosts[first as usize - 1].as_mut().unwrap().prepare_to_stop();
     assert!(leaves(&mut trio));
     let mut steps = 0;
     while leaves(&mut trio) {

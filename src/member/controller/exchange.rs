@@ -31,7 +31,7 @@ impl Controller {
         let request = Introduction::decode(request);
         if let Some(mut request) = request.filter(|it| it.nonce != self.settings.nonce) {
             let port = request.location.address.strip_prefix(':').and_then(|it| it.parse().ok());
-            if let Some(port) = port {
+            if let Some(port) = port.filter(|_| !source.is_unspecified()) {
                 request.location.address = SocketAddr::new(source, port).to_string();
             }
             // The quorum of a restored cluster that is not in service proves nothing.

@@ -229,6 +229,11 @@ impl Identity {
         Ok(())
     }
 
+    /// Returns `true` if one of the recorded earlier boots had the nonce of this one.
+    pub(crate) fn repeats_nonce(&self) -> bool {
+        self.opening.before.earlier.iter().any(|boot| boot.nonce == self.own.boot.nonce)
+    }
+
     pub(crate) fn is_of_backup(&self) -> bool {
         self.backup.is_some()
     }

@@ -3,6 +3,7 @@
 pub(super) mod changes;
 pub(super) mod configured;
 pub(super) mod founding;
+pub(super) mod fragments;
 pub(super) mod full_disks;
 pub(super) mod heard;
 pub(super) mod identity;

@@ -91,7 +91,11 @@ impl Node {
         if let Some(ended) = &self.ended {
             return Err(StepError::Ended(ended.clone()));
         }
-        let result = self.handle_frame(from, &bytes);
+        let result = match self.fragments.receive(from, bytes, &mut self.drain.messages) {
+            Ok(Some(frame)) => self.handle_frame(from, &frame),
+            Ok(None) => Ok(()),
+            Err(error) => Err(error.into()),
+        };
         self.drain.is_due = true;
         if result.is_err() {
             self.refusals.frames += 1;

@@ -8,7 +8,7 @@ use crate::{
     command::CommandError,
     config::Limits,
     id::{Boot, Incarnation, Lineage, NodeId, StoreId, Zxid},
-    node::{Node, cluster::releases::Upgrade, reporting::waiting::Waiting},
+    node::{Mistake, Node, cluster::releases::Upgrade, reporting::waiting::Waiting},
     release::Release,
 };
 
@@ -60,6 +60,8 @@ pub struct Status {
     pub strangers: BTreeSet<NodeId>,
     /// The problems that a `Member` has noticed, as in its `Health::warnings`.
     pub warnings: Vec<String>,
+    /// The mistakes that the node has detected in the application's loop.
+    pub mistakes: Vec<Mistake>,
     /// The reason why the node has stopped, if it has.
     pub ended: Option<Ended>,
     /// The result of the last failed state comparison, if it is still relevant.
@@ -410,6 +412,7 @@ impl Node {
             configured: self.config.configured_members.clone(),
             applicants: self.applicants(),
             warnings: self.configured.warnings.clone(),
+            mistakes: self.mistakes(),
             members: self.membership.members.clone(),
             peers: self.peers.clone(),
             belongs: self.identity.takes_part()

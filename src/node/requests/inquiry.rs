@@ -149,6 +149,7 @@ fn from_record(it: proto::StatusRecord) -> Option<Status> {
         configured: nodes(&it.configured),
         applicants: nodes(&it.applicants),
         warnings: it.warnings.clone(),
+        mistakes: Vec::new(),
         members: members.collect::<Option<BTreeMap<_, _>>>()?,
         peers: peers.collect::<Option<BTreeMap<_, _>>>()?,
         belongs: it.belongs,

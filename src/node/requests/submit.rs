@@ -8,7 +8,7 @@ use crate::{
     consensus::MembershipChange,
     id::Origin as OriginId,
     mutant::Mutant,
-    node::{Node, Request, Seq, SubmitError, Ticket},
+    node::{Misuse, Node, Request, Seq, SubmitError, Ticket},
     op::{LimitName, Op, OpError, Txn},
     path::Path,
     release::Release,
@@ -141,7 +141,12 @@ impl Node {
         let Seq { session, epoch, .. } = seq;
         let queue = self.pending.session(session).filter(|it| it.epoch == epoch);
         let queue = queue.ok_or(SubmitError::NotAttached { session, epoch })?;
-        queue.check_seq(&seq, self.namespace.parameters().window_count_max)?;
+        let window = self.namespace.parameters().window_count_max;
+        let has_all_replies = !self.mistakes.is_hosted && self.drain.outputs.is_empty();
+        if has_all_replies && queue.lacks_acknowledgement(&seq, window) {
+            return Err(Misuse::NotAcknowledged { replies: window }.into());
+        }
+        queue.check_seq(&seq, window)?;
         if limited {
             queue.check_rate(session, &self.config, self.clock.tick)?;
         }

@@ -285,6 +285,12 @@ impl Watches {
         self.cursors.len()
     }
 
+    /// Returns the first watch that is behind, and cannot catch up for lack of credit.
+    pub(crate) fn first_without_credit(&self) -> Option<WatchId> {
+        let mut cursors = self.cursors.iter();
+        cursors.find(|(_, it)| it.lags && it.watch.credit == 0).map(|(id, _)| *id)
+    }
+
     pub(crate) fn wants_catch_up(&self) -> bool {
         !self.runnable.is_empty()
     }

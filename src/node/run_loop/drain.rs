@@ -89,14 +89,37 @@ impl Node {
         Some(Ready { messages, write, outputs, garbage })
     }
 
-    /// Confirms that the write of `token` and all earlier writes are durable. Returns the messages
-    /// that were waiting for it.
+    /// Confirms a write like [`confirm`](Self::confirm), but returns the messages that were waiting
+    /// for it. They must be sent, or no leader is ever elected.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`confirm`](Self::confirm).
+    #[deprecated(
+        since = "0.3.0",
+        note = "the returned messages are easily lost: use `confirm`, which leaves them to `ready`"
+    )]
+    pub fn persisted(&mut self, token: Token) -> Result<Vec<Message>, Misuse> {
+        self.confirm_and_take(token)
+    }
+
+    /// Confirms a write, and takes the messages that were waiting for it. Unlike
+    /// [`ready`](Self::ready), this returns them even if a later write blocks the node.
+    pub(crate) fn confirm_and_take(&mut self, token: Token) -> Result<Vec<Message>, Misuse> {
+        self.confirm(token)?;
+        Ok(mem::take(&mut self.drain.messages))
+    }
+
+    /// Confirms that the write of `token` and all earlier writes are durable.
+    ///
+    /// The next call of [`ready`](Self::ready) returns the messages that were waiting for it.
     ///
     /// # Errors
     ///
     /// Returns [`Misuse::ForeignToken`] if the token does not belong to the oldest write in flight.
     /// If it belongs to a later write, the node stops as if the token had been dropped.
-    pub fn persisted(&mut self, token: Token) -> Result<Vec<Message>, Misuse> {
+    #[doc(alias("advance", "on_persist_ready"))]
+    pub fn confirm(&mut self, token: Token) -> Result<(), Misuse> {
         let effects = self.disk.redeem(token)?;
         if effects.raft && self.ended.is_none() {
             let acknowledged = self.consensus.persisted();
@@ -117,7 +140,7 @@ impl Node {
             self.install(&meta);
         }
         self.drain.is_due = true;
-        Ok(mem::take(&mut self.drain.messages))
+        Ok(())
     }
 
     /// Reports that the write of `token` failed.

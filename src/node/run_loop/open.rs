@@ -14,6 +14,7 @@ use crate::{
     namespace::{Decoder, Namespace, RestoreKind},
     node::{
         Node,
+        cluster::fragments::Fragments,
         cluster::{
             configured::ConfiguredPeers,
             founding::ClusterDetector,
@@ -25,6 +26,7 @@ use crate::{
             releases::Releases,
         },
         replication::log::AppliedLog,
+        reporting::mistakes::Mistakes,
         requests::{
             following::Following, pending::PendingCommands, reads::Reads, watches::Watches,
         },
@@ -76,6 +78,16 @@ pub enum OpenError {
          a learner)"
     )]
     NoSnapshot,
+    /// An earlier boot of the store had the same [nonce](crate::node::Boot::nonce). The node would
+    /// mistake that boot's requests for its own, and acknowledge writes that never happened.
+    #[error(
+        "boot nonce {nonce} was already used by this store: generate a random one each time that \
+         the store is opened, as `Wal` and `StoreLog` do"
+    )]
+    RepeatedNonce {
+        /// The nonce.
+        nonce: u64,
+    },
     /// The member is configured with different intervals than its cluster.
     #[error(transparent)]
     OtherParameters(crate::config::OtherParameters),
@@ -114,6 +126,9 @@ impl Node {
         let mut identity = Identity::new(config.id, own, bootstrap, of_backup, founders, at_once);
         if let Some(record) = restored.local.clone() {
             identity.restore(record)?;
+        }
+        if identity.repeats_nonce() {
+            return Err(OpenError::RepeatedNonce { nonce: own.boot.nonce });
         }
         if config.founders.is_none() {
             ignore_unused_bootstrap(&mut restored);
@@ -172,6 +187,8 @@ impl Node {
             clock: Clock { now: Now { mono: Duration::ZERO, wall_ms: 0 }, tick: 0, last_index: 0 },
             disk: Disk::new(owner, config.election_ticks, next_write),
             drain: Drain { is_due: true, ..Drain::default() },
+            fragments: Fragments::new(config.frame_bytes_max, identity.own.boot.nonce),
+            mistakes: Mistakes::default(),
             refusals: Refusals::default(),
             heard: PeerActivity::default(),
             founding: ClusterDetector::new(&config),

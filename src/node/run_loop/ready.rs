@@ -19,13 +19,13 @@ use crate::{
 
 /// A batch of work returned by a node.
 ///
-/// Process it in this order: send the messages, persist the write, send the messages that
-/// [`persisted`] returns, and deliver the outputs.
+/// Process it in this order: send the messages, persist the write, [`confirm`] it, and deliver the
+/// outputs.
 ///
 /// A batch contains a write or outputs, never both, so that a response does not wait for the fsync
 /// of a later write.
 ///
-/// [`persisted`]: crate::node::Node::persisted
+/// [`confirm`]: crate::node::Node::confirm
 #[derive(Debug, Default)]
 #[non_exhaustive]
 #[must_use = "a drained Ready that is dropped loses its outputs and poisons the node"]
@@ -65,7 +65,8 @@ impl fmt::Debug for Message {
 /// State that must survive a crash. Persist the parts in the order of the fields.
 ///
 /// After a crash, either all parts or a prefix of them must be durable. A torn part must be treated
-/// as absent.
+/// as absent. Later releases may add parts, so prefer a [`Store`](crate::store::Store), which keeps
+/// opaque records, to interpreting the fields.
 #[derive(Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Write {

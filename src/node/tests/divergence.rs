@@ -191,7 +191,7 @@ fn rule_2_nothing_is_acknowledged_in_quarantine() {
     let (write, token) = node.ready().and_then(|ready| ready.write).expect("an entry");
     assert!(!write.entries.is_empty());
     node.integrity.quarantine = Some(Quarantine::reopened(node.log.applied));
-    assert_eq!(node.persisted(token), Ok(Vec::new()));
+    assert_eq!(node.confirm_and_take(token), Ok(Vec::new()));
 }
 
 #[test]

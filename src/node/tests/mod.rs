@@ -16,6 +16,7 @@ mod invalid_input;
 mod leases;
 mod limits;
 mod members;
+mod mistakes;
 mod reads;
 mod reaping;
 mod releases;
@@ -341,7 +342,7 @@ impl Cluster {
             self.garbage += ready.garbage.items.len();
             if let Some((write, token)) = ready.write {
                 self.disks.get_mut(&member).expect("a disk").persist(&write);
-                messages.extend(node.persisted(token).expect("its own token"));
+                messages.extend(node.confirm_and_take(token).expect("its own token"));
             }
             self.outputs.get_mut(&member).expect("started").extend(ready.outputs);
         }

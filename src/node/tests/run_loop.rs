@@ -17,7 +17,7 @@ fn drain(node: &mut Node, disk: &mut Disk) -> Vec<Output> {
     while let Some(ready) = node.ready() {
         if let Some((write, token)) = ready.write {
             disk.persist(&write);
-            node.persisted(token).expect("its own token");
+            node.confirm_and_take(token).expect("its own token");
         }
         outputs.extend(ready.outputs);
     }
@@ -36,7 +36,7 @@ fn drain_until(
                 return Some((write, token));
             }
             disk.persist(&write);
-            node.persisted(token).expect("its own token");
+            node.confirm_and_take(token).expect("its own token");
         }
     }
     None
@@ -85,7 +85,7 @@ fn rule_5_inputs_are_refused_while_a_barrier_is_out() {
     assert_eq!(node.submit(request.clone()), Err(SubmitError::Misuse(Misuse::WriteOut)));
     assert!(node.ready().is_none(), "nothing comes out before the token is back");
     disk.persist(&write);
-    node.persisted(token).expect("its own token");
+    node.confirm_and_take(token).expect("its own token");
     drain(&mut node, &mut disk);
     node.submit(request).expect("taken");
     let outputs = drain(&mut node, &mut disk);
@@ -109,7 +109,7 @@ fn rule_5_with_plain_entries_pending_the_node_continues_and_answers_in_order() {
     let mut replies = 0;
     while let Some((write, token)) = out.pop_front() {
         disk.persist(&write);
-        node.persisted(token).expect("the oldest");
+        node.confirm_and_take(token).expect("the oldest");
         while let Some(ready) = node.ready() {
             replies += ready.outputs.len();
             out.extend(ready.write);
@@ -157,7 +157,7 @@ fn rule_5_bytes_of_its_own_snapshot_delay_nothing() {
     assert_eq!((bytes, out.len()), (1, 2), "the entry goes out behind it, and no more of it");
     for (write, token) in out {
         disk.persist(&write);
-        node.persisted(token).expect("in order");
+        node.confirm_and_take(token).expect("in order");
     }
     assert_eq!(drain(&mut node, &mut disk).len(), 1, "/meanwhile is answered");
     let ends = |write: &Write| write.snapshot.iter().any(finish);
@@ -169,7 +169,7 @@ fn rule_5_bytes_of_its_own_snapshot_delay_nothing() {
     };
     assert!(node.is_blocked() && write.compact_to.is_some(), "the log is cut for it");
     disk.persist(&write);
-    node.persisted(token).expect("its own token");
+    node.confirm_and_take(token).expect("its own token");
     assert!(disk.snapshot.is_some());
 }
 
@@ -213,8 +213,8 @@ fn rule_5_a_token_out_of_order_ends_the_node() {
     lead(&mut node, &mut disk);
     let (_, first) = write_out(&mut node);
     let (_, second) = write_out(&mut node);
-    assert_eq!(node.persisted(second).err(), Some(Misuse::ForeignToken));
-    assert_eq!(node.persisted(first).err(), None);
+    assert_eq!(node.confirm_and_take(second).err(), Some(Misuse::ForeignToken));
+    assert_eq!(node.confirm_and_take(first).err(), None);
     assert!(node.ready().is_some_and(|ready| ready.messages.is_empty() && ready.write.is_none()));
     assert_eq!(node.ended(), Some(&Ended::TokenDropped));
 }
@@ -237,7 +237,7 @@ fn rule_5_a_node_waits_for_a_disk_that_takes_an_election_timeout() {
     assert_eq!(cluster.node(leader).tick(now), Err(Misuse::WriteOut));
     assert!(cluster.node(leader).ready().is_none());
     cluster.disks.get_mut(&leader).expect("a disk").persist(&hung.0);
-    cluster.node(leader).persisted(hung.1).expect("its own token");
+    cluster.node(leader).confirm_and_take(hung.1).expect("its own token");
     assert!(!cluster.nodes[&leader].is_blocked());
     cluster.settle();
     assert!(cluster.exists(leader, "/a"));
@@ -284,7 +284,7 @@ fn rule_5_a_foreign_or_older_token_is_refused() {
     // The same node, in a later boot.
     let config = Config::founding(ClusterId::named("test"), id(1), [id(1)]).build();
     let mut reopened = Node::open(config.expect("valid"), disk.open()).expect("opens");
-    assert_eq!(reopened.persisted(token).err(), Some(Misuse::ForeignToken));
+    assert_eq!(reopened.confirm_and_take(token).err(), Some(Misuse::ForeignToken));
 }
 
 #[test]
@@ -330,7 +330,7 @@ fn rule_5_a_new_term_releases_nothing_before_it_is_durable() {
             }
             if let Some((write, token)) = ready.write {
                 cluster.disks.get_mut(&id(1)).expect("a disk").persist(&write);
-                cluster.node(id(1)).persisted(token).expect("its own token");
+                cluster.node(id(1)).confirm_and_take(token).expect("its own token");
             }
         }
         term = cluster.nodes[&id(1)].status().term;
@@ -353,7 +353,7 @@ fn between_two_entries(cluster: &mut Cluster) -> &mut Node {
     let node = cluster.node(id(1));
     node.submit(plain(create("/a"))).expect("taken");
     let (_, token) = node.ready().and_then(|it| it.write).expect("its entry");
-    node.persisted(token).expect("its own");
+    node.confirm_and_take(token).expect("its own");
     node.submit(plain(create("/b"))).expect("taken");
     node
 }
@@ -366,7 +366,7 @@ fn the_next_entry_goes_to_the_disk_before_the_last_one_is_applied() {
     let (write, token) = early.expect("it went ahead");
     assert_eq!((write.entries.len(), ready.outputs.len()), (1, 1));
     assert!(node.ready().is_none(), "the second answer waits for its write");
-    node.persisted(token).expect("its own");
+    node.confirm_and_take(token).expect("its own");
     assert_eq!(node.ready().expect("an answer").outputs.len(), 1);
 }
 

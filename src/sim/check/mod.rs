@@ -45,7 +45,7 @@ use bytes::Bytes;
 use crate::{
     id::NodeId,
     node::{BasicStatus, Node},
-    wire::{Body, FRAME_BYTES_MAX, Frame},
+    wire::{Body, FRAME_BYTES_MAX, Fragment, Frame},
 };
 
 pub use acl::Leaks;
@@ -128,7 +128,8 @@ impl Agreement {
     pub(super) fn spreads(&mut self, id: NodeId, to: NodeId, frame: &Bytes) {
         if self.state.is_touched(id) {
             let decoded = Frame::decode(frame, FRAME_BYTES_MAX);
-            if matches!(decoded, Ok(Frame { body: Body::SnapshotChunk(_), .. })) {
+            let is_piece = matches!(Fragment::decode(frame), Ok(Some(Fragment::Piece { .. })));
+            if is_piece || matches!(decoded, Ok(Frame { body: Body::SnapshotChunk(_), .. })) {
                 self.state.offered(to);
             }
         }

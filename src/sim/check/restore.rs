@@ -46,7 +46,7 @@ fn restore(config: Config, minute: u8) -> Result<Image, String> {
     for _ in 0..TICKS_MAX {
         while let Some(ready) = node.ready() {
             if let Some((_, token)) = ready.write {
-                node.persisted(token).map_err(|error| error.to_string())?;
+                node.confirm(token).map_err(|error| error.to_string())?;
             }
         }
         if node.view().lineage() != Lineage::NONE {

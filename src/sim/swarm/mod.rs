@@ -20,7 +20,7 @@ use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
 use crate::{
     client::{Completion, Error, Written},
-    config::{ConfigBuilder, Limits},
+    config::{ConfigBuilder, FRAME_LIMIT_MIN, Limits},
     id::NodeId,
     node::{Consistency, Divergence, Waiting},
     op::{CreateMode, OpError},
@@ -54,6 +54,9 @@ pub struct Swarm {
     ///
     /// [`Builder::outside`]: crate::sim::Builder::outside
     pub outside: Option<bool>,
+    /// Whether the transport carries at most 256 bytes per message, so that many frames are split.
+    /// `None` enables this in one run of eight.
+    pub small_messages: Option<bool>,
 }
 
 impl Default for Swarm {
@@ -65,6 +68,7 @@ impl Default for Swarm {
             pace: Duration::from_millis(60),
             disk_thread: None,
             outside: None,
+            small_messages: None,
         }
     }
 }
@@ -207,6 +211,8 @@ impl Swarm {
     ) -> Cluster {
         let (worker_records, checked_records) = (Rc::clone(records), Rc::clone(records));
         let disk_thread = Rng::stream(plan.seed(), DISK_THREAD).chance(500_000);
+        let small_messages = Rng::stream(plan.seed(), SMALL_MESSAGES).chance(125_000);
+        let limit = self.small_messages.unwrap_or(small_messages).then_some(FRAME_LIMIT_MIN);
         let options = services.options();
         let applications = services.clone();
         let observer = services.clone();
@@ -217,7 +223,10 @@ impl Swarm {
             .nodes(nodes)
             .faults(self.faults.clone())
             .grace(FOUNDING)
-            .config(move |config| small(config).release(options.release()))
+            .config(move |config| {
+                let config = small(config).release(options.release());
+                limit.into_iter().fold(config, ConfigBuilder::frame_bytes_max)
+            })
             .application(move |node| Workloads {
                 core: Worker::new(node, Rc::clone(&worker_records)),
                 service: applications.application(node),
@@ -426,6 +435,7 @@ const RUN: u64 = 5 << 32;
 const DISK_THREAD: u64 = 6 << 32;
 const OUTSIDE: u64 = 7 << 32;
 const OLD_RULES: u64 = 8 << 32;
+const SMALL_MESSAGES: u64 = 0x51 << 32;
 /// The number of founders, indexed by the seed.
 const NODES: [u64; 8] = [3, 5, 1, 3, 7, 3, 5, 3];
 const MARKS_EVERY: u64 = 5;

@@ -58,6 +58,15 @@ fn seeds_of_the_swarm_break_nothing_and_meet_every_fault() {
 }
 
 #[test]
+fn a_small_message_limit_breaks_nothing() {
+    let swarm = Swarm { small_messages: Some(true), nodes: Some(3), ..swarm() };
+    let run = |plan: &Plan| swarm.run(plan).map(|report| assert!(report.answered > 0));
+    if let Err(violation) = search(0..SEEDS.div_ceil(5), run) {
+        panic!("{violation}");
+    }
+}
+
+#[test]
 fn one_seed_is_one_run() {
     let run = |seed| swarm().run(&Plan::new(seed)).expect("nothing breaks");
     let mut last_hash = run(0).trace_hash;

@@ -277,7 +277,7 @@ impl Replay<'_> {
             match ready {
                 Some(ready) => {
                     if let Some((_, token)) = ready.write {
-                        node.persisted(token).expect("its own token");
+                        node.confirm(token).expect("its own token");
                     }
                 }
                 None => {

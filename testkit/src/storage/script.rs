@@ -198,10 +198,10 @@ impl Run {
                 assert_eq!(known, state, "the members agree after entry {applied}");
             }
             let Some(ready) = ready else { return };
-            let mut messages = ready.messages;
+            let messages = ready.messages;
             if let Some((write, token)) = ready.write {
                 wal.persist(&write).expect("a sound disk");
-                messages.extend(node.persisted(token).expect("its own token"));
+                node.confirm(token).expect("its own token");
                 while let Some(chore) = wal.chore() {
                     wal.chore_done(chore.run()).expect("a sound disk");
                 }

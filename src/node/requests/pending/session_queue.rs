@@ -69,6 +69,13 @@ impl SessionQueue {
         Ok(())
     }
 
+    /// Returns `true` if the next command is refused because every reply in the window has been
+    /// given, and none acknowledged.
+    pub(crate) fn lacks_acknowledgement(&self, place: &Seq, window_max: u64) -> bool {
+        let unacknowledged = self.answered.saturating_sub(self.acked.max(place.acked));
+        place.seq == self.next_seq && unacknowledged >= window_max
+    }
+
     /// Checks the per-session limits, which reserve capacity for other sessions. The byte limit
     /// does not apply if the queue is empty.
     pub(crate) fn check_room(&self, bytes: usize, limits: &Limits) -> Result<(), SubmitError> {

@@ -1,0 +1,122 @@
+//! An axum service whose instances form a cluster through HTTP upgrades on its only port.
+//!
+//! ```console
+//! export SECRET=$(openssl rand -hex 32) FOUNDERS=127.0.0.1:3001,127.0.0.1:3002,127.0.0.1:3003
+//! for i in 1 2 3; do cargo run -p embedding --bin one_port -- 127.0.0.1:300$i data-$i & done
+//! curl -X PUT -d blue 127.0.0.1:3001/settings/color
+//! curl 127.0.0.1:3002/settings/color
+//! ```
+
+use std::{env, net::SocketAddr, os::unix::net::UnixStream, sync::Arc};
+
+use axum::{
+    Router,
+    body::{Body, Bytes},
+    extract::{ConnectInfo, Path, Request, State},
+    http::{StatusCode, header},
+    response::IntoResponse,
+    routing::get,
+};
+use hyper::upgrade::{self, Upgraded};
+use hyper_util::rt::TokioIo;
+use quorate::{
+    Member,
+    store::BoxError,
+    tcp::{ClusterSecret, Streams},
+};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    runtime::Handle,
+};
+
+const UPGRADE: [(header::HeaderName, &str); 2] =
+    [(header::CONNECTION, "upgrade"), (header::UPGRADE, "quorate")];
+
+#[tokio::main]
+async fn main() -> Result<(), BoxError> {
+    let arguments: Vec<String> = env::args().skip(1).collect();
+    let ([listen, data], Ok(founders), Ok(secret)) =
+        (&arguments[..], env::var("FOUNDERS"), env::var("SECRET"))
+    else {
+        return Err("usage: FOUNDERS=ADDRESS,... SECRET=... one_port ADDRESS DIRECTORY".into());
+    };
+    let listener = TcpListener::bind(listen).await?;
+
+    // quorate calls this on one of its own threads, so it spawns through a handle.
+    let runtime = Handle::current();
+    let streams = Streams::new(move |address, socket| {
+        runtime.spawn(async move { forward(dial(&address).await?, socket).await });
+    });
+    let member = Member::builder("one port")
+        .data(data)
+        .listen(listener.local_addr()?)
+        .streams(streams.clone())
+        .founders(founders.split(','))
+        // Every client of the service can reach the upgrade route.
+        .secret(ClusterSecret::new(secret.as_bytes())?)
+        .start()?;
+
+    let app = Router::new()
+        .route("/settings/{name}", get(read).put(write).with_state(Arc::new(member)))
+        .route("/quorate", get(accept).with_state(streams));
+    Ok(axum::serve(listener, app.into_make_service_with_connect_info::<SocketAddr>()).await?)
+}
+
+async fn read(
+    State(member): State<Arc<Member>>,
+    Path(name): Path<String>,
+) -> Result<Bytes, (StatusCode, String)> {
+    let value = member.get(format!("/settings/{name}")).await.map_err(failure)?;
+    value.ok_or((StatusCode::NOT_FOUND, format!("{name} is not set")))
+}
+
+async fn write(
+    State(member): State<Arc<Member>>,
+    Path(name): Path<String>,
+    value: Bytes,
+) -> Result<(), (StatusCode, String)> {
+    member.put(format!("/settings/{name}"), value).await.map_err(failure)
+}
+
+fn failure(error: quorate::Error) -> (StatusCode, String) {
+    match error.is_transient() {
+        true => (StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
+        false => (StatusCode::BAD_REQUEST, error.to_string()),
+    }
+}
+
+/// Upgrades a connection from another member or from a remote client.
+async fn accept(
+    State(streams): State<Streams>,
+    ConnectInfo(peer): ConnectInfo<SocketAddr>,
+    request: Request,
+) -> impl IntoResponse {
+    tokio::spawn(async move { forward(upgrade::on(request).await?, streams.accept(peer)?).await });
+    (StatusCode::SWITCHING_PROTOCOLS, UPGRADE)
+}
+
+/// Connects to another instance, and upgrades the connection.
+async fn dial(address: &str) -> Result<Upgraded, BoxError> {
+    let stream = TcpStream::connect(address).await?;
+    stream.set_nodelay(true)?;
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    tokio::spawn(connection.with_upgrades());
+    let mut request = Request::get("/quorate").header(header::HOST, address);
+    for (name, value) in UPGRADE {
+        request = request.header(name, value);
+    }
+    Ok(upgrade::on(sender.send_request(request.body(Body::empty())?).await?).await?)
+}
+
+/// Copies bytes between an upgraded connection and quorate's socket, until either is closed.
+async fn forward(connection: Upgraded, socket: UnixStream) -> Result<(), BoxError> {
+    socket.set_nonblocking(true)?;
+    let (mut from_member, mut to_member) = tokio::net::UnixStream::from_std(socket)?.into_split();
+    let (mut from_peer, mut to_peer) = tokio::io::split(TokioIo::new(connection));
+    tokio::select! {
+        result = tokio::io::copy(&mut from_member, &mut to_peer) => result?,
+        result = tokio::io::copy(&mut from_peer, &mut to_member) => result?,
+    };
+    Ok(())
+}

@@ -1,0 +1,102 @@
+//! Detection of mistakes in an application's own loop around a node.
+
+use std::{fmt, time::Duration};
+
+use crate::node::{Node, WatchId};
+
+/// A mistake in the loop that drives a [`Node`], as reported in
+/// [`Status::mistakes`](crate::node::Status::mistakes) and in the log.
+///
+/// The `Display` output includes the remedy. A node that a `Host` drives reports none.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Mistake {
+    /// Consecutive ticks were refused because the node had not been drained. Its time stands still,
+    /// so sessions do not expire and no election starts.
+    TicksRefused,
+    /// A watch has undelivered events, but no credit. This is harmless if the application withholds
+    /// credit on purpose, for backpressure.
+    NoCredit(WatchId),
+}
+
+/// The evidence of mistakes.
+#[derive(Debug, Default)]
+pub(in crate::node) struct Mistakes {
+    /// Whether the library's own loop drives the node.
+    pub(in crate::node) is_hosted: bool,
+    /// The time of the first tick that was refused since the last accepted one.
+    refused_since: Option<Duration>,
+    /// The tick until which [`Mistake::TicksRefused`] is reported.
+    refusals_reported_until: u64,
+    /// The earliest tick at which a lack of credit is logged.
+    next_credit_warning: u64,
+}
+
+impl Node {
+    /// Turns off the detection of mistakes. A host withholds credit and acknowledgements on behalf
+    /// of slow clients.
+    #[cfg(feature = "driver")]
+    pub(crate) fn set_hosted(&mut self) {
+        self.mistakes.is_hosted = true;
+    }
+
+    /// Records a tick that was refused because the node was not drained.
+    pub(in crate::node) fn tick_refused(&mut self, now: Duration) {
+        let since = *self.mistakes.refused_since.get_or_insert(now);
+        // A caller that drains and then repeats the tick has made no mistake.
+        if self.mistakes.is_hosted || now.saturating_sub(since) < self.config.tick_interval {
+            return;
+        }
+        if self.clock.tick >= self.mistakes.refusals_reported_until {
+            slog::warn!(self.config.logger, "{}", Mistake::TicksRefused);
+            self.mistakes.refusals_reported_until = self.clock.tick + REPORT_TICKS;
+        }
+    }
+
+    pub(in crate::node) fn tick_mistakes(&mut self) {
+        self.mistakes.refused_since = None;
+        let tick = self.clock.tick;
+        if tick % u64::from(self.config.election_ticks) != 0
+            || tick < self.mistakes.next_credit_warning
+        {
+            return;
+        }
+        if let Some(mistake) = self.lack_of_credit() {
+            slog::warn!(self.config.logger, "{}", mistake);
+            self.mistakes.next_credit_warning = tick + REPORT_TICKS;
+        }
+    }
+
+    pub(in crate::node) fn mistakes(&self) -> Vec<Mistake> {
+        let has_refused = self.clock.tick < self.mistakes.refusals_reported_until;
+        let refused = has_refused.then_some(Mistake::TicksRefused);
+        refused.into_iter().chain(self.lack_of_credit()).collect()
+    }
+
+    fn lack_of_credit(&self) -> Option<Mistake> {
+        if self.mistakes.is_hosted {
+            return None;
+        }
+        self.watches.first_without_credit().map(Mistake::NoCredit)
+    }
+}
+
+impl fmt::Display for Mistake {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::TicksRefused => f.write_str(
+                "ticks are refused, so sessions do not expire and no election starts: call \
+                 `Node::ready` until it returns `None` directly before `Node::tick`",
+            ),
+            Self::NoCredit(watch) => write!(
+                f,
+                "watch {} has stopped delivering events: call `Node::credit` for the events that \
+                 have been processed",
+                watch.0
+            ),
+        }
+    }
+}
+
+/// The time for which a mistake is reported, and not logged again: a minute by default.
+const REPORT_TICKS: u64 = 1_200;

@@ -1,0 +1,206 @@
+//! The conformance check for implementations of [`Store`].
+//!
+//! It gives the same writes to the store under test and to a [`MemoryStore`]. After each step, it
+//! reopens both and compares the recovered states.
+
+use std::{
+    ops::RangeInclusive,
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+};
+
+use bytes::Bytes;
+use thiserror::Error;
+
+use super::{BoxError, MemoryStore, Store, StoreLog};
+use crate::{
+    id::{ClusterId, NodeId},
+    node::{Restored, SnapshotWrite, Write},
+    wire::{EntryKind, HardState, LogEntry},
+};
+
+/// Checks that a [`Store`] fulfils its contract. Call this from a test.
+///
+/// The first call of `open` must return an empty store, and each later call must reopen the same
+/// one. The check drops the store before it reopens it. It covers reopening, appending, truncation,
+/// records of 4 MiB, snapshots, compaction, and commits that are interrupted after each change.
+///
+/// A commit is interrupted by unwinding out of [`Batch::next`](super::Batch), so the test must not
+/// abort on panics. The check cannot cut the power, and so **does not detect a missing fsync**.
+///
+/// ```
+/// use quorate::store::{self, MemoryStore};
+/// let store = MemoryStore::new();
+/// store::check(|| Ok(store.clone()))?;
+/// # Ok::<(), store::CheckError>(())
+/// ```
+///
+/// # Errors
+///
+/// Returns the first step at which the store failed or recovered a wrong state.
+pub fn check<S: Store>(mut open: impl FnMut() -> Result<S, BoxError>) -> Result<(), CheckError> {
+    let failed = |step| move |problem| CheckError { step, problem };
+    let mut run = Run { open: &mut open, model: MemoryStore::new(), store_id: None, boots: 0 };
+    run.check_empty().map_err(failed("opening an empty store"))?;
+    for (step, writes) in steps() {
+        run.write(&writes).map_err(failed(step))?;
+    }
+    run.interrupt_commit().map_err(failed("an interrupted commit"))
+}
+
+/// A violation of the contract of [`Store`], found by [`check`].
+#[derive(Debug, Error)]
+#[error("the store failed the check of {step}: {problem}")]
+#[non_exhaustive]
+pub struct CheckError {
+    /// The behavior that was being checked.
+    pub step: &'static str,
+    /// The store's error, or the difference from the expected state.
+    #[source]
+    pub problem: BoxError,
+}
+
+struct Run<'a, S> {
+    open: &'a mut dyn FnMut() -> Result<S, BoxError>,
+    model: MemoryStore,
+    store_id: Option<crate::id::StoreId>,
+    boots: u64,
+}
+
+/// The payload with which a commit is interrupted.
+struct Interruption;
+
+/// Unwinds out of a commit, without running the panic hook.
+pub(super) fn interrupt() -> ! {
+    resume_unwind(Box::new(Interruption))
+}
+
+impl<S: Store> Run<'_, S> {
+    fn check_empty(&mut self) -> Result<(), BoxError> {
+        match (self.open)()?.load()?.len() {
+            0 => Ok(()),
+            count => Err(format!("it must be empty, but has {count} records").into()),
+        }
+    }
+
+    fn write(&mut self, writes: &[Write]) -> Result<(), BoxError> {
+        let (mut log, mut model) = self.reopen()?;
+        for write in writes {
+            log.persist(write)?;
+            model.persist(write)?;
+        }
+        drop(log);
+        self.reopen().map(drop)
+    }
+
+    /// Interrupts one commit before its first change, before its second, and so on.
+    fn interrupt_commit(&mut self) -> Result<(), BoxError> {
+        let write = Write {
+            snapshot: [stage(40, 2), vec![install(40, true)]].concat(),
+            local: Some("interrupted".into()),
+            hard_state: Some(HardState::new(9, 1, 41)),
+            ..entries(41..=43, 9, 100)
+        };
+        for changes in 0.. {
+            let (mut log, mut model) = self.reopen()?;
+            let attempt = AssertUnwindSafe(|| log.persist_until(&write, Some(changes)));
+            match catch_unwind(attempt) {
+                Ok(Ok(())) => {
+                    model.persist(&write)?;
+                    break;
+                }
+                // A store may turn the unwinding into an error.
+                Ok(Err(_)) if changes < INTERRUPTIONS_MAX => {}
+                Ok(Err(error)) => return Err(error.into()),
+                Err(payload) if payload.is::<Interruption>() => {}
+                Err(payload) => resume_unwind(payload),
+            }
+        }
+        self.reopen().map(drop)
+    }
+
+    /// Opens the store and the model, and checks that they recover the same state.
+    fn reopen(&mut self) -> Result<(StoreLog, StoreLog), BoxError> {
+        let cluster = ClusterId::named("conformance");
+        let node = NodeId::new(1).expect("1 is a valid id");
+        let (log, found) = StoreLog::open((self.open)()?, cluster, node)?;
+        let (model, expected) = StoreLog::open(self.model.clone(), cluster, node)?;
+        self.boots += 1;
+        if *self.store_id.get_or_insert(found.store) != found.store {
+            return Err("it was empty after reopening".into());
+        }
+        if found.boot.counter != self.boots {
+            return Err("the commit of an earlier opening was lost".into());
+        }
+        match difference(&found, &expected) {
+            Some(part) => Err(format!("{part} after reopening").into()),
+            None => Ok((log, model)),
+        }
+    }
+}
+
+fn difference(found: &Restored, expected: &Restored) -> Option<&'static str> {
+    let parts = [
+        (found.entries != expected.entries, "the log entries differ"),
+        (found.snapshot != expected.snapshot, "the snapshot differs"),
+        (found.hard_state != expected.hard_state, "the term, vote or commit index differs"),
+        (found.local != expected.local, "the member's local record differs"),
+    ];
+    parts.into_iter().find(|(differs, _)| *differs).map(|(_, part)| part)
+}
+
+/// Returns the name and the writes of each step. The store is reopened between steps.
+pub(super) fn steps() -> Vec<(&'static str, Vec<Write>)> {
+    let snapshot = |snapshot| Write { snapshot, ..Write::default() };
+    let local = |text: &'static str| Write { local: Some(text.into()), ..Write::default() };
+    let vote = |term| Write { hard_state: Some(HardState::new(term, 1, 1)), ..Write::default() };
+    let compact = |index| Write { compact_to: Some(index), ..Write::default() };
+    let own_snapshot = [stage(20, 3), vec![install(20, false)]].concat();
+    let received_snapshot = [stage(30, 300), vec![install(30, true)]].concat();
+    vec![
+        ("reopening", vec![]),
+        ("appending", vec![entries(1..=1, 1, 0), entries(2..=300, 1, 50), vote(1)]),
+        ("overwriting records", vec![local("a long first value"), local("short"), vote(2)]),
+        ("truncating the log", vec![entries(25..=26, 2, 10)]),
+        ("large records", vec![entries(27..=27, 2, 4 << 20), entries(28..=28, 2, 10)]),
+        ("a snapshot that is not installed", vec![snapshot(stage(10, 5))]),
+        ("installing a snapshot", own_snapshot.into_iter().map(|it| snapshot(vec![it])).collect()),
+        ("compaction", vec![compact(10), entries(29..=29, 2, 10), compact(20)]),
+        ("replacing the log with a snapshot", vec![snapshot(received_snapshot)]),
+        ("appending after a snapshot", vec![entries(31..=35, 3, 10), vote(3)]),
+    ]
+}
+
+/// Returns a write of entries whose data contains every byte value, if it is long enough.
+pub(super) fn entries(indexes: RangeInclusive<u64>, term: u64, bytes: usize) -> Write {
+    let entry = |index| LogEntry::new(index, term, EntryKind::Normal, pattern(index + term, bytes));
+    Write { entries: indexes.map(entry).collect(), ..Write::default() }
+}
+
+/// Returns the steps that stage and finish a snapshot.
+pub(super) fn stage(index: u64, chunks: u64) -> Vec<SnapshotWrite> {
+    let mut steps = vec![SnapshotWrite::Begin { index, term: SNAPSHOT_TERM }];
+    let mut crc = 0;
+    for chunk in 0..chunks {
+        let bytes = pattern(index + chunk, CHUNK_BYTES);
+        crc = crc32c::crc32c_append(crc, &bytes);
+        steps.push(SnapshotWrite::Chunk { offset: chunk * CHUNK_BYTES as u64, bytes });
+    }
+    steps.push(SnapshotWrite::Finish { length: chunks * CHUNK_BYTES as u64, crc });
+    steps
+}
+
+pub(super) fn install(index: u64, reset_log: bool) -> SnapshotWrite {
+    SnapshotWrite::Install { index, term: SNAPSHOT_TERM, reset_log }
+}
+
+fn pattern(seed: u64, bytes: usize) -> Bytes {
+    let block: Vec<u8> = (0..257).map(|at| (seed + at) as u8).collect();
+    let mut data = block.repeat(bytes.div_ceil(block.len()));
+    data.truncate(bytes);
+    data.into()
+}
+
+const SNAPSHOT_TERM: u64 = 1;
+const CHUNK_BYTES: usize = 300;
+/// More than the number of changes in the interrupted commit.
+const INTERRUPTIONS_MAX: usize = 20;

@@ -1,0 +1,124 @@
+//! Storage in the application's own database.
+//!
+//! Implement [`Store`], test it with [`check`], and pass it to
+//! [`Host::manual`](crate::driver::Host::manual) or
+//! [`Host::with_storage`](crate::driver::Host::with_storage). A loop around a bare
+//! [`Node`](crate::node::Node) wraps it in a [`StoreLog`]. To keep the data in a directory instead,
+//! use the [write-ahead log](crate::wal).
+
+mod conformance;
+mod error;
+mod log;
+mod memory;
+mod records;
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeMap, fmt, ops::Range};
+
+use bytes::Bytes;
+
+pub use self::{
+    conformance::{CheckError, check},
+    error::StoreError,
+    log::StoreLog,
+    memory::MemoryStore,
+};
+
+/// Any error of a [`Store`].
+pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+/// A durable map from integer keys to opaque records, which holds the state of one member.
+///
+/// The library chooses the keys, which are below 2^63. It versions and checksums the records, and
+/// replays them when the member starts. A record holds one log entry or one chunk of a snapshot, so
+/// it can be somewhat larger than the largest transaction.
+///
+/// Only one process may use a store at a time, and the implementation must enforce that, for
+/// example with a file lock. Never restore a store from a copy.
+///
+/// The [manual](crate::manual::embedding#the-store) has an example.
+#[doc(alias("Storage", "RaftLogStorage"))]
+pub trait Store: Send + 'static {
+    /// Returns all records. The library calls this once, before the first commit.
+    ///
+    /// # Errors
+    ///
+    /// An error prevents the member from starting. Never return an empty map for data that cannot
+    /// be read.
+    fn load(&mut self) -> Result<BTreeMap<u64, Bytes>, BoxError>;
+
+    /// Applies the changes of `batch` in order, atomically and durably.
+    ///
+    /// After this has returned `Ok`, the changes must survive a power failure. If it is
+    /// interrupted, the store must hold either all of them or none.
+    ///
+    /// # Errors
+    ///
+    /// An error stops the member. It can be restarted on the same store.
+    fn commit(&mut self, batch: Batch) -> Result<(), BoxError>;
+}
+
+impl Store for Box<dyn Store> {
+    fn load(&mut self) -> Result<BTreeMap<u64, Bytes>, BoxError> {
+        (**self).load()
+    }
+
+    fn commit(&mut self, batch: Batch) -> Result<(), BoxError> {
+        (**self).commit(batch)
+    }
+}
+
+/// A change to a [`Store`].
+///
+/// This enum is exhaustive, so that a store never ignores a kind of change.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Change {
+    /// Inserts a record, or replaces the one that has the same key.
+    Put {
+        /// The key of the record.
+        key: u64,
+        /// The contents of the record.
+        record: Bytes,
+    },
+    /// Removes the records whose keys are in a range.
+    Remove {
+        /// The range, which is not empty. It can be far larger than the number of records in it, so
+        /// do not iterate over it.
+        keys: Range<u64>,
+    },
+}
+
+/// An iterator over the changes of one [commit](Store::commit).
+pub struct Batch {
+    changes: std::vec::IntoIter<Change>,
+    /// The number of changes after which [`check`] interrupts the commit.
+    interrupt_after: Option<usize>,
+}
+
+impl Batch {
+    fn new(changes: Vec<Change>) -> Self {
+        Self { changes: changes.into_iter(), interrupt_after: None }
+    }
+}
+
+impl Iterator for Batch {
+    type Item = Change;
+
+    fn next(&mut self) -> Option<Change> {
+        if let Some(left) = &mut self.interrupt_after {
+            *left = left.checked_sub(1).unwrap_or_else(|| conformance::interrupt());
+        }
+        self.changes.next()
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        self.changes.size_hint()
+    }
+}
+
+impl fmt::Debug for Batch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Batch").field("changes", &self.changes.len()).finish_non_exhaustive()
+    }
+}

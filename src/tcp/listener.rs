@@ -1,0 +1,95 @@
+//! The source of incoming connections: a listening socket, or the application.
+
+use std::{
+    io,
+    net::{SocketAddr, ToSocketAddrs},
+};
+
+use mio::{Interest, net::TcpListener};
+use rustix::process::{Resource, getrlimit};
+
+use super::streams::Acceptor;
+use crate::net::{Registration, Stream};
+
+#[derive(Debug)]
+pub(super) enum Listener {
+    Socket(TcpListener),
+    /// The application accepts the connections, on the given address.
+    Application(Acceptor, SocketAddr),
+}
+
+impl Listener {
+    /// Binds a socket, and adds the addresses to an error that they have caused.
+    ///
+    /// Other errors are returned unchanged, because only their OS error code identifies them.
+    pub(super) fn bind(listen: impl ToSocketAddrs) -> io::Result<Self> {
+        let addresses: Vec<SocketAddr> = listen.to_socket_addrs()?.collect();
+        let bound = std::net::TcpListener::bind(addresses.as_slice());
+        let listener = bound.map_err(|error| match error.kind() {
+            kind @ (io::ErrorKind::AddrInUse
+            | io::ErrorKind::AddrNotAvailable
+            | io::ErrorKind::PermissionDenied) => {
+                let tried: Vec<String> = addresses.iter().map(SocketAddr::to_string).collect();
+                io::Error::new(kind, format!("cannot bind {}: {error}", tried.join(" or ")))
+            }
+            _ => error,
+        })?;
+        listener.set_nonblocking(true)?;
+        Ok(Self::Socket(TcpListener::from_std(listener)))
+    }
+
+    pub(super) fn register(&mut self, registration: &Registration) -> io::Result<()> {
+        match self {
+            Self::Socket(socket) => return registration.register(socket, LISTENER, READABLE),
+            Self::Application(acceptor, _) => acceptor.set_waker(registration.service_waker()),
+        }
+        Ok(())
+    }
+
+    pub(super) fn deregister(&mut self, registration: &Registration) {
+        if let Self::Socket(socket) = self {
+            registration.deregister(socket);
+        }
+    }
+
+    pub(super) fn set_backlog(&self, backlog: i32) -> io::Result<()> {
+        match self {
+            Self::Socket(socket) => Ok(rustix::net::listen(socket, backlog)?),
+            Self::Application(..) => Ok(()),
+        }
+    }
+
+    pub(super) fn accept(&self) -> io::Result<(Stream, SocketAddr)> {
+        match self {
+            Self::Socket(socket) => socket.accept().map(|(it, peer)| (Stream::new(it), peer)),
+            Self::Application(acceptor, _) => acceptor.accept(),
+        }
+    }
+
+    /// Returns whether a connection is waiting that the event loop does not report as an event.
+    pub(super) fn is_ready(&self) -> bool {
+        matches!(self, Self::Application(acceptor, _) if acceptor.is_ready())
+    }
+
+    pub(super) fn local_addr(&self) -> io::Result<SocketAddr> {
+        match self {
+            Self::Socket(socket) => socket.local_addr(),
+            Self::Application(_, address) => Ok(*address),
+        }
+    }
+
+    /// Returns the number of connections that the process's current limit of open files permits.
+    pub(super) fn connections_max(&self) -> usize {
+        let limit = getrlimit(Resource::Nofile).current;
+        let limit = limit.and_then(|it| usize::try_from(it).ok()).unwrap_or(usize::MAX);
+        match self {
+            Self::Socket(_) => limit,
+            // A pair of sockets, and the application's own stream.
+            Self::Application(..) => limit / 3,
+        }
+    }
+}
+
+/// The number of the listening socket. Those of peers follow, and then those of connections.
+pub(super) const LISTENER: usize = 0;
+const READABLE: Interest = Interest::READABLE;

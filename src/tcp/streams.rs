@@ -1,0 +1,160 @@
+//! Connections over byte streams that the application accepts and dials.
+//!
+//! Each connection is a pair of Unix sockets. The transport serves one like a TCP socket, and the
+//! application copies between the other and its own stream.
+
+use std::{
+    collections::VecDeque,
+    fmt, io,
+    net::{Ipv4Addr, SocketAddr},
+    os::unix::net::UnixStream,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+};
+
+use parking_lot::Mutex;
+
+use crate::net::{ServiceWaker, Stream};
+
+/// A source of connections that replaces TCP sockets, such as HTTP upgrades, a tunnel or an overlay
+/// network.
+///
+/// Pass it to [`Builder::streams`](crate::member::Builder::streams) or
+/// [`Connect::streams`](super::Connect::streams). For each connection, the application gets a Unix
+/// socket. It copies bytes in both directions between that socket and its own stream, and closes
+/// both when either ends. Discovery, reconnection, secrets and TLS work as they do over TCP.
+///
+/// The sockets are in blocking mode; call [`set_nonblocking`](UnixStream::set_nonblocking) before
+/// passing one to an async runtime. `examples/embedding` has a complete service on axum.
+///
+/// ```
+/// use std::{io, net::{Shutdown, TcpStream}, os::unix::net::UnixStream, thread};
+/// use quorate::{Client, tcp::Streams};
+///
+/// fn forward(stream: TcpStream, socket: UnixStream) {
+///     thread::scope(|scope| {
+///         scope.spawn(|| {
+///             let _ = io::copy(&mut &socket, &mut &stream);
+///             stream.shutdown(Shutdown::Both)
+///         });
+///         let _ = io::copy(&mut &stream, &mut &socket);
+///         let _ = socket.shutdown(Shutdown::Both);
+///     });
+/// }
+///
+/// let streams = Streams::new(|address, socket| {
+///     thread::spawn(move || TcpStream::connect(address).map(|stream| forward(stream, socket)));
+/// });
+/// let connect = Client::connect(["orders-0:7001"]).streams(streams);
+/// ```
+#[derive(Clone)]
+#[doc(alias("upgrade", "tunnel", "dialer", "connector"))]
+pub struct Streams {
+    dial: Arc<Dial>,
+    backlog: Arc<Mutex<Option<Backlog>>>,
+}
+
+type Dial = dyn Fn(String, UnixStream) + Send + Sync;
+
+/// The accepted connections that the transport has not taken yet.
+#[derive(Debug)]
+struct Backlog {
+    connections: VecDeque<(Stream, SocketAddr)>,
+    /// `None` until the transport runs on an event loop.
+    waker: Option<ServiceWaker>,
+}
+
+/// The transport's exclusive claim to the connections that the application accepts.
+#[derive(Debug)]
+pub(super) struct Acceptor(Streams);
+
+impl Streams {
+    /// Creates a source of connections that opens outgoing ones with `dial`.
+    ///
+    /// `dial` receives the address of a member (`host:port`, not resolved) and the socket to
+    /// forward. It runs on a thread of the library and **must not block**, so it starts a task or a
+    /// thread. With tokio, spawn through a `Handle`. If the attempt fails, drop the socket; the
+    /// library retries with backoff.
+    pub fn new(dial: impl Fn(String, UnixStream) + Send + Sync + 'static) -> Self {
+        Self { dial: Arc::new(dial), backlog: Arc::default() }
+    }
+
+    /// Passes an incoming connection to the member, and returns the socket to forward.
+    ///
+    /// `peer` is the remote address, if it is known. It appears in logs, is the client's identity
+    /// for `ip` ACLs, and lets a member that listens on all interfaces learn its own address.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no running member uses these streams, if 1,024 connections are already waiting for
+    /// it, or if the process has run out of file descriptors. Close the connection in that case.
+    pub fn accept(&self, peer: impl Into<Option<SocketAddr>>) -> io::Result<UnixStream> {
+        let peer = peer.into().unwrap_or(UNKNOWN_ADDRESS);
+        let (own, theirs) = Stream::pair()?;
+        let mut backlog = self.backlog.lock();
+        let Some(Backlog { connections, waker }) = backlog.as_mut() else {
+            let message = "no running member uses these streams";
+            return Err(io::Error::new(io::ErrorKind::NotConnected, message));
+        };
+        if connections.len() >= BACKLOG_MAX {
+            let message = format!("{BACKLOG_MAX} connections are already waiting for the member");
+            return Err(io::Error::new(io::ErrorKind::ConnectionRefused, message));
+        }
+        connections.push_back((own, peer));
+        waker.iter().for_each(ServiceWaker::wake);
+        Ok(theirs)
+    }
+
+    /// Asks the application for a connection to `address`.
+    pub(super) fn dial(&self, address: &str) -> io::Result<Stream> {
+        let (own, theirs) = Stream::pair()?;
+        // A panic would otherwise end all connections of the member.
+        match catch_unwind(AssertUnwindSafe(|| (self.dial)(address.to_owned(), theirs))) {
+            Ok(()) => Ok(own),
+            Err(_) => Err(io::Error::other("the function passed to `Streams::new` panicked")),
+        }
+    }
+
+    /// Claims the incoming connections, or returns `None` if another transport has them.
+    pub(super) fn acceptor(&self) -> Option<Acceptor> {
+        let mut backlog = self.backlog.lock();
+        backlog.is_none().then(|| {
+            *backlog = Some(Backlog { connections: VecDeque::new(), waker: None });
+            Acceptor(self.clone())
+        })
+    }
+}
+
+impl Acceptor {
+    pub(super) fn accept(&self) -> io::Result<(Stream, SocketAddr)> {
+        let next = self.0.backlog.lock().as_mut().and_then(|it| it.connections.pop_front());
+        next.ok_or_else(|| io::ErrorKind::WouldBlock.into())
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        self.0.backlog.lock().as_ref().is_some_and(|it| !it.connections.is_empty())
+    }
+
+    pub(super) fn set_waker(&self, waker: &ServiceWaker) {
+        if let Some(backlog) = self.0.backlog.lock().as_mut() {
+            backlog.waker = Some(waker.clone());
+        }
+    }
+}
+
+impl Drop for Acceptor {
+    fn drop(&mut self) {
+        *self.0.backlog.lock() = None;
+    }
+}
+
+impl fmt::Debug for Streams {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Streams").finish_non_exhaustive()
+    }
+}
+
+/// The stand-in for an address that the application has not given.
+pub(super) const UNKNOWN_ADDRESS: SocketAddr =
+    SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
+const BACKLOG_MAX: usize = 1_024;

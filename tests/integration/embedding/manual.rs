@@ -1,0 +1,244 @@
+//! `Host::manual`, and hosts on a `Store`.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
+    thread,
+    time::Duration,
+};
+
+use quorate::{
+    Bytes, ClusterId, Config, ConfigBuilder, CreateMode, Limits, NodeId, Service,
+    client::Completion,
+    driver::{Driver, Host, HostError, Inbox, MemoryNetwork, MemoryTransport, Transport},
+    node::{Ended, Message},
+    store::{Batch, BoxError, MemoryStore, Store},
+};
+use testkit::wait;
+
+fn config(id: u64, members: u64) -> ConfigBuilder {
+    let ids = (1..=members).filter_map(NodeId::new);
+    let config = Config::founding(ClusterId::named("manual"), NodeId::new(id).unwrap(), ids);
+    config.found_at_once(true)
+}
+
+/// Turns the hosts on this thread until `is_done`. Messages above `limit` are dropped.
+fn run_until(hosts: &mut [Host], limit: usize, mut is_done: impl FnMut(&mut [Host]) -> bool) {
+    let deadline = hosts[0].now().mono + Duration::from_secs(60);
+    while !is_done(hosts) {
+        assert!(hosts[0].now().mono < deadline, "timed out: {:?}", hosts[0].node().status());
+        let mut timeout = Duration::from_millis(5);
+        for at in 0..hosts.len() {
+            let turn = hosts[at].turn(hosts[at].now());
+            assert!(turn.housework.is_empty());
+            timeout = timeout.min(turn.timeout);
+            for Message { to, bytes, .. } in turn.messages {
+                if let Some(host) = hosts.iter().find(|it| it.id() == to && bytes.len() <= limit) {
+                    host.step(hosts[at].id(), bytes);
+                    timeout = Duration::ZERO;
+                }
+            }
+        }
+        hosts[0].wait(timeout);
+    }
+}
+
+fn finish<T>(hosts: &mut [Host], limit: usize, completion: Completion<T>) -> T {
+    run_until(hosts, limit, |_| completion.is_done());
+    completion.wait().unwrap()
+}
+
+/// With a tick of a minute, the test ends in time only if calls and the disk wake the loop.
+#[tokio::test]
+async fn calls_and_completed_writes_wake_an_async_loop() {
+    for has_threads in [false, true] {
+        let minute = Duration::from_secs(60);
+        let mut limits = Limits::default();
+        limits.session_ttl_min = minute * 10;
+        let slow = config(1, 1).tick_interval(minute).renewal_interval(minute).limits(limits);
+        let mut host = Host::manual(slow.build().unwrap(), MemoryStore::new()).unwrap();
+        if has_threads {
+            host = host.with_disk_threads().unwrap();
+        }
+        // Virtual time, for the election.
+        let mut now = host.now();
+        while !host.node().is_leader() {
+            now.mono += minute;
+            host.turn(now);
+        }
+        let client = host.client();
+        let turns = Arc::new(AtomicUsize::new(0));
+        let counted = Arc::clone(&turns);
+        let task = tokio::spawn(async move {
+            loop {
+                counted.fetch_add(1, Ordering::Relaxed);
+                host.turn(now);
+                host.woken().await;
+            }
+        });
+        for number in 0..20 {
+            let path = format!("/{number}").parse().unwrap();
+            let write = client.create(&path, "", CreateMode::Persistent);
+            tokio::time::timeout(minute / 2, write).await.unwrap().unwrap();
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        assert!(turns.load(Ordering::Relaxed) < 200, "the loop must not spin");
+        task.abort();
+    }
+}
+
+#[test]
+fn large_writes_and_snapshots_pass_a_transport_with_a_small_limit() {
+    const LIMIT: usize = 1_024;
+    let stores = [(); 3].map(|()| MemoryStore::new());
+    let open = |id: u64| {
+        let mut limits = Limits::default();
+        (limits.snapshot_log_bytes, limits.log_tail_bytes_max) = (16 << 10, 1 << 10);
+        let config = config(id, 3).limits(limits).frame_bytes_max(LIMIT).build().unwrap();
+        Host::manual(config, stores[id as usize - 1].clone()).unwrap()
+    };
+    let mut hosts = vec![open(1), open(2), open(3)];
+    let service = Service::new(hosts[0].client());
+    finish(&mut hosts, LIMIT, service.put("/first", "1"));
+
+    let behind = hosts.pop().unwrap().node().status().last_index;
+    let large = Bytes::from(vec![7; 70_000]);
+    for _ in 0..5 {
+        finish(&mut hosts, LIMIT, service.put("/large", large.clone()));
+    }
+    let burst: Vec<_> = (0..300).map(|at| service.put(format!("/burst/{at}"), "x")).collect();
+    burst.into_iter().for_each(|put| finish(&mut hosts, LIMIT, put));
+    run_until(&mut hosts, LIMIT, |hosts| hosts[0].node().status().disk.log_bytes < 70_000);
+
+    hosts.push(open(3));
+    assert!(hosts[2].node().status().last_index <= behind);
+    let caught_up = Service::new(hosts[2].client());
+    assert_eq!(finish(&mut hosts, LIMIT, caught_up.get("/large")), Some(large));
+    assert_eq!(finish(&mut hosts, LIMIT, caught_up.get("/burst/299")), Some("x".into()));
+}
+
+#[test]
+fn a_log_in_a_directory_is_compacted_and_reopened() {
+    for has_threads in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || {
+            let mut limits = Limits::default();
+            (limits.snapshot_log_bytes, limits.log_tail_bytes_max) = (256 << 10, 1 << 10);
+            let host = Host::manual(config(1, 1).limits(limits).build().unwrap(), dir.path());
+            let host = host.unwrap();
+            [if has_threads { host.with_disk_threads().unwrap() } else { host }]
+        };
+        let mut hosts = open();
+        let service = Service::new(hosts[0].client());
+        for round in 0..200 {
+            finish(&mut hosts, 0, service.put("/value", vec![round; 100_000]));
+        }
+        run_until(&mut hosts, 0, |hosts| hosts[0].node().status().disk.log_bytes < 10_000_000);
+        drop(hosts);
+        let mut hosts = open();
+        let read = Service::new(hosts[0].client());
+        assert_eq!(finish(&mut hosts, 0, read.get("/value")), Some(vec![199; 100_000].into()));
+    }
+}
+
+/// A store whose commits wait for a mutex, and fail on request.
+#[derive(Clone, Default)]
+struct Faulty {
+    store: MemoryStore,
+    gate: Arc<Mutex<()>>,
+    fails: Arc<AtomicBool>,
+}
+
+impl Store for Faulty {
+    fn load(&mut self) -> Result<BTreeMap<u64, Bytes>, BoxError> {
+        self.store.load()
+    }
+
+    fn commit(&mut self, batch: Batch) -> Result<(), BoxError> {
+        drop(self.gate.lock());
+        match self.fails.load(Ordering::SeqCst) {
+            true => Err("the volume is gone".into()),
+            false => self.store.commit(batch),
+        }
+    }
+}
+
+#[test]
+fn disk_threads_keep_a_stalled_commit_off_the_loop_and_a_failed_one_stops_the_member() {
+    let store = Faulty::default();
+    let host = Host::manual(config(1, 1).build().unwrap(), store.clone()).unwrap();
+    let mut hosts = [host.with_disk_threads().unwrap()];
+    let service = Service::new(hosts[0].client());
+    finish(&mut hosts, 0, service.put("/value", "1"));
+
+    let stalled = store.gate.lock().unwrap();
+    let put = service.put("/value", "2");
+    run_until(&mut hosts, 0, |hosts| hosts[0].node().status().waiting.is_some());
+    assert!(!put.is_done());
+    store.fails.store(true, Ordering::SeqCst);
+    drop(stalled);
+    run_until(&mut hosts, 0, |_| put.is_done());
+    assert!(put.wait().is_err());
+    let ended = hosts[0].turn(hosts[0].now()).ended;
+    assert!(matches!(ended, Some(Ended::DiskFailed { why, .. }) if why.contains("volume is gone")));
+}
+
+#[test]
+fn a_leader_that_prepares_to_stop_transfers_its_leadership() {
+    let open = |id| Host::manual(config(id, 3).build().unwrap(), MemoryStore::new()).unwrap();
+    let mut hosts = [1, 2, 3].map(open);
+    let service = Service::new(hosts[0].client());
+    finish(&mut hosts, usize::MAX, service.put("/value", "1"));
+    let at = hosts.iter().position(|it| it.node().is_leader()).unwrap();
+    run_until(&mut hosts, usize::MAX, |hosts| !hosts[at].prepare_to_stop());
+    assert!(!hosts[at].node().is_leader());
+}
+
+/// A transport that declares a limit, and panics if it is exceeded.
+struct Limited(MemoryTransport, usize);
+
+impl Transport for Limited {
+    fn send(&mut self, message: Message) {
+        assert!(message.bytes.len() <= self.1, "{message:?} is too large");
+        self.0.send(message);
+    }
+
+    fn flush(&mut self) {
+        self.0.flush();
+    }
+
+    fn frame_bytes_max(&self) -> Option<usize> {
+        Some(self.1)
+    }
+}
+
+#[test]
+fn drivers_run_on_a_store_and_respect_the_limit_of_their_transport() {
+    let network = MemoryNetwork::new();
+    let stores = [(); 3].map(|()| MemoryStore::new());
+    let open = |id: u64, limit| {
+        let (config, inbox) = (config(id, 3).build().unwrap(), Inbox::new());
+        let transport = Limited(network.connect(config.id(), inbox.clone()), limit);
+        Host::with_storage(config, stores[id as usize - 1].clone(), transport, inbox)
+    };
+    assert!(matches!(open(1, 255), Err(HostError::Config(_))));
+    let start = || [1, 2, 3].map(|id| Driver::spawn(open(id, 256 * id as usize).unwrap()).unwrap());
+    let large = Bytes::from(vec![7; 70_000]);
+    let drivers = start();
+    let service = Service::new(drivers[0].client().clone());
+    wait::until_ok("a write", || service.put("/large", large.clone()).wait());
+    thread::scope(|scope| drivers.map(|driver| drop(scope.spawn(|| driver.stop()))));
+
+    let drivers = start();
+    let service = Service::new(drivers[2].client().clone());
+    assert_eq!(wait::until_ok("a read", || service.get("/large").wait()), Some(large));
+}
+
+#[test]
+fn a_driver_refuses_a_manual_host() {
+    let host = Host::manual(config(1, 1).build().unwrap(), MemoryStore::new()).unwrap();
+    assert_eq!(Driver::spawn(host).unwrap_err().kind(), std::io::ErrorKind::InvalidInput);
+}

@@ -1,0 +1,116 @@
+//! `Member` and remote clients over streams of the application, here an in-process network.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    net::Shutdown,
+    os::unix::net::UnixStream,
+    path::Path,
+    sync::{Arc, Mutex},
+    thread,
+};
+
+use quorate::{
+    Client, Member, Service,
+    member::{Builder, MemberError},
+    tcp::{ClusterSecret, Streams, TcpError, TcpRefusal},
+};
+use testkit::wait;
+
+/// The members by their names, which no resolver knows.
+#[derive(Clone, Default)]
+struct Overlay(Arc<Mutex<BTreeMap<String, Streams>>>);
+
+impl Overlay {
+    fn streams(&self) -> Streams {
+        let overlay = self.clone();
+        Streams::new(move |address, socket| {
+            let peer = overlay.0.lock().unwrap().get(&address).cloned();
+            if let Some(Ok(accepted)) = peer.map(|it| it.accept(None)) {
+                forward(socket.try_clone().unwrap(), accepted.try_clone().unwrap());
+                forward(accepted, socket);
+            }
+        })
+    }
+
+    fn member(&self, name: &str, data: &Path) -> Builder {
+        let (address, streams) = (format!("{name}.invalid:1"), self.streams());
+        self.0.lock().unwrap().insert(address.clone(), streams.clone());
+        let builder = Member::builder("overlay").data(data).advertise(address).streams(streams);
+        builder.founders(["a.invalid:1", "b.invalid:1", "c.invalid:1"]).secret(secret(1))
+    }
+}
+
+fn forward(mut from: UnixStream, mut to: UnixStream) {
+    thread::spawn(move || {
+        let _ = io::copy(&mut from, &mut to);
+        let _ = to.shutdown(Shutdown::Both);
+    });
+}
+
+fn secret(byte: u8) -> ClusterSecret {
+    ClusterSecret::new(&[byte; 32]).unwrap()
+}
+
+#[test]
+fn members_discover_authenticate_heal_and_serve_remote_clients() {
+    let (overlay, dir) = (Overlay::default(), tempfile::tempdir().unwrap());
+    let start = |name, data| overlay.member(name, &dir.path().join(data)).start().unwrap();
+    let [a, b, _c] = ["a", "b", "c"].map(|name| start(name, name));
+    let connect = |byte| {
+        let connect = Client::connect(["a.invalid:1"]).streams(overlay.streams());
+        connect.secret(secret(byte)).start().unwrap()
+    };
+    let remote = Service::new(connect(1));
+    wait::until_ok("a write", || remote.put("/value", vec![1; 500_000]).wait());
+
+    let _intruder = connect(2);
+    let is_refused = |refusal: &TcpRefusal| refusal.to_string().contains("secret");
+    wait::until("a refusal", || a.transport().status().inbound.refused.keys().any(is_refused));
+
+    // The client has learned the other addresses.
+    drop(a);
+    wait::until_ok("a write through another member", || remote.put("/value", "2").wait());
+    let newcomers = [start("a", "empty"), start("d", "d")];
+    for member in &newcomers {
+        assert_eq!(wait::until_ok("a read", || member.get("/value").wait()), Some("2".into()));
+    }
+    wait::until("the empty founder votes again", || {
+        let members = b.client().status().wait().unwrap().members;
+        let id = newcomers[0].client().status().wait().unwrap().id;
+        members.len() == 4 && members.get(&id).is_some_and(|it| it.voter)
+    });
+}
+
+#[test]
+fn streams_belong_to_one_running_member() {
+    let dir = tempfile::tempdir().unwrap();
+    let streams = Streams::new(|_, _| {});
+    let start = |data| {
+        let builder = Member::builder("one").data(dir.path().join(data)).founders(["a.invalid:1"]);
+        builder.advertise("a.invalid:1").streams(streams.clone()).start()
+    };
+    assert_eq!(streams.accept(None).unwrap_err().kind(), io::ErrorKind::NotConnected);
+    let member = start("first").unwrap();
+    assert!(matches!(start("second"), Err(MemberError::Transport(TcpError::StreamsTaken))));
+    drop(member);
+    assert_eq!(streams.accept(None).unwrap_err().kind(), io::ErrorKind::NotConnected);
+    let _restarted = start("first").unwrap();
+    streams.accept(None).unwrap();
+}
+
+#[test]
+fn a_dialer_that_fails_or_panics_is_named_and_retried() {
+    let dir = tempfile::tempdir().unwrap();
+    let streams = Streams::new(|address, _| {
+        if address.starts_with('b') {
+            std::panic::resume_unwind(Box::new(()));
+        }
+    });
+    let builder = Member::builder("one").data(dir.path()).advertise("a.invalid:1").streams(streams);
+    let member = builder.founders(["a.invalid:1", "b.invalid:1", "c.invalid:1"]).start().unwrap();
+    wait::until("both causes are reported", || {
+        let waiting = member.waiting().unwrap_or_default();
+        waiting.contains("`Streams::new` panicked") && waiting.contains("closed the stream")
+    });
+}
