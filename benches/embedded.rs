@@ -53,7 +53,13 @@ const ROUNDS: usize = 20;
 const WRITES_PER_ROUND: usize = 100;
 const RATIO_MAX: f64 = 1.2;
 
-fn main() -> Outcome<ExitCode> {
+fn main() -> ExitCode {
+    let Err(error) = run() else { return ExitCode::SUCCESS };
+    eprintln!("error: {error}");
+    ExitCode::FAILURE
+}
+
+fn run() -> Outcome<()> {
     let parent = std::env::args().skip(1).find(|it| !it.starts_with("--"));
     let dir = tempfile::tempdir_in(parent.map_or_else(std::env::temp_dir, Into::into))?;
     println!("{}", disk::machine(dir.path())?);
@@ -77,7 +83,10 @@ fn main() -> Outcome<ExitCode> {
             median / medians[0]
         );
     }
-    Ok(if medians[1] <= RATIO_MAX * medians[0] { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    if medians[1] > RATIO_MAX * medians[0] {
+        return Err(format!("the blocking loop exceeds the ratio of {RATIO_MAX}").into());
+    }
+    Ok(())
 }
 
 impl Cluster {

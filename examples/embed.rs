@@ -5,7 +5,10 @@
 //!
 //! `cargo run --example embed --no-default-features --features wal`
 
-use std::{collections::BTreeMap, error::Error, hash::BuildHasher, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap, error::Error, hash::BuildHasher, process::ExitCode, sync::Arc,
+    time::Duration,
+};
 
 use quorate::{
     ClusterId, Config, Filter, Identities, List, NodeId, Now, Secret, Txn, Zxid,
@@ -38,7 +41,13 @@ enum Session {
     Open { last_write: Seq, renew_at: Duration },
 }
 
-fn main() -> Result {
+fn main() -> ExitCode {
+    let Err(error) = run() else { return ExitCode::SUCCESS };
+    eprintln!("error: {error}");
+    ExitCode::FAILURE
+}
+
+fn run() -> Result {
     let ids: Vec<NodeId> = (1..=3).filter_map(NodeId::new).collect();
     let mut members = BTreeMap::new();
     for &id in &ids {

@@ -46,8 +46,8 @@
 //! |---|---|
 //! | make each instance of a service a cluster member | [`Member`] |
 //! | use a cluster from a process that is not a member | [`Client::connect`] |
-//! | assign ids yourself, and let the library run the threads | [`driver`], optionally with [`tcp`] |
-//! | run a member on your own loop, transport or storage | [`Host::manual`](driver::Host::manual), and [`store`] |
+//! | assign ids yourself | [`driver`], optionally with [`tcp`] |
+//! | use your own loop, transport or [storage](store) | [`driver::Host::manual`] |
 //! | drive the sans-IO core without handles | the tick-and-ready API in [`node`] |
 //! | serve existing ZooKeeper clients | the `zookeeper` module, or the `quorate serve` command |
 //! | test an application under simulated faults | the `sim` module |

@@ -14,8 +14,8 @@ use std::time::Duration;
 pub struct Now {
     /// Monotonic time since any fixed point in this process.
     ///
-    /// It must keep pace with real time, within [`max_drift_ppm`]. If it runs fast, a leader expires
-    /// leases early. If it runs slow or stops, a lock holder relies on a lease that has expired.
+    /// It must keep pace with real time, within [`max_drift_ppm`]. If it runs fast, a leader
+    /// expires leases early. If it runs slow or stops, a lock holder relies on an expired lease.
     ///
     /// [`max_drift_ppm`]: crate::ConfigBuilder::max_drift_ppm
     pub mono: Duration,

@@ -205,10 +205,10 @@ settings! {
     subtree_nodes_max: usize = 10_000, "nodes of a subtree", 1..=1 << 20 => 13 subtree_nodes_max;
     /// Whether exceeding a hard quota only causes a warning, as in ZooKeeper without `enforceQuota`
     /// (*replicated*). Default: false, which rejects the write.
-    quotas_only_warn: bool = false, "quotas that only warn", 0..=1 => 19 quotas_only_warn;
+    quotas_only_warn: bool = false, "soft quotas", 0..=1 => 19 quotas_only_warn;
     /// Time for which a container is kept after its last child is deleted (*replicated*). Default:
     /// 60 s.
-    container_grace: Duration = Duration::from_secs(60), "grace of a container", 0..=1 << 40
+    container_grace: Duration = Duration::from_secs(60), "container_grace", 0..=1 << 40
         => 14 container_grace_us;
     /// Maximum number of sessions and leases that the leader expires per renewal interval, earliest
     /// deadline first. Default: 1,000.

@@ -60,8 +60,8 @@ impl Parameters {
 /// A mismatch between a member's configured intervals and those of its cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[error(
-    "the cluster's {setting} is {cluster}, and this member is set up with {own}: start it with the \
-     intervals of the founders"
+    "the cluster's {setting} is {cluster}, but this member is configured with {own}: start it with \
+     the intervals of the founders"
 )]
 pub struct OtherParameters {
     /// The name of the setting.

@@ -297,8 +297,8 @@ impl Host {
     /// with [disk threads](Self::with_disk_threads).
     ///
     /// [`Now::mono`] may have any origin: the handles' clock ([`Client::now`]) adopts it. It must
-    /// keep pace with real time, as [`now`](Self::now) does. If it falls behind, handles report their
-    /// leases as suspended early. For virtual time, use [`simulated`](Self::simulated).
+    /// keep pace with real time, as [`now`](Self::now) does. If it falls behind, handles report
+    /// their leases as suspended early. For virtual time, use [`simulated`](Self::simulated).
     #[doc(alias = "poll")]
     pub fn turn(&mut self, now: Now) -> Turn {
         if self.is_manual() { self.manual_turn(now) } else { self.run_turn(now) }

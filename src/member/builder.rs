@@ -124,8 +124,8 @@ impl Builder {
         self
     }
 
-    /// Makes [`Member::stop`] remove the instance from the cluster, like [`Member::leave`] with this
-    /// timeout. Use it for instances that always start with an empty directory. By default, a
+    /// Makes [`Member::stop`] remove the instance from the cluster, like [`Member::leave`] with
+    /// this timeout. Use it for instances that always start with an empty directory. By default, a
     /// stopped instance remains a member.
     pub fn leave_on_stop(mut self, patience: Duration) -> Self {
         self.leaves = Some(patience);

@@ -156,7 +156,7 @@ impl Discovery<'_> {
             let peer = self.peers.responder(address);
             if let Some(peer) = peer.filter(|it| it.founders != *founders) {
                 return Err(format!(
-                    "{address} names other founders ({}) than this instance ({}): start all \
+                    "{address} lists different founders ({}) than this instance ({}): start all \
                      instances with the same list",
                     list(&peer.founders),
                     list(founders)

@@ -31,7 +31,7 @@ pub enum RescueError {
         leader: NodeId,
     },
     /// This instance has no data of the cluster.
-    #[error("this instance has no data of its cluster: run the rescue on a member that has")]
+    #[error("this instance has no cluster data: run the rescue on a surviving member")]
     NoState,
     /// A member that was declared lost is running.
     #[error("{place} was declared lost, but responds: name only members that can never return")]
@@ -64,7 +64,7 @@ pub enum RescueError {
     #[error("another rescue is in progress on this instance: wait for its result")]
     InProgress,
     /// The instance has stopped.
-    #[error("the instance has ended: {why}")]
+    #[error("the instance has stopped: {why}")]
     Ended {
         /// The reason why it has stopped.
         why: String,

@@ -25,8 +25,8 @@ pub(crate) struct Stream {
 #[derive(Debug)]
 struct Socket {
     tcp: TcpStream,
-    /// Whether `tcp` is really one of a pair of Unix sockets. Both kinds take the same system calls,
-    /// except for those that concern addresses and TCP options.
+    /// Whether `tcp` is really one of a pair of Unix sockets. Both kinds take the same system
+    /// calls, except for those that concern addresses and TCP options.
     is_paired: bool,
     readable: bool,
     writable: bool,

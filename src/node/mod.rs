@@ -1,8 +1,8 @@
 //! The sans-IO core of a member, which combines Raft with the replicated tree.
 //!
 //! Most applications with their own loop should use [`Host::manual`](crate::driver::Host::manual),
-//! which adds sessions, locks and the other handles. The [manual](crate::manual::embedding) compares
-//! the two.
+//! which adds sessions, locks and the other handles. The [manual](crate::manual::embedding)
+//! compares the two.
 //!
 //! **Drain [`Node::ready`] after every input, and directly before every tick.**
 //!

@@ -20,7 +20,7 @@ use crate::{
         churn::Operator,
         faults::Schedule,
         inject::Undo,
-        member::{Member, Process, State, Turned},
+        member::{Member, Process, State, TurnOutput},
         network::Network,
         remote_client::{Connection, Direction, Environment},
         rng::mix,
@@ -245,7 +245,7 @@ impl Cluster {
             State::Up(_) => {}
         }
         let id = member.id;
-        if let Some(Turned { sent, ended }) = member.turn(now) {
+        if let Some(TurnOutput { sent, ended }) = member.turn(now) {
             self.turns += 1;
             self.note_strikes(at);
             let dark = self.members[at].disk.is_dark();

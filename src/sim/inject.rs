@@ -18,7 +18,7 @@ use crate::{
 pub(super) enum Undo {
     Links(Vec<(NodeId, NodeId)>),
     /// Restores the network conditions.
-    Weather,
+    Conditions,
     /// Restores a machine's clock or disk.
     Machine(NodeId),
     /// Restarts the member on this copy of its disk.
@@ -78,7 +78,7 @@ impl Cluster {
         match event.id.kind {
             FaultKind::Loss | FaultKind::Duplication | FaultKind::Reordering | FaultKind::Delay => {
                 self.worsen(event.id.kind, &mut rng);
-                self.undo_at(until, event.id, Undo::Weather);
+                self.undo_at(until, event.id, Undo::Conditions);
                 true
             }
             FaultKind::Clog => match self.link(&mut rng) {
@@ -284,8 +284,8 @@ impl Cluster {
     fn end_fault(&mut self, fault: FaultId, undo: Undo) {
         match undo {
             Undo::Links(links) => self.network.mend(&links),
-            Undo::Weather if self.goes_on(fault.kind, None) => {}
-            Undo::Weather => self.network.weather.clear_up(fault.kind),
+            Undo::Conditions if self.goes_on(fault.kind, None) => {}
+            Undo::Conditions => self.network.conditions.reset(fault.kind),
             Undo::Machine(node) => self.repair(fault, node),
             Undo::Image(event, node, image) => {
                 let until = self.now + PUT_BACK;
@@ -304,7 +304,7 @@ impl Cluster {
     /// effect lasts until that one ends.
     fn goes_on(&self, kind: FaultKind, on: Option<NodeId>) -> bool {
         self.undo.iter().any(|((_, fault), undo)| match undo {
-            Undo::Weather => fault.kind == kind && on.is_none(),
+            Undo::Conditions => fault.kind == kind && on.is_none(),
             Undo::Machine(node) => fault.kind == kind && on == Some(*node),
             _ => false,
         })
@@ -354,21 +354,21 @@ impl Cluster {
     }
 
     fn worsen(&mut self, kind: FaultKind, rng: &mut Rng) {
-        let (weather, strengths) = (&mut self.network.weather, &self.strengths);
+        let (conditions, strengths) = (&mut self.network.conditions, &self.strengths);
         let mut ppm = |range: &RangeInclusive<u32>| {
             range.start() + rng.below(u64::from(range.end() - range.start())) as u32
         };
         match kind {
-            FaultKind::Loss => weather.loss_ppm = ppm(&strengths.loss_ppm),
-            FaultKind::Duplication => weather.duplication_ppm = ppm(&strengths.duplication_ppm),
+            FaultKind::Loss => conditions.loss_ppm = ppm(&strengths.loss_ppm),
+            FaultKind::Duplication => conditions.duplication_ppm = ppm(&strengths.duplication_ppm),
             FaultKind::Reordering => {
-                weather.reordering_ppm = ppm(&strengths.reordering_ppm);
-                weather.held_back = strengths.held_back.clone();
+                conditions.reordering_ppm = ppm(&strengths.reordering_ppm);
+                conditions.held_back = strengths.held_back.clone();
             }
             _ => {
-                weather.delay = rng.within(&strengths.delay);
+                conditions.delay = rng.within(&strengths.delay);
                 let drawn = rng.pick(&Distribution::ALL).unwrap_or_default();
-                weather.distribution = strengths.distribution.unwrap_or(drawn);
+                conditions.distribution = strengths.distribution.unwrap_or(drawn);
             }
         }
     }

@@ -13,7 +13,7 @@ use crate::{
     id::NodeId,
     node::{Message, Node},
     sim::{
-        Application, Instance, Rng, clock::LocalClock, disk::Disk, network::Line,
+        Application, Instance, Rng, clock::LocalClock, disk::Disk, network::SimTransport,
         remote_client::RemoteClient, rng::mix,
     },
     wal::{MemoryFs, Wal, WalOptions},
@@ -61,7 +61,7 @@ pub(super) struct Process {
     /// The application's remote client, if it does not use the local member.
     pub(super) outside: Option<Box<RemoteClient>>,
     rng: Rng,
-    line: Line,
+    line: SimTransport,
     chores: VecDeque<(Duration, BackgroundTask)>,
     /// The time of the next turn.
     turn_at: Duration,
@@ -82,7 +82,7 @@ impl std::fmt::Debug for Process {
 }
 
 /// The result of a turn.
-pub(super) struct Turned {
+pub(super) struct TurnOutput {
     /// The sent messages, each with its departure time.
     pub(super) sent: Vec<(Duration, Message)>,
     pub(super) ended: Option<crate::node::Ended>,
@@ -125,7 +125,7 @@ impl Member {
         let fs = Arc::new(self.disk.clone());
         let (cluster, id) = (self.config.cluster(), self.id);
         let (wal, restored) = Wal::open_with(fs, Path::new(DIR), cluster, id, options)?;
-        let (inbox, line) = (Inbox::new(), Line::new(self.disk.clone()));
+        let (inbox, line) = (Inbox::new(), SimTransport::new(self.disk.clone()));
         let log = Log::Wal(Box::new(wal));
         let host = Host::new(self.config.clone(), log, restored, line.clone(), inbox.clone())?;
         let mut secrets = Rng::new(rng.next());
@@ -186,7 +186,7 @@ impl Member {
     }
 
     /// Runs a turn of the host, if one is due.
-    pub(super) fn turn(&mut self, now: Duration) -> Option<Turned> {
+    pub(super) fn turn(&mut self, now: Duration) -> Option<TurnOutput> {
         let State::Up(up) = &mut self.state else {
             return None;
         };
@@ -228,7 +228,7 @@ impl Member {
         }
         let sent = up.line.take().into_iter();
         let sent = sent.map(|(after, message)| (now + after, message)).collect();
-        Some(Turned { sent, ended: turn.ended })
+        Some(TurnOutput { sent, ended: turn.ended })
     }
 
     /// Polls the application, if that is due.

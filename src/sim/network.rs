@@ -20,12 +20,12 @@ use crate::{
 
 /// A host's transport. It records each sent message with the disk time elapsed in the turn.
 #[derive(Clone, Debug)]
-pub(super) struct Line {
+pub(super) struct SimTransport {
     disk: Disk,
     sent: Arc<Mutex<Vec<(Duration, Message)>>>,
 }
 
-impl Line {
+impl SimTransport {
     pub(super) fn new(disk: Disk) -> Self {
         Self { disk, sent: Arc::default() }
     }
@@ -36,7 +36,7 @@ impl Line {
     }
 }
 
-impl Transport for Line {
+impl Transport for SimTransport {
     fn send(&mut self, message: Message) {
         // A machine without power sends nothing.
         if !self.disk.is_dark() {
@@ -47,7 +47,7 @@ impl Transport for Line {
 
 /// The current network conditions.
 #[derive(Clone, Debug)]
-pub(super) struct Weather {
+pub(super) struct Conditions {
     pub(super) loss_ppm: u32,
     pub(super) duplication_ppm: u32,
     pub(super) reordering_ppm: u32,
@@ -59,7 +59,7 @@ pub(super) struct Weather {
     pub(super) distribution: Distribution,
 }
 
-impl Weather {
+impl Conditions {
     const GOOD: Self = Self {
         loss_ppm: 0,
         duplication_ppm: 0,
@@ -70,7 +70,7 @@ impl Weather {
     };
 
     /// Ends the effect of a fault of this kind.
-    pub(super) fn clear_up(&mut self, kind: FaultKind) {
+    pub(super) fn reset(&mut self, kind: FaultKind) {
         match kind {
             FaultKind::Loss => self.loss_ppm = 0,
             FaultKind::Duplication => self.duplication_ppm = 0,
@@ -86,7 +86,7 @@ impl Weather {
 #[derive(Debug)]
 pub(super) struct Network {
     rng: Rng,
-    pub(super) weather: Weather,
+    pub(super) conditions: Conditions,
     connections: Connections,
     flying: BinaryHeap<Reverse<Frame>>,
     /// The number of faults that cut each link (from, to).
@@ -114,7 +114,7 @@ impl Network {
     pub(super) fn new(rng: Rng) -> Self {
         Self {
             rng,
-            weather: Weather::GOOD,
+            conditions: Conditions::GOOD,
             connections: Connections::default(),
             flying: BinaryHeap::new(),
             cut: BTreeMap::new(),
@@ -141,23 +141,23 @@ impl Network {
     pub(super) fn send(&mut self, now: Duration, from: NodeId, message: Message) {
         let Message { to, bytes, .. } = message;
         let link = (from, to);
-        if self.cut.contains_key(&link) || self.rng.chance(self.weather.loss_ppm) {
+        if self.cut.contains_key(&link) || self.rng.chance(self.conditions.loss_ppm) {
             return;
         }
         let Some(greeting) = self.connections.carries(now, link) else {
             return;
         };
-        let copies = 1 + u32::from(self.rng.chance(self.weather.duplication_ppm));
+        let copies = 1 + u32::from(self.rng.chance(self.conditions.duplication_ppm));
         for _ in 0..copies {
-            let mean = DELAY + self.weather.delay;
+            let mean = DELAY + self.conditions.delay;
             let mut at = now
                 + (1 + greeting) * DELAY_MIN
-                + self.weather.distribution.draw(mean, &mut self.rng);
+                + self.conditions.distribution.draw(mean, &mut self.rng);
             if let Some(until) = self.clogged.get(&link) {
                 at = at.max(*until);
             }
-            if self.rng.chance(self.weather.reordering_ppm) {
-                at += self.rng.within(&self.weather.held_back);
+            if self.rng.chance(self.conditions.reordering_ppm) {
+                at += self.rng.within(&self.conditions.held_back);
             } else {
                 // Frames stay in order, as on a TCP connection.
                 let last = self.last.entry(link).or_default();
@@ -237,7 +237,7 @@ impl Network {
         self.clogged.clear();
         self.last.clear();
         self.connections.hurry();
-        self.weather = Weather::GOOD;
+        self.conditions = Conditions::GOOD;
     }
 }
 

@@ -117,7 +117,7 @@ fn an_invalid_write_changes_nothing_and_poisons_the_log() {
     let invalid = [
         entries(7..=7, 1, 1),
         entries(2..=3, 1, 1),
-        entries(u64::MAX - 3..=u64::MAX - 2, 1, 1),
+        entries(1 << 63..=1 << 63, 1, 1),
         Write { compact_to: Some(3), ..Write::default() },
         snapshot(vec![install(4, false)]),
         snapshot([unfinished.clone(), vec![install(4, false)]].concat()),

@@ -14,7 +14,7 @@
 //! The thread of a [`Driver`](crate::driver::Driver) serves the sockets as well as its node. Until
 //! a driver is started, the transport uses a thread of its own.
 //!
-//! With [`Streams`], the same protocol runs over connections that the application accepts and dials.
+//! With [`Streams`], the same protocol runs over connections that the application provides.
 //!
 //! # Security
 //!

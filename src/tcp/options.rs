@@ -175,7 +175,7 @@ impl TcpOptions {
             ("connect timeout in ms", ms(self.connect_timeout), 1, DAY_MS),
             ("handshake timeout in ms", ms(self.handshake_timeout), 1, DAY_MS),
             ("probe interval in ms", probe, 1, DAY_MS),
-            ("silence in ms", ms(self.silence_max), probe.saturating_mul(2), DAY_MS),
+            ("silence_max in ms", ms(self.silence_max), probe.saturating_mul(2), DAY_MS),
             ("first backoff in ms", backoff, 1, DAY_MS),
             ("longest backoff in ms", ms(self.backoff_max), backoff, DAY_MS),
         ];
@@ -224,7 +224,7 @@ pub enum TcpError {
     },
     /// A member list is not of the form `1=host:port,2=host:port`, or repeats an id.
     #[error(
-        "`{peers}` is no member entry: the list must have the form 1=host:port,2=host:port, \
+        "`{peers}` is not a valid member: the list must have the form 1=host:port,2=host:port, \
          with distinct ids of 1 or more"
     )]
     Peers {

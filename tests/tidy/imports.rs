@@ -12,7 +12,7 @@ const ROWS: [&[&str]; 16] = [
     &["namespace", "consensus", "recipes"],
     &["request"],
     &["node", "remote"],
-    &["wal"],
+    &["wal", "store"],
     &["net"],
     &["client"],
     &["driver", "tls"],

@@ -112,7 +112,7 @@ impl Controller {
         let members = members.filter(|it| !it.location.name().is_empty());
         for peer in members.filter(|it| !it.founders.is_empty() && it.founders != *founders) {
             warnings.push(format!(
-                "the member at {} names other founders ({}) than this instance: start all \
+                "the member at {} lists different founders ({}) than this instance: start all \
                  instances with the same list",
                 peer.location.name(),
                 list(&peer.founders)

@@ -126,7 +126,7 @@ fn each_mistake_is_reported_with_its_remedy_and_does_no_harm() {
     waits_for(&first, &at[1]);
     let other = World::new(&at[..3]);
     let differs = other.start("2", &at[1]);
-    waits_for(&first, "names other founders");
+    waits_for(&first, "lists different founders");
     waits_for(&differs, &at[2]);
     let status = first.client().status().wait().expect("it answers without a cluster, too");
     assert!(status.waiting.is_some_and(|it| it.to_string().contains("other founders")));

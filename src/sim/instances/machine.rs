@@ -18,7 +18,7 @@ use crate::{
     id::{ClusterId, NodeId},
     member::{Controller, DataDir, Instance, Links, MemberError, Settings, TransportAction},
     node::{Ended, Message, Node},
-    sim::{Rng, clock::LocalClock, disk::Disk, network::Line, rng::mix},
+    sim::{Rng, clock::LocalClock, disk::Disk, network::SimTransport, rng::mix},
     time::Now,
     wal::{Wal, WalOptions},
 };
@@ -50,7 +50,7 @@ pub(super) struct Process {
     host: Option<Host>,
     ended: Option<Ended>,
     /// The member id of the transport, and the frames that the node has sent.
-    outbox: Arc<Mutex<Option<(NodeId, Line)>>>,
+    outbox: Arc<Mutex<Option<(NodeId, SimTransport)>>>,
     /// The address that the transport dials for each member.
     pub(super) dials: BTreeMap<NodeId, String>,
     pub(super) connections: BTreeMap<NodeId, Connection>,
@@ -136,7 +136,7 @@ impl Machine {
             (self.disk.clone(), host_context.clone(), Arc::clone(&outbox));
         let mut secrets = Rng::new(rng.next());
         let make_host = Box::new(move |config: Config, log, restored| {
-            let line = Line::new(disk.clone());
+            let line = SimTransport::new(disk.clone());
             *host_outbox.lock() = Some((config.id(), line.clone()));
             let mut own = Rng::new(secrets.next());
             let host = Host::with_context(config, log, restored, line, &host_seat)?;

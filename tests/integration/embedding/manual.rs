@@ -16,6 +16,7 @@ use quorate::{
     driver::{Driver, Host, HostError, Inbox, MemoryNetwork, MemoryTransport, Transport},
     node::{Ended, Message},
     store::{Batch, BoxError, MemoryStore, Store},
+    wal::{OsFs, Wal, WalOptions},
 };
 use testkit::wait;
 
@@ -111,7 +112,8 @@ fn large_writes_and_snapshots_pass_a_transport_with_a_small_limit() {
     }
     let burst: Vec<_> = (0..300).map(|at| service.put(format!("/burst/{at}"), "x")).collect();
     burst.into_iter().for_each(|put| finish(&mut hosts, LIMIT, put));
-    run_until(&mut hosts, LIMIT, |hosts| hosts[0].node().status().disk.log_bytes < 70_000);
+    let has_compacted = |host: &Host| host.node().status().disk.log_bytes < 3 * 70_000;
+    run_until(&mut hosts, LIMIT, |hosts| hosts.iter().all(has_compacted));
 
     hosts.push(open(3));
     assert!(hosts[2].node().status().last_index <= behind);
@@ -127,8 +129,12 @@ fn a_log_in_a_directory_is_compacted_and_reopened() {
         let open = || {
             let mut limits = Limits::default();
             (limits.snapshot_log_bytes, limits.log_tail_bytes_max) = (256 << 10, 1 << 10);
-            let host = Host::manual(config(1, 1).limits(limits).build().unwrap(), dir.path());
-            let host = host.unwrap();
+            let config = config(1, 1).limits(limits).build().unwrap();
+            let mut options = WalOptions::default();
+            options.segment_bytes = 1 << 20;
+            let (cluster, id) = (config.cluster(), config.id());
+            let log = Wal::open_with(Arc::new(OsFs), dir.path(), cluster, id, options).unwrap();
+            let host = Host::manual(config, log).unwrap();
             [if has_threads { host.with_disk_threads().unwrap() } else { host }]
         };
         let mut hosts = open();
@@ -136,7 +142,7 @@ fn a_log_in_a_directory_is_compacted_and_reopened() {
         for round in 0..200 {
             finish(&mut hosts, 0, service.put("/value", vec![round; 100_000]));
         }
-        run_until(&mut hosts, 0, |hosts| hosts[0].node().status().disk.log_bytes < 10_000_000);
+        run_until(&mut hosts, 0, |hosts| hosts[0].node().status().disk.log_bytes < 5_000_000);
         drop(hosts);
         let mut hosts = open();
         let read = Service::new(hosts[0].client());

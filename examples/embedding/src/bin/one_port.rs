@@ -7,7 +7,7 @@
 //! curl 127.0.0.1:3002/settings/color
 //! ```
 
-use std::{env, net::SocketAddr, os::unix::net::UnixStream, sync::Arc};
+use std::{env, net::SocketAddr, os::unix::net::UnixStream, process::ExitCode, sync::Arc};
 
 use axum::{
     Router,
@@ -32,8 +32,14 @@ use tokio::{
 const UPGRADE: [(header::HeaderName, &str); 2] =
     [(header::CONNECTION, "upgrade"), (header::UPGRADE, "quorate")];
 
+fn main() -> ExitCode {
+    let Err(error) = run() else { return ExitCode::SUCCESS };
+    eprintln!("error: {error}");
+    ExitCode::FAILURE
+}
+
 #[tokio::main]
-async fn main() -> Result<(), BoxError> {
+async fn run() -> Result<(), BoxError> {
     let arguments: Vec<String> = env::args().skip(1).collect();
     let ([listen, data], Ok(founders), Ok(secret)) =
         (&arguments[..], env::var("FOUNDERS"), env::var("SECRET"))

@@ -10,7 +10,7 @@
 //!
 //! The datagrams are not authenticated, so use this transport only on a trusted network.
 
-use std::{collections::BTreeMap, env, net::SocketAddr, time::Duration};
+use std::{collections::BTreeMap, env, net::SocketAddr, process::ExitCode, time::Duration};
 
 use embedding::RedbStore;
 use quorate::{
@@ -23,8 +23,14 @@ type Addresses = BTreeMap<NodeId, SocketAddr>;
 /// The largest datagram that passes most networks without IP fragmentation.
 const DATAGRAM_BYTES: usize = 1_200;
 
+fn main() -> ExitCode {
+    let Err(error) = run() else { return ExitCode::SUCCESS };
+    eprintln!("error: {error}");
+    ExitCode::FAILURE
+}
+
 #[tokio::main]
-async fn main() -> Result<(), BoxError> {
+async fn run() -> Result<(), BoxError> {
     let arguments: Vec<String> = env::args().skip(1).collect();
     let [id, file, addresses @ ..] = &arguments[..] else {
         return Err("usage: own_loop ID FILE ADDRESS..., with the addresses in order of id".into());
