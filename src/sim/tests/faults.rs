@@ -83,7 +83,7 @@ fn the_clock_of_a_machine_that_does_not_run_is_left_alone() {
 
 /// Returns whether the only member, or its network, currently has this fault.
 fn lasts(cluster: &Cluster, kind: FaultKind) -> bool {
-    let (weather, member) = (&cluster.network.weather, &cluster.members[0]);
+    let (weather, member) = (&cluster.network.conditions, &cluster.members[0]);
     match kind {
         FaultKind::Loss => weather.loss_ppm > 0,
         FaultKind::Duplication => weather.duplication_ppm > 0,

@@ -49,7 +49,7 @@ fn forward(mut from: UnixStream, mut to: UnixStream) {
 }
 
 fn secret(byte: u8) -> ClusterSecret {
-    ClusterSecret::new(&[byte; 32]).unwrap()
+    ClusterSecret::new([byte; 32]).unwrap()
 }
 
 #[test]
