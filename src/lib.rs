@@ -102,6 +102,10 @@
 //!
 //! Without any feature, the crate has the sans-IO [`node`] and the [`recipes`].
 #![cfg_attr(docsrs, feature(doc_cfg))]
+#![cfg_attr(
+    all(feature = "driver", not(feature = "tcp")),
+    allow(dead_code, reason = "the driver serves remote clients, but only `tcp` connects them")
+)]
 
 #[cfg(feature = "driver")]
 pub mod client;
@@ -134,7 +138,7 @@ mod record;
 mod release;
 #[cfg(feature = "driver")]
 mod remote;
-#[cfg(feature = "driver")]
+#[cfg(all(feature = "driver", any(test, fuzzing, feature = "sim", feature = "tcp")))]
 mod remote_client;
 mod request;
 #[cfg(feature = "driver")]
@@ -167,6 +171,7 @@ pub use config::tracing_logger;
 pub use config::{Config, ConfigBuilder, ConfigError, Limits};
 pub use id::{ClusterId, LeaseId, Lineage, NodeId, Secret, SessionId, Zxid};
 #[cfg(feature = "tcp")]
+#[doc(inline)]
 pub use member::Member;
 #[doc(hidden)]
 pub use namespace::Replica;

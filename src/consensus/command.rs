@@ -44,7 +44,7 @@ pub(crate) enum ProposeError {
     #[error("a disk write is in flight")]
     WriteOut,
     /// Consensus has stopped.
-    #[error("consensus has stopped")]
+    #[error("Raft has stopped on this member after a fatal error")]
     Ended,
 }
 
@@ -115,7 +115,7 @@ pub(crate) enum ReadError {
     #[error("a disk write is in flight")]
     WriteOut,
     /// Consensus has stopped.
-    #[error("consensus has stopped")]
+    #[error("Raft has stopped on this member after a fatal error")]
     Ended,
 }
 
@@ -136,7 +136,7 @@ pub(crate) enum TransferError {
     #[error("a disk write is in flight")]
     WriteOut,
     /// Consensus has stopped.
-    #[error("consensus has stopped")]
+    #[error("Raft has stopped on this member after a fatal error")]
     Ended,
 }
 
@@ -151,10 +151,10 @@ pub(crate) enum CampaignError {
     #[error("this member is not allowed to vote")]
     MayNotVote,
     /// A write is in flight or has not been drained yet.
-    #[error("entries are not durable yet")]
+    #[error("the latest log entries are not durable yet: retry once they are persisted")]
     WriteOut,
     /// Consensus has stopped.
-    #[error("consensus has stopped")]
+    #[error("Raft has stopped on this member after a fatal error")]
     Ended,
 }
 
@@ -171,7 +171,7 @@ pub(crate) enum ApplyError {
         applied: u64,
     },
     /// Consensus has stopped, possibly because this entry cannot be decoded.
-    #[error("consensus has stopped")]
+    #[error("Raft has stopped on this member after a fatal error")]
     Ended,
 }
 

@@ -69,7 +69,7 @@ pub(crate) enum Rejected {
 #[non_exhaustive]
 pub(crate) enum Ignored {
     /// The node has stopped, possibly because of this message.
-    #[error("consensus has stopped")]
+    #[error("Raft has stopped on this member after a fatal error")]
     Ended,
     /// A barrier write is in flight.
     #[error("a disk write is in flight")]
@@ -81,7 +81,7 @@ pub(crate) enum Ignored {
     #[error("this member is not allowed to vote")]
     MayNotVote,
     /// The node cannot campaign until its entries are durable.
-    #[error("entries are not durable yet")]
+    #[error("the latest log entries are not durable yet: retry once they are persisted")]
     Undrained,
     /// The snapshot is not the staged and verified one.
     #[error("the snapshot has not been received and verified")]

@@ -2,6 +2,7 @@
 
 use std::{
     fmt,
+    panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -116,7 +117,10 @@ impl Log {
                 true => WriteError::Transient,
                 false => WriteError::Fatal(error.into()),
             }),
-            Self::Store(log) => log.persist(write).map_err(|it| WriteError::Fatal(it.into())),
+            Self::Store(log) => match catch_unwind(AssertUnwindSafe(|| log.persist(write))) {
+                Ok(result) => result.map_err(|error| WriteError::Fatal(error.into())),
+                Err(_) => Err(WriteError::Fatal("`Store::commit` panicked".into())),
+            },
             Self::Memory => Ok(()),
         }
     }

@@ -33,7 +33,6 @@ mod transport;
 
 pub use background::{BackgroundTask, BackgroundTaskDone};
 pub use clock::SystemClock;
-#[cfg(any(feature = "sim", feature = "tcp"))]
 pub(crate) use context::HostContext;
 #[cfg(feature = "sim")]
 pub(crate) use disk::Writer;

@@ -5,12 +5,13 @@ use std::{collections::BTreeMap, fmt, io, sync::Arc, time::Duration};
 use bytes::Bytes;
 use thiserror::Error;
 
+#[cfg(feature = "tcp")]
+use crate::client::{
+    call::Call,
+    state::remote_queue::{ConnectionEvent, RemoteQueue},
+};
 use crate::{
-    client::{
-        call::Call,
-        mailbox::{Arrivals, Mailbox},
-        state::remote_queue::{ConnectionEvent, RemoteQueue},
-    },
+    client::mailbox::{Arrivals, Mailbox},
     id::{ClusterId, NodeId},
     net::LoopHandle,
     node::{Message, Peer},
@@ -184,8 +185,8 @@ impl Inbox {
         Self::bounded(16_384, 256 << 20, 65_536)
     }
 
-    /// Creates an inbox with the given capacity. A frame larger than `frame_bytes_max` is accepted
-    /// if no other frame is queued.
+    /// Creates an inbox with the given capacity. `frame_bytes_max` limits the total size of the
+    /// queued frames, but an empty inbox accepts a frame of any size.
     pub fn bounded(frames_max: usize, frame_bytes_max: usize, requests_max: usize) -> Self {
         Self { mailbox: Arc::new(Mailbox::new(frames_max, frame_bytes_max, requests_max)) }
     }

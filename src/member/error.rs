@@ -79,8 +79,8 @@ pub enum MemberError {
     },
     /// The instance has stopped, but could not leave the cluster.
     #[error(
-        "no other instance has taken over this one's vote, so it remains a member that is down: \
-         start it again, or start another instance at its address"
+        "failed to leave the cluster, because no other instance could replace this one as a voter. \
+         It remains a member that is down: start it again, or start another instance at its address"
     )]
     StillNeeded,
 }

@@ -209,6 +209,7 @@ impl Contender {
         Some(action)
     }
 
+    #[cfg(feature = "driver")]
     pub(crate) fn phase(&self) -> &Phase {
         &self.phase
     }

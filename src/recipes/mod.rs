@@ -126,7 +126,7 @@ pub enum Input {
     },
 }
 
-/// The reason why an action failed. Convert the errors of a node with `From`.
+/// The reason why a recipe's [`Action`] failed. Convert the errors of a node with `From`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Failure {

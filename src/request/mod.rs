@@ -522,7 +522,7 @@ pub enum Detach {
     #[error("it expired because no keep-alive arrived within its TTL")]
     Expired,
     /// The session was attached elsewhere with a later epoch, or was released in order to move.
-    #[error("it was attached elsewhere, or detached in order to move")]
+    #[error("it was attached to another member, or detached in order to move")]
     Moved,
     /// The node that the session was attached to has stopped. The member's next node does not know
     /// the attachment.

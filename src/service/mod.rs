@@ -241,7 +241,7 @@ impl Service {
     /// Creates an ephemeral znode with `data` below `parent`, which [`living`](Self::living) lists.
     /// It is created again after a lost session, and deleted when the [`Registration`] is dropped.
     ///
-    /// Waits for a quorum without a timeout. Dropping the result cancels the registration.
+    /// Waits for a quorum without a timeout. Dropping the completion cancels the registration.
     ///
     /// # Errors
     ///

@@ -11,7 +11,7 @@ use std::{
 use bytes::Bytes;
 use thiserror::Error;
 
-use super::{BoxError, MemoryStore, Store, StoreLog};
+use super::{BoxError, MemoryStore, Store, StoreError, StoreLog};
 use crate::{
     id::{ClusterId, NodeId},
     node::{Restored, SnapshotWrite, Write},
@@ -22,10 +22,13 @@ use crate::{
 ///
 /// The first call of `open` must return an empty store, and each later call must reopen the same
 /// one. The check drops the store before it reopens it. It covers reopening, appending, truncation,
-/// records of 4 MiB, snapshots, compaction, and commits that are interrupted after each change.
+/// 5,000 records, a record of 4 MiB, snapshots, compaction, and interrupted commits.
 ///
 /// A commit is interrupted by unwinding out of [`Batch::next`](super::Batch), so the test must not
-/// abort on panics. The check cannot cut the power, and so **does not detect a missing fsync**.
+/// abort on panics, and the store must tolerate a poisoned lock.
+///
+/// **The check does not detect a missing fsync**, nor a lack of atomicity in a
+/// store that collects the whole batch before it writes.
 ///
 /// ```
 /// use quorate::store::{self, MemoryStore};
@@ -122,7 +125,11 @@ impl<S: Store> Run<'_, S> {
     fn reopen(&mut self) -> Result<(StoreLog, StoreLog), BoxError> {
         let cluster = ClusterId::named("conformance");
         let node = NodeId::new(1).expect("1 is a valid id");
-        let (log, found) = StoreLog::open((self.open)()?, cluster, node)?;
+        let (log, found) = match StoreLog::open((self.open)()?, cluster, node) {
+            // Its remedy is meant for operators.
+            Err(StoreError::Corrupt { reason }) => return Err(reason.into()),
+            opened => opened?,
+        };
         let (model, expected) = StoreLog::open(self.model.clone(), cluster, node)?;
         self.boots += 1;
         if *self.store_id.get_or_insert(found.store) != found.store {
@@ -158,7 +165,7 @@ pub(super) fn steps() -> Vec<(&'static str, Vec<Write>)> {
     let received_snapshot = [stage(30, 300), vec![install(30, true)]].concat();
     vec![
         ("reopening", vec![]),
-        ("appending", vec![entries(1..=1, 1, 0), entries(2..=300, 1, 50), vote(1)]),
+        ("appending", vec![entries(1..=1, 1, 0), entries(2..=5_000, 1, 20), vote(1)]),
         ("overwriting records", vec![local("a long first value"), local("short"), vote(2)]),
         ("truncating the log", vec![entries(25..=26, 2, 10)]),
         ("large records", vec![entries(27..=27, 2, 4 << 20), entries(28..=28, 2, 10)]),

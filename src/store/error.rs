@@ -41,7 +41,10 @@ pub enum StoreError {
         supported: u8,
     },
     /// The store belongs to another cluster.
-    #[error("the store belongs to cluster {found}, not {expected}: use a separate store for each")]
+    #[error(
+        "the store belongs to cluster {found}, not {expected}: check the cluster's name, and use a \
+         separate store for each cluster"
+    )]
     OtherCluster {
         /// The cluster that the store records.
         found: ClusterId,

@@ -140,7 +140,9 @@ pub(super) fn seal(key: u64, parts: &[&[u8]]) -> Bytes {
 
 /// Verifies a record, and returns its body.
 pub(super) fn unseal(key: u64, record: &Bytes) -> Result<Bytes, StoreError> {
-    let corrupt = || StoreError::corrupt(format!("record {key} fails its checksum"));
+    let bytes = record.len();
+    let corrupt =
+        || StoreError::corrupt(format!("record {key} ({bytes} bytes) fails its checksum"));
     let body = record.get(PREFIX_BYTES..).ok_or_else(corrupt)?;
     if stored_checksum(record) != checksum(key, &[body]) {
         return Err(corrupt());

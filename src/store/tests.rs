@@ -144,6 +144,8 @@ enum Bug {
     NeverOverwrites,
     TruncatesLargeRecords,
     TruncatesKeys,
+    LoadsOnePage,
+    RemovesOnePage,
     LosesLastCommit,
     ForgetsEverything,
 }
@@ -160,7 +162,8 @@ impl Store for Broken {
         if self.bug == Bug::ForgetsEverything {
             self.store.records().clear();
         }
-        self.store.load()
+        let page = if self.bug == Bug::LoadsOnePage { 1_000 } else { usize::MAX };
+        Ok(self.store.load()?.into_iter().take(page).collect())
     }
 
     fn commit(&mut self, mut batch: Batch) -> Result<(), BoxError> {
@@ -183,6 +186,9 @@ impl Broken {
             (Bug::IgnoresRemovals, Change::Remove { .. }) => return None,
             (Bug::RemovesInclusively, Change::Remove { keys }) => {
                 Change::Remove { keys: keys.start..keys.end + 1 }
+            }
+            (Bug::RemovesOnePage, Change::Remove { keys }) => {
+                Change::Remove { keys: keys.start..keys.end.min(keys.start + 1_000) }
             }
             (Bug::NeverOverwrites, Change::Put { key, .. })
                 if self.store.records().contains_key(&key) =>
@@ -216,6 +222,8 @@ fn the_check_fails_for_each_broken_store_at_the_step_for_its_bug() {
         (Bug::NeverOverwrites, "appending"),
         (Bug::TruncatesLargeRecords, "large records"),
         (Bug::TruncatesKeys, "appending"),
+        (Bug::LoadsOnePage, "appending"),
+        (Bug::RemovesOnePage, "truncating the log"),
         (Bug::LosesLastCommit, "reopening"),
         (Bug::ForgetsEverything, "reopening"),
     ] {

@@ -190,7 +190,7 @@ impl TcpRefusal {
             }
             Self::OtherReceiver | Self::Itself => "correct the addresses of the members",
             Self::Full => "check the source of the connections, and the limit of open files",
-            Self::Unproven => "give all members the same secret",
+            Self::Unproven => "give all members the same secret, and clients one that they accept",
             Self::Clear => "give all members certificates",
             Self::Untrusted => "give all members certificates issued for this cluster",
         }

@@ -73,8 +73,10 @@ impl Streams {
     ///
     /// `dial` receives the address of a member (`host:port`, not resolved) and the socket to
     /// forward. It runs on a thread of the library and **must not block**, so it starts a task or a
-    /// thread. With tokio, spawn through a `Handle`. If the attempt fails, drop the socket; the
-    /// library retries with backoff.
+    /// thread. With tokio, spawn through a `Handle`. Give the attempt a timeout of about 2 s, and
+    /// drop the socket if it fails; the library retries with backoff.
+    ///
+    /// A founder also dials its own address, to verify that it holds it. That must work too.
     pub fn new(dial: impl Fn(String, UnixStream) + Send + Sync + 'static) -> Self {
         Self { dial: Arc::new(dial), backlog: Arc::default() }
     }

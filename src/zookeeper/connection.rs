@@ -340,7 +340,7 @@ impl Connection {
         self.session.as_ref()
     }
 
-    /// Returns the traffic statistics since the last call.
+    /// Returns the traffic statistics of this connection since the last call.
     pub fn take_traffic(&mut self) -> Traffic {
         mem::take(&mut self.traffic)
     }

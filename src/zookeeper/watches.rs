@@ -134,7 +134,7 @@ impl Watches {
         self.count
     }
 
-    /// Returns whether there are no watches.
+    /// Returns whether the connection has no watches.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }

@@ -18,7 +18,7 @@ pub struct Written {
 }
 
 impl Written {
-    /// Returns the path of the created znode, if any.
+    /// Returns the path of the created znode, or `None` if the write did not create one.
     pub fn path(&self) -> Option<&Path> {
         match &self.outcome {
             Outcome::Created { path, .. } => Some(path),

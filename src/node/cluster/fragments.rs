@@ -1,8 +1,8 @@
 //! Splitting and reassembly of frames that exceed the transport's size limit
 //! (docs/design/frames.md, "Fragments").
 //!
-//! The receiver requests the pieces that it lacks. Raft's own retransmission would not suffice: a
-//! transport that drops the tail of every large burst would never deliver a large frame.
+//! A frame is normally sent in one burst. A transport with a short queue drops the tail of every
+//! such burst, so after a loss the receiver pulls the pieces instead, at a pace that it adapts.
 //!
 //! Invariant: retained and incomplete frames are each bounded in number, size and age.
 
@@ -26,8 +26,12 @@ pub(in crate::node) struct Fragments {
     /// The split frames, from the least to the most recently used.
     sent: VecDeque<Sent>,
     sent_bytes: usize,
+    /// The peers that have recently requested pieces, each with the tick of its last request.
+    congested: BTreeMap<NodeId, u64>,
     incomplete: BTreeMap<(NodeId, Split), Incomplete>,
     incomplete_bytes: usize,
+    /// The frame that is being pulled from each sender. Invariant: it is in `incomplete`.
+    pulls: BTreeMap<NodeId, Pull>,
     /// The frames that were completed last. Late duplicates of their pieces are ignored.
     completed: VecDeque<(NodeId, Split)>,
 }
@@ -45,11 +49,21 @@ struct Incomplete {
     pieces: BTreeMap<u32, Bytes>,
     /// The memory that the pieces use.
     bytes: usize,
-    /// The lowest index that has not been received.
+    /// No piece below this index is missing.
     first_missing: u32,
-    /// The number of requested pieces that have not arrived yet.
-    awaited: usize,
     progress_tick: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Pull {
+    split: Split,
+    /// The number of pieces per request.
+    window: usize,
+    /// The last piece of the latest request.
+    awaited: u32,
+    requested_tick: u64,
+    /// The number of consecutive requests that have timed out without any progress.
+    failures: u32,
 }
 
 impl Fragments {
@@ -60,8 +74,10 @@ impl Fragments {
             tick: 0,
             sent: VecDeque::new(),
             sent_bytes: 0,
+            congested: BTreeMap::new(),
             incomplete: BTreeMap::new(),
             incomplete_bytes: 0,
+            pulls: BTreeMap::new(),
             completed: VecDeque::new(),
         }
     }
@@ -71,10 +87,19 @@ impl Fragments {
         let Some(limit) = self.limit.filter(|limit| message.bytes.len() > *limit) else {
             return out.push(message);
         };
+        let is_congested = self.congested.contains_key(&message.to);
+        let mut recent = self.sent.iter().rev().take_while(|it| self.tick - it.used_tick <= 2);
+        if is_congested && recent.any(|it| it.to == message.to && it.frame == message.bytes) {
+            // This is a retransmission of a frame that is still on its way.
+            return;
+        }
         let split = Split::new(self.next_id, message.bytes.len(), limit);
         self.next_id = self.next_id.wrapping_add(1);
         let sent = Sent { to: message.to, split, frame: message.bytes, used_tick: self.tick };
-        out.extend((0..split.pieces()).filter_map(|index| sent.piece(index)));
+        // The last piece alone makes the receiver request the others.
+        let is_pulled = is_congested && split.pieces() as usize > WINDOW_FIRST;
+        let first = if is_pulled { split.pieces() - 1 } else { 0 };
+        out.extend((first..split.pieces()).filter_map(|index| sent.piece(index)));
         self.sent_bytes += split.frame_bytes;
         self.sent.push_back(sent);
         while self.sent_bytes > BYTES_MAX || self.sent.len() > FRAMES_MAX {
@@ -101,28 +126,34 @@ impl Fragments {
         })
     }
 
-    /// Discards old frames, and requests missing pieces of one stalled frame per sender.
+    /// Discards old frames, and requests the pieces of those that have stalled.
     pub(in crate::node) fn tick(&mut self, out: &mut Vec<Message>) {
         self.tick += 1;
         let tick = self.tick;
         while self.sent.front().is_some_and(|it| tick - it.used_tick > RETAINED_TICKS) {
             self.forget_oldest_sent();
         }
-        self.incomplete.retain(|_, it| tick - it.progress_tick <= RETAINED_TICKS);
-        self.incomplete_bytes = self.incomplete.values().map(|it| it.bytes).sum();
-        // A sender repeats a frame under a new id. Requesting pieces of every copy would congest
-        // the transport, so choose the frame with the latest progress among the fullest ones.
-        let mut chosen = BTreeMap::new();
-        for (&(from, split), it) in &self.incomplete {
-            let idle = tick - it.progress_tick;
-            let rank = (idle <= REQUEST_TICKS, it.bytes, split);
-            if idle > 1 && chosen.get(&from).is_none_or(|best| rank > *best) {
-                chosen.insert(from, rank);
-            }
-        }
-        for (from, (_, _, split)) in chosen {
-            if let Some(incomplete) = self.incomplete.get_mut(&(from, split)) {
-                out.push(incomplete.request(from, split));
+        self.congested.retain(|_, since| tick - *since <= RETAINED_TICKS);
+        let progress = self.incomplete.iter().map(|(key, it)| (*key, it.progress_tick));
+        let stalled: Vec<_> = progress.filter(|(_, progress)| tick - progress > 1).collect();
+        for ((from, split), progress_tick) in stalled {
+            match self.pulls.get(&from).copied() {
+                Some(pull) if pull.split == split && tick - pull.requested_tick > 1 => {
+                    let has_progressed = progress_tick >= pull.requested_tick;
+                    let failures = if has_progressed { 0 } else { pull.failures + 1 };
+                    if failures > FAILURES_MAX {
+                        // The sender no longer has it.
+                        self.take_incomplete((from, split));
+                    } else {
+                        self.pull((from, split), pull.window.div_ceil(2), failures, out);
+                    }
+                }
+                Some(pull) if pull.split == split => {}
+                _ if tick - progress_tick > RETAINED_TICKS => {
+                    self.take_incomplete((from, split));
+                }
+                None => self.pull((from, split), WINDOW_FIRST, 0, out),
+                Some(_) => {}
             }
         }
     }
@@ -148,12 +179,14 @@ impl Fragments {
         self.incomplete_bytes += piece.len() + PIECE_OVERHEAD_BYTES;
         incomplete.progress_tick = self.tick;
         if incomplete.pieces.len() == split.pieces() as usize {
-            return self.complete(key);
+            return self.complete(key, out);
         }
-        if incomplete.awaited == 1 {
-            out.push(incomplete.request(from, split));
-        } else {
-            incomplete.awaited = incomplete.awaited.saturating_sub(1);
+        match self.pulls.get(&from) {
+            Some(pull) if (pull.split, pull.awaited) == (split, index) => {
+                self.pull(key, MISSING_MAX.min(pull.window + 1), 0, out);
+            }
+            None if index + 1 == split.pieces() => self.pull(key, WINDOW_FIRST, 0, out),
+            _ => {}
         }
         while self.incomplete_bytes > BYTES_MAX || self.incomplete.len() > FRAMES_MAX {
             let all = self.incomplete.iter();
@@ -163,13 +196,35 @@ impl Fragments {
         None
     }
 
-    fn complete(&mut self, key: (NodeId, Split)) -> Option<Bytes> {
+    /// Requests the first missing pieces of a frame.
+    fn pull(&mut self, key: (NodeId, Split), window: usize, failures: u32, out: &mut Vec<Message>) {
+        let (from, split) = key;
+        let Some(incomplete) = self.incomplete.get_mut(&key) else { return };
+        let all = incomplete.first_missing..split.pieces();
+        let missing = all.filter(|index| !incomplete.pieces.contains_key(index));
+        let indexes: Vec<u32> = missing.take(window).collect();
+        let (Some(&first), Some(&awaited)) = (indexes.first(), indexes.last()) else { return };
+        incomplete.first_missing = first;
+        let requested_tick = self.tick;
+        self.pulls.insert(from, Pull { split, window, awaited, requested_tick, failures });
+        out.push(Message::new(from, Fragment::Missing { id: split.id, indexes }.encode()));
+    }
+
+    /// Assembles a frame. If it was pulled, continues with the sender's oldest incomplete frame.
+    fn complete(&mut self, key: (NodeId, Split), out: &mut Vec<Message>) -> Option<Bytes> {
+        let (from, split) = key;
         if self.completed.len() == FRAMES_MAX {
             self.completed.pop_front();
         }
         self.completed.push_back(key);
-        let mut frame = Vec::with_capacity(key.1.frame_bytes);
+        let pull = self.pulls.get(&from).copied().filter(|it| it.split == split);
+        let mut frame = Vec::with_capacity(split.frame_bytes);
         self.take_incomplete(key)?.pieces.into_values().for_each(|it| frame.extend_from_slice(&it));
+        if let Some(pull) = pull {
+            if let Some(&next) = self.incomplete.keys().find(|(sender, _)| *sender == from) {
+                self.pull(next, pull.window, 0, out);
+            }
+        }
         Some(frame.into())
     }
 
@@ -178,10 +233,14 @@ impl Fragments {
         if let Some(sent) = at.and_then(|at| self.sent.remove(at)) {
             out.extend(indexes.iter().filter_map(|index| sent.piece(*index)));
             self.sent.push_back(Sent { used_tick: self.tick, ..sent });
+            self.congested.insert(to, self.tick);
         }
     }
 
     fn take_incomplete(&mut self, key: (NodeId, Split)) -> Option<Incomplete> {
+        if self.pulls.get(&key.0).is_some_and(|it| it.split == key.1) {
+            self.pulls.remove(&key.0);
+        }
         self.incomplete.remove(&key).inspect(|it| self.incomplete_bytes -= it.bytes)
     }
 
@@ -197,18 +256,6 @@ impl Sent {
     }
 }
 
-impl Incomplete {
-    /// Returns a request for the first missing pieces.
-    fn request(&mut self, from: NodeId, split: Split) -> Message {
-        let all = self.first_missing..split.pieces();
-        let missing = all.filter(|index| !self.pieces.contains_key(index));
-        let indexes: Vec<u32> = missing.take(MISSING_MAX).collect();
-        self.first_missing = indexes.first().copied().unwrap_or(self.first_missing);
-        self.awaited = indexes.len();
-        Message::new(from, Fragment::Missing { id: split.id, indexes }.encode())
-    }
-}
-
 /// The bound on the size of retained frames, and on that of incomplete ones. The largest frame fits
 /// even in the smallest pieces.
 const BYTES_MAX: usize = FRAME_BYTES_MAX / 2 * 3;
@@ -218,8 +265,10 @@ const FRAMES_MAX: usize = 1_024;
 const PIECE_OVERHEAD_BYTES: usize = 96;
 /// The time for which an unused frame is kept.
 const RETAINED_TICKS: u64 = 40;
-/// The time without progress after which a frame gives way to others. Its sender may have lost it.
-const REQUEST_TICKS: u64 = 10;
+/// The number of pieces in the first request. A frame with no more pieces is never pulled.
+const WINDOW_FIRST: usize = 8;
+/// The number of unanswered requests after which a frame is abandoned.
+const FAILURES_MAX: u32 = 8;
 
 #[cfg(test)]
 mod tests {
@@ -260,27 +309,32 @@ mod tests {
         assert!(receiver.incomplete.is_empty() && receiver.incomplete_bytes == 0);
     }
 
-    /// The transport carries 20 messages per tick, and the sender repeats the frame all the time.
+    /// The transport carries 6 messages per round trip, and the sender keeps repeating the frame.
     #[test]
-    fn a_frame_arrives_although_every_burst_overflows() {
+    fn a_frame_passes_a_short_queue_without_flooding_it() {
         let (mut sender, mut receiver) = (Fragments::new(Some(256), 0), Fragments::new(None, 0));
         let (large, mut requests) = (frame(70_000), Vec::<Message>::new());
-        for tick in 0..200 {
+        let mut sent = 0;
+        for round in 0..1_000 {
             let mut pieces = Vec::new();
             for request in requests.drain(..) {
                 assert!(request.bytes.len() <= 256);
                 assert_eq!(sender.receive(id(2), request.bytes, &mut pieces), Ok(None));
             }
-            if tick % 2 == 0 {
+            if round % 20 == 0 {
                 pieces.extend(split(&mut sender, &large));
             }
-            for piece in pieces.into_iter().take(20) {
+            sent += pieces.len();
+            for piece in pieces.into_iter().take(6) {
                 if let Some(whole) = receiver.receive(id(1), piece.bytes, &mut requests).unwrap() {
+                    assert!(sent < 4 * 70_000 / 232, "{sent} pieces were sent");
                     return assert_eq!(whole, large);
                 }
             }
-            sender.tick(&mut Vec::new());
-            receiver.tick(&mut requests);
+            if round % 10 == 9 {
+                sender.tick(&mut Vec::new());
+                receiver.tick(&mut requests);
+            }
         }
         panic!("the frame never arrived");
     }
@@ -301,7 +355,7 @@ mod tests {
             assert!(receiver.incomplete_bytes <= BYTES_MAX);
         }
         for side in [&mut sender, &mut receiver] {
-            (0..=RETAINED_TICKS).for_each(|_| side.tick(&mut Vec::new()));
+            (0..2 * RETAINED_TICKS).for_each(|_| side.tick(&mut Vec::new()));
             assert_eq!((side.sent_bytes, side.incomplete_bytes), (0, 0));
         }
     }

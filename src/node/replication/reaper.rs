@@ -81,6 +81,7 @@ impl Reaper {
     }
 
     /// Returns whether the next tick may start a batch.
+    #[cfg(feature = "driver")]
     pub(in crate::node) fn is_active(&self) -> bool {
         self.is_active
     }

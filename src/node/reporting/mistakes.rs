@@ -11,8 +11,8 @@ use crate::node::{Node, WatchId};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Mistake {
-    /// Consecutive ticks were refused because the node had not been drained. Its time stands still,
-    /// so sessions do not expire and no election starts.
+    /// A tick was refused because the node had not been drained, and was not repeated. The node's
+    /// time falls behind, so sessions expire and elections start late or never.
     TicksRefused,
     /// A watch has undelivered events, but no credit. This is harmless if the application withholds
     /// credit on purpose, for backpressure.
@@ -42,9 +42,14 @@ impl Node {
 
     /// Records a tick that was refused because the node was not drained.
     pub(in crate::node) fn tick_refused(&mut self, now: Duration) {
-        let since = *self.mistakes.refused_since.get_or_insert(now);
-        // A caller that drains and then repeats the tick has made no mistake.
-        if self.mistakes.is_hosted || now.saturating_sub(since) < self.config.tick_interval {
+        self.mistakes.refused_since.get_or_insert(now);
+        self.check_for_lost_tick(now);
+    }
+
+    /// Reports a refused tick that the caller has not repeated promptly.
+    fn check_for_lost_tick(&mut self, now: Duration) {
+        let is_late = |since| now.saturating_sub(since) >= self.config.tick_interval / 2;
+        if self.mistakes.is_hosted || !self.mistakes.refused_since.is_some_and(is_late) {
             return;
         }
         if self.clock.tick >= self.mistakes.refusals_reported_until {
@@ -54,6 +59,7 @@ impl Node {
     }
 
     pub(in crate::node) fn tick_mistakes(&mut self) {
+        self.check_for_lost_tick(self.clock.now.mono);
         self.mistakes.refused_since = None;
         let tick = self.clock.tick;
         if tick % u64::from(self.config.election_ticks) != 0
@@ -85,7 +91,7 @@ impl fmt::Display for Mistake {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::TicksRefused => f.write_str(
-                "ticks are refused, so sessions do not expire and no election starts: call \
+                "ticks are refused, so expiries and elections are late or missing: call \
                  `Node::ready` until it returns `None` directly before `Node::tick`",
             ),
             Self::NoCredit(watch) => write!(

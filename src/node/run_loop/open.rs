@@ -78,8 +78,8 @@ pub enum OpenError {
          a learner)"
     )]
     NoSnapshot,
-    /// An earlier boot of the store had the same [nonce](crate::node::Boot::nonce). The node would
-    /// mistake that boot's requests for its own, and acknowledge writes that never happened.
+    /// One of the store's last 16 boots had the same [nonce](crate::node::Boot::nonce). The node
+    /// would mistake that boot's requests for its own, and acknowledge writes that never happened.
     #[error(
         "boot nonce {nonce} was already used by this store: generate a random one each time that \
          the store is opened, as `Wal` and `StoreLog` do"
@@ -92,7 +92,7 @@ pub enum OpenError {
     #[error(transparent)]
     OtherParameters(crate::config::OtherParameters),
     /// The recovered log is inconsistent.
-    #[error("the log cannot be used: {why}")]
+    #[error("the log cannot be used: {why}; the member must rejoin with an empty store")]
     Log {
         /// A description of the problem.
         why: String,

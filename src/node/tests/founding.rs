@@ -274,3 +274,11 @@ fn exchange(cluster: &mut Cluster, ways: &[(u64, u64)]) {
         hear(cluster, from, to, greeting);
     }
 }
+
+#[test]
+fn a_waiting_founder_names_only_the_founder_that_is_down() {
+    let mut cluster = Cluster::new(3);
+    cluster.kill(id(3));
+    cluster.run(20);
+    assert_eq!(cluster.node(id(1)).status().waiting, Some(Waiting::Founders(vec![id(3)])));
+}

@@ -61,10 +61,17 @@ fn ticks_of_an_undrained_node_are_named_but_a_repeated_tick_is_not() {
         cluster.tick_all();
     }
     assert_eq!(cluster.node(id(1)).status().mistakes, []);
-    (0..2).for_each(|_| tick_after_input(&mut cluster));
-    assert_eq!(cluster.node(id(1)).status().mistakes, [Mistake::TicksRefused]);
-    cluster.run(1_200);
-    assert_eq!(cluster.node(id(1)).status().mistakes, []);
+    for refuses_every_tick in [true, false] {
+        tick_after_input(&mut cluster);
+        if refuses_every_tick {
+            tick_after_input(&mut cluster)
+        } else {
+            cluster.run(1)
+        }
+        assert_eq!(cluster.node(id(1)).status().mistakes, [Mistake::TicksRefused]);
+        cluster.run(1_201);
+        assert_eq!(cluster.node(id(1)).status().mistakes, []);
+    }
 }
 
 #[test]

@@ -56,7 +56,7 @@ pub enum Fault {
     NoDescriptors(u64),
 }
 
-/// The unsynced changes that survive a power cut.
+/// The choice of the unsynced changes that survive a simulated power cut of a [`MemoryFs`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Keep {
@@ -178,8 +178,8 @@ impl MemoryFs {
         moments.into_iter().map(disk).collect()
     }
 
-    /// Returns the number of operations since faults were last armed. Each is a possible point for
-    /// a power cut.
+    /// Returns the number of file system operations since the last call of [`arm`](Self::arm). A
+    /// test can simulate a power cut at each of them.
     pub fn operations(&self) -> u64 {
         self.disk().counts.operations
     }

@@ -193,6 +193,25 @@ fn disk_threads_keep_a_stalled_commit_off_the_loop_and_a_failed_one_stops_the_me
 }
 
 #[test]
+fn a_store_that_panics_stops_the_member_and_is_named() {
+    struct Panics(MemoryStore, usize);
+    impl Store for Panics {
+        fn load(&mut self) -> Result<BTreeMap<u64, Bytes>, BoxError> {
+            self.0.load()
+        }
+
+        fn commit(&mut self, batch: Batch) -> Result<(), BoxError> {
+            self.1 = self.1.checked_sub(1).expect("a deliberate panic");
+            self.0.commit(batch)
+        }
+    }
+    let host = Host::manual(config(1, 1).build().unwrap(), Panics(MemoryStore::new(), 1));
+    let mut hosts = [host.unwrap().with_disk_threads().unwrap()];
+    run_until(&mut hosts, 0, |hosts| hosts[0].node().ended().is_some());
+    assert!(hosts[0].node().ended().unwrap().to_string().contains("`Store::commit` panicked"));
+}
+
+#[test]
 fn a_leader_that_prepares_to_stop_transfers_its_leadership() {
     let open = |id| Host::manual(config(id, 3).build().unwrap(), MemoryStore::new()).unwrap();
     let mut hosts = [1, 2, 3].map(open);

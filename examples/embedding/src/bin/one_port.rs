@@ -7,7 +7,9 @@
 //! curl 127.0.0.1:3002/settings/color
 //! ```
 
-use std::{env, net::SocketAddr, os::unix::net::UnixStream, process::ExitCode, sync::Arc};
+use std::{
+    env, net::SocketAddr, os::unix::net::UnixStream, process::ExitCode, sync::Arc, time::Duration,
+};
 
 use axum::{
     Router,
@@ -27,8 +29,11 @@ use quorate::{
 use tokio::{
     net::{TcpListener, TcpStream},
     runtime::Handle,
+    time::timeout,
 };
 
+/// quorate redials a peer that hangs, so attempts without a timeout would accumulate.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 const UPGRADE: [(header::HeaderName, &str); 2] =
     [(header::CONNECTION, "upgrade"), (header::UPGRADE, "quorate")];
 
@@ -51,7 +56,9 @@ async fn run() -> Result<(), BoxError> {
     // quorate calls this on one of its own threads, so it spawns through a handle.
     let runtime = Handle::current();
     let streams = Streams::new(move |address, socket| {
-        runtime.spawn(async move { forward(dial(&address).await?, socket).await });
+        runtime.spawn(async move {
+            forward(timeout(DIAL_TIMEOUT, dial(&address)).await??, socket).await
+        });
     });
     let member = Member::builder("one port")
         .data(data)
@@ -107,12 +114,14 @@ async fn dial(address: &str) -> Result<Upgraded, BoxError> {
     stream.set_nodelay(true)?;
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    tokio::spawn(connection.with_upgrades());
     let mut request = Request::get("/quorate").header(header::HOST, address);
     for (name, value) in UPGRADE {
         request = request.header(name, value);
     }
-    Ok(upgrade::on(sender.send_request(request.body(Body::empty())?).await?).await?)
+    let response = sender.send_request(request.body(Body::empty())?);
+    // The connection is polled here, not in a task, so that a timeout closes it.
+    let (response, ()) = tokio::try_join!(response, connection.with_upgrades())?;
+    Ok(upgrade::on(response).await?)
 }
 
 /// Copies bytes between an upgraded connection and quorate's socket, until either is closed.

@@ -196,7 +196,12 @@ impl Identity {
         }
         if !self.founded {
             let unconfirmed = self.unconfirmed().into_iter();
-            let missing = unconfirmed.filter(|id| !self.confirmed.contains(id)).collect();
+            let mut missing: Vec<_> =
+                unconfirmed.filter(|id| !self.confirmed.contains(id)).collect();
+            // The others cannot confirm while one is silent, so they are not to blame.
+            if missing.iter().any(|id| !self.greeted.contains(id)) {
+                missing.retain(|id| !self.greeted.contains(id));
+            }
             return Some(Waiting::Founders(missing));
         }
         self.recovering.then_some(Waiting::CatchUp)
