@@ -1,6 +1,7 @@
 //! The `quorate` command-line tool. See docs/command-line.md for its manual.
 
 mod cluster;
+mod commands;
 mod ended;
 mod hold;
 mod inspect;
@@ -32,36 +33,10 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Show the cluster status, as seen by one member
-    Status(status::Status),
-    /// List the members
-    Members(status::Members),
-    /// Print the value of a znode
-    Get(tree::Get),
-    /// Set the value of a znode, creating it if it does not exist
-    Set(tree::Set),
-    /// List the children of a znode
-    Ls(tree::List),
-    /// Delete a znode
-    Rm(tree::Remove),
-    /// Print each change to a znode or subtree
-    Watch(tree::Watch),
-    /// Run a command while holding a lock
-    Lock(hold::Lock),
-    /// Join a leader election, and run a command while this process is the leader
-    Lead(hold::Lead),
-    /// Write a backup of the cluster's state to a file
-    Backup(store::Backup),
-    /// Print and verify the store of a stopped member, without modifying it
-    Inspect(inspect::Inspect),
-    /// Restore a backup into an empty directory, to start a new cluster
-    Restore(store::Restore),
-    /// Force the recovery of a cluster that has permanently lost its quorum
-    Rescue(rescue::Rescue),
+    #[command(flatten)]
+    Common(commands::Command),
     /// Run a server for ZooKeeper clients
     Serve(serve::Serve),
-    #[command(hide = true)]
-    Supervised(supervised::Supervised),
 }
 
 fn main() -> ExitCode {
@@ -77,21 +52,8 @@ fn main() -> ExitCode {
 fn run() -> Result<ExitCode, Failure> {
     let Arguments { cluster, command } = parse()?;
     match command {
-        Command::Status(it) => it.run(&cluster)?,
-        Command::Members(it) => it.run(&cluster)?,
-        Command::Get(it) => it.run(&cluster)?,
-        Command::Set(it) => it.run(&cluster)?,
-        Command::Ls(it) => it.run(&cluster)?,
-        Command::Rm(it) => it.run(&cluster)?,
-        Command::Watch(it) => it.run(&cluster)?,
-        Command::Lock(it) => return it.run(&cluster),
-        Command::Lead(it) => it.run(&cluster)?,
-        Command::Inspect(it) => it.run(&cluster)?,
-        Command::Backup(it) => it.run(&cluster)?,
-        Command::Restore(it) => it.run()?,
-        Command::Rescue(it) => it.run()?,
+        Command::Common(it) => return it.run(&cluster),
         Command::Serve(it) => it.run(&cluster)?,
-        Command::Supervised(it) => return Err(it.run()),
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -1,0 +1,63 @@
+//! The commands that use a cluster or a store.
+
+use std::process::ExitCode;
+
+use clap::Subcommand;
+
+use crate::{
+    cluster::Cluster, ended::Failure, hold, inspect, rescue, status, store, supervised, tree,
+};
+
+#[derive(Subcommand)]
+pub(crate) enum Command {
+    /// Show the cluster status, as seen by one member
+    Status(status::Status),
+    /// List the members
+    Members(status::Members),
+    /// Print the value of a znode
+    Get(tree::Get),
+    /// Set the value of a znode, creating it if it does not exist
+    Set(tree::Set),
+    /// List the children of a znode
+    Ls(tree::List),
+    /// Delete a znode
+    Rm(tree::Remove),
+    /// Print each change to a znode or subtree
+    Watch(tree::Watch),
+    /// Run a command while holding a lock
+    Lock(hold::Lock),
+    /// Join a leader election, and run a command while this process is the leader
+    Lead(hold::Lead),
+    /// Write a backup of the cluster's state to a file
+    Backup(store::Backup),
+    /// Print and verify the store of a stopped member, without modifying it
+    Inspect(inspect::Inspect),
+    /// Restore a backup into an empty directory, to start a new cluster
+    Restore(store::Restore),
+    /// Force the recovery of a cluster that has permanently lost its quorum
+    Rescue(rescue::Rescue),
+    #[command(hide = true)]
+    Supervised(supervised::Supervised),
+}
+
+impl Command {
+    pub(crate) fn run(self, cluster: &Cluster) -> Result<ExitCode, Failure> {
+        match self {
+            Self::Status(it) => it.run(cluster)?,
+            Self::Members(it) => it.run(cluster)?,
+            Self::Get(it) => it.run(cluster)?,
+            Self::Set(it) => it.run(cluster)?,
+            Self::Ls(it) => it.run(cluster)?,
+            Self::Rm(it) => it.run(cluster)?,
+            Self::Watch(it) => it.run(cluster)?,
+            Self::Lock(it) => return it.run(cluster),
+            Self::Lead(it) => it.run(cluster)?,
+            Self::Inspect(it) => it.run(cluster)?,
+            Self::Backup(it) => it.run(cluster)?,
+            Self::Restore(it) => it.run()?,
+            Self::Rescue(it) => it.run()?,
+            Self::Supervised(it) => return Err(it.run()),
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
