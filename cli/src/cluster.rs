@@ -30,13 +30,19 @@ pub(crate) struct Cluster {
     /// Name of the cluster; members of other clusters are rejected
     #[arg(long, global = true, value_name = "NAME", env = "QUORATE_CLUSTER")]
     cluster: Option<String>,
+    /// Host names or IP addresses in the members' certificates, if those lack `member.CLUSTER`
+    #[arg(long, global = true, value_name = "HOST,..", value_delimiter = ',')]
+    #[arg(env = "QUORATE_MEMBER_HOSTS")]
+    #[cfg_attr(not(feature = "tls"), allow(dead_code, reason = "there are no certificates"))]
+    member_hosts: Vec<String>,
     /// User name for ACL checks; requires --password-file
     #[arg(long, global = true, value_name = "NAME", env = "QUORATE_USER")]
     user: Option<String>,
     /// File with the password for --user
     #[arg(long, global = true, value_name = "FILE", env = "QUORATE_PASSWORD_FILE")]
     password_file: Option<PathBuf>,
-    /// File with default options, such as `connect = host:port`; for `serve`, a ZooKeeper zoo.cfg
+    /// File with default options, such as `connect = host:port`; for `serve` and `import`, a
+    /// ZooKeeper zoo.cfg
     #[arg(long, global = true, value_name = "FILE", env = "QUORATE_CONFIG")]
     pub(crate) config: Option<PathBuf>,
     /// Print JSON, one value per line
@@ -50,7 +56,8 @@ impl Cluster {
         let addresses = self.connect.iter().map(|it| it.trim()).filter(|it| !it.is_empty());
         let mut connect = Client::connect(addresses);
         if let Some(file) = &self.secret_file {
-            connect = connect.secret(ClusterSecret::from_file(file).map_err(Failure::usage)?);
+            let secret: Result<ClusterSecret, _> = crate::serve::server::trust::read_secret(file);
+            connect = connect.secret(secret.map_err(Failure::usage)?);
         }
         // With certificates, the TLS handshake checks the name, for members of any release.
         if let Some(name) = self.cluster.as_ref().filter(|_| self.certificate.is_none()) {
@@ -72,6 +79,7 @@ impl Cluster {
             let certificates = Certificates::from_files(certificate, key, authorities);
             let certificates = certificates.map_err(Failure::usage)?;
             let certificates = MemberCertificates::new(certificates, cluster);
+            let certificates = certificates.map(|it| it.accept_hosts(&self.member_hosts));
             connect = connect.tls(certificates.map_err(Failure::usage)?);
         }
         #[cfg(not(feature = "tls"))]
@@ -79,18 +87,6 @@ impl Cluster {
             return Err(Failure::usage("--certificate requires a build with the `tls` feature"));
         }
         connect.start().map_err(Failure::usage)
-    }
-
-    /// Returns the secret and TLS options as arguments for the server.
-    pub(crate) fn trust(&self) -> Vec<String> {
-        let files = [
-            ("--secret-file", &self.secret_file),
-            ("--certificate", &self.certificate),
-            ("--key", &self.key),
-            ("--authorities", &self.authorities),
-        ];
-        let given = files.into_iter().filter_map(|(name, file)| Some((name, file.as_ref()?)));
-        given.flat_map(|(name, file)| [name.to_owned(), file.display().to_string()]).collect()
     }
 
     fn need<'a, T: ?Sized>(

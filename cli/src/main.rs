@@ -4,6 +4,7 @@ mod cluster;
 mod commands;
 mod ended;
 mod hold;
+mod import;
 mod inspect;
 mod print;
 mod properties;
@@ -14,7 +15,7 @@ mod store;
 mod supervised;
 mod tree;
 
-use std::process::ExitCode;
+use std::{env, ffi::OsString, process::ExitCode};
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
@@ -36,7 +37,9 @@ enum Command {
     #[command(flatten)]
     Common(commands::Command),
     /// Run a server for ZooKeeper clients
-    Serve(serve::Serve),
+    Serve(Box<serve::Serve>),
+    /// Import the data of Apache ZooKeeper
+    Import(Box<import::Import>),
 }
 
 fn main() -> ExitCode {
@@ -54,16 +57,22 @@ fn run() -> Result<ExitCode, Failure> {
     match command {
         Command::Common(it) => return it.run(&cluster),
         Command::Serve(it) => it.run(&cluster)?,
+        Command::Import(it) => it.run(&cluster)?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Parses the arguments. Flags override the environment, which overrides the `--config` file.
 fn parse() -> Result<Arguments, Failure> {
-    let arguments = Arguments::parse();
+    let mut words: Vec<OsString> = env::args_os().collect();
+    let mut arguments = parse_words(&words);
+    if matches!(&arguments.command, Command::Serve(it) if !it.after_separator.is_empty()) {
+        words.retain(|it| it != "--");
+        arguments = parse_words(&words);
+    }
     let Some(file) = arguments.cluster.config.as_deref() else { return Ok(arguments) };
-    // For `serve`, the file is a zoo.cfg with ZooKeeper's keys.
-    if matches!(arguments.command, Command::Serve(_)) {
+    // For these, the file is a zoo.cfg with ZooKeeper's keys.
+    if matches!(arguments.command, Command::Serve(_) | Command::Import(_)) {
         return Ok(arguments);
     }
     let mut command = Arguments::command();
@@ -77,4 +86,17 @@ fn parse() -> Result<Arguments, Failure> {
     }
     Arguments::from_arg_matches(&command.get_matches())
         .map_err(|error| Failure::usage(error.to_string()))
+}
+
+/// Parses flags and the environment, or exits. An invalid option of `serve` has the exit code 1, as
+/// in release 0.2.
+fn parse_words(words: &[OsString]) -> Arguments {
+    Arguments::try_parse_from(words).unwrap_or_else(|error| {
+        let lenient = Arguments::command().ignore_errors(true).try_get_matches_from(words);
+        if error.use_stderr() && lenient.is_ok_and(|it| it.subcommand_name() == Some("serve")) {
+            let _ = error.print();
+            std::process::exit(1);
+        }
+        error.exit()
+    })
 }

@@ -1,6 +1,9 @@
-//! A parser for files of `name = value` lines, such as ZooKeeper's `zoo.cfg`.
+//! Reads files in the syntax of Java properties: `zoo.cfg`, and the option file of the commands.
 
-use std::path::Path;
+use std::{borrow::Cow, path::Path};
+
+use encoding_rs::{UTF_8, WINDOWS_1252};
+use java_properties::{LineContent, PropertiesIter};
 
 use crate::ended::Failure;
 
@@ -8,24 +11,38 @@ use crate::ended::Failure;
 pub(crate) fn read(file: &Path) -> Result<Vec<(String, String)>, Failure> {
     let named = |why: &dyn std::fmt::Display| Failure::usage(format!("{}: {why}", file.display()));
     let bytes = std::fs::read(file).map_err(|error| named(&error))?;
-    let text = String::from_utf8(bytes).map_err(|_| named(&"the file must be UTF-8 text"))?;
-    parse(&text).map_err(|line| named(&format!("line {line} must have the form `name = value`")))
+    parse(&decode(&bytes)).map_err(|why| named(&why))
 }
 
-/// Parses `text`. The error is the number of the first invalid line.
-fn parse(text: &str) -> Result<Vec<(String, String)>, usize> {
+/// Decodes text with a byte order mark, UTF-8, or else Latin-1, which is Java's default.
+pub(crate) fn decode(bytes: &[u8]) -> Cow<'_, str> {
+    match UTF_8.decode(bytes) {
+        (text, _, false) => text,
+        (_, _, true) => WINDOWS_1252.decode_without_bom_handling(bytes).0,
+    }
+}
+
+/// Parses `text`. Names and values are trimmed, and a value may be in double quotes.
+pub(crate) fn parse(text: &str) -> Result<Vec<(String, String)>, String> {
+    // The parser drops a last line that ends in a backslash, unless another one follows.
+    let text = text.replace("\r\n", "\n").replace('\r', "\n") + "\n\n";
+    let is_comment = |number: usize| {
+        let line = text.split('\n').nth(number.saturating_sub(1));
+        line.is_some_and(|it| it.trim_start().starts_with(['#', '!']))
+    };
     let mut found = Vec::new();
-    // Some editors start a file with a byte order mark.
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    for (at, line) in text.lines().enumerate() {
-        let line = line.trim();
-        if line.is_empty() || line.starts_with(['#', '!']) {
-            continue;
+    for line in PropertiesIter::new_with_encoding(text.as_bytes(), UTF_8) {
+        match line.map(|it| it.consume_content()) {
+            Ok(LineContent::KVPair(name, value)) => {
+                let value = value.trim();
+                let quoted = value.strip_prefix('"').and_then(|it| it.strip_suffix('"'));
+                found.push((name.trim().to_owned(), quoted.unwrap_or(value).to_owned()));
+            }
+            Ok(LineContent::Comment(_)) => {}
+            // Unlike Java, the parser interprets escapes in comments.
+            Err(error) if error.line_number().is_some_and(is_comment) => {}
+            Err(error) => return Err(error.to_string()),
         }
-        let (name, value) = line.split_once(['=', ':']).ok_or(at + 1)?;
-        let value = value.trim();
-        let quoted = value.strip_prefix('"').and_then(|it| it.strip_suffix('"'));
-        found.push((name.trim().to_owned(), quoted.unwrap_or(value).to_owned()));
     }
     Ok(found)
 }
@@ -34,19 +51,35 @@ fn parse(text: &str) -> Result<Vec<(String, String)>, usize> {
 mod tests {
     use super::*;
 
+    fn pairs(bytes: &[u8]) -> Vec<String> {
+        let found = parse(&decode(bytes)).unwrap();
+        found.iter().map(|(name, value)| format!("{name}|{value}")).collect()
+    }
+
     #[test]
-    fn files_are_read_as_people_save_them() {
-        let text = "\u{feff}# a comment\r\n tickTime = 2000\r\n\r\nserver.1=a:2888:3888;2181\n\
-                    ! another\nconnect: \"a:7001,b:7001\"\nempty=\n";
-        let found = parse(text).expect("each line has a name and a value");
-        let found: Vec<_> = found.iter().map(|(name, value)| (&**name, &**value)).collect();
+    fn the_full_syntax_is_read() {
+        let text = "# see \\users\r\n tickTime = 2000 \r\n\r\nserver.1=a\\:2888\\:3888;2181\r\
+                    ! another\rconnect: \"a:7001,b:7001\"\nempty=\nclientPort 2181\n\
+                    words=srvr,\\\n    ruok\nname=\\u0041\nlast=1\\";
         let expected = [
-            ("tickTime", "2000"),
-            ("server.1", "a:2888:3888;2181"),
-            ("connect", "a:7001,b:7001"),
-            ("empty", ""),
+            "tickTime|2000",
+            "server.1|a:2888:3888;2181",
+            "connect|a:7001,b:7001",
+            "empty|",
+            "clientPort|2181",
+            "words|srvr,ruok",
+            "name|A",
+            "last|1",
         ];
-        assert_eq!(found, expected);
-        assert_eq!(parse("a=1\n\nwhat is this\n"), Err(3));
+        assert_eq!(pairs(text.as_bytes()), expected);
+        assert!(parse("a=1\n\nb=\\u12").unwrap_err().contains('3'));
+    }
+
+    #[test]
+    fn common_encodings_are_read() {
+        let utf16: Vec<u8> = "\u{feff}a=\u{e9}".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in ["a=\u{e9}".as_bytes(), "\u{feff}a=\u{e9}".as_bytes(), b"a=\xe9", &utf16] {
+            assert_eq!(pairs(bytes), ["a|\u{e9}"], "{bytes:?}");
+        }
     }
 }

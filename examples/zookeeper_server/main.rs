@@ -1,32 +1,35 @@
-//! A server for ZooKeeper clients, either standalone or as a member of a cluster.
+//! The server of `quorate serve`, configured by flags only. `--help` lists them.
 //!
 //! `cargo run --release --features zookeeper --example zookeeper_server -- --id 1 \
 //!     --client 127.0.0.1:2181 --data quorate-1`
 //!
-//! With `--peer HOST:PORT --peers 1=HOST:PORT,2=HOST:PORT,3=HOST:PORT`, it is a member of a
-//! cluster. With only `--peer`, it starts as the sole member, and others can join it. If its data
-//! directory is empty, it first listens for 5 s in case its cluster already exists;
-//! `--found-at-once yes` skips this wait.
-//!
-//! `--clients` has the same form as `--peers` and lists the client addresses of all members, which
-//! Curator then connects to.
-//!
-//! With `--join` instead of `--peers`, it joins the listed members once a client has asked one of
-//! them to add it (`reconfig`) at its `--peer` address.
-//!
 //! On SIGTERM or SIGINT, it completes the requests in flight and exits. Sessions stay open.
 
+#![expect(clippy::disallowed_methods, reason = "the server uses files")]
+
+#[path = "../../cli/src/serve/server/mod.rs"]
 mod server;
 
-use std::{env, process::ExitCode};
+use std::process::ExitCode;
+
+use clap::{Args as _, Command, FromArgMatches as _};
 
 fn main() -> ExitCode {
-    let arguments: Vec<String> = env::args().skip(1).collect();
-    if arguments.iter().any(|it| it == "--help") {
-        println!("{}", server::usage());
+    let command = server::Options::augment_args(Command::new("zookeeper_server"))
+        .about("Run a server for ZooKeeper clients")
+        .mut_args(|it| it.env(None));
+    let options =
+        match command.try_get_matches().and_then(|it| server::Options::from_arg_matches(&it)) {
+            Ok(options) => options,
+            Err(error) => {
+                let _ = error.print();
+                return ExitCode::from(u8::from(error.use_stderr()));
+            }
+        };
+    let stop = server::stop_flag().map_err(server::Failure::from);
+    let Err(error) = stop.and_then(|stop| server::run(&options, &stop, &|_| {})) else {
         return ExitCode::SUCCESS;
-    }
-    let Err(error) = server::run(&arguments) else { return ExitCode::SUCCESS };
+    };
     eprintln!("error: {error}");
     ExitCode::FAILURE
 }

@@ -5,7 +5,9 @@ mod events;
 mod limits;
 mod parameters;
 
-use std::{collections::BTreeSet, fmt, ops::RangeInclusive, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet, fmt, num::NonZeroU64, ops::RangeInclusive, sync::Arc, time::Duration,
+};
 
 use bytes::Bytes;
 use slog::Logger;
@@ -49,6 +51,8 @@ pub struct Config {
     pub(crate) configured_voters: usize,
     /// The members that the deployment is configured with. Empty if they are unknown.
     pub(crate) configured_members: BTreeSet<NodeId>,
+    /// The modulus under which the id of a replacement equals the id that it replaces.
+    pub(crate) id_modulus: Option<NonZeroU64>,
     pub(crate) tick_interval: Duration,
     pub(crate) heartbeat_ticks: u32,
     pub(crate) election_ticks: u32,
@@ -208,6 +212,7 @@ impl fmt::Debug for Config {
             .field("is_rescue", &self.is_rescue)
             .field("configured_voters", &self.configured_voters)
             .field("configured_members", &self.configured_members)
+            .field("id_modulus", &self.id_modulus)
             .field("tick_interval", &self.tick_interval)
             .field("heartbeat_ticks", &self.heartbeat_ticks)
             .field("election_ticks", &self.election_ticks)
@@ -242,6 +247,7 @@ impl ConfigBuilder {
                 founders,
                 backup: None,
                 is_rescue: false,
+                id_modulus: None,
                 configured_voters: 0,
                 tick_interval: Duration::from_millis(50),
                 heartbeat_ticks: 2,
@@ -375,6 +381,17 @@ impl ConfigBuilder {
     /// [`Waiting::Conflict`](crate::node::Waiting::Conflict). An empty list disables both checks.
     pub fn configured_members(mut self, members: impl IntoIterator<Item = NodeId>) -> Self {
         self.config.configured_members = members.into_iter().collect();
+        self
+    }
+
+    /// Declares that ids which are equal modulo `modulus` belong to the same server, which takes a
+    /// new id whenever it loses its store. Default: all ids are unrelated.
+    ///
+    /// A member then stands for the [configured member](Self::configured_members) with such an id.
+    /// The leader also probes every other peer of its transport, and reports the empty ones in
+    /// [`Status::applicants`](crate::node::Status::applicants). It does not change the membership.
+    pub fn id_modulus(mut self, modulus: NonZeroU64) -> Self {
+        self.config.id_modulus = Some(modulus);
         self
     }
 

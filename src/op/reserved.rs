@@ -9,6 +9,9 @@ pub(crate) const STOPPING: &str = "/quorate/stopping";
 /// Has one child for each cluster that this one replaced in a rescue, named by its lineage.
 pub(crate) const SUCCEEDED: &str = "/quorate/succeeded";
 
+/// The znodes that ZooKeeper clients rely on. They can be changed, but not deleted.
+pub(crate) const ZOOKEEPER: [&str; 3] = ["/zookeeper", "/zookeeper/config", "/zookeeper/quota"];
+
 /// Returns whether `path` is at or below a reserved znode.
 pub(crate) fn contains(path: &str) -> bool {
     let is_below = |top| path.strip_prefix(top).is_some_and(|it: &str| it.starts_with('/'));
@@ -24,6 +27,11 @@ pub(super) fn touched_by(op: &Op) -> Option<&str> {
         // A sequential znode gets a numeric suffix, so only its parent matters.
         Op::Create { path, mode, .. } if mode.is_sequential() => {
             return contains(path.parent_str()).then(|| path.as_str());
+        }
+        Op::Delete { path, .. } | Op::DeleteIfPresent { path } | Op::DeleteTree { path }
+            if ZOOKEEPER.contains(&path.as_str()) =>
+        {
+            return Some(path.as_str());
         }
         Op::Create { path, mode, .. } => (path.as_str(), *mode != CreateMode::Persistent),
         Op::DeleteTree { path } => (path.as_str(), true),

@@ -107,17 +107,13 @@ impl Default for TcpOptions {
 }
 
 impl TcpOptions {
-    /// Warns if the port is unauthenticated and not on a loopback address, or if this member's
-    /// certificate lacks the required DNS name.
+    /// Warns if the port is unauthenticated and not on a loopback address, or if peers would
+    /// refuse this member's certificate.
     pub(super) fn warn(&self, address: SocketAddr) {
         #[cfg(feature = "tls-no-provider")]
         if let Some(certificates) = &self.certificates {
-            if let Some(name) = certificates.missing_name() {
-                slog::warn!(
-                    self.logger,
-                    "peers will refuse this member: its certificate must contain the DNS name {}",
-                    name
-                );
+            if let Err(why) = certificates.check_as_member() {
+                slog::warn!(self.logger, "peers will refuse this member: its certificate {}", why);
             }
             return;
         }

@@ -19,7 +19,7 @@ use super::{
     discovery::{ANY_NODE, Answer, PROBE_BYTES_MAX, ProbeError},
     fallback::Fallback,
     frames::FrameBatch,
-    hello::{Hello, Welcome},
+    hello::{Hello, TcpRefusal, Welcome},
     inbound::{ANSWER, ANSWER_BYTES_MAX},
     network::LocalContext,
     options::TcpOptions,
@@ -294,6 +294,7 @@ impl Peer {
             return Err(DialFault::OtherMember { id: welcome.from });
         }
         status.connected = true;
+        status.answered_by = None;
         status.connections += 1;
         self.away = None;
         let socket = self.fallback.succeeded();
@@ -321,6 +322,8 @@ impl Peer {
         status.connected = false;
         status.failures += 1;
         status.last_failure = Some(fault.to_string());
+        let is_other = matches!(fault, DialFault::Refused(TcpRefusal::OtherReceiver));
+        status.answered_by = self.answerer.filter(|_| is_other);
         status.dropped_unreachable += status.queued_frames as u64;
         (status.queued_frames, status.queued_bytes) = (0, 0);
         self.queue = VecDeque::new();

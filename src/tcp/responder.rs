@@ -126,8 +126,9 @@ impl From<io::Error> for Rejection {
     fn from(error: io::Error) -> Self {
         match error.kind() {
             // This is how `Stream` reports TLS errors.
+            #[cfg(feature = "tls-no-provider")]
             io::ErrorKind::InvalidData => {
-                Self { refusal: TcpRefusal::Untrusted, claimed: error.to_string() }
+                Self { refusal: TcpRefusal::Untrusted, claimed: crate::tls::explain(error) }
             }
             _ => TcpRefusal::Late.into(),
         }

@@ -39,6 +39,9 @@ pub struct PeerStatus {
     pub failures: u64,
     /// The reason for the last failure.
     pub last_failure: Option<String>,
+    /// The member that refused the last attempt because it has a different id than `peer`. This is
+    /// not authenticated: dial that id to verify it.
+    pub answered_by: Option<NodeId>,
     /// The number of queued frames.
     pub queued_frames: usize,
     /// The total size of the queued frames.
@@ -72,6 +75,7 @@ impl PeerStatus {
             connections: 0,
             failures: 0,
             last_failure: None,
+            answered_by: None,
             queued_frames: 0,
             queued_bytes: 0,
             sent_frames: 0,

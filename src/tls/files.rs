@@ -1,108 +1,170 @@
-//! Loading certificates from PEM files, and detecting changes to the files.
+//! Building TLS configurations from PEM files, and detecting changes to the files.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::SystemTime,
-};
+use std::{fs, sync::Arc, time::SystemTime};
 
 use parking_lot::Mutex;
 use rustls::{
-    ClientConfig, RootCertStore, ServerConfig,
+    ClientConfig, RootCertStore, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion,
     client::Resumption,
     crypto::CryptoProvider,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
-    server::{NoServerSessionStorage, WebPkiClientVerifier},
+    server::{NoServerSessionStorage, WebPkiClientVerifier, danger::ClientCertVerifier},
 };
 
-use super::{Current, TlsError, subject::ends_at};
+use super::{
+    CertificatesBuilder, Current, TlsError, TlsVersion,
+    causes::{explain, explain_key},
+    pem,
+    verify::{Chain, MemberNames},
+};
 
 #[derive(Debug)]
 pub(super) struct PemFiles {
-    certificate: PathBuf,
-    key: PathBuf,
-    authorities: PathBuf,
+    source: CertificatesBuilder,
     /// The modification time and length of each file when they were last loaded successfully.
-    seen: Mutex<[Option<(SystemTime, u64)>; 3]>,
+    seen: Mutex<Stamps>,
+    /// The names of members, once a member identifies itself with these files.
+    pub(super) member_names: Mutex<Option<MemberNames>>,
 }
 
+type Stamps = [Option<(SystemTime, u64)>; 3];
+
 impl PemFiles {
-    pub(super) fn new(certificate: &Path, key: &Path, authorities: &Path) -> Self {
-        let [certificate, key, authorities] =
-            [certificate, key, authorities].map(Path::to_path_buf);
-        Self { certificate, key, authorities, seen: Mutex::default() }
+    pub(super) fn new(source: CertificatesBuilder) -> Self {
+        Self { source, seen: Mutex::default(), member_names: Mutex::default() }
     }
 
     pub(super) fn have_changed(&self) -> bool {
         *self.seen.lock() != self.look()
     }
 
-    fn look(&self) -> [Option<(SystemTime, u64)>; 3] {
-        [&self.certificate, &self.key, &self.authorities].map(|path| {
-            let found = fs::metadata(path).ok()?;
+    /// Reads the files for the first time.
+    pub(super) fn read(&self) -> Result<Current, TlsError> {
+        self.read_if(|_| Ok(()))
+    }
+
+    /// Reads the files again. Fails if peers would refuse the new certificate, but not `old`.
+    pub(super) fn read_successor(&self, old: &Current) -> Result<Current, TlsError> {
+        let names = self.member_names.lock().clone();
+        let defect = |it: &Current| it.chain.as_ref()?.check(names.as_ref()).err();
+        self.read_if(|new| match defect(new) {
+            Some(why) if defect(old).is_none() => Err(self.unusable(format!("it {why}"))),
+            _ => Ok(()),
+        })
+    }
+
+    /// After an error the files still count as changed, so that the next reload tries again.
+    fn read_if(
+        &self,
+        accept: impl FnOnce(&Current) -> Result<(), TlsError>,
+    ) -> Result<Current, TlsError> {
+        // Look before reading, so that a concurrent change is picked up by the next reload.
+        let seen = self.look();
+        let current = self.build()?;
+        accept(&current)?;
+        *self.seen.lock() = seen;
+        Ok(current)
+    }
+
+    fn look(&self) -> Stamps {
+        let CertificatesBuilder { certificate, key, authorities, .. } = &self.source;
+        [Some(certificate), Some(key), authorities.as_ref()].map(|path| {
+            let found = fs::metadata(path?).ok()?;
             Some((found.modified().ok()?, found.len()))
         })
     }
 
-    /// Reads the files and builds the client and server configurations.
-    ///
-    /// After an error the files still count as changed, so that the next reload tries again.
-    pub(super) fn read(&self) -> Result<Current, TlsError> {
-        let provider = provider()?;
-        // Look before reading, so that a concurrent change is picked up by the next reload.
-        let seen = self.look();
-        let unfit = |why: String| TlsError::Certificate { path: self.certificate.clone(), why };
-        let chain = certificates(&self.certificate)?;
-        let key = PrivateKeyDer::from_pem_file(&self.key).map_err(|error| TlsError::File {
-            path: self.key.clone(),
-            what: "private key",
-            why: error.to_string(),
-        })?;
-        let mut authorities = RootCertStore::empty();
-        for authority in certificates(&self.authorities)? {
-            authorities.add(authority).map_err(|error| TlsError::Certificate {
-                path: self.authorities.clone(),
-                why: error.to_string(),
-            })?;
+    fn build(&self) -> Result<Current, TlsError> {
+        let (provider, versions) = self.protocols()?;
+        let unusable = |error: rustls::Error| self.unusable(explain(error));
+        let certificates = pem::certificates(&self.source.certificate)?;
+        let key = pem::key(&self.source.key)?;
+        if let Err(error) = provider.key_provider.load_private_key(key.clone_key()) {
+            let (path, why) = (self.source.key.clone(), explain_key(&key, error));
+            return Err(TlsError::File { path, what: "private key", why });
         }
-        let authorities = Arc::new(authorities);
-        let client = ClientConfig::builder_with_provider(Arc::clone(&provider))
-            .with_safe_default_protocol_versions()
-            .map_err(|error| unfit(error.to_string()))?
+        let authorities = Arc::new(self.authorities()?);
+        let mut client = ClientConfig::builder_with_provider(Arc::clone(&provider))
+            .with_protocol_versions(&versions)
+            .map_err(unusable)?
             .with_root_certificates(Arc::clone(&authorities))
-            .with_client_auth_cert(chain.clone(), key.clone_key());
-        let mut client = client.map_err(|error| unfit(error.to_string()))?;
+            .with_client_auth_cert(certificates.clone(), key.clone_key())
+            .map_err(unusable)?;
         // Disable session resumption, so that every connection verifies certificates.
         client.resumption = Resumption::disabled();
-        let server = |open: bool| {
-            let verifier = WebPkiClientVerifier::builder_with_provider(
-                Arc::clone(&authorities),
-                Arc::clone(&provider),
-            );
-            let verifier = if open { verifier.allow_unauthenticated() } else { verifier };
-            let verifier = verifier.build().map_err(|error| unfit(error.to_string()))?;
-            let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
-                .with_safe_default_protocol_versions()
-                .map_err(|error| unfit(error.to_string()))?
+        let server = |verifier: Arc<dyn ClientCertVerifier>| {
+            let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
+                .with_protocol_versions(&versions)
+                .map_err(unusable)?
                 .with_client_cert_verifier(verifier)
-                .with_single_cert(chain.clone(), key.clone_key());
-            let mut server = server.map_err(|error| unfit(error.to_string()))?;
+                .with_single_cert(certificates.clone(), key.clone_key())
+                .map_err(unusable)?;
             server.session_storage = Arc::new(NoServerSessionStorage {});
             server.send_tls13_tickets = 0;
             Ok(Arc::new(server))
         };
-        let ends_at = chain.first().and_then(ends_at);
-        let current = Current {
+        let verifier = WebPkiClientVerifier::builder_with_provider(
+            Arc::clone(&authorities),
+            Arc::clone(&provider),
+        );
+        // Building a verifier fails if there are no authorities.
+        let required = verifier.clone().build().ok();
+        let optional = verifier.allow_unauthenticated().build();
+        let optional = optional.unwrap_or_else(|_| WebPkiClientVerifier::no_client_auth());
+        Ok(Current {
             client: Arc::new(client),
-            server: server(false)?,
-            open_server: server(true)?,
-            ends_at,
-            own: chain.into_iter().next(),
-        };
-        *self.seen.lock() = seen;
-        Ok(current)
+            server: required.clone().map(server).transpose()?,
+            open_server: server(optional)?,
+            chain: Some(Arc::new(Chain {
+                certificates,
+                authorities,
+                algorithms: provider.signature_verification_algorithms,
+                client_verifier: required,
+            })),
+        })
     }
+
+    fn authorities(&self) -> Result<RootCertStore, TlsError> {
+        let mut store = RootCertStore::empty();
+        let Some(path) = &self.source.authorities else { return Ok(store) };
+        for authority in pem::certificates(path)? {
+            let unusable =
+                |error| TlsError::Certificate { path: path.clone(), why: explain(error) };
+            store.add(authority).map_err(unusable)?;
+        }
+        Ok(store)
+    }
+
+    /// Returns a provider with the enabled cipher suites, and the versions that have one.
+    fn protocols(
+        &self,
+    ) -> Result<(Arc<CryptoProvider>, Vec<&'static SupportedProtocolVersion>), TlsError> {
+        let mut provider = CryptoProvider::clone(&*provider()?);
+        let version = |suite: &SupportedCipherSuite| match suite.tls13() {
+            Some(_) => TlsVersion::Tls13,
+            None => TlsVersion::Tls12,
+        };
+        provider.cipher_suites.retain(|it| self.source.versions.contains(&version(it)));
+        let supported = provider.cipher_suites.iter().map(iana_name).collect();
+        if let Some(names) = &self.source.cipher_suites {
+            provider.cipher_suites.retain(|it| names.contains(&iana_name(it)));
+        }
+        let has_suite = |version: &&SupportedProtocolVersion| {
+            provider.cipher_suites.iter().any(|it| it.version() == *version)
+        };
+        let versions: Vec<_> = rustls::ALL_VERSIONS.iter().copied().filter(has_suite).collect();
+        if versions.is_empty() {
+            return Err(TlsError::NoCipherSuite { supported });
+        }
+        Ok((Arc::new(provider), versions))
+    }
+
+    fn unusable(&self, why: String) -> TlsError {
+        TlsError::Certificate { path: self.source.certificate.clone(), why }
+    }
+}
+
+fn iana_name(suite: &SupportedCipherSuite) -> String {
+    suite.suite().as_str().unwrap_or_default().replace("TLS13_", "TLS_")
 }
 
 /// Returns the default provider of the process, or else `ring` if the feature `tls` is enabled.
@@ -117,17 +179,5 @@ fn provider() -> Result<Arc<CryptoProvider>, TlsError> {
         None => Ok(Arc::new(rustls::crypto::ring::default_provider())),
         #[cfg(not(feature = "tls"))]
         None => Err(TlsError::NoProvider),
-    }
-}
-
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let wrong = |why: String| TlsError::File { path: path.to_owned(), what: "certificate", why };
-    let found =
-        CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let found = found.map_err(|error| wrong(error.to_string()))?;
-    if found.is_empty() {
-        Err(wrong("no PEM certificate section found".to_owned()))
-    } else {
-        Ok(found)
     }
 }

@@ -10,17 +10,22 @@
 //! ```
 //!
 //! Changed certificate files are reloaded within a minute while the member runs. Established
-//! connections are not affected. A reload that fails is retried until it succeeds.
+//! connections are not affected. If the new files cannot be loaded, or peers would refuse the new
+//! certificate, the old one stays in use and the reload is retried.
 //!
 //! TLS 1.2 and 1.3 are supported through `rustls`, with the default crypto provider of the process.
 //! If none is installed, the feature `tls` falls back to `ring`. The feature `tls-no-provider`
 //! enables no provider in `rustls`, and the application must install one.
 
+mod builder;
+mod causes;
 mod files;
+mod pem;
 mod renewal;
 mod subject;
 #[cfg(all(test, feature = "tls"))]
 mod tests;
+mod verify;
 
 use std::{
     fmt, io,
@@ -32,14 +37,16 @@ use std::{
 use parking_lot::Mutex;
 use rustls::{
     ClientConfig, ClientConnection, Connection, ServerConfig, ServerConnection,
-    client::verify_server_name,
     pki_types::{CertificateDer, ServerName},
-    server::ParsedCertificate,
 };
 use thiserror::Error;
 
-use self::files::PemFiles;
-pub(crate) use self::{renewal::Renewal, subject::subject};
+pub use self::builder::{CertificatesBuilder, TlsVersion};
+pub(crate) use self::{causes::explain, renewal::Renewal, subject::subject};
+use self::{
+    files::PemFiles,
+    verify::{Chain, MemberNames, MemberVerifier},
+};
 
 /// A certificate, its private key, and the CAs trusted to sign the certificates of peers.
 #[derive(Clone, Debug)]
@@ -52,13 +59,12 @@ pub struct Certificates {
 #[derive(Clone)]
 pub(crate) struct Current {
     client: Arc<ClientConfig>,
-    /// The server configuration that requires a client certificate.
-    server: Arc<ServerConfig>,
+    /// The server configuration that requires a client certificate, if any CAs are trusted.
+    server: Option<Arc<ServerConfig>>,
     /// The server configuration in which a client certificate is optional.
     open_server: Arc<ServerConfig>,
-    ends_at: Option<SystemTime>,
-    /// The leaf certificate, if it was loaded from a file.
-    own: Option<CertificateDer<'static>>,
+    /// The local certificates, if they were loaded from a file.
+    chain: Option<Arc<Chain>>,
 }
 
 impl Certificates {
@@ -74,9 +80,12 @@ impl Certificates {
         key: impl AsRef<Path>,
         authorities: impl AsRef<Path>,
     ) -> Result<Self, TlsError> {
-        let files = PemFiles::new(certificate.as_ref(), key.as_ref(), authorities.as_ref());
-        let current = Arc::new(Mutex::new(files.read()?));
-        Ok(Self { files: Some(Arc::new(files)), current })
+        Self::builder(certificate, key).authorities(authorities).load()
+    }
+
+    /// Returns a builder for the PEM files of a certificate and its private key.
+    pub fn builder(certificate: impl AsRef<Path>, key: impl AsRef<Path>) -> CertificatesBuilder {
+        CertificatesBuilder::new(certificate.as_ref(), key.as_ref())
     }
 
     /// Uses custom `rustls` configurations, for settings that PEM files cannot express.
@@ -85,13 +94,21 @@ impl Certificates {
     /// `server` must request a client certificate.
     pub fn from_configs(client: Arc<ClientConfig>, server: Arc<ServerConfig>) -> Self {
         let open_server = Arc::clone(&server);
-        let current = Current { client, server, open_server, ends_at: None, own: None };
+        let current = Current { client, server: Some(server), open_server, chain: None };
         Self { files: None, current: Arc::new(Mutex::new(current)) }
+    }
+
+    /// Returns `true` if the certificate was loaded from a file, and has the DNS name that
+    /// [`MemberCertificates::new`] requires of the members of `cluster`.
+    pub fn has_member_name(&self, cluster: &str) -> bool {
+        let chain = self.current.lock().chain.clone();
+        let members = MemberCertificates::new(self.clone(), cluster).ok();
+        members.zip(chain).is_some_and(|(members, chain)| members.is_member(&chain.certificates[0]))
     }
 
     /// Returns the expiry time of the certificate, if it was loaded from a file.
     pub fn ends_at(&self) -> Option<SystemTime> {
-        self.current.lock().ends_at
+        self.current.lock().chain.as_ref()?.ends_at()
     }
 
     /// Reloads the files if they have changed, and returns whether it did. This blocks, so it must
@@ -99,20 +116,24 @@ impl Certificates {
     ///
     /// # Errors
     ///
-    /// Fails like [`from_files`](Self::from_files). The previous certificates then remain in use.
+    /// Fails like [`from_files`](Self::from_files), or if peers would refuse the new certificate
+    /// but accept the previous one. The previous certificates then remain in use.
     pub(crate) fn reload(&self) -> Result<bool, TlsError> {
         let Some(files) = self.files.as_ref().filter(|files| files.have_changed()) else {
             return Ok(false);
         };
-        let read = files.read()?;
-        *self.current.lock() = read;
+        let old = self.current.lock().clone();
+        let new = files.read_successor(&old)?;
+        *self.current.lock() = new;
         Ok(true)
     }
 
     /// Creates a server-side TLS session. If `open` is set, a client certificate is optional.
     pub(crate) fn accept(&self, open: bool) -> io::Result<Connection> {
         let current = self.current.lock().clone();
-        let config = if open { current.open_server } else { current.server };
+        let config = if open { Some(current.open_server) } else { current.server };
+        let config =
+            config.ok_or_else(|| io::Error::other("no CA is trusted to verify clients"))?;
         ServerConnection::new(config).map(Connection::from).map_err(io::Error::other)
     }
 
@@ -134,7 +155,9 @@ impl Eq for Certificates {}
 
 impl fmt::Debug for Current {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Current").field("ends_at", &self.ends_at).finish_non_exhaustive()
+        f.debug_struct("Current")
+            .field("ends_at", &self.chain.as_ref().and_then(|it| it.ends_at()))
+            .finish_non_exhaustive()
     }
 }
 
@@ -142,7 +165,7 @@ impl fmt::Debug for Current {
 #[derive(Clone, Debug)]
 pub struct MemberCertificates {
     certificates: Certificates,
-    name: ServerName<'static>,
+    names: MemberNames,
 }
 
 impl MemberCertificates {
@@ -157,9 +180,34 @@ impl MemberCertificates {
     pub fn new(certificates: Certificates, cluster: &str) -> Result<Self, TlsError> {
         let name = ServerName::try_from(format!("member.{cluster}"));
         match name {
-            Ok(name) if !cluster.is_empty() => Ok(Self { certificates, name }),
+            Ok(name) if !cluster.is_empty() => {
+                let names = MemberNames { cluster: name, hosts: Vec::new(), any: false };
+                Ok(Self { certificates, names })
+            }
             _ => Err(TlsError::Name { cluster: cluster.to_owned() }),
         }
+    }
+
+    /// Also accepts a certificate as that of a member if it is valid for one of `hosts`, which are
+    /// DNS names or IP addresses. Other strings are skipped, because no certificate can match them.
+    ///
+    /// The trusted CAs must not issue certificates for these hosts to clients. Outgoing connections
+    /// of certificates from [`Certificates::from_configs`] are not affected.
+    #[must_use]
+    pub fn accept_hosts<T: AsRef<str>>(mut self, hosts: impl IntoIterator<Item = T>) -> Self {
+        let name = |host: T| ServerName::try_from(host.as_ref().to_owned()).ok();
+        self.names.hosts.extend(hosts.into_iter().filter_map(name));
+        self
+    }
+
+    /// Accepts every certificate of the trusted CAs as that of a member, regardless of its names.
+    ///
+    /// The trusted CAs must issue certificates to members only. Outgoing connections of
+    /// certificates from [`Certificates::from_configs`] are not affected.
+    #[must_use]
+    pub fn accept_any_name(mut self) -> Self {
+        self.names.any = true;
+        self
     }
 
     pub(crate) fn certificates(&self) -> &Certificates {
@@ -167,20 +215,34 @@ impl MemberCertificates {
     }
 
     pub(crate) fn connect(&self) -> io::Result<Connection> {
-        self.certificates.connect(self.name.clone()).map(Connection::from)
+        let name = self.names.cluster.clone();
+        let has_other_names = self.names.any || !self.names.hosts.is_empty();
+        let Current { client, chain, .. } = self.certificates.current.lock().clone();
+        let Some(chain) = chain.filter(|_| has_other_names) else {
+            return self.certificates.connect(name).map(Connection::from);
+        };
+        let mut config = ClientConfig::clone(&client);
+        let verifier = MemberVerifier { chain, names: self.names.clone() };
+        config.dangerous().set_certificate_verifier(Arc::new(verifier));
+        ClientConnection::new(Arc::new(config), name)
+            .map(Connection::from)
+            .map_err(io::Error::other)
     }
 
-    /// Returns the DNS name required of members if this member's own certificate lacks it.
-    pub(crate) fn missing_name(&self) -> Option<String> {
-        let own = self.certificates.current.lock().own.clone()?;
-        (!self.is_member(&own)).then(|| self.name.to_str().into_owned())
+    /// Checks that other members would accept the local certificate, and makes later reloads check
+    /// that too. The error is the reason for which they would refuse it.
+    pub(crate) fn check_as_member(&self) -> Result<(), String> {
+        if let Some(files) = &self.certificates.files {
+            *files.member_names.lock() = Some(self.names.clone());
+        }
+        let chain = self.certificates.current.lock().chain.clone();
+        chain.map_or(Ok(()), |it| it.check(Some(&self.names)))
     }
 
-    /// Returns `true` if `certificate` has the DNS name of a member. Its chain must already have
-    /// been verified.
+    /// Returns `true` if `certificate` has a name of a member. Its chain must already have been
+    /// verified.
     pub(crate) fn is_member(&self, certificate: &CertificateDer<'_>) -> bool {
-        let parsed = ParsedCertificate::try_from(certificate);
-        parsed.is_ok_and(|it| verify_server_name(&it, &self.name).is_ok())
+        self.names.matches(certificate)
     }
 }
 
@@ -222,6 +284,15 @@ pub enum TlsError {
          loading certificates, or enable quorate's feature `tls`"
     )]
     NoProvider,
+    /// None of the enabled cipher suites is supported with the enabled protocol versions.
+    #[error(
+        "no enabled cipher suite is supported with the enabled TLS versions: enable one of {}",
+        supported.join(", ")
+    )]
+    NoCipherSuite {
+        /// The IANA names of the cipher suites that are supported with those versions.
+        supported: Vec<String>,
+    },
     /// The cluster name cannot be used in a certificate's DNS name.
     #[error(
         "cluster name `{cluster}` cannot be used in a certificate: it must contain only \

@@ -1,4 +1,4 @@
-//! Parsing of a certificate's subject and expiry. The parser borrows its input, so a length field
+//! Parsing of a certificate's subject and validity. The parser borrows its input, so a length field
 //! from a peer cannot trigger an allocation.
 //!
 //! The subject is formatted like Java's `X500Principal.getName()`, so that ACLs written for Apache
@@ -6,6 +6,7 @@
 
 use std::{
     fmt::Write as _,
+    ops::RangeInclusive,
     time::{Duration, SystemTime},
 };
 
@@ -29,15 +30,19 @@ pub(crate) fn subject(certificate: &CertificateDer<'_>) -> Option<String> {
     Some(names.join(","))
 }
 
-/// Returns the expiry time of a certificate.
-pub(super) fn ends_at(certificate: &CertificateDer<'_>) -> Option<SystemTime> {
+/// Returns the period in which a certificate is valid.
+pub(super) fn validity(certificate: &CertificateDer<'_>) -> Option<RangeInclusive<SystemTime>> {
     let [validity, _] = validity_and_subject(certificate)?;
-    let end = parts(validity).nth(1)??;
-    let since: Duration = match end.tag() {
-        Tag::UtcTime => end.decode_as::<UtcTime>().ok()?.to_unix_duration(),
-        _ => end.decode_as::<GeneralizedTime>().ok()?.to_unix_duration(),
-    };
-    SystemTime::UNIX_EPOCH.checked_add(since)
+    let mut times = parts(validity).map(|time| {
+        let time = time?;
+        let since: Duration = match time.tag() {
+            Tag::UtcTime => time.decode_as::<UtcTime>().ok()?.to_unix_duration(),
+            _ => time.decode_as::<GeneralizedTime>().ok()?.to_unix_duration(),
+        };
+        SystemTime::UNIX_EPOCH.checked_add(since)
+    });
+    let start = times.next()?.unwrap_or(SystemTime::UNIX_EPOCH);
+    Some(start..=times.next()??)
 }
 
 fn validity_and_subject<'a>(certificate: &'a CertificateDer<'_>) -> Option<[AnyRef<'a>; 2]> {

@@ -95,3 +95,77 @@ fn a_failed_reload_is_retried_although_the_files_look_unchanged() {
     assert!(certificates.ends_at() > before);
     assert!(!certificates.reload().unwrap());
 }
+
+#[test]
+fn a_reload_keeps_the_old_certificate_if_members_would_refuse_the_new_one() {
+    let (authority, foreign) = (Authority::new(), Authority::new());
+    let certificates = Certificates::sample(&authority, &["member.a"], "one", 2040);
+    MemberCertificates::new(certificates.clone(), "a").unwrap().check_as_member().unwrap();
+    let before = certificates.ends_at();
+    let refused = |part: &str| {
+        let error = certificates.reload().unwrap_err().to_string();
+        assert!(error.contains(part), "{error}");
+        assert_eq!(certificates.ends_at(), before);
+    };
+    authority.write(&["another-and-longer-name"], "one", 2041);
+    refused("must contain the DNS name member.a");
+    let own = authority.write(&["member.a"], "one", 2021);
+    refused("has expired");
+    for (from, to) in foreign.write(&["member.a"], "one", 2041).iter().zip(&own).take(2) {
+        std::fs::copy(from, to).unwrap();
+    }
+    refused("cannot be verified");
+    authority.write(&["member.a"], "one", 2041);
+    assert!(certificates.reload().unwrap());
+}
+
+#[test]
+fn byte_order_marks_are_skipped() {
+    let authority = Authority::new();
+    let files = authority.write(&["member.a"], "one", 2040);
+    for file in &files {
+        let text = std::fs::read_to_string(file).unwrap();
+        std::fs::write(file, format!("\u{feff}{text}")).unwrap();
+    }
+    Certificates::from_files(&files[0], &files[1], &files[2]).unwrap();
+}
+
+#[test]
+fn errors_name_encrypted_keys_unsupported_curves_and_version_1() {
+    let authority = Authority::new();
+    let [certificate, key, authorities] = authority.write(&["member.a"], "one", 2040);
+    let refused = |file: &Path, text: &str, part: &str| {
+        authority.write(&["member.a"], "one", 2040);
+        std::fs::write(file, text).unwrap();
+        let error = Certificates::from_files(&certificate, &key, &authorities).unwrap_err();
+        assert!(error.to_string().contains(part), "{error}");
+    };
+    let pem = |label, body| format!("-----BEGIN {label}-----\n{body}\n-----END {label}-----\n");
+    refused(&key, &pem("ENCRYPTED PRIVATE KEY", "AAAA"), "encrypted");
+    let traditional = "Proc-Type: 4,ENCRYPTED\nDEK-Info: AES-256-CBC,00\n\nAAAA";
+    refused(&key, &pem("RSA PRIVATE KEY", traditional), "encrypted");
+    // Only the object identifier of the curve.
+    refused(&key, &pem("EC PRIVATE KEY", "BgUrgQQAIw=="), "P-521");
+    refused(&certificate, include_str!("version-1.pem"), "version 1");
+}
+
+#[test]
+fn restricted_versions_and_cipher_suites_are_enforced() {
+    let authority = Authority::new();
+    let [certificate, key, authorities] = authority.write(&["localhost"], "one", 2040);
+    let builder = || Certificates::builder(&certificate, &key).authorities(&authorities);
+    let agree = |client: CertificatesBuilder, server: CertificatesBuilder| {
+        let mut client = client.load().unwrap().connect("localhost".try_into().unwrap()).unwrap();
+        let (mut server, mut hello) = (server.load().unwrap().accept(false).unwrap(), Vec::new());
+        client.write_tls(&mut hello).unwrap();
+        server.read_tls(&mut &hello[..]).unwrap();
+        server.process_new_packets().is_ok()
+    };
+    let only = |version| builder().versions([version]);
+    assert!(agree(only(TlsVersion::Tls12), builder()));
+    assert!(!agree(only(TlsVersion::Tls12), only(TlsVersion::Tls13)));
+    let suite = |name| builder().cipher_suites([name, "UNKNOWN"]);
+    assert!(agree(builder(), suite("TLS_AES_256_GCM_SHA384")));
+    assert!(!agree(suite("TLS_AES_128_GCM_SHA256"), suite("TLS_AES_256_GCM_SHA384")));
+    assert!(matches!(suite("OTHER").load(), Err(TlsError::NoCipherSuite { .. })));
+}

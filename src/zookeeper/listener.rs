@@ -39,7 +39,7 @@ use crate::{
         options::{ConnectionOptions, ListenerOptions, ServerAddress},
         reconfig::Reconfigs,
         status_query::StatusQueries,
-        system_znodes::SystemZnodes,
+        system_znodes::{Servers, SystemZnodes},
         traffic::Traffic,
         watches::Watches,
     },
@@ -60,9 +60,8 @@ use crate::{
 /// ```
 #[derive(Debug)]
 pub struct Listener {
-    /// Never empty.
+    /// Empty only if there is a TLS port.
     addresses: Vec<SocketAddr>,
-    #[cfg_attr(not(feature = "tls-no-provider"), expect(dead_code, reason = "there are none"))]
     secure: Vec<SocketAddr>,
     stopping: Arc<AtomicBool>,
     service_waker: ServiceWaker,
@@ -71,7 +70,7 @@ pub struct Listener {
     serves: Receiver<()>,
     /// The listener's own thread, if there is no driver event loop to run on.
     thread: Option<JoinHandle<()>>,
-    found: Arc<Mutex<BTreeMap<NodeId, ServerAddress>>>,
+    servers: Arc<Mutex<Servers>>,
 }
 
 impl Listener {
@@ -91,6 +90,7 @@ impl Listener {
     /// Starts listening on several addresses, such as all those that `localhost` resolves to.
     ///
     /// Addresses that this machine does not have are skipped. Port 0 selects one free port for all.
+    /// If `addresses` is empty and the options have a TLS port, only that port is opened.
     ///
     /// # Errors
     ///
@@ -102,45 +102,50 @@ impl Listener {
         options: ListenerOptions,
     ) -> io::Result<Self> {
         let port = |is_secure| move |socket| Port { socket, is_secure };
-        let mut ports: Vec<Port> = sockets::bind(addresses)?.into_iter().map(port(false)).collect();
+        let mut ports: Vec<Port> = Vec::new();
         #[cfg(feature = "tls-no-provider")]
         if let Some(secure) = &options.secure {
             ports.extend(sockets::bind(&secure.addresses)?.into_iter().map(port(true)));
+        }
+        if ports.is_empty() || !addresses.is_empty() {
+            ports.extend(sockets::bind(addresses)?.into_iter().map(port(false)));
         }
         let listens = |is_secure| {
             let ports = ports.iter().filter(move |port| port.is_secure == is_secure);
             ports.map(|port| port.socket.local_addr()).collect::<io::Result<Vec<_>>>()
         };
         let (addresses, secure) = (listens(false)?, listens(true)?);
-        let secure_port = secure.first().map(SocketAddr::port);
-        let (address, stopping) = (addresses[0], Arc::new(AtomicBool::new(false)));
+        let [plain_port, secure_port] =
+            [&addresses, &secure].map(|it| it.first().map(SocketAddr::port));
+        let stopping = Arc::new(AtomicBool::new(false));
         let drain_max = options.drain_max;
         let (ends, serves) = crossbeam_channel::bounded(0);
-        let (stops, mut found) = (Arc::clone(&stopping), Arc::default());
+        let (stops, mut servers) = (Arc::clone(&stopping), Arc::default());
         let make = |registration: Registration| -> io::Result<Box<dyn Service>> {
             for port in &mut ports {
                 registration.register(&mut port.socket, LISTENER, Interest::READABLE)?;
             }
-            let listens = (ports, address, secure_port);
+            let listens = (ports, plain_port, secure_port);
             let server = Server::new(registration, listens, client, options, (stops, ends));
-            found = server.system_znodes.found();
+            servers = server.system_znodes.servers();
             Ok(Box::new(server))
         };
         let (service_waker, thread) = match client.mailbox().event_loop().filter(|it| it.is_open())
         {
             Some(driver) => (driver.register(make)?, None),
             None => {
-                let name = format!("quorate-zookeeper-{}", address.port());
+                let name = format!("quorate-zookeeper-{}", plain_port.or(secure_port).unwrap_or(0));
                 EventLoop::spawn(name, make)
                     .map(|(service_waker, thread)| (service_waker, Some(thread)))?
             }
         };
-        Ok(Self { addresses, secure, drain_max, stopping, service_waker, serves, thread, found })
+        Ok(Self { addresses, secure, drain_max, stopping, service_waker, serves, thread, servers })
     }
 
-    /// Returns the listening address, or the first one if there are several.
+    /// Returns the listening address, or the first one if there are several. Without a plaintext
+    /// port, this is the TLS address.
     pub fn local_addr(&self) -> SocketAddr {
-        self.addresses[0]
+        *self.addresses.first().or(self.secure.first()).expect("a listener has a port")
     }
 
     /// Returns all plaintext listening addresses.
@@ -159,7 +164,12 @@ impl Listener {
     /// They are available shortly after startup, even without a leader. A client's `reconfig` may
     /// add members. Your transport must be able to reach them, or they cannot catch up.
     pub fn servers(&self) -> BTreeMap<NodeId, ServerAddress> {
-        self.found.lock().clone()
+        self.servers.lock().found.clone()
+    }
+
+    /// Replaces [`ListenerOptions::servers`], the addresses to publish in `/zookeeper/config`.
+    pub fn set_servers(&self, servers: BTreeMap<NodeId, ServerAddress>) {
+        self.servers.lock().known = servers;
     }
 
     /// Stops accepting connections and requests, waits up to [`ListenerOptions::drain_max`] for
@@ -190,10 +200,12 @@ struct Server {
     registration: Registration,
     /// Cleared when draining starts.
     ports: Vec<Port>,
-    address: SocketAddr,
+    plain_port: Option<u16>,
     secure_port: Option<u16>,
     #[cfg(feature = "tls-no-provider")]
     renewal: Option<Renewal>,
+    #[cfg(feature = "tls-no-provider")]
+    log_limiter: crate::net::LogRateLimiter,
     client: Client,
     gateway: Gateway,
     stopping: Arc<AtomicBool>,
@@ -233,11 +245,12 @@ struct Server {
 impl Server {
     fn new(
         registration: Registration,
-        (ports, address, secure_port): (Vec<Port>, SocketAddr, Option<u16>),
+        (ports, plain_port, secure_port): (Vec<Port>, Option<u16>, Option<u16>),
         client: &Client,
         options: ListenerOptions,
         (stopping, ends): (Arc<AtomicBool>, Sender<()>),
     ) -> Self {
+        let allows_reconfig = options.allows_reconfig;
         let shared = Arc::new(options.connection.clone());
         let waker = registration.service_waker().waker();
         #[cfg(feature = "tls-no-provider")]
@@ -247,10 +260,12 @@ impl Server {
             .map(|it| Renewal::new(it.certificates.clone(), it.logger.clone()));
         Self {
             ports,
-            address,
+            plain_port,
             secure_port,
             #[cfg(feature = "tls-no-provider")]
             renewal,
+            #[cfg(feature = "tls-no-provider")]
+            log_limiter: crate::net::LogRateLimiter::default(),
             client: client.clone(),
             gateway: gateway(client, registration.service_waker()),
             registration,
@@ -264,7 +279,7 @@ impl Server {
             next: FIRST_CONNECTION,
             watches: Watches::default(),
             status_queries: StatusQueries::new(client, waker.clone()),
-            reconfigs: Reconfigs::new(client, waker),
+            reconfigs: Reconfigs::new(client, waker, allows_reconfig),
             word_connections: BTreeSet::new(),
             traffic: Traffic::default(),
             rejected: 0,

@@ -70,14 +70,19 @@ pub struct ListenerOptions {
     /// The enabled four-letter words. Others are refused. Default: all.
     pub words: BTreeSet<Word>,
     /// The member addresses to publish in `/zookeeper/config`. A listener always writes the address
-    /// of its own member, and writes those of other members only if they have no entry yet. Members
-    /// that are missing here are published by their own listeners. Default: empty.
+    /// of its own member, and writes those of other members only if they have no entry yet, or
+    /// one with a wildcard host. Members that are missing here are published by their own
+    /// listeners. Default: empty.
     pub servers: BTreeMap<NodeId, ServerAddress>,
     /// A separate port for TLS clients. Default: none.
     #[cfg(feature = "tls-no-provider")]
     pub secure: Option<crate::zookeeper::SecurePort>,
     /// The member's data directory, as reported by the four-letter word `conf`. Default: none.
     pub data_dir: Option<PathBuf>,
+    /// Whether clients with the permission may change the membership. Otherwise `reconfig` fails
+    /// with `ReconfigDisabled`. Default: `true`.
+    #[doc(alias = "reconfigEnabled")]
+    pub allows_reconfig: bool,
 }
 
 /// The addresses of a member, as published in `/zookeeper/config`.
@@ -119,6 +124,7 @@ impl Default for ListenerOptions {
             #[cfg(feature = "tls-no-provider")]
             secure: None,
             data_dir: None,
+            allows_reconfig: true,
         }
     }
 }

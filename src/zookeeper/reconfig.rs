@@ -52,6 +52,7 @@ pub(super) struct Reconfigs {
     /// A superuser client. The requester's permission is checked separately.
     client: Client,
     waker: Waker,
+    is_enabled: bool,
     /// Whether one of the requests is changing the membership.
     busy: Arc<AtomicBool>,
     out: Vec<Running>,
@@ -82,14 +83,18 @@ impl Reconfig {
 }
 
 impl Reconfigs {
-    pub(super) fn new(client: &Client, waker: Waker) -> Self {
+    pub(super) fn new(client: &Client, waker: Waker, is_enabled: bool) -> Self {
         let client = client.with_identities(Identities::superuser());
-        Self { client, waker, busy: Arc::default(), out: Vec::new() }
+        Self { client, waker, is_enabled, busy: Arc::default(), out: Vec::new() }
     }
 
     pub(super) fn begin(&mut self, connection: u64, asked: Reconfig) {
         let (client, busy) = (self.client.clone(), Arc::clone(&self.busy));
-        let change = Box::pin(async {
+        let is_enabled = self.is_enabled;
+        let change = Box::pin(async move {
+            if !is_enabled {
+                return Reconfigured::Refused(ErrorCode::ReconfigDisabled);
+            }
             match reconfigure(client, asked, busy).await {
                 Ok((data, stat)) => Reconfigured::Done(data, stat),
                 Err(Some(code)) => Reconfigured::Refused(code),

@@ -6,7 +6,6 @@
 use std::{
     collections::{BTreeMap, HashMap},
     fmt::Write as _,
-    net::SocketAddr,
     time::Duration,
 };
 
@@ -34,7 +33,7 @@ pub(super) struct Report<'a> {
     pub(super) options: &'a ListenerOptions,
     /// The contents of `/zookeeper/config`.
     pub(super) config: &'a str,
-    pub(super) address: SocketAddr,
+    pub(super) plain_port: Option<u16>,
     pub(super) secure_port: Option<u16>,
     pub(super) client_sockets: &'a HashMap<u64, ClientSocket, FixedState>,
     pub(super) watches: &'a Watches,
@@ -145,9 +144,9 @@ impl Report<'_> {
         let mut put = |name: &str, value: String| {
             let _ = writeln!(out, "{name}={value}");
         };
-        put("clientPort", self.address.port().to_string());
-        let secure_port = self.secure_port.map_or("-1".into(), |port| port.to_string());
-        put("secureClientPort", secure_port);
+        let port = |port: Option<u16>| port.map_or("-1".into(), |it| it.to_string());
+        put("clientPort", port(self.plain_port));
+        put("secureClientPort", port(self.secure_port));
         if let Some(dir) = &self.options.data_dir {
             put("dataDir", dir.display().to_string());
         }

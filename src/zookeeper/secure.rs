@@ -20,8 +20,9 @@ pub struct SecurePort {
     /// Whether to also accept clients without a certificate, like ZooKeeper's
     /// `ssl.clientAuth=want`. Default: `false`.
     pub takes_anybody: bool,
-    /// The logger for warnings about an expiring certificate or renewed files that cannot be used.
-    /// Default: discards them, or forwards them to `tracing` if that feature is enabled.
+    /// The logger for warnings about failed handshakes, an expiring certificate, and renewed files
+    /// that cannot be used. Default: discards them, or forwards them to `tracing` if that feature
+    /// is enabled.
     pub logger: Logger,
 }
 

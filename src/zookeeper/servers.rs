@@ -1,6 +1,6 @@
 //! The format of `/zookeeper/config`: one line per member, followed by a version.
 
-use std::{collections::BTreeMap, fmt::Write as _};
+use std::{collections::BTreeMap, fmt::Write as _, net::SocketAddr};
 
 use crate::{
     id::{NodeId, Zxid},
@@ -48,6 +48,11 @@ impl ServerAddress {
         [Some(self.peer.clone()), election, self.client.clone()].into_iter().flatten()
     }
 
+    /// Returns whether the host is `0.0.0.0` or `[::]`, at which no other machine finds the member.
+    fn is_wildcard(&self) -> bool {
+        self.peer.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_unspecified())
+    }
+
     /// Returns whether both have the same addresses, ignoring the election port.
     fn is_at(&self, other: &Self) -> bool {
         (&self.peer, &self.client) == (&other.peer, &other.client)
@@ -76,16 +81,22 @@ pub(super) fn text(
 
 /// Returns the configuration that should replace `now`, or `None` if `now` is up to date.
 ///
-/// A listener is authoritative for its own member's address. Other existing entries are kept.
+/// A listener is authoritative for its own member's address. Other existing entries are kept,
+/// except for those with a wildcard host if `replaces_wildcards` is set.
 pub(super) fn rewritten(
     now: &str,
     (own, zxid, members): (NodeId, Zxid, &BTreeMap<NodeId, MemberEntry>),
     known: &BTreeMap<NodeId, ServerAddress>,
+    replaces_wildcards: bool,
 ) -> Option<String> {
-    let written = addresses(now);
+    let mut written = addresses(now);
+    let is_routable = |id: &NodeId| known.get(id).is_some_and(|it| !it.is_wildcard());
+    written.retain(|id, it| !(replaces_wildcards && it.is_wildcard() && is_routable(id)));
     let address = |id| {
         let (known, written) = (known.get(&id), written.get(&id));
-        let moved = |it: &&ServerAddress| id == own && written.is_none_or(|now| !it.is_at(now));
+        let moved = |it: &&ServerAddress| {
+            id == own && !it.is_wildcard() && written.is_none_or(|now| !it.is_at(now))
+        };
         known.filter(moved).or(written).or(known).cloned()
     };
     let before = now.lines().filter(|it| !it.starts_with(VERSION));
@@ -151,7 +162,7 @@ mod tests {
         let members = members(&[(1, true), (2, true), (3, false), (4, true)]);
         let rewrite = |now: &str, own: u64, known: &[(u64, &str)]| {
             let known = known.iter().map(|(n, it)| (id(*n), ServerAddress::new(*it))).collect();
-            rewritten(now, (id(own), Zxid::new(31), &members), &known)
+            rewritten(now, (id(own), Zxid::new(31), &members), &known, true)
         };
         let first = rewrite("", 1, &[(1, "a:1"), (2, "b:2")]).expect("it is new");
         let lines = "server.1=a:1:0:participant\nserver.2=b:2:0:participant\n";
@@ -166,6 +177,9 @@ mod tests {
         assert_eq!(rewrite("", 1, &[]), None, "nobody is known, as in a server alone");
         let elects = first.replace("a:1:0", "a:1:7");
         assert_eq!(rewrite(&elects, 1, &[(1, "a:1")]), None, "a port for elections stays");
+        assert_eq!(rewrite(&first, 1, &[(1, "0.0.0.0:1")]), None, "a wildcard replaces nothing");
+        let wildcard = first.replace("b:2", "0.0.0.0:2");
+        assert_eq!(rewrite(&wildcard, 1, &[(2, "b:2")]), Some(first));
     }
 
     #[test]

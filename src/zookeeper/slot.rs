@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::{
     client::GatewayRequest,
     node::{Consistency, ReadOp},
-    op::{Body, Check, CreateMode, Guard, Identities, Op, Step, Txn},
+    op::{Body, Check, CreateMode, Guard, Identities, Op, Step, Txn, reserved},
     path::{Path, PathPrefix},
     zookeeper::{
         acl::{acl_of, version_of},
@@ -208,7 +208,7 @@ fn steps_of(
         }
         Request::Delete(VersionRequest { path, version }) => {
             let (quota, path) = (quota::change(path, None)?, checked(path)?);
-            if SPECIAL.contains(&path.as_str()) {
+            if path.is_root() || reserved::ZOOKEEPER.contains(&path.as_str()) {
                 return Err(ErrorCode::BadArguments);
             }
             two(quota, Op::Delete { path, version: version_of(*version) }.into())
@@ -303,6 +303,3 @@ pub(super) fn read_of(
         _ => (GatewayRequest::Read(ReadOp::View, consistency), Waits::View(packet.clone())),
     })
 }
-
-/// Znodes that cannot be deleted.
-const SPECIAL: [&str; 4] = ["/", "/zookeeper", "/zookeeper/config", "/zookeeper/quota"];

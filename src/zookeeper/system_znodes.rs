@@ -11,6 +11,7 @@ use crate::{
     node::{Consistency, MemberEntry, RequestError, Status},
     op::{Acl, CreateMode, Grant, Identities, Op, OpError, Principal, Rights, Stat, Txn},
     path::Path,
+    release::Release,
     zookeeper::{options::ServerAddress, report::serves, servers},
 };
 
@@ -19,19 +20,37 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct SystemZnodes {
     client: Client,
-    servers: BTreeMap<NodeId, ServerAddress>,
+    servers: Arc<Mutex<Servers>>,
     /// The znodes still to be created, in reverse order.
     left: Vec<Op>,
     step: Step,
-    /// The membership that the configuration is known to reflect.
-    published: Option<BTreeMap<NodeId, MemberEntry>>,
-    /// The configuration as last read, and the member addresses in it.
+    /// The inputs that the configuration is known to reflect.
+    published: Option<Published>,
+    /// The configuration as last read.
     config: String,
-    found: Arc<Mutex<BTreeMap<NodeId, ServerAddress>>>,
     /// Whether the configuration may have changed since it was read.
     unread: bool,
     reads: Option<Completion<(Bytes, Stat)>>,
     next_check: Duration,
+}
+
+/// The addresses of the members, shared with the listener's handle.
+#[derive(Debug, Default)]
+pub(super) struct Servers {
+    /// The addresses to publish.
+    pub(super) known: BTreeMap<NodeId, ServerAddress>,
+    /// The addresses in the configuration.
+    pub(super) found: BTreeMap<NodeId, ServerAddress>,
+}
+
+/// The inputs from which the configuration is derived.
+#[derive(PartialEq, Eq, Debug)]
+struct Published {
+    members: BTreeMap<NodeId, MemberEntry>,
+    known: BTreeMap<NodeId, ServerAddress>,
+    /// Members of release 0.2 insist on their own wildcard address, so it is replaced only once
+    /// they are gone.
+    replaces_wildcards: bool,
 }
 
 /// The request in flight.
@@ -53,12 +72,11 @@ impl SystemZnodes {
         let client = client.with_identities(Identities::superuser());
         let mut znodes = Self {
             client,
-            servers: servers.clone(),
+            servers: Arc::new(Mutex::new(Servers { known: servers.clone(), ..Servers::default() })),
             left: nodes(),
             step: Step::Nothing,
             published: None,
             config: String::new(),
-            found: Arc::default(),
             unread: true,
             reads: None,
             next_check: Duration::ZERO,
@@ -73,8 +91,8 @@ impl SystemZnodes {
     }
 
     /// Returns a shared handle to the member addresses, which is kept up to date.
-    pub(super) fn found(&self) -> Arc<Mutex<BTreeMap<NodeId, ServerAddress>>> {
-        Arc::clone(&self.found)
+    pub(super) fn servers(&self) -> Arc<Mutex<Servers>> {
+        Arc::clone(&self.servers)
     }
 
     /// Handles a change to the znode at `path`.
@@ -154,7 +172,7 @@ impl SystemZnodes {
                 self.reads = None;
                 if let Ok((data, _)) = said {
                     self.config = String::from_utf8_lossy(&data).into_owned();
-                    *self.found.lock() = servers::addresses(&self.config);
+                    self.servers.lock().found = servers::addresses(&self.config);
                 }
             }
             _ => {}
@@ -167,19 +185,28 @@ impl SystemZnodes {
     }
 
     fn has_changed_since(&self, status: &Status) -> bool {
-        serves(status) && self.published.as_ref() != Some(&status.members)
+        serves(status) && self.published.as_ref() != Some(&self.inputs(status))
+    }
+
+    fn inputs(&self, status: &Status) -> Published {
+        Published {
+            members: status.members.clone(),
+            known: self.servers.lock().known.clone(),
+            replaces_wildcards: status.release >= Release::V0_3,
+        }
     }
 
     /// Updates an outdated configuration, on condition that it has not changed since it was read.
     fn compare(&mut self, status: Status, data: &[u8], stat: &Stat) -> Step {
         let cluster = (status.id, status.zxid, &status.members);
-        let rewritten = servers::rewritten(&String::from_utf8_lossy(data), cluster, &self.servers);
+        let (now, inputs) = (String::from_utf8_lossy(data), self.inputs(&status));
+        let rewritten = servers::rewritten(&now, cluster, &inputs.known, inputs.replaces_wildcards);
         match (rewritten, Path::new(CONFIG)) {
             (Some(text), Ok(path)) => {
                 Step::Writes(self.client.set(&path, text, Some(stat.version)))
             }
             _ => {
-                self.published = Some(status.members);
+                self.published = Some(inputs);
                 Step::Nothing
             }
         }

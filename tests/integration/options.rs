@@ -1,10 +1,8 @@
 //! Options of the examples: values as people type them, and what is said of those that are wrong.
 
-#[path = "../../examples/shared/options.rs"]
-mod arguments;
-#[path = "../../examples/zookeeper_server/server/listen.rs"]
+#[path = "../../cli/src/serve/server/listen.rs"]
 mod listen;
-#[path = "../../examples/zookeeper_server/server/values.rs"]
+#[path = "../../cli/src/serve/server/values.rs"]
 mod values;
 
 use std::{
@@ -38,9 +36,9 @@ fn values_are_taken_as_they_are_typed_and_refused_by_name() {
             "{refused}"
         );
     }
-    assert_eq!(arguments::number("--a", " 10_000 "), Ok(10_000_u32));
+    assert_eq!(values::number("--a", " 10_000 "), Ok(10_000_u32));
     for typed in ["", "1,000", "-1", "1.5", "x", "99999999999"] {
-        let refused = arguments::number::<u32>("--a", typed).expect_err(typed);
+        let refused = values::number::<u32>("--a", typed).expect_err(typed);
         assert!(
             refused.starts_with("--a ") && refused.contains(&format!("`{typed}`")),
             "{refused}"
@@ -56,20 +54,6 @@ fn values_are_taken_as_they_are_typed_and_refused_by_name() {
             "{refused}"
         );
     }
-}
-
-#[test]
-fn options_are_told_by_name() {
-    let of = |words: &[&str]| {
-        let words: Vec<String> = words.iter().map(|it| (*it).to_owned()).collect();
-        let options = arguments::options(&words, "it --id N [--peers 1=HOST:PORT,..]");
-        options.map(|it| it.into_iter().map(|(a, b)| format!("{a} {b}")).collect::<Vec<_>>())
-    };
-    let expected = Ok(vec!["--id 1".to_owned(), "--peers 1=a:1,2=b:2".to_owned()]);
-    assert_eq!(of(&["--id", "1", "--peers", "1=a:1,2=b:2"]), expected);
-    assert_eq!(of(&["--peers=1=a:1,2=b:2", "--id=1"]), expected);
-    assert!(of(&["--idd", "1"]).is_err_and(|it| it.contains("no option `--idd`")));
-    assert!(of(&["--id"]).is_err_and(|it| it.contains("--id needs a value")));
 }
 
 #[test]

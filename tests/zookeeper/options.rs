@@ -113,6 +113,20 @@ fn a_server_alone_that_says_where_it_is_gets_others() {
     });
 }
 
+#[test]
+fn reconfig_can_be_disabled() {
+    let digest = "super:D/InIHSb7yEEbrWz8b9l71RjZJU=";
+    let server = Server::start(&["--id", "1", "--super-digest", digest, "--reconfig", "no"]);
+    run(async {
+        let client = server.connect().await;
+        client.auth("digest", b"super:test").await.expect("super");
+        let (joinings, leavings) = (None.into_iter(), Some("2").into_iter());
+        let update = EnsembleUpdate::Incremental { joinings, leavings };
+        let refused = client.update_ensemble(update, None).await;
+        assert_eq!(refused.unwrap_err(), zookeeper_client::Error::ReconfigDisabled);
+    });
+}
+
 /// A name may stand for several addresses, and clients try any of them.
 #[test]
 fn a_server_serves_on_all_addresses_of_its_name() {

@@ -10,7 +10,7 @@ use crate::{
     id::{Lineage, NodeId},
     node::{Node, SubmitError, reporting::waiting::Waiting},
     request::listed,
-    wire::{Body, PeerProbe},
+    wire::{Body, PeerProbe, Promise, Refusal},
 };
 
 /// A configured peer that has the same cluster name as this member, but an unrelated history.
@@ -73,9 +73,19 @@ impl Node {
         }
         self.log_difference();
         if self.is_leader() || self.is_sole_voter() {
-            let configured = self.config.configured_members.iter().copied();
-            let outsiders: Vec<NodeId> = configured.filter(|&id| self.is_outsider(id)).collect();
-            outsiders.into_iter().for_each(|peer| self.send_probe(peer, false));
+            let mut peers = self.configured_members();
+            peers.extend(self.peers.keys().filter(|_| self.config.id_modulus.is_some()));
+            for peer in peers {
+                if self.is_outsider(peer) {
+                    self.send_probe(peer, false);
+                } else if self.config.id_modulus.is_some()
+                    && self.membership.removed.contains(&peer)
+                {
+                    // An empty joiner contacts nobody, and must learn that it needs a new id.
+                    let (known, promise) = (None, Promise::default());
+                    self.send(peer, Body::Refused { reason: Refusal::Removed, known, promise });
+                }
+            }
         }
     }
 
@@ -84,7 +94,11 @@ impl Node {
         if !probe.is_response {
             self.send_probe(from, true);
         }
-        if !self.config.configured_members.contains(&from) {
+        let is_configured =
+            self.config.configured_members.iter().any(|&id| self.is_same_server(id, from));
+        let is_probed = self.config.id_modulus.is_some() && self.peers.contains_key(&from);
+        if !(is_configured || is_probed && probe.is_joining) {
+            self.configured.forget(from);
             return;
         }
         let previous = self.configured.probes.insert(from, probe);
@@ -129,6 +143,19 @@ impl Node {
         lineages.filter(move |(id, lineage)| self.is_unrelated(*lineage) && !is_removed(id))
     }
 
+    /// Returns the configured members, each under the ids that its server has in the cluster.
+    pub(in crate::node) fn configured_members(&self) -> BTreeSet<NodeId> {
+        let members = &self.membership.members;
+        let current = |id: &NodeId| {
+            let is_same = |it: &&NodeId| self.is_same_server(**it, *id);
+            let same: Vec<NodeId> = members.keys().filter(is_same).copied().collect();
+            // A learner that is about to replace a voter is not expected to vote yet.
+            let voters: Vec<NodeId> = same.iter().copied().filter(|it| members[it].voter).collect();
+            [voters, same].into_iter().find(|it| !it.is_empty()).unwrap_or(vec![*id])
+        };
+        self.config.configured_members.iter().flat_map(current).collect()
+    }
+
     /// Returns the configured peers that are empty and wait to be added.
     pub(in crate::node) fn applicants(&self) -> BTreeSet<NodeId> {
         let joining = self.configured.probes.iter().filter(|(_, probe)| probe.is_joining);
@@ -155,7 +182,7 @@ impl Node {
     }
 
     fn log_difference(&mut self) {
-        let configured = &self.config.configured_members;
+        let configured = &self.configured_members();
         if configured.is_empty() || self.namespace.lineage() == Lineage::NONE {
             return;
         }
@@ -169,6 +196,10 @@ impl Node {
             );
         }
         self.configured.compared = voters;
+    }
+
+    fn is_same_server(&self, one: NodeId, other: NodeId) -> bool {
+        self.config.id_modulus.map_or(one == other, |it| one.as_u64() % it == other.as_u64() % it)
     }
 
     fn is_unrelated(&self, lineage: Lineage) -> bool {

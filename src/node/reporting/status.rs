@@ -407,7 +407,7 @@ impl Node {
             zxid: self.namespace.zxid(),
             lineage: self.namespace.lineage(),
             predecessors: self.namespace.ancestry().predecessors.to_vec(),
-            configured: self.config.configured_members.clone(),
+            configured: self.configured_members(),
             applicants: self.applicants(),
             warnings: self.configured.warnings.clone(),
             members: self.membership.members.clone(),

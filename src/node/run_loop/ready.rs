@@ -265,7 +265,7 @@ impl Restored {
     }
 
     /// Returns `true` if the store holds cluster state. Otherwise it can be discarded without loss.
-    pub(crate) fn has_state(&self) -> bool {
+    pub fn has_state(&self) -> bool {
         match self.record() {
             Some(record) if record.founder => record.founded,
             _ => self.snapshot.is_some() || !self.entries.is_empty(),

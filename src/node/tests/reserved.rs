@@ -27,6 +27,8 @@ fn clients_cannot_change_reserved_znodes_directly_or_through_an_ancestor() {
         Txn::new(Op::Delete { path: path("/quorate/stopping"), version: None }),
         Txn::new(Op::DeleteTree { path: path("/quorate") }),
         quota("/quorate"),
+        Txn::new(Op::DeleteTree { path: path("/zookeeper") }),
+        Txn::new(Op::DeleteIfPresent { path: path("/zookeeper/config") }),
     ];
     for txn in refused {
         let request = Request::Txn { identities: Identities::superuser(), txn: txn.clone() };

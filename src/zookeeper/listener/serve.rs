@@ -62,6 +62,16 @@ impl Server {
                     word = client_socket.connection.take_word();
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                #[cfg(feature = "tls-no-provider")]
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                    client_socket.connection.abort();
+                    let (peer, why) = (client_socket.peer, crate::tls::explain(error));
+                    let is_due = self.log_limiter.is_due(peer.ip(), why.clone(), now);
+                    if let Some(secure) = self.options.secure.as_ref().filter(|_| is_due) {
+                        slog::warn!(secure.logger, "the TLS handshake or connection of a client \
+                            failed"; "address" => %peer, "why" => why);
+                    }
+                }
                 Err(_) => client_socket.connection.abort(),
             }
         }

@@ -1,6 +1,9 @@
 //! Listening sockets.
 
-use std::{io, net::SocketAddr};
+use std::{
+    io,
+    net::{Ipv6Addr, SocketAddr},
+};
 
 use mio::net::TcpListener;
 
@@ -23,6 +26,9 @@ pub(super) fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
         if let (0, Some(first)) = (address.port(), sockets.first()) {
             address.set_port(first.local_addr()?.port());
         }
+        if sockets.iter().any(|it| covers(it, address)) {
+            continue;
+        }
         match TcpListener::bind(address) {
             Ok(socket) => {
                 // After an outage all clients reconnect at once, and a full backlog costs them 1 s.
@@ -34,6 +40,13 @@ pub(super) fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
         }
     }
     if sockets.is_empty() { Err(io::ErrorKind::AddrNotAvailable.into()) } else { Ok(sockets) }
+}
+
+/// Returns whether `socket` is a dual-stack wildcard socket that already accepts on `address`.
+fn covers(socket: &TcpListener, address: SocketAddr) -> bool {
+    let wildcard = SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port()));
+    socket.local_addr().is_ok_and(|it| it == wildcard)
+        && rustix::net::sockopt::ipv6_v6only(socket) == Ok(false)
 }
 
 /// Returns whether the error means that this machine lacks the address or its family.

@@ -34,7 +34,7 @@ impl Server {
                     view: view.as_ref(),
                     options: &self.options,
                     config: self.system_znodes.config(),
-                    address: self.address,
+                    plain_port: self.plain_port,
                     secure_port: self.secure_port,
                     client_sockets: &self.client_sockets,
                     watches: &self.watches,

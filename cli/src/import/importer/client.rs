@@ -1,0 +1,102 @@
+//! A ZooKeeper client whose connection is shared between threads. A closed connection is replaced
+//! on the next request.
+
+use std::{
+    io,
+    sync::{Mutex, PoisonError},
+    thread,
+    time::{Duration, Instant},
+};
+
+use quorate::zookeeper::{PathRecord, Request};
+
+use super::{
+    answer::{Error, PendingResponse},
+    connection::{Connection, SESSION_TIMEOUT},
+};
+
+pub(crate) struct Client {
+    /// The `host:port` address of each server.
+    servers: Vec<String>,
+    /// The chroot prefix of every path: `/app` for `host:2181/app`, otherwise empty.
+    root: String,
+    auth: Option<(String, String)>,
+    connection: Mutex<Option<Connection>>,
+}
+
+impl Client {
+    /// Opens a session at one of `HOST:PORT,..`.
+    pub(crate) fn connect(servers: &str, auth: Option<(&str, &str)>) -> io::Result<Self> {
+        let (hosts, root) = servers.split_at(servers.find('/').unwrap_or(servers.len()));
+        let hosts = hosts.split([',', ';', ' ']).filter(|it| !it.is_empty());
+        let servers: Vec<_> = hosts.map(with_port).collect::<io::Result<_>>()?;
+        if servers.is_empty() {
+            return Err(io::Error::other("the server list must contain at least one HOST:PORT"));
+        }
+        let client = Self {
+            servers,
+            root: root.trim_end_matches('/').to_owned(),
+            auth: auth.map(|(scheme, proof)| (scheme.to_owned(), proof.to_owned())),
+            connection: Mutex::new(None),
+        };
+        let connection = client.open()?;
+        *client.connection.lock().unwrap_or_else(PoisonError::into_inner) = Some(connection);
+        Ok(client)
+    }
+
+    /// Returns `path` with the chroot prefix.
+    pub(crate) fn at(&self, path: &str) -> String {
+        let below = if path == "/" && !self.root.is_empty() { "" } else { path };
+        format!("{}{below}", self.root)
+    }
+
+    /// Sends a request, ordered after all earlier ones.
+    pub(crate) fn send_request(&self, request: &Request<'_>) -> Result<PendingResponse, Error> {
+        let mut connection = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(answer) = connection.as_mut().and_then(|it| it.send_request(request)) {
+            return Ok(answer);
+        }
+        *connection = self.open().ok();
+        connection.as_mut().and_then(|it| it.send_request(request)).ok_or(Error::Lost)
+    }
+
+    /// Ensures that later reads see every write that was acknowledged before this call.
+    pub(crate) fn sync(&self) -> Result<(), Error> {
+        let path = self.at("/");
+        self.send_request(&Request::Sync(PathRecord { path: &path }))?.take(|_| Some(()))
+    }
+
+    /// Tries each server in turn, for up to one session timeout.
+    fn open(&self) -> io::Result<Connection> {
+        let auth = self.auth.as_ref().map(|(scheme, proof)| (&**scheme, &**proof));
+        let begun = Instant::now();
+        loop {
+            for server in &self.servers {
+                match Connection::open(server, auth) {
+                    Err(error) if error.kind() != io::ErrorKind::PermissionDenied => {
+                        if begun.elapsed() > SESSION_TIMEOUT {
+                            return Err(error);
+                        }
+                    }
+                    ended => return ended,
+                }
+            }
+            thread::sleep(PAUSE);
+        }
+    }
+}
+
+/// Appends the default port 2181 if `host` has no port.
+fn with_port(host: &str) -> io::Result<String> {
+    match host.rsplit_once(':') {
+        Some((name, port)) if !name.is_empty() && port.parse::<u16>().is_ok() => {
+            Ok(host.to_owned())
+        }
+        Some(_) if !host.ends_with(']') => {
+            Err(io::Error::other(format!("invalid address `{host}`: must be HOST:PORT")))
+        }
+        _ => Ok(format!("{host}:2181")),
+    }
+}
+
+const PAUSE: Duration = Duration::from_millis(100);

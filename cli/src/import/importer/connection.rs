@@ -1,0 +1,119 @@
+//! A ZooKeeper session on one connection. Requests are pipelined, and responses arrive in order.
+
+use std::{
+    io::{self, Read as _, Write as _},
+    net::{Shutdown, TcpStream, ToSocketAddrs as _},
+    sync::mpsc::{Receiver, Sender, channel},
+    thread,
+    time::Duration,
+};
+
+use quorate::zookeeper::{AuthPacket, ConnectRequest, ConnectResponse, OpCode, Request, Response};
+
+use super::answer::PendingResponse;
+
+pub(crate) struct Connection {
+    socket: TcpStream,
+    /// The xid of the most recent request.
+    xid: i32,
+    /// The queue of response channels, in request order. It closes with the connection.
+    asked: Sender<Sender<Vec<u8>>>,
+}
+
+impl Connection {
+    /// Opens a session at `HOST:PORT`, and authenticates if `auth` is given.
+    pub(crate) fn open(server: &str, auth: Option<(&str, &str)>) -> io::Result<Self> {
+        let mut socket = Err(io::ErrorKind::NotFound.into());
+        for address in server.to_socket_addrs()? {
+            socket = socket.or_else(|_| TcpStream::connect_timeout(&address, SESSION_TIMEOUT));
+        }
+        let mut socket = socket?;
+        socket.set_nodelay(true)?;
+        socket.set_read_timeout(Some(SESSION_TIMEOUT))?;
+        socket.set_write_timeout(Some(SESSION_TIMEOUT))?;
+        let hello = ConnectRequest {
+            protocol_version: 0,
+            last_zxid_seen: 0,
+            timeout: SESSION_TIMEOUT.as_millis() as i32,
+            session: 0,
+            password: Some(&[0; 16]),
+            read_only: Some(false),
+        };
+        send(&mut socket, |out| hello.encode(out))?;
+        let packet = receive(&mut socket)?;
+        if ConnectResponse::decode(&packet).map_or(0, |it| it.timeout) == 0 {
+            return Err(io::Error::other("the server refused to open a session"));
+        }
+        if let Some((scheme, proof)) = auth {
+            let auth = AuthPacket { kind: 0, scheme, auth: Some(proof.as_bytes()) };
+            send(&mut socket, |out| Request::Auth(auth).encode(XID_OF_AUTH, out))?;
+            let packet = receive(&mut socket)?;
+            if Response::decode(Some(OpCode::Auth), &packet).map_or(-1, |it| it.0.err) != 0 {
+                return Err(io::Error::new(
+                    io::ErrorKind::PermissionDenied,
+                    "authentication failed",
+                ));
+            }
+        }
+        let (asked, waiting) = channel();
+        let answers = socket.try_clone()?;
+        thread::spawn(move || answer(answers, &waiting));
+        Ok(Self { socket, xid: 0, asked })
+    }
+
+    /// Sends a request. Returns `None` without sending if the connection is closed.
+    pub(crate) fn send_request(&mut self, request: &Request<'_>) -> Option<PendingResponse> {
+        let (sender, packet) = channel();
+        self.asked.send(sender).ok()?;
+        self.xid = self.xid.checked_add(1).unwrap_or(1);
+        if send(&mut self.socket, |out| request.encode(self.xid, out)).is_err() {
+            let _ = self.socket.shutdown(Shutdown::Both);
+        }
+        Some(PendingResponse::new(request.op(), packet))
+    }
+}
+
+impl Drop for Connection {
+    /// Closes the session if the connection is still open.
+    fn drop(&mut self) {
+        if let Some(closed) = self.send_request(&Request::CloseSession) {
+            let _ = closed.take(|_| Some(()));
+        }
+    }
+}
+
+/// Dispatches responses until the connection closes, which fails all pending requests.
+fn answer(mut socket: TcpStream, waiting: &Receiver<Sender<Vec<u8>>>) {
+    while let Ok(packet) = receive(&mut socket) {
+        let Ok(sender) = waiting.try_recv() else { break };
+        // The caller may have dropped the receiver.
+        let _ = sender.send(packet);
+    }
+    let _ = socket.shutdown(Shutdown::Both);
+}
+
+/// Writes a length-prefixed packet.
+fn send(socket: &mut TcpStream, encode: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
+    let mut out = vec![0; 4];
+    encode(&mut out);
+    let length = u32::try_from(out.len() - 4).map_err(io::Error::other)?;
+    out[..4].copy_from_slice(&length.to_be_bytes());
+    socket.write_all(&out)
+}
+
+fn receive(socket: &mut TcpStream) -> io::Result<Vec<u8>> {
+    let mut length = [0; 4];
+    socket.read_exact(&mut length)?;
+    let mut packet = Vec::new();
+    let length = u64::from(u32::from_be_bytes(length));
+    socket.take(length).read_to_end(&mut packet)?;
+    if packet.len() as u64 == length {
+        Ok(packet)
+    } else {
+        Err(io::ErrorKind::UnexpectedEof.into())
+    }
+}
+
+/// The session timeout, which is also the timeout of the socket.
+pub(crate) const SESSION_TIMEOUT: Duration = Duration::from_secs(30);
+const XID_OF_AUTH: i32 = -4;

@@ -1,0 +1,136 @@
+//! Concurrent tree traversal that visits parents before their children.
+
+use std::{
+    sync::{Condvar, Mutex, MutexGuard, PoisonError},
+    thread,
+    time::{Duration, Instant},
+};
+
+use quorate::zookeeper::ErrorCode;
+
+use super::{
+    answer::Error,
+    progress::{REPORT_INTERVAL, say},
+    tally::{Outcome, Tally},
+};
+
+/// Visits every znode from `root` down, at most `window` at a time. `visit` returns the names of
+/// the children to visit next, and may be called again for a znode after a lost connection.
+///
+/// At most one list of children is held per level and per visit in flight, so the tree may be
+/// larger than memory as long as each list fits.
+pub(crate) fn walk(
+    what: &str,
+    (root, window): (&str, usize),
+    tally: &Tally,
+    visit: impl Fn(&str) -> Result<Vec<String>, Error> + Sync,
+) {
+    let walk = Walk::new(what, root);
+    thread::scope(|scope| {
+        for _ in 0..window {
+            scope.spawn(|| {
+                while let Some(path) = walk.next() {
+                    let children = attempts(&path, &visit).unwrap_or_else(|error| {
+                        tally.report(Outcome::Failed, &path, &error.to_string());
+                        Vec::new()
+                    });
+                    walk.visited(path, children);
+                }
+            });
+        }
+    });
+}
+
+/// The work queue that the threads share.
+struct Walk<'a> {
+    what: &'a str,
+    begun: Instant,
+    nodes: Mutex<Nodes>,
+    changed: Condvar,
+}
+
+struct Nodes {
+    /// Parents, each with the names of the children that no thread has taken yet.
+    waiting: Vec<(String, Vec<String>)>,
+    in_flight: usize,
+    done: usize,
+    last_report: Instant,
+}
+
+impl<'a> Walk<'a> {
+    fn new(what: &'a str, root: &str) -> Self {
+        let waiting = vec![(String::new(), vec![root[1..].to_owned()])];
+        let begun = Instant::now();
+        let nodes = Nodes { waiting, in_flight: 0, done: 0, last_report: begun };
+        Self { what, begun, nodes: Mutex::new(nodes), changed: Condvar::new() }
+    }
+
+    fn nodes(&self) -> MutexGuard<'_, Nodes> {
+        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits for the next znode to visit. Returns `None` when all have been visited.
+    fn next(&self) -> Option<String> {
+        let mut nodes = self.nodes();
+        loop {
+            while let Some((parent, names)) = nodes.waiting.last_mut() {
+                if let Some(path) = names.pop().map(|name| join(parent, &name)) {
+                    nodes.in_flight += 1;
+                    return Some(path);
+                }
+                nodes.waiting.pop();
+            }
+            if nodes.in_flight == 0 {
+                return None;
+            }
+            nodes = self.changed.wait(nodes).unwrap_or_else(PoisonError::into_inner);
+        }
+    }
+
+    fn visited(&self, path: String, children: Vec<String>) {
+        let mut nodes = self.nodes();
+        nodes.in_flight -= 1;
+        nodes.done += 1;
+        if !children.is_empty() {
+            nodes.waiting.push((path, children));
+            self.changed.notify_all();
+        }
+        let left = nodes.in_flight + nodes.waiting.iter().map(|it| it.1.len()).sum::<usize>();
+        if left == 0 {
+            self.changed.notify_all();
+        }
+        if left == 0 || nodes.last_report.elapsed() > REPORT_INTERVAL {
+            nodes.last_report = Instant::now();
+            let (what, done) = (self.what, nodes.done);
+            let rate = done as f64 / self.begun.elapsed().as_secs_f64();
+            let found = done + left;
+            say(format_args!("{what} {done} nodes of {found} found so far, {rate:.0} per second"));
+        }
+    }
+}
+
+/// Visits a znode, and retries with backoff after a lost connection or throttling.
+fn attempts(
+    path: &str,
+    visit: impl Fn(&str) -> Result<Vec<String>, Error>,
+) -> Result<Vec<String>, Error> {
+    for attempt in 1..=ATTEMPTS {
+        match visit(path) {
+            Err(error) if error == Error::Lost || error.is(ErrorCode::ThrottledOp) => {
+                thread::sleep(Duration::from_millis(200) * attempt);
+            }
+            ended => return ended,
+        }
+    }
+    visit(path)
+}
+
+pub(crate) fn join(parent: &str, name: &str) -> String {
+    match parent {
+        "/" => format!("/{name}"),
+        parent => format!("{parent}/{name}"),
+    }
+}
+
+/// The delays of this many attempts add up to about one session timeout.
+const ATTEMPTS: u32 = 16;

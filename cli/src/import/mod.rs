@@ -1,0 +1,91 @@
+//! The `import` command: copies ZooKeeper's data into a new store, or into a running cluster.
+
+mod importer;
+mod offline;
+
+use std::{net::TcpListener, path::PathBuf};
+
+use clap::Args;
+use quorate::NodeId;
+
+use crate::{
+    cluster::Cluster,
+    ended::Failure,
+    serve::{
+        server::{self, Named, listen::look_up},
+        zoo_cfg::ZooCfg,
+    },
+};
+use importer::{ends::Source, files};
+
+#[derive(Args)]
+#[command(after_help = AFTER_HELP)]
+pub(crate) struct Import {
+    #[command(flatten)]
+    importer: importer::Options,
+    /// Data directory to create instead of writing to --to [zoo.cfg: dataDir, plus /quorate]
+    #[arg(long, env = "QUORATE_DATA", value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// Id of the server that will use that directory [zoo.cfg: the file myid]
+    #[arg(long, env = "QUORATE_ID", value_name = "N", value_parser = Named(server::id))]
+    id: Option<NodeId>,
+    /// Maximum size of a znode's data in that directory [default: 1048575]
+    #[arg(long, env = "QUORATE_JUTE_MAXBUFFER", value_name = "BYTES")]
+    #[arg(value_parser = Named(server::packet_bytes))]
+    jute_maxbuffer: Option<usize>,
+}
+
+impl Import {
+    pub(crate) fn run(self, cluster: &Cluster) -> Result<(), Failure> {
+        let Self { importer, data, id, jute_maxbuffer } = self;
+        if importer.to.is_some() {
+            return importer.run().map_err(Failure::failed);
+        }
+        let mut options = server::Options { id, data, jute_maxbuffer, ..Default::default() };
+        if let Some(file) = &cluster.config {
+            options = ZooCfg::read(file, &[], options)?.options;
+        }
+        let (Some(id), Some(data)) = (options.id, options.data.as_deref()) else {
+            return Err(Failure::usage("name the target with --config, --data and --id, or --to"));
+        };
+        if options.is_observer(id) {
+            return Err(Failure::usage("this server is an observer: import on a participant"));
+        }
+        let source = || match (&options.zoo_cfg.data_dir, &importer.from, &importer.from_data) {
+            (Some(data_dir), None, None) => {
+                check_stopped(&options)?;
+                let log = importer.from_log.as_ref().or(options.zoo_cfg.data_log_dir.as_ref());
+                Ok(Source::Files(files::read_server(data_dir, log.unwrap_or(data_dir))?))
+            }
+            _ => importer.source(),
+        };
+        offline::import(&importer, source, data, id, options.limits()).map_err(Failure::failed)?;
+        eprintln!(
+            "imported into {}: start `quorate serve` on all servers, and do not import on the \
+             others, which join this one",
+            data.display()
+        );
+        Ok(())
+    }
+}
+
+/// Fails if a client port is in use, because a running ZooKeeper may still accept writes.
+fn check_stopped(options: &server::Options) -> Result<(), String> {
+    for port in options.client.iter().chain(&options.secure_client) {
+        let is_taken = |address| {
+            TcpListener::bind(address).is_err_and(|it| it.kind() == std::io::ErrorKind::AddrInUse)
+        };
+        if look_up(&port.value).unwrap_or_default().into_iter().any(is_taken) {
+            return Err(format!(
+                "{} {} is in use: stop the server first, or name a copy of its files with \
+                 --from-data",
+                port.name, port.value
+            ));
+        }
+    }
+    Ok(())
+}
+
+const AFTER_HELP: &str = "\
+Replace a stopped ZooKeeper: quorate import --config /etc/zookeeper/conf/zoo.cfg
+Copy into a running cluster: quorate import --from-data DIR --to HOST:PORT --to-auth digest:super:PASSWORD";

@@ -1,0 +1,117 @@
+//! Detection of data that a new, empty cluster would hide.
+
+use std::{
+    fmt, fs, io,
+    path::{Path, PathBuf},
+    time::SystemTime,
+};
+
+use super::{Options, store};
+
+/// The subdirectory of `dataDir` that holds the store.
+pub(crate) const STORE_DIR: &str = "quorate";
+
+/// Snapshots or transaction logs of Apache ZooKeeper.
+pub(crate) struct ZooKeeperData {
+    dir: PathBuf,
+    modified: SystemTime,
+    /// The arguments with which `quorate import` finds the data and the store.
+    import_arguments: String,
+}
+
+impl ZooKeeperData {
+    /// Looks in and around the data directory, and returns the most recently written data.
+    pub(crate) fn find(options: &Options) -> Result<Option<Self>, String> {
+        let (data, id) = (options.data()?, options.id()?);
+        let settings = &options.zoo_cfg;
+        let dirs = [settings.data_dir.as_deref(), settings.data_log_dir.as_deref()];
+        let mut found = Vec::new();
+        for dir in dirs.into_iter().flatten().chain([data]).chain(enclosing(data)) {
+            let files = dir.join("version-2");
+            let newest = newest(&files, is_zookeeper_data).map_err(|error| {
+                format!("cannot check {} for data of ZooKeeper: {error}", files.display())
+            })?;
+            let import_arguments = match &settings.file {
+                Some(file) => format!("--config {}", file.display()),
+                None => {
+                    format!("--from-data {} --data {} --id {id}", dir.display(), data.display())
+                }
+            };
+            found.extend(newest.map(|modified| Self { dir: files, modified, import_arguments }));
+        }
+        Ok(found.into_iter().max_by_key(|it| it.modified))
+    }
+
+    /// Warns if ZooKeeper has run since the store in `data` was last written.
+    pub(crate) fn warn_if_newer_than(&self, data: &Path) {
+        let written = newest(data, quorate::wal::is_store_file).ok().flatten();
+        if written.is_some_and(|it| it < self.modified) {
+            eprintln!(
+                "warning: ZooKeeper has written to {} after quorate last wrote to {}, and those \
+                 changes are not served: to serve them, move the latter away on all servers, and \
+                 run `quorate import {}` on one",
+                self.dir.display(),
+                data.display(),
+                self.import_arguments
+            );
+        }
+    }
+}
+
+impl fmt::Display for ZooKeeperData {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{} holds data of ZooKeeper, so this server does not bootstrap an empty cluster: stop \
+             the server with the most recent data, run `quorate import {}` there, and start it \
+             again. To start with an empty tree, for example to import over the network, pass \
+             --bootstrap-empty to all servers",
+            self.dir.display(),
+            self.import_arguments
+        )
+    }
+}
+
+/// Fails if there is a store one level above or below the data directory, where a restore or a
+/// change between `--data` and `dataDir` may have left it.
+pub(crate) fn check_no_misplaced_store(data: &Path) -> Result<(), String> {
+    let below = data.join(STORE_DIR);
+    match enclosing(data).into_iter().chain([&*below]).find(|it| store::exists(it)) {
+        None => Ok(()),
+        Some(dir) => Err(format!(
+            "{0} holds a store, but the data directory is {1}: move the files of the store there, \
+             or pass --data {0}",
+            dir.display(),
+            data.display()
+        )),
+    }
+}
+
+/// Returns the `dataDir` to which the data directory would belong.
+fn enclosing(data: &Path) -> Option<&Path> {
+    let parent = data.parent().filter(|_| data.ends_with(STORE_DIR))?;
+    Some(if parent.as_os_str().is_empty() { Path::new(".") } else { parent })
+}
+
+/// ZooKeeper writes `snapshot.0` on its first start, before there is any transaction.
+fn is_zookeeper_data(name: &str) -> bool {
+    let mut parts = name.split('.');
+    let (kind, zxid) = (parts.next(), parts.next().and_then(|it| u64::from_str_radix(it, 16).ok()));
+    matches!((kind, zxid), (Some("log"), Some(_)) | (Some("snapshot"), Some(1..)))
+}
+
+/// Returns the latest modification time of the matching files in `dir`.
+fn newest(dir: &Path, matches: fn(&str) -> bool) -> io::Result<Option<SystemTime>> {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        entries => entries?,
+    };
+    let mut newest = None;
+    for entry in entries {
+        let entry = entry?;
+        if entry.file_name().to_str().is_some_and(matches) {
+            newest = newest.max(Some(entry.metadata()?.modified()?));
+        }
+    }
+    Ok(newest)
+}

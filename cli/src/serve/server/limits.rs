@@ -1,0 +1,109 @@
+//! The replicated limits: those of a new cluster, and their update when the options change.
+
+use std::time::Duration;
+
+use quorate::{
+    Limits,
+    client::{Client, Completion},
+    node::{Consistency, Status},
+};
+
+use super::Options;
+
+impl Options {
+    /// Returns the limits of a new cluster.
+    pub(crate) fn limits(&self) -> Limits {
+        let mut limits = Limits::default();
+        limits.container_grace = self.container_interval_ms.unwrap_or(limits.container_grace);
+        limits.subtree_nodes_max = SUBTREE_NODES_MAX;
+        (limits.session_ttl_min, limits.session_ttl_max) = (TIMEOUT_MIN, TIMEOUT_MAX);
+        limits.quotas_only_warn = self.enforce_quota == Some(false);
+        limits.payload_bytes_max = self.jute_maxbuffer.unwrap_or(limits.payload_bytes_max);
+        limits.window_bytes_max = limits.payload_bytes_max.saturating_mul(RESULTS_OF_PACKET);
+        let pending = limits.payload_bytes_max.saturating_add(1 << 20);
+        limits.pending_bytes_max = limits.pending_bytes_max.max(pending);
+        limits
+    }
+}
+
+/// Applies the options that are set explicitly to the limits of a running cluster.
+pub(super) struct LimitUpdater<'a> {
+    client: Client,
+    options: &'a Options,
+    /// The update in flight. A failed one is retried after the next status.
+    update: Option<Completion<()>>,
+    last_error: String,
+}
+
+impl<'a> LimitUpdater<'a> {
+    pub(super) fn new(client: Client, options: &'a Options) -> Self {
+        Self { client, options, update: None, last_error: String::new() }
+    }
+
+    /// Waits briefly for a raised size limit to take effect, so that the first clients get it.
+    pub(super) fn wait_for_first_update(&mut self) {
+        if self.options.jute_maxbuffer.is_none() {
+            return;
+        }
+        let Some(Ok(status)) = self.client.status().wait_timeout(FIRST_UPDATE_MAX) else { return };
+        // The local state may lag behind the log, so only a linearizable read shows the limits.
+        if status.belongs && self.wanted(&status) != status.limits {
+            let read = self.client.exists(&quorate::Path::root(), Consistency::Linearizable);
+            let Some(Ok(_)) = { read }.wait_timeout(FIRST_UPDATE_MAX) else { return };
+            let Some(Ok(status)) = self.client.status().wait_timeout(FIRST_UPDATE_MAX) else {
+                return;
+            };
+            self.update(&status);
+            self.update.take_if(|it| it.wait_timeout(FIRST_UPDATE_MAX).is_some());
+        }
+    }
+
+    /// Starts an update if one is needed. Never blocks.
+    pub(super) fn update(&mut self, status: &Status) {
+        if let Some(update) = &mut self.update {
+            let Some(result) = update.try_take() else { return };
+            self.update = None;
+            let error = result.err().map(|it| it.to_string()).unwrap_or_default();
+            if !error.is_empty() && error != self.last_error {
+                eprintln!("warning: cannot update the limits of the cluster, retrying: {error}");
+            }
+            self.last_error = error;
+            // `status` may predate the update.
+            return;
+        }
+        let is_current = status.leader.is_some() && status.applied == status.commit;
+        let wanted = self.wanted(status);
+        if status.belongs && status.waiting.is_none() && is_current && wanted != status.limits {
+            self.update = Some(self.client.set_limits(wanted));
+        }
+    }
+
+    /// Any server raises the size limit, and none lowers it. Only the leader applies the other
+    /// options, so that servers with different options do not undo each other's changes.
+    fn wanted(&self, status: &Status) -> Limits {
+        let (own, mut wanted) = (self.options.limits(), status.limits.clone());
+        if self.options.jute_maxbuffer > Some(wanted.payload_bytes_max) {
+            wanted.payload_bytes_max = own.payload_bytes_max;
+            wanted.window_bytes_max = wanted.window_bytes_max.max(own.window_bytes_max);
+        }
+        if status.leader == Some(status.id) {
+            let Options { enforce_quota, container_interval_ms, .. } = *self.options;
+            wanted.quotas_only_warn = enforce_quota.map_or(wanted.quotas_only_warn, |it| !it);
+            wanted.container_grace = container_interval_ms.unwrap_or(wanted.container_grace);
+        }
+        wanted
+    }
+}
+
+/// The shortest session timeout that the cluster grants. It does not depend on `--tick-ms`, because
+/// it must be the same on all members, while `--tick-ms` may differ.
+pub(super) const TIMEOUT_MIN: Duration = Duration::from_secs(1);
+pub(super) const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3600);
+/// The highest allowed value. ZooKeeper clients cannot delete a subtree, so this only limits the
+/// size of a subtree on which a quota is set.
+const SUBTREE_NODES_MAX: usize = 1 << 20;
+/// The ratio of a session's reply window to the packet size. A deletion takes 19 bytes in a packet
+/// and its result counts as 192, so all results of one packet fit in half of the window.
+const RESULTS_OF_PACKET: usize = 32;
+/// The timeout of each step of the first update. Without a quorum, the server must still start.
+const FIRST_UPDATE_MAX: Duration = Duration::from_secs(1);

@@ -1,0 +1,56 @@
+//! Binds an address that may become available only after startup. The DNS name of a new pod does
+//! not resolve immediately, and may still point to the previous pod.
+
+use std::{
+    io,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _},
+    sync::atomic::{AtomicBool, Ordering},
+    thread,
+    time::Duration,
+};
+
+/// Resolves and binds the address of an option. Retries while the name does not resolve, or
+/// resolves to another machine.
+///
+/// # Errors
+///
+/// Fails if the address cannot be bound for another reason, or if `stop` is set.
+pub(crate) fn listen<T>(
+    (option, address): (&str, &str),
+    stop: &AtomicBool,
+    look_up: impl Fn(&str) -> io::Result<Vec<SocketAddr>>,
+    bind: impl Fn(&[SocketAddr]) -> io::Result<T>,
+) -> Result<T, String> {
+    let is_name = address.parse::<SocketAddr>().is_err();
+    let mut told = String::new();
+    while !stop.load(Ordering::Acquire) {
+        let error = match look_up(address) {
+            Ok(found) => match bind(&found) {
+                Err(error) if is_name && error.kind() == io::ErrorKind::AddrNotAvailable => error,
+                ended => return ended.map_err(|error| format!("{option} {address}: {error}")),
+            },
+            Err(error) => error,
+        };
+        let waits = format!("{option} {address} is not available yet, retrying: {error}");
+        if waits != told {
+            eprintln!("{waits}");
+            told = waits;
+        }
+        thread::park_timeout(PAUSE);
+    }
+    Err(format!("stopped before {option} {address} became available"))
+}
+
+/// Resolves `address` to all of its socket addresses. The host `*` stands for the wildcard addresses
+/// of IPv6 and IPv4.
+pub(crate) fn look_up(address: &str) -> io::Result<Vec<SocketAddr>> {
+    if let Some(Ok(port)) = address.strip_prefix("*:").map(str::parse::<u16>) {
+        return Ok(vec![
+            (Ipv6Addr::UNSPECIFIED, port).into(),
+            (Ipv4Addr::UNSPECIFIED, port).into(),
+        ]);
+    }
+    Ok(address.to_socket_addrs()?.collect())
+}
+
+const PAUSE: Duration = Duration::from_millis(500);

@@ -1,0 +1,76 @@
+//! The options of the port for ZooKeeper clients, and the addresses that it publishes.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use quorate::{
+    NodeId,
+    node::Status,
+    zookeeper::{ListenerOptions, ServerAddress},
+};
+use slog::Logger;
+
+use super::{
+    Failure, Options, ids,
+    limits::{TIMEOUT_MAX, TIMEOUT_MIN},
+};
+
+type Published = BTreeMap<NodeId, ServerAddress>;
+
+impl Options {
+    pub(super) fn listener(&self, logger: &Logger) -> Result<ListenerOptions, Failure> {
+        if self.client.is_none() && self.secure_client.is_none() {
+            return Err("--client is missing: name an address for ZooKeeper clients".into());
+        }
+        let mut options = ListenerOptions::default();
+        let connection = &mut options.connection;
+        let tick = self.tick_ms.unwrap_or(TICK);
+        let ticks = |count| tick.saturating_mul(count).clamp(TIMEOUT_MIN, TIMEOUT_MAX);
+        connection.timeout_min = self.session_min_ms.unwrap_or(ticks(2));
+        connection.timeout_max = self.session_max_ms.unwrap_or(ticks(20));
+        connection.super_digest = self.super_digest.as_ref().map(|it| it.text.clone());
+        connection.packet_bytes_max = self.limits().payload_bytes_max;
+        options.servers = self.configured_addresses();
+        options.connections_max = self.connections.unwrap_or(options.connections_max);
+        options.connections_of_address_max =
+            self.connections_of_address.unwrap_or(options.connections_of_address_max);
+        options.words = self.words.clone().unwrap_or(options.words);
+        options.allows_reconfig = self.reconfig.unwrap_or(true);
+        options.drain_max = DRAIN_MAX;
+        options.data_dir = Some(std::path::absolute(self.data()?)?);
+        #[cfg(feature = "tls")]
+        {
+            options.secure = self.secure_port(logger)?;
+        }
+        #[cfg(not(feature = "tls"))]
+        self.check_no_tls(logger)?;
+        Ok(options)
+    }
+
+    /// Returns the addresses to publish in `/zookeeper/config`. A member that has replaced another
+    /// inherits its addresses.
+    pub(super) fn published(&self, status: &Status, recorded: &Published) -> Published {
+        let configured = self.configured_addresses();
+        let address = |id: NodeId| {
+            let inherit = |from: &Published| {
+                from.iter().find(|(it, _)| ids::is_same_server(**it, id)).map(|it| it.1.clone())
+            };
+            let unrecorded = || inherit(recorded).filter(|_| !recorded.contains_key(&id));
+            configured.get(&id).cloned().or_else(|| inherit(&configured)).or_else(unrecorded)
+        };
+        status.members.keys().filter_map(|&id| Some((id, address(id)?))).collect()
+    }
+
+    fn configured_addresses(&self) -> Published {
+        let servers = self.voters().into_iter().chain(self.observers.clone().unwrap_or_default());
+        let address = |(id, peer)| {
+            let mut address = ServerAddress::new(peer);
+            address.client = self.clients.as_ref().and_then(|it| it.get(&id).cloned());
+            (id, address)
+        };
+        servers.map(address).collect()
+    }
+}
+
+const TICK: Duration = Duration::from_secs(2);
+/// Long enough for a slow disk, and within the stop timeout of service managers.
+const DRAIN_MAX: Duration = Duration::from_secs(5);

@@ -1,0 +1,166 @@
+//! Starts the member of a server: as a founder, as one that joins, or from its existing store.
+
+use std::{io, sync::atomic::AtomicBool};
+
+use quorate::{
+    ClusterId, Config, NodeId,
+    driver::{Driver, Host, Inbox, MemoryNetwork},
+    node::Ended,
+    tcp::{TcpError, TcpTransport},
+};
+use slog::Logger;
+
+use super::{
+    CLUSTER, Failure, Options,
+    existing::{self, ZooKeeperData},
+    ids,
+    listen::{listen, look_up},
+    peers::Peers,
+    store::{self, Store},
+    waits,
+};
+
+/// A running member.
+pub(super) struct Member {
+    pub(super) driver: Driver,
+    /// `None` for a server without a peer address, which has no TCP transport.
+    pub(super) peers: Option<Peers>,
+    /// The data because of which the member waits to join instead of bootstrapping.
+    pub(super) unimported: Option<ZooKeeperData>,
+}
+
+/// The way in which the member is started.
+#[derive(Debug)]
+pub(super) enum Start {
+    AsConfigured,
+    /// It joins a cluster, even if the options make it a founder.
+    Joining,
+    /// The cluster has rejected its id for this reason. If its store is empty, it joins under a new
+    /// one.
+    Replacing(Ended),
+}
+
+impl Member {
+    pub(super) fn start(
+        options: &Options,
+        start: Start,
+        logger: &Logger,
+        stop: &AtomicBool,
+    ) -> Result<Self, Failure> {
+        if options.peer.is_none() && !options.servers().is_empty() {
+            return Err("--peer is missing: a server with peers must listen for them".into());
+        }
+        let trust = options.peer.as_ref().map(|_| options.trust(logger)).transpose()?;
+        let (mut store, role, unimported) = open_store(options, start)?;
+        if role == Role::Joiner {
+            store.restored.abandon_bootstrap();
+        }
+        let config = configure(options, &store, role, logger)?;
+        let (Store { id, log, restored }, inbox) = (store, Inbox::new());
+        let Some((address, trust)) = options.peer.as_ref().zip(trust) else {
+            let transport = MemoryNetwork::new().connect(id, inbox.clone());
+            let driver = Driver::spawn(Host::new(config, log, restored, transport, inbox)?)?;
+            return Ok(Self { driver, peers: None, unimported });
+        };
+        let bind = |found: &[_]| {
+            let (cluster, inbox, trust) = (config.cluster(), inbox.clone(), trust.clone());
+            TcpTransport::bind_with(id, cluster, found, inbox, trust).map_err(|error| match error {
+                TcpError::Listen { source } => source,
+                other => io::Error::other(other),
+            })
+        };
+        let transport = listen(address.parts(), stop, look_up, bind)?;
+        let mut given = options.servers();
+        given.entry(options.id()?).or_insert_with(|| address.value.clone());
+        let peers = Some(Peers::new(transport.handle(), id, given));
+        let driver = Driver::spawn(Host::new(config, log, restored, transport, inbox)?)?;
+        Ok(Self { driver, peers, unimported })
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Role {
+    Founder,
+    Joiner,
+}
+
+/// Opens the store, and decides whether its member may bootstrap a cluster.
+fn open_store(
+    options: &Options,
+    start: Start,
+) -> Result<(Store, Role, Option<ZooKeeperData>), Failure> {
+    let (data, id) = (options.data()?, options.id()?);
+    let zookeeper = match options.bootstrap_empty {
+        Some(true) => None,
+        _ => ZooKeeperData::find(options)?,
+    };
+    let refuse_to_hide_data = || {
+        existing::check_no_misplaced_store(data)?;
+        let without_cluster = zookeeper.as_ref().filter(|_| !options.has_other_servers());
+        without_cluster.map_or(Ok(()), |it| Err(it.to_string()))
+    };
+    if !store::exists(data) {
+        // Checking first leaves nothing behind.
+        refuse_to_hide_data()?;
+    }
+    zookeeper.iter().for_each(|it| it.warn_if_newer_than(data));
+    let mut store = Store::open(data, id)?;
+    if store.restored.has_state() {
+        if let Start::Replacing(why) = &start {
+            return Err(waits::stopped(why, options).into());
+        }
+        // Without peers, a store that has joined a cluster is refused as that of a founder.
+        let has_joined = store.restored.is_joiner() && options.peer.is_some();
+        return Ok((store, if has_joined { Role::Joiner } else { Role::Founder }, None));
+    }
+    refuse_to_hide_data()?;
+    let role = match start {
+        Start::Replacing(_) => {
+            let (old, new) = (store.id, ids::replacement(id));
+            eprintln!(
+                "the cluster has known member {old} with other data: rejoining as member {new}"
+            );
+            store.discard(data)?;
+            return Ok((Store::open(data, new)?, Role::Joiner, None));
+        }
+        Start::Joining => Role::Joiner,
+        Start::AsConfigured if store.id != id && options.has_other_servers() => {
+            return Ok((store, Role::Joiner, None));
+        }
+        Start::AsConfigured => {
+            let joins = options.join.is_some() || options.is_observer(id) || zookeeper.is_some();
+            if joins { Role::Joiner } else { Role::Founder }
+        }
+    };
+    if role == Role::Founder && (store.restored.is_joiner() || store.id != id) {
+        store.discard(data)?;
+        store = Store::open(data, id)?;
+    }
+    Ok((store, role, zookeeper))
+}
+
+fn configure(
+    options: &Options,
+    store: &Store,
+    role: Role,
+    logger: &Logger,
+) -> Result<Config, Failure> {
+    let (cluster, id) = (ClusterId::named(CLUSTER), store.id);
+    let voters: Vec<NodeId> = options.voters().into_keys().collect();
+    let config = match role {
+        Role::Joiner => Config::joining(cluster, id),
+        // The founders matter only until the bootstrap is complete.
+        Role::Founder
+            if voters.is_empty() || store.restored.has_state() && !voters.contains(&id) =>
+        {
+            Config::founding(cluster, id, [id])
+        }
+        Role::Founder => Config::founding(cluster, id, voters),
+    };
+    // A server without a peer address cannot have had other members.
+    let at_once = options.peer.is_none() || options.found_at_once == Some(true);
+    let configured: Vec<NodeId> = options.peers.iter().flat_map(|it| it.keys().copied()).collect();
+    let config = config.configured_voters(configured.len()).configured_members(configured);
+    let config = config.id_modulus(ids::MODULUS).logger(logger.clone());
+    Ok(config.limits(options.limits()).found_at_once(at_once).build()?)
+}

@@ -1,0 +1,116 @@
+//! The membership changes that the leader makes by itself.
+//!
+//! It adds observers, replaces the members of servers that have lost their stores, and rebuilds a
+//! cluster that was restored or imported on one server. Each step follows from the current state
+//! alone, so a new leader continues where the previous one stopped.
+
+use std::collections::BTreeMap;
+
+use quorate::{
+    NodeId,
+    client::{Client, Completion},
+    node::Status,
+    tcp::PeerStatus,
+    zookeeper::ServerAddress,
+};
+
+use super::{Options, ids};
+
+pub(super) struct MembershipController<'a> {
+    client: Client,
+    options: &'a Options,
+    /// The change in flight. A failed one is retried after the next status.
+    change: Option<(Change, Completion<()>)>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Change {
+    Add(NodeId),
+    Promote(NodeId),
+    Remove(NodeId),
+}
+
+impl<'a> MembershipController<'a> {
+    pub(super) fn new(client: Client, options: &'a Options) -> Self {
+        Self { client, options, change: None }
+    }
+
+    /// Starts the next change, if any. Never blocks.
+    pub(super) fn update(
+        &mut self,
+        status: &Status,
+        connections: &[PeerStatus],
+        recorded: &BTreeMap<NodeId, ServerAddress>,
+    ) {
+        if let Some((change, completion)) = &mut self.change {
+            match (completion.try_take(), change) {
+                (None, _) => return,
+                (Some(Err(_)), _) => {}
+                (Some(Ok(())), Change::Add(id)) => eprintln!("added member {id} as a learner"),
+                (Some(Ok(())), Change::Promote(id)) => eprintln!("promoted member {id} to voter"),
+                (Some(Ok(())), Change::Remove(id)) => eprintln!("removed the replaced member {id}"),
+            }
+        }
+        self.change = None;
+        if status.leader != Some(status.id) {
+            return;
+        }
+        let replace = |it| replace(status, it, connections, recorded);
+        let change = connections.iter().find_map(replace);
+        self.change = change.or_else(|| self.complete(status, connections)).map(|change| {
+            let completion = match change {
+                Change::Add(id) => self.client.add_learner(id),
+                Change::Promote(id) => self.client.promote(id),
+                Change::Remove(id) => self.client.remove(id),
+            };
+            (change, completion)
+        });
+    }
+
+    /// Returns the next step towards the configured observers and, in a restored cluster, voters.
+    fn complete(&self, status: &Status, connections: &[PeerStatus]) -> Option<Change> {
+        let is_restored = !status.predecessors.is_empty();
+        let is_missing = |id: &&NodeId| {
+            let is_same = |it: &NodeId| ids::is_same_server(*it, **id);
+            let is_voter = is_restored && status.configured.iter().any(is_same);
+            (is_voter || self.options.is_observer(**id))
+                && !status.members.keys().any(is_same)
+                && is_connected(connections, **id)
+        };
+        if let Some(&id) = status.applicants.iter().find(is_missing) {
+            return Some(Change::Add(id));
+        }
+        let mut caught_up = status.configured.intersection(&status.synced).filter(|_| is_restored);
+        let learner = caught_up.find(|id| status.members.get(id).is_some_and(|it| !it.voter))?;
+        Some(Change::Promote(*learner))
+    }
+}
+
+/// Returns the next step if the server of the member `old` now answers with another id.
+///
+/// The old member is removed last, because until then it shows whether the new one should vote.
+fn replace(
+    status: &Status,
+    old: &PeerStatus,
+    connections: &[PeerStatus],
+    recorded: &BTreeMap<NodeId, ServerAddress>,
+) -> Option<Change> {
+    let votes = status.members.get(&old.peer)?.voter;
+    let new = old.answered_by.filter(|it| ids::is_same_server(*it, old.peer))?;
+    // Only a completed handshake authenticates the new id.
+    if new != status.id && !is_connected(connections, new) {
+        return None;
+    }
+    let Some(member) = status.members.get(&new) else {
+        return status.applicants.contains(&new).then_some(Change::Add(new));
+    };
+    if votes && !member.voter {
+        return status.synced.contains(&new).then_some(Change::Promote(new));
+    }
+    let has_address = recorded.contains_key(&new) || !recorded.contains_key(&old.peer);
+    has_address.then_some(Change::Remove(old.peer))
+}
+
+fn is_connected(connections: &[PeerStatus], id: NodeId) -> bool {
+    connections.iter().any(|it| it.peer == id && it.connected)
+}

@@ -1,0 +1,98 @@
+//! Opening and discarding the store in a data directory.
+
+use std::{
+    fs::{self, File},
+    io,
+    path::Path,
+    sync::Arc,
+};
+
+use quorate::{
+    ClusterId, NodeId,
+    driver::Log,
+    node::Restored,
+    wal::{OsFs, WalError, is_store_file},
+};
+use rustix::{
+    fs::{FlockOperation, flock},
+    io::Errno,
+};
+
+use super::{CLUSTER, Failure, ids};
+
+/// An open store, which locks its directory.
+pub(crate) struct Store {
+    /// The member id that the store belongs to.
+    pub(crate) id: NodeId,
+    pub(crate) log: Log,
+    pub(crate) restored: Restored,
+}
+
+impl Store {
+    /// Opens the store of the server with the id `id`, under the member id that it has last taken.
+    /// Creates a store for `id` if there is none.
+    pub(crate) fn open(dir: &Path, id: NodeId) -> Result<Self, Failure> {
+        if dir.join(INCOMPLETE).exists() {
+            let removed = lock(dir).and_then(|_lock| change_files(dir, || remove_files(dir)));
+            removed.map_err(|error| format!("{}: {error}", dir.display()))?;
+        }
+        let open = |id| {
+            let (log, restored) = Log::open(Arc::new(OsFs), dir, ClusterId::named(CLUSTER), id)?;
+            Ok(Self { id, log, restored })
+        };
+        Ok(match open(id) {
+            Err(WalError::OtherNode { found, .. }) if ids::is_same_server(found, id) => {
+                open(found)?
+            }
+            opened => opened?,
+        })
+    }
+
+    /// Deletes a store that holds no cluster state. Other files in `dir` are kept.
+    pub(crate) fn discard(self, dir: &Path) -> Result<(), Failure> {
+        assert!(!self.restored.has_state(), "only an empty store may be discarded");
+        let removed = change_files(dir, || remove_files(dir));
+        Ok(removed.map_err(|error| format!("{}: {error}", dir.display()))?)
+    }
+}
+
+/// Returns `true` if `dir` contains files of a store.
+pub(crate) fn exists(dir: &Path) -> bool {
+    let mut entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.any(|it| it.file_name().to_str().is_some_and(is_store_file))
+}
+
+/// Takes the lock that an open store holds.
+pub(crate) fn lock(dir: &Path) -> io::Result<File> {
+    let file = File::options().create(true).append(true).open(dir.join(LOCK))?;
+    match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+        Err(Errno::WOULDBLOCK) => Err(io::Error::other("another process uses the directory")),
+        locked => Ok(locked.map(|()| file)?),
+    }
+}
+
+/// Adds or removes the files of a store. If `change` is interrupted, the next [`Store::open`] finds
+/// no store instead of a damaged one. The caller must hold the lock.
+pub(crate) fn change_files(dir: &Path, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    let sync = || File::open(dir)?.sync_all();
+    File::create(dir.join(INCOMPLETE))?;
+    sync()?;
+    change()?;
+    sync()?;
+    fs::remove_file(dir.join(INCOMPLETE))?;
+    sync()
+}
+
+fn remove_files(dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        if entry.file_name().to_str().is_some_and(is_store_file) {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+/// The file that marks the files of the store as incomplete.
+const INCOMPLETE: &str = "INCOMPLETE";
+pub(crate) const LOCK: &str = "LOCK";

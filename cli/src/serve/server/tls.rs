@@ -1,0 +1,122 @@
+//! The certificates of the member port and of the TLS client port. Flags override `zoo.cfg`.
+
+use std::path::PathBuf;
+
+use quorate::{
+    tls::{Certificates, MemberCertificates, TlsError, TlsVersion},
+    zookeeper::SecurePort,
+};
+use slog::Logger;
+
+use super::{CLUSTER, Failure, Options, TlsSettings, listen::look_up};
+
+impl Options {
+    /// Returns the configuration of the TLS client port, if there is one.
+    pub(super) fn secure_port(&self, logger: &Logger) -> Result<Option<SecurePort>, Failure> {
+        let Some(address) = &self.secure_client else { return Ok(None) };
+        let (name, value) = address.parts();
+        let addresses = look_up(value).map_err(|error| format!("{name} {value}: {error}"))?;
+        let takes_anybody = self.clients_without_certificate == Some(true);
+        let verifies = !(takes_anybody && self.zoo_cfg.ignores_client_certificates);
+        let certificates = self.load(name, "ssl.", &self.zoo_cfg.client_tls, verifies)?;
+        let mut port = SecurePort::new(addresses, certificates);
+        port.takes_anybody = takes_anybody;
+        port.logger = logger.clone();
+        Ok(Some(port))
+    }
+
+    /// Returns the certificates with which members authenticate each other, if they do.
+    pub(super) fn member_certificates(&self) -> Result<Option<MemberCertificates>, Failure> {
+        if self.member_tls == Some(false) {
+            return Ok(None);
+        }
+        let Some(settings) = &self.zoo_cfg.quorum_tls else {
+            let shared = self.shared_certificates()?;
+            return Ok(shared.map(|it| MemberCertificates::new(it, CLUSTER)).transpose()?);
+        };
+        let certificates = self.load("sslQuorum", "ssl.quorum.", settings, true)?;
+        // The CA of --authorities may also issue certificates for the same hosts to clients.
+        let needs_member_name = self.certificate.is_some() && certificates.has_member_name(CLUSTER);
+        let members = MemberCertificates::new(certificates, CLUSTER)?;
+        Ok(Some(match &self.zoo_cfg.verified_hosts {
+            _ if needs_member_name => members,
+            Some(hosts) => members.accept_hosts(hosts),
+            None => members.accept_any_name(),
+        }))
+    }
+
+    /// Returns the certificates of the client port, if members use them too.
+    fn shared_certificates(&self) -> Result<Option<Certificates>, Failure> {
+        let TlsSettings { key_store, trust_store, .. } = &self.zoo_cfg.client_tls;
+        let (key_store, trust_store) = (key_store.clone(), trust_store.clone());
+        let files = TlsSettings { key_store, trust_store, ..TlsSettings::default() };
+        let load = |user| self.load(user, "ssl.", &files, true);
+        if self.member_tls == Some(true) {
+            return load("--member-tls").map(Some);
+        }
+        if self.certificate.is_some() || self.key.is_some() {
+            return load("TLS between servers").map(Some);
+        }
+        // Release 0.2 uses a key store in PEM format between members, regardless of `sslQuorum`.
+        // That has worked only with the name of members in the certificate.
+        let is_pem =
+            files.key_store.as_ref().is_some_and(|it| it.extension() == Some("pem".as_ref()));
+        if is_pem && (files.trust_store.is_some() || self.authorities.is_some()) {
+            let certificates = load("ssl.keyStore.location")?;
+            return Ok(certificates.has_member_name(CLUSTER).then_some(certificates));
+        }
+        match self.authorities.is_some() && self.secure_client.is_none() {
+            true => Err("--authorities requires --certificate and --key".into()),
+            false => Ok(None),
+        }
+    }
+
+    /// Loads the files that the setting `user` requires. The keys of `settings` start with `prefix`.
+    fn load(
+        &self,
+        user: &str,
+        prefix: &str,
+        settings: &TlsSettings,
+        verifies_peers: bool,
+    ) -> Result<Certificates, Failure> {
+        let choose =
+            |flag: &str, given: &Option<PathBuf>, store: &str, stored: &Option<PathBuf>| {
+                let key = format!("{prefix}{store}.location");
+                match (given, stored) {
+                    (Some(path), _) => Ok((flag.to_owned(), path.clone())),
+                    (None, Some(path)) => Ok((key, path.clone())),
+                    (None, None) if self.zoo_cfg.file.is_none() => {
+                        Err(format!("{user} requires {flag}"))
+                    }
+                    (None, None) => Err(format!("{user} requires {key} or {flag}")),
+                }
+            };
+        let mut files = vec![
+            choose("--certificate", &self.certificate, "keyStore", &settings.key_store)?,
+            choose("--key", &self.key, "keyStore", &settings.key_store)?,
+        ];
+        let mut builder = Certificates::builder(&files[0].1, &files[1].1);
+        if verifies_peers {
+            let file =
+                choose("--authorities", &self.authorities, "trustStore", &settings.trust_store)?;
+            builder = builder.authorities(&file.1);
+            files.push(file);
+        }
+        let tls12 = (!settings.disables_tls12).then_some(TlsVersion::Tls12);
+        let tls13 = (!settings.disables_tls13).then_some(TlsVersion::Tls13);
+        builder = builder.versions(tls12.into_iter().chain(tls13));
+        if let Some(names) = &settings.cipher_suites {
+            builder = builder.cipher_suites(names);
+        }
+        builder.load().map_err(|error| {
+            let name = match &error {
+                TlsError::File { path, .. } | TlsError::Certificate { path, .. } => {
+                    files.iter().find(|it| it.1 == *path).map(|it| it.0.clone())
+                }
+                TlsError::NoCipherSuite { .. } => Some(format!("{prefix}ciphersuites")),
+                _ => None,
+            };
+            format!("{}: {error}", name.as_deref().unwrap_or(user)).into()
+        })
+    }
+}

@@ -1,0 +1,98 @@
+//! Reports why the member waits or has stopped, with the commands that help.
+
+use std::time::Duration;
+
+use quorate::node::{DiskFault, Ended, Status, Waiting};
+
+use super::{Options, existing::ZooKeeperData};
+
+/// Prints the reason for a wait whenever it changes.
+pub(super) struct WaitReporter<'a> {
+    options: &'a Options,
+    unimported: Option<ZooKeeperData>,
+    /// Short waits at the start are normal, and are not reported.
+    quiet_until: Duration,
+    reported: Option<String>,
+}
+
+impl<'a> WaitReporter<'a> {
+    pub(super) fn new(
+        options: &'a Options,
+        unimported: Option<ZooKeeperData>,
+        now: Duration,
+    ) -> Self {
+        Self { options, unimported, quiet_until: now + QUIET, reported: None }
+    }
+
+    pub(super) fn report(&mut self, status: &Status, now: Duration) {
+        if now < self.quiet_until {
+            return;
+        }
+        let text = status.waiting.as_ref().map(|it| self.describe(it, status));
+        match (&self.reported, &text) {
+            (reported, Some(text)) if reported.as_ref() != Some(text) => eprintln!("{text}"),
+            (Some(_), None) => eprintln!("no longer waiting"),
+            _ => {}
+        }
+        self.reported = text;
+    }
+
+    fn describe(&self, waiting: &Waiting, status: &Status) -> String {
+        let id = status.id;
+        let add = format!(
+            "as a superuser, run `quorate members add {id}` and `quorate members promote {id}`, or \
+             send ZooKeeper's `reconfig`"
+        );
+        match (waiting, &self.unimported) {
+            (Waiting::Admission, Some(data)) => {
+                format!("waiting to join the server that has imported the data. {data}")
+            }
+            (Waiting::Admission, None) if self.options.is_observer(id) => format!(
+                "waiting to be added as an observer: the leader does so if its own configuration \
+                 lists server {id}"
+            ),
+            (Waiting::Admission, None) if Some(id) != self.options.id => format!(
+                "waiting for the leader to replace the previous member of this server. If another \
+                 process has the same id, give this one its own. If that member was removed: \
+                 {add}. {LOST_QUORUM}"
+            ),
+            (Waiting::Admission, None) => format!("{waiting}; {add}"),
+            (Waiting::Unlisted(_), _) => {
+                let mut others = self.options.voters();
+                others.remove(&id);
+                let others: Vec<_> = others.iter().map(|(id, it)| format!("{id}={it}")).collect();
+                let others = others.join(",");
+                format!(
+                    "{waiting}. To join, restart this server with `--join {others}`; then, {add}"
+                )
+            }
+            (Waiting::Voters(_), _) => format!("{waiting}. {LOST_QUORUM}"),
+            _ => waiting.to_string(),
+        }
+    }
+}
+
+/// Returns the error message for a member that has stopped.
+pub(super) fn stopped(why: &Ended, options: &Options) -> String {
+    let is_store_unusable = matches!(
+        why,
+        Ended::Wiped { .. }
+            | Ended::RolledBack { .. }
+            | Ended::Forgot { .. }
+            | Ended::Removed { .. }
+            | Ended::DiskFailed { fault: DiskFault::Damaged, .. }
+    );
+    match options.data.as_ref().filter(|_| is_store_unusable && options.has_other_servers()) {
+        Some(data) => format!(
+            "the member has stopped: {why}. This server takes a new id by itself if you move {} \
+             away and start it again",
+            data.display()
+        ),
+        None => format!("the member has stopped: {why}"),
+    }
+}
+
+const LOST_QUORUM: &str = "If a majority of the voters have lost their data for good, run `quorate \
+    backup FILE` against a remaining server, stop all servers, move their stores away, run `quorate \
+    restore FILE --id N --data DIR` on one, and start them all";
+const QUIET: Duration = Duration::from_secs(1);

@@ -1,0 +1,175 @@
+//! The id of the server, its ports, and the addresses of the others.
+
+use std::{collections::BTreeMap, io, path::Path};
+
+use quorate::NodeId;
+
+use super::{
+    Keys, ZooCfg, fill, listen_address,
+    server_line::{self, ClientPort, ServerLine},
+};
+use crate::{
+    properties,
+    serve::server::{Addresses, ListenAddress, ids},
+};
+
+type Servers = BTreeMap<NodeId, ServerLine>;
+
+impl ZooCfg {
+    /// Returns the hosts of all servers.
+    pub(super) fn read_ensemble(&mut self, keys: &mut Keys) -> Result<Vec<String>, String> {
+        let mut servers = Servers::new();
+        for (key, value) in keys.with_prefix("server.") {
+            let id = member_id(&key["server.".len()..])
+                .ok_or_else(|| format!("{key}: N in server.N must be a number of 0 or more"))?;
+            let line = ServerLine::parse(&key, &value)?;
+            if line.has_more_addresses {
+                self.remarks.push(format!("{key}: only the first address is used"));
+            }
+            if let Some(other) = servers.insert(id, line) {
+                return Err(format!("{} and {key} must have different numbers", other.key));
+            }
+        }
+        let standalone_enabled = keys.boolean("standaloneEnabled")?.unwrap_or(true);
+        let is_standalone = servers.is_empty() || servers.len() == 1 && standalone_enabled;
+        let id = self.own_id(&servers, is_standalone)?;
+        self.options.id = Some(id);
+        let own = servers.get(&id);
+        self.read_client_ports(keys, own)?;
+        let on_all_addresses = keys.boolean("quorumListenOnAllIPs")?.unwrap_or(false);
+        match own {
+            Some(own) => self.set_peers(&servers, own, on_all_addresses, is_standalone)?,
+            None if self.options.peer.is_some() => {}
+            None => self.remarks.push(format!("no server.{}: {NO_PEER_PORT}", ids::server(id))),
+        }
+        // A wildcard stands for this machine, which the others know by its name.
+        let own_name = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let host = |it: ServerLine| match server_line::is_wildcard(&it.host) {
+            true => own_name.clone(),
+            false => it.host,
+        };
+        Ok(servers.into_values().map(host).collect())
+    }
+
+    fn own_id(&self, servers: &Servers, is_standalone: bool) -> Result<NodeId, String> {
+        let file = self.options.zoo_cfg.data_dir.as_ref().map(|it| it.join("myid"));
+        let (name, id) = match (self.options.id, &file) {
+            (Some(id), _) => ("--id", Some(id)),
+            (None, Some(file)) => ("myid", read_myid(file)?),
+            (None, None) => ("myid", None),
+        };
+        match (id, servers.keys().next()) {
+            (Some(id), first) if first.is_none() || servers.contains_key(&id) => Ok(id),
+            // A standalone ZooKeeper does not read the file.
+            (_, Some(&only)) if is_standalone && self.options.id.is_none() => Ok(only),
+            (Some(id), _) => {
+                Err(format!("{name} is {0}, but there is no server.{0}", ids::server(id)))
+            }
+            (None, None) => Ok(NodeId::new(1).expect("it is not 0")),
+            (None, Some(_)) => {
+                let file = file.as_deref().unwrap_or(Path::new("myid")).display();
+                Err(format!("{file} must contain the id of this server"))
+            }
+        }
+    }
+
+    fn read_client_ports(
+        &mut self,
+        keys: &mut Keys,
+        own: Option<&ServerLine>,
+    ) -> Result<(), String> {
+        let plain = own.and_then(|it| Some((&*it.key, it.client.as_ref()?)));
+        let plain = self.client_port(keys, "clientPort", plain)?;
+        let secure = own.and_then(|it| Some((&*it.key, it.secure_client.as_ref()?)));
+        let secure = self.client_port(keys, "secureClientPort", secure)?;
+        fill(&mut self.options.client, plain);
+        fill(&mut self.options.secure_client, secure);
+        match (&self.options.client, &self.options.secure_client) {
+            (None, None) => Err("clientPort is missing".to_owned()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Combines the keys for a port with the server's own line. A host in either one restricts it.
+    fn client_port(
+        &mut self,
+        keys: &mut Keys,
+        key: &str,
+        line: Option<(&str, &ClientPort)>,
+    ) -> Result<Option<ListenAddress>, String> {
+        let host_key = format!("{key}Address");
+        let validate = |text: String| {
+            server_line::host_of(&text).ok_or_else(|| {
+                format!("{host_key} must be a host name or IP address, not `{text}`")
+            })
+        };
+        let host = keys.text(&host_key).map(validate).transpose()?;
+        let host = host.filter(|it| !server_line::is_wildcard(it));
+        let port = keys.port(key)?;
+        let Some((line_key, line)) = line else {
+            return Ok(port.map(|port| listen_address(key, host.as_deref(), port)));
+        };
+        let differs = port.is_some_and(|it| it != line.port)
+            || host.as_ref().zip(line.host.as_ref()).is_some_and(|(one, other)| one != other);
+        let name = if port.is_some() { key } else { line_key };
+        let host = host.as_deref().or(line.host.as_deref());
+        let address = listen_address(name, host, port.unwrap_or(line.port));
+        if differs {
+            self.remarks.push(format!("{key} and {line_key} differ: using {}", address.value));
+        }
+        Ok(Some(address))
+    }
+
+    fn set_peers(
+        &mut self,
+        servers: &Servers,
+        own: &ServerLine,
+        on_all_addresses: bool,
+        is_standalone: bool,
+    ) -> Result<(), String> {
+        let list = |address: &dyn Fn(&ServerLine) -> Option<String>| -> Addresses {
+            servers.iter().filter_map(|(id, it)| Some((*id, address(it)?))).collect()
+        };
+        let voters = list(&|it| (!it.is_observer).then(|| it.peer_address()));
+        if voters.is_empty() {
+            return Err("at least one server.N must be a participant".to_owned());
+        }
+        let host = match on_all_addresses || server_line::is_wildcard(&own.host) {
+            true if servers.values().any(|it| it.host.contains(':')) => "::",
+            true => "0.0.0.0",
+            false => &own.host,
+        };
+        let value = server_line::join(host, own.peer_port);
+        let options = &mut self.options;
+        fill(&mut options.peer, Some(ListenAddress { name: own.key.clone(), value }));
+        fill(&mut options.peers, Some(voters));
+        fill(&mut options.observers, Some(list(&|it| it.is_observer.then(|| it.peer_address()))));
+        // Curator would connect to the published address. That of a standalone server is often
+        // `localhost`, and ZooKeeper does not publish it.
+        let clients = list(&ServerLine::client_address);
+        let is_complete = clients.len() == servers.len() && !is_standalone;
+        fill(&mut options.clients, is_complete.then_some(clients));
+        Ok(())
+    }
+}
+
+/// Returns `None` if the file is missing or holds no id.
+fn read_myid(file: &Path) -> Result<Option<NodeId>, String> {
+    match std::fs::read(file) {
+        Ok(bytes) => Ok(properties::decode(&bytes).split_whitespace().next().and_then(member_id)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(format!("cannot read {}: {error}", file.display())),
+    }
+}
+
+/// Parses the number of a server, and returns its first member id. Raft has no id 0.
+fn member_id(text: &str) -> Option<NodeId> {
+    match text.parse().ok()? {
+        0 => NodeId::new(ids::MODULUS.get()),
+        number => NodeId::new(number),
+    }
+}
+
+/// The remark for a server without a peer address.
+const NO_PEER_PORT: &str = "ZooKeeper clients are served, but `quorate status` and the other \
+    commands need a peer port; add `server.1=127.0.0.1:2888:3888` to open one";

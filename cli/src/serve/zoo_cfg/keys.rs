@@ -1,0 +1,97 @@
+//! The keys of a `zoo.cfg`, and parsers for their values. Reading a key removes it, so that the
+//! remaining keys are those without effect.
+
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+
+use crate::serve::server::values;
+
+/// The unread keys. As in Java, the last line with a key determines its value.
+pub(super) struct Keys(BTreeMap<String, String>);
+
+type Parser<T> = fn(&str, &str) -> Result<T, String>;
+
+impl Keys {
+    pub(super) fn new(lines: Vec<(String, String)>) -> Self {
+        Self(lines.into_iter().collect())
+    }
+
+    pub(super) fn extend(&mut self, lines: Vec<(String, String)>) {
+        self.0.extend(lines);
+    }
+
+    pub(super) fn contains(&self, key: &str) -> bool {
+        self.0.contains_key(key)
+    }
+
+    pub(super) fn text(&mut self, key: &str) -> Option<String> {
+        self.0.remove(key)
+    }
+
+    /// Reads all keys that start with `prefix`.
+    pub(super) fn with_prefix(&mut self, prefix: &str) -> Vec<(String, String)> {
+        let (matching, rest): (BTreeMap<_, _>, _) =
+            std::mem::take(&mut self.0).into_iter().partition(|(key, _)| key.starts_with(prefix));
+        self.0 = rest;
+        matching.into_iter().collect()
+    }
+
+    pub(super) fn parse<T>(&mut self, key: &str, parser: Parser<T>) -> Result<Option<T>, String> {
+        self.text(key).filter(|it| !it.is_empty()).map(|it| parser(key, &it)).transpose()
+    }
+
+    /// Reads a number that ZooKeeper reads as a system property, which may be hexadecimal or octal.
+    pub(super) fn property<T>(
+        &mut self,
+        key: &str,
+        parser: Parser<T>,
+    ) -> Result<Option<T>, String> {
+        let Some(text) = self.text(key).filter(|it| !it.is_empty()) else { return Ok(None) };
+        let prefixes = [("0x", 16), ("0X", 16), ("#", 16), ("0", 8)];
+        let decode = |(prefix, radix)| u64::from_str_radix(text.strip_prefix(prefix)?, radix).ok();
+        let decimal = prefixes.into_iter().find_map(decode).map(|it| it.to_string());
+        parser(key, decimal.as_ref().unwrap_or(&text)).map(Some)
+    }
+
+    /// Reads a path. An empty one counts as absent.
+    pub(super) fn path(&mut self, key: &str) -> Option<PathBuf> {
+        self.text(key).filter(|it| !it.is_empty()).map(PathBuf::from)
+    }
+
+    /// Reads a boolean. Java takes any unknown word for `false`, which would hide a misspelled
+    /// restriction, so such a word is an error.
+    pub(super) fn boolean(&mut self, key: &str) -> Result<Option<bool>, String> {
+        let parse = |text: String| {
+            values::yes(key, &text)
+                .map_err(|_| format!("{key} must be `true` or `false`, not `{text}`"))
+        };
+        self.text(key).filter(|it| !it.is_empty()).map(parse).transpose()
+    }
+
+    /// Reads a duration. -1 stands for the default.
+    pub(super) fn milliseconds(&mut self, key: &str) -> Result<Option<Duration>, String> {
+        self.text(key).filter(|it| it != "-1").map(|it| values::duration(key, &it)).transpose()
+    }
+
+    /// Reads a port. 0 and -1 stand for none.
+    pub(super) fn port(&mut self, key: &str) -> Result<Option<u16>, String> {
+        let port = self.text(key).filter(|it| it != "-1").map(|it| port(key, &it)).transpose()?;
+        Ok(port.filter(|it| *it != 0))
+    }
+
+    pub(super) fn into_names(self) -> impl Iterator<Item = String> {
+        self.0.into_keys()
+    }
+}
+
+pub(super) fn port(key: &str, text: &str) -> Result<u16, String> {
+    text.trim().parse().map_err(|_| format!("{key} must have a port up to 65535, not `{text}`"))
+}
+
+/// Parses a limit on connections. Zero or less means no limit.
+pub(super) fn connections(key: &str, text: &str) -> Result<usize, String> {
+    match text.parse::<i64>() {
+        // The four-letter word `conf` reports the limit, and its readers expect an `int`.
+        Ok(..=0) => Ok(i32::MAX as usize),
+        _ => values::number(key, text),
+    }
+}

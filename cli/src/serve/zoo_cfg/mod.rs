@@ -1,0 +1,156 @@
+//! Reads `zoo.cfg` as Apache ZooKeeper does.
+//!
+//! Invariant: each key is applied, is reported in a remark, or stops the start. A key that restricts
+//! access is never merely reported.
+
+mod ensemble;
+mod keys;
+mod remarks;
+mod security;
+mod server_line;
+#[cfg(test)]
+mod tests;
+
+use std::path::{Path, PathBuf};
+
+use quorate::zookeeper::Word;
+
+use super::server::{self, ListenAddress, Options, existing::STORE_DIR};
+use crate::{ended::Failure, properties};
+use keys::Keys;
+use security::Restriction;
+
+/// The configuration that results from a `zoo.cfg` and the flags.
+#[derive(Debug)]
+pub(crate) struct ZooCfg {
+    pub(crate) options: Options,
+    /// The address for Prometheus.
+    pub(super) http: Option<ListenAddress>,
+    /// Messages for the operator about keys that have no effect.
+    pub(super) remarks: Vec<String>,
+    /// The restrictions that the server cannot enforce.
+    restrictions: Vec<Restriction>,
+}
+
+impl ZooCfg {
+    /// Reads `file` without the keys in `ignored`, and fills in what `flags` leave open.
+    pub(crate) fn read(file: &Path, ignored: &[String], flags: Options) -> Result<Self, Failure> {
+        let mut keys = Keys::new(properties::read(file)?);
+        if let Some(dynamic) = keys.text("dynamicConfigFile") {
+            keys.extend(properties::read(Path::new(&dynamic))?);
+        }
+        let mut cfg = Self::parse(keys, ignored, flags)
+            .map_err(|why| Failure::usage(format!("{}: {why}", file.display())))?;
+        cfg.options.zoo_cfg.file = Some(file.to_owned());
+        Ok(cfg)
+    }
+
+    fn parse(mut keys: Keys, ignored: &[String], options: Options) -> Result<Self, String> {
+        let mut cfg = Self { options, http: None, remarks: Vec::new(), restrictions: Vec::new() };
+        for key in ignored.iter().map(|it| it.trim()).filter(|it| keys.text(it).is_some()) {
+            cfg.remarks.push(format!("{key}: ignored because of --ignore-setting"));
+        }
+        cfg.read_directories(&mut keys)?;
+        let hosts = cfg.read_ensemble(&mut keys)?;
+        cfg.read_limits(&mut keys)?;
+        cfg.read_words(&mut keys);
+        cfg.read_metrics(&mut keys)?;
+        cfg.read_security(&mut keys, hosts)?;
+        cfg.remarks.extend(remarks::about(keys.into_names()));
+        Ok(cfg)
+    }
+
+    fn read_directories(&mut self, keys: &mut Keys) -> Result<(), String> {
+        let options = &mut self.options;
+        let data_dir = match keys.text("dataDir") {
+            Some(dir) if dir.is_empty() => return Err("dataDir must not be empty".to_owned()),
+            None if options.data.is_none() => return Err("dataDir is missing".to_owned()),
+            dir => dir.map(PathBuf::from),
+        };
+        let creates = keys.boolean("datadir.autocreate")?.unwrap_or(true);
+        if let Some(dir) = data_dir.as_ref().filter(|it| !creates && !it.is_dir()) {
+            return Err(format!("datadir.autocreate is false, but {} is missing", dir.display()));
+        }
+        // Use a subdirectory, so that ZooKeeper's own files are left untouched.
+        fill(&mut options.data, data_dir.as_ref().map(|it| it.join(STORE_DIR)));
+        options.zoo_cfg.data_dir = data_dir;
+        options.zoo_cfg.data_log_dir = keys.path("dataLogDir");
+        if options.zoo_cfg.data_log_dir.is_some() {
+            let remark = "dataLogDir: only imported; the log and snapshots share one directory";
+            self.remarks.push(remark.to_owned());
+        }
+        Ok(())
+    }
+
+    fn read_limits(&mut self, keys: &mut Keys) -> Result<(), String> {
+        let options = &mut self.options;
+        let min = keys.milliseconds("minSessionTimeout")?;
+        let max = keys.milliseconds("maxSessionTimeout")?;
+        if let Some((min, max)) = min.zip(max).filter(|(min, max)| min > max) {
+            return Err(format!(
+                "minSessionTimeout ({}) must not be larger than maxSessionTimeout ({})",
+                min.as_millis(),
+                max.as_millis()
+            ));
+        }
+        fill(&mut options.session_min_ms, min);
+        fill(&mut options.session_max_ms, max);
+        fill(&mut options.tick_ms, keys.milliseconds("tickTime")?);
+        let per_address = keys.parse("maxClientCnxns", keys::connections)?;
+        fill(&mut options.connections_of_address, per_address);
+        fill(&mut options.connections, keys.property("maxCnxns", keys::connections)?);
+        fill(&mut options.jute_maxbuffer, keys.property("jute.maxbuffer", server::packet_bytes)?);
+        fill(&mut options.enforce_quota, keys.boolean("enforceQuota")?);
+        let interval = keys.milliseconds("znode.container.checkIntervalMs")?;
+        fill(&mut options.container_interval_ms, interval);
+        Ok(())
+    }
+
+    fn read_words(&mut self, keys: &mut Keys) {
+        const KEY: &str = "4lw.commands.whitelist";
+        let Some(list) = keys.text(KEY) else { return };
+        // ZooKeeper always enables `srvr`, which its scripts need.
+        let mut words = std::collections::BTreeSet::from([Word::Srvr]);
+        for name in list.split([',', ';', ' ']) {
+            match Word::list(name) {
+                Some(known) => words.extend(known),
+                None => self.remarks.push(format!("{KEY}: ignoring unknown word {name}")),
+            }
+        }
+        fill(&mut self.options.words, Some(words));
+    }
+
+    fn read_metrics(&mut self, keys: &mut Keys) -> Result<(), String> {
+        const PORT: &str = "metricsProvider.httpPort";
+        let class = keys.text("metricsProvider.className");
+        let host = keys.text("metricsProvider.httpHost");
+        let wants_https = keys.contains("metricsProvider.httpsPort");
+        let port = match (class, keys.port(PORT)?) {
+            (Some(class), _) if !class.ends_with(".PrometheusMetricsProvider") => {
+                let remark = format!("metricsProvider.className: {class} is ignored; use --http");
+                self.remarks.push(remark);
+                None
+            }
+            (Some(_), None) if !wants_https => Some(PROMETHEUS_PORT),
+            (_, port) => port,
+        };
+        self.http = port.map(|port| listen_address(PORT, host.as_deref(), port));
+        Ok(())
+    }
+}
+
+/// Sets an option that no flag has set.
+fn fill<T>(option: &mut Option<T>, value: Option<T>) {
+    if option.is_none() {
+        *option = value;
+    }
+}
+
+/// Returns an address to listen on. As in Java, either wildcard host covers IPv4 and IPv6.
+fn listen_address(key: &str, host: Option<&str>, port: u16) -> ListenAddress {
+    let host = host.filter(|it| !server_line::is_wildcard(it)).unwrap_or("*");
+    ListenAddress { name: key.to_owned(), value: server_line::join(host, port) }
+}
+
+/// The default port of ZooKeeper's `PrometheusMetricsProvider`.
+const PROMETHEUS_PORT: u16 = 7000;

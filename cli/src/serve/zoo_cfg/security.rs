@@ -1,0 +1,224 @@
+//! The keys that restrict access. Each is applied, or recorded as a reason not to start.
+
+use super::{Keys, ZooCfg, fill};
+use crate::serve::server::{self, TlsSettings};
+
+/// A setting that the server cannot enforce.
+#[derive(Debug)]
+pub(super) struct Restriction {
+    key: String,
+    why: &'static str,
+    scope: Scope,
+}
+
+/// The condition under which ignoring a restriction would leave the server more open.
+#[derive(Clone, Copy, Debug)]
+enum Scope {
+    Always,
+    ClientTls,
+    QuorumTls,
+    /// Members do not authenticate each other in another way.
+    UnauthenticatedMembers,
+    Http,
+}
+
+impl ZooCfg {
+    /// Fails if the server would be more open than the file allows. The error names the keys.
+    pub(in crate::serve) fn check_restrictions(&self, serves_http: bool) -> Result<(), String> {
+        let options = &self.options;
+        let allows_tls = options.member_tls != Some(false);
+        let has_quorum_tls = allows_tls && options.zoo_cfg.quorum_tls.is_some();
+        let has_credentials = options.secret_file.is_some()
+            || has_quorum_tls
+            || allows_tls && options.certificate.is_some();
+        let applies = |it: &&Restriction| match it.scope {
+            Scope::Always => true,
+            Scope::ClientTls => options.secure_client.is_some(),
+            Scope::QuorumTls => has_quorum_tls,
+            Scope::UnauthenticatedMembers => {
+                options.peer.is_some()
+                    && (!has_credentials || options.accept_unproven == Some(true))
+            }
+            Scope::Http => serves_http,
+        };
+        let violated: Vec<_> = self.restrictions.iter().filter(applies).collect();
+        if violated.is_empty() {
+            return Ok(());
+        }
+        let reasons =
+            violated.iter().map(|it| format!("{} cannot be enforced: {}. ", it.key, it.why));
+        let keys: Vec<_> = violated.iter().map(|it| &*it.key).collect();
+        let (reasons, keys) = (reasons.collect::<String>(), keys.join(","));
+        Err(format!("{reasons}To start without this protection, pass --ignore-setting {keys}"))
+    }
+
+    /// `hosts` are those of the `server.N` lines.
+    pub(super) fn read_security(
+        &mut self,
+        keys: &mut Keys,
+        hosts: Vec<String>,
+    ) -> Result<(), String> {
+        let digest =
+            keys.parse("DigestAuthenticationProvider.superDigest", server::super_digest)?;
+        fill(&mut self.options.super_digest, digest);
+        fill(&mut self.options.reconfig, keys.boolean("reconfigEnabled")?);
+        for (key, restricts, why, scope) in SWITCHES {
+            if keys.boolean(key)? == Some(restricts) {
+                self.restrict(key, why, scope);
+            }
+        }
+        for (key, harmless, why, scope) in CHOICES {
+            let is_harmless =
+                |text: &String| harmless.iter().any(|it| it.eq_ignore_ascii_case(text));
+            if keys.text(key).is_some_and(|it| !it.is_empty() && !is_harmless(&it)) {
+                self.restrict(key, why, scope);
+            }
+        }
+        for (key, _) in keys.with_prefix("metricsProvider.ssl.") {
+            self.restrict(&key, "metrics are served without TLS", Scope::Http);
+        }
+        // The prefix `ssl.` includes `ssl.quorum.`, so the latter comes first.
+        self.read_quorum_tls(keys, hosts)?;
+        self.read_client_tls(keys)
+    }
+
+    fn read_quorum_tls(&mut self, keys: &mut Keys, hosts: Vec<String>) -> Result<(), String> {
+        let is_required = keys.boolean("sslQuorum")?.unwrap_or(false);
+        let is_unified = keys.boolean("portUnification")?.unwrap_or(false);
+        let verifies_hosts = keys.boolean("ssl.quorum.hostnameVerification")?.unwrap_or(true);
+        // Members always present certificates, and their names are checked in both directions.
+        keys.text("ssl.quorum.clientAuth");
+        keys.text("ssl.quorum.clientHostnameVerification");
+        let settings = self.read_tls(keys, "ssl.quorum.", Scope::QuorumTls)?;
+        let options = &mut self.options;
+        if is_required || is_unified && settings.key_store.is_some() {
+            options.zoo_cfg.quorum_tls = Some(settings);
+            options.zoo_cfg.verified_hosts = verifies_hosts.then_some(hosts);
+            // The permissive mode would also waive a secret, which the file knows nothing about.
+            let is_permissive = is_unified && options.secret_file.is_none();
+            fill(&mut options.accept_unproven, is_permissive.then_some(true));
+        } else if settings.key_store.is_some() {
+            self.remarks.push("ssl.quorum.*: not used, because sslQuorum is not true".to_owned());
+        }
+        Ok(())
+    }
+
+    fn read_client_tls(&mut self, keys: &mut Keys) -> Result<(), String> {
+        let mode = keys.text("ssl.clientAuth").unwrap_or_default();
+        let (is_optional, is_ignored) = match &*mode.to_ascii_lowercase() {
+            "" | "need" => (false, false),
+            "want" => (true, false),
+            "none" => (true, true),
+            _ => {
+                return Err(format!(
+                    "ssl.clientAuth must be `need`, `want` or `none`, not `{mode}`"
+                ));
+            }
+        };
+        fill(&mut self.options.clients_without_certificate, Some(is_optional));
+        self.options.zoo_cfg.ignores_client_certificates = is_ignored;
+        // It concerns ZooKeeper's clients, not its servers.
+        keys.text("ssl.hostnameVerification");
+        self.options.zoo_cfg.client_tls = self.read_tls(keys, "ssl.", Scope::ClientTls)?;
+        Ok(())
+    }
+
+    /// Reads all remaining keys that start with `prefix`.
+    fn read_tls(
+        &mut self,
+        keys: &mut Keys,
+        prefix: &str,
+        scope: Scope,
+    ) -> Result<TlsSettings, String> {
+        let key = |name: &str| format!("{prefix}{name}");
+        let mut settings = TlsSettings {
+            key_store: keys.path(&key("keyStore.location")),
+            trust_store: keys.path(&key("trustStore.location")),
+            cipher_suites: list(keys, &key("ciphersuites")),
+            ..TlsSettings::default()
+        };
+        let [enabled, protocol] =
+            ["enabledProtocols", "protocol"].map(|name| Some((key(name), list(keys, &key(name))?)));
+        if let Some((key, names)) = enabled.or(protocol) {
+            let enables = |version| names.iter().any(|it| it == version || it == "TLS");
+            match (enables("TLSv1.2"), enables("TLSv1.3")) {
+                (false, false) => {
+                    self.restrict(&key, "only TLSv1.2 and TLSv1.3 are supported", scope)
+                }
+                (tls12, tls13) => {
+                    (settings.disables_tls12, settings.disables_tls13) = (!tls12, !tls13)
+                }
+            }
+        }
+        for name in ["crl", "ocsp"] {
+            if keys.boolean(&key(name))? == Some(true) {
+                self.restrict(&key(name), "certificates are not checked for revocation", scope);
+            }
+        }
+        for (key, value) in keys.with_prefix(prefix) {
+            if !value.is_empty() && !HARMLESS_TLS_KEYS.contains(&&key[prefix.len()..]) {
+                self.restrict(&key, "this TLS setting is not supported", scope);
+            }
+        }
+        Ok(settings)
+    }
+
+    fn restrict(&mut self, key: &str, why: &'static str, scope: Scope) {
+        self.restrictions.push(Restriction { key: key.to_owned(), why, scope });
+    }
+}
+
+/// Reads a comma-separated list. An empty one counts as absent.
+fn list(keys: &mut Keys, key: &str) -> Option<Vec<String>> {
+    let text = keys.text(key).filter(|it| !it.is_empty())?;
+    Some(text.split(',').map(|it| it.trim().to_owned()).collect())
+}
+
+/// Boolean keys, each with the value that restricts access.
+const SWITCHES: [(&str, bool, &str, Scope); 6] = [
+    ("sessionRequireClientSASLAuth", true, NO_SASL, Scope::Always),
+    ("enforce.auth.enabled", true, NO_REQUIRED_AUTH, Scope::Always),
+    ("DigestAuthenticationProvider.enabled", false, "`digest` is always enabled", Scope::Always),
+    ("quorum.auth.serverRequireSasl", true, NO_QUORUM_SASL, Scope::UnauthenticatedMembers),
+    ("quorum.auth.learnerRequireSasl", true, NO_QUORUM_SASL, Scope::UnauthenticatedMembers),
+    (
+        "ssl.clientHostnameVerification",
+        true,
+        "host names of clients are not checked",
+        Scope::ClientTls,
+    ),
+];
+
+/// Keys that restrict access, each with the values that do not.
+const CHOICES: [(&str, &[&str], &str, Scope); 4] = [
+    ("requireClientAuthScheme", &[], NO_REQUIRED_AUTH, Scope::Always),
+    (
+        "DigestAuthenticationProvider.digestAlg",
+        &["SHA1", "SHA-1"],
+        "digests use SHA-1",
+        Scope::Always,
+    ),
+    ("ssl.authProvider", &["x509"], NO_CLASSES, Scope::ClientTls),
+    ("authProvider.x509", &[X509_PROVIDER], NO_CLASSES, Scope::ClientTls),
+];
+
+/// TLS keys without their prefix that restrict nothing. The type of a store shows in its contents.
+const HARMLESS_TLS_KEYS: [&str; 8] = [
+    "keyStore.type",
+    "keyStore.password",
+    "keyStore.passwordPath",
+    "trustStore.type",
+    "trustStore.password",
+    "trustStore.passwordPath",
+    "handshakeDetectionTimeoutMillis",
+    "sslProvider",
+];
+
+const NO_SASL: &str = "SASL is not supported; require client certificates with secureClientPort \
+    and no clientPort instead";
+const NO_REQUIRED_AUTH: &str = "clients can open a session without authenticating; require client \
+    certificates with secureClientPort and no clientPort instead";
+const NO_QUORUM_SASL: &str = "SASL is not supported; authenticate the servers with --secret-file \
+    or sslQuorum instead, without accepting unproven ones";
+const NO_CLASSES: &str = "custom Java classes cannot be loaded";
+const X509_PROVIDER: &str = "org.apache.zookeeper.server.auth.X509AuthenticationProvider";

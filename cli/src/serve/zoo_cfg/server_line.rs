@@ -1,0 +1,97 @@
+//! The value of a `server.N` key.
+
+use std::net::IpAddr;
+
+use super::keys::port;
+
+/// `HOST:PORT:PORT[:ROLE][;[HOST:]PORT[;[HOST:]PORT]]`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct ServerLine {
+    pub(super) key: String,
+    /// An IPv6 address has no brackets.
+    pub(super) host: String,
+    pub(super) peer_port: u16,
+    pub(super) is_observer: bool,
+    /// Whether the line has further addresses after `|`.
+    pub(super) has_more_addresses: bool,
+    pub(super) client: Option<ClientPort>,
+    pub(super) secure_client: Option<ClientPort>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct ClientPort {
+    /// `None` for all addresses.
+    pub(super) host: Option<String>,
+    pub(super) port: u16,
+}
+
+impl ServerLine {
+    pub(super) fn parse(key: &str, value: &str) -> Result<Self, String> {
+        let form = || {
+            format!("{key} must have the form HOST:PORT:PORT[:ROLE][;[HOST:]PORT], not `{value}`")
+        };
+        let mut sections = value.split(';').map(str::trim);
+        let addresses = sections.next().unwrap_or_default();
+        let mut first = None;
+        let mut is_observer = false;
+        for address in addresses.split('|').map(str::trim) {
+            let (rest, last) = address.rsplit_once(':').ok_or_else(form)?;
+            let role = last.to_ascii_lowercase();
+            is_observer |= role == "observer";
+            let ports = if role == "observer" || role == "participant" { rest } else { address };
+            let (rest, election_port) = ports.rsplit_once(':').ok_or_else(form)?;
+            let (host, peer_port) = rest.rsplit_once(':').ok_or_else(form)?;
+            election_port.parse::<u16>().map_err(|_| form())?;
+            first.get_or_insert((host_of(host).ok_or_else(form)?, port(key, peer_port)?));
+        }
+        let (host, peer_port) = first.ok_or_else(form)?;
+        let mut next_port = || -> Result<_, String> {
+            let Some(section) = sections.next().filter(|it| !it.is_empty()) else {
+                return Ok(None);
+            };
+            let (host, number) = section.rsplit_once(':').unwrap_or(("0.0.0.0", section));
+            let host = Some(host_of(host).ok_or_else(form)?).filter(|it| !is_wildcard(it));
+            Ok(Some(ClientPort { host, port: port(key, number)? }))
+        };
+        let (client, secure_client) = (next_port()?, next_port()?);
+        if sections.any(|it| !it.is_empty()) {
+            return Err(form());
+        }
+        let (key, has_more_addresses) = (key.to_owned(), addresses.contains('|'));
+        Ok(Self { key, host, peer_port, is_observer, has_more_addresses, client, secure_client })
+    }
+
+    pub(super) fn peer_address(&self) -> String {
+        join(&self.host, self.peer_port)
+    }
+
+    /// Returns the address at which clients on other machines find the server.
+    pub(super) fn client_address(&self) -> Option<String> {
+        let client = self.client.as_ref()?;
+        Some(join(client.host.as_ref().unwrap_or(&self.host), client.port))
+    }
+}
+
+/// Validates a host name or IP address, and removes the brackets around the latter.
+pub(super) fn host_of(text: &str) -> Option<String> {
+    let host = without_brackets(text);
+    let is_name = host.chars().all(|it| it.is_alphanumeric() || "-_.".contains(it));
+    let is_address = host.split('%').next().is_some_and(|it| it.parse::<IpAddr>().is_ok());
+    (!host.is_empty() && (is_name || is_address)).then(|| host.to_owned())
+}
+
+pub(super) fn is_wildcard(host: &str) -> bool {
+    without_brackets(host).parse::<IpAddr>().is_ok_and(|it| it.is_unspecified())
+}
+
+/// Returns `HOST:PORT`, with an IPv6 address in brackets.
+pub(super) fn join(host: &str, port: u16) -> String {
+    match without_brackets(host) {
+        host if host.contains(':') => format!("[{host}]:{port}"),
+        host => format!("{host}:{port}"),
+    }
+}
+
+fn without_brackets(host: &str) -> &str {
+    host.strip_prefix('[').and_then(|it| it.strip_suffix(']')).unwrap_or(host)
+}

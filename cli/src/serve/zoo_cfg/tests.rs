@@ -1,0 +1,173 @@
+//! The meaning of `zoo.cfg` files.
+
+use std::time::Duration;
+
+use quorate::NodeId;
+
+use super::*;
+
+/// Parses `text` for the server with this `myid`.
+fn parse_with(text: &str, myid: &str, ignored: &[&str], flags: Options) -> Result<ZooCfg, String> {
+    let dir = tempfile::tempdir().unwrap();
+    if !myid.is_empty() {
+        std::fs::write(dir.path().join("myid"), myid).unwrap();
+    }
+    let lines = properties::parse(&format!("dataDir={}\n{text}", dir.path().display())).unwrap();
+    let ignored: Vec<_> = ignored.iter().map(|it| (*it).to_owned()).collect();
+    let cfg = ZooCfg::parse(Keys::new(lines), &ignored, flags)?;
+    cfg.check_restrictions(cfg.http.is_some()).map(|()| cfg)
+}
+
+fn parse(text: &str) -> Result<ZooCfg, String> {
+    parse_with(text, "1\n", &[], Options::default())
+}
+
+fn options(text: &str) -> Options {
+    parse(text).unwrap().options
+}
+
+fn listed(addresses: &Option<server::Addresses>) -> String {
+    addresses.iter().flatten().map(|(id, it)| format!("{id}={it} ")).collect()
+}
+
+#[test]
+fn the_client_port_binds_the_narrowest_address_that_is_named() {
+    for (text, expected) in [
+        ("clientPort=2181", "*:2181"),
+        ("clientPort=2999\nclientPort=+2181\nclientPortAddress=0.0.0.0", "*:2181"),
+        ("clientPort=2181\nclientPortAddress=0:0:0:0:0:0:0:1", "[0:0:0:0:0:0:0:1]:2181"),
+        ("server.1=localhost:2888:3888;2181", "*:2181"),
+        ("server.1=a:2888:3888:PARTICIPANT;0.0.0.0:2181", "*:2181"),
+        ("clientPort=2181\nserver.1=a:2888:3888;127.0.0.1:2181", "127.0.0.1:2181"),
+        ("clientPortAddress=127.0.0.1\nserver.1=a:2888:3888;2181", "127.0.0.1:2181"),
+        ("server.1=[::1]:2888:3888;[::1]:2181", "[::1]:2181"),
+    ] {
+        assert_eq!(options(text).client.unwrap().value, expected, "{text}");
+    }
+    for text in
+        ["secureClientPort=2281", "clientPort=0\nsecureClientPort=2281", "server.1=a:1:2;;2281"]
+    {
+        let options = options(text);
+        assert_eq!((options.client, &*options.secure_client.unwrap().value), (None, "*:2281"));
+    }
+}
+
+#[test]
+fn an_ensemble_has_voters_observers_and_a_server_zero() {
+    let text = "server.0=a:1:2;7\nserver.1=0.0.0.0:3:4;8\nserver.2=c:5:6:Observer;d:9";
+    let options = options(text);
+    assert_eq!(listed(&options.peers), "1=0.0.0.0:3 1000000000000=a:1 ");
+    assert_eq!(listed(&options.observers), "2=c:5 ");
+    assert_eq!(listed(&options.clients), "1=0.0.0.0:8 2=d:9 1000000000000=a:7 ");
+    let zero = parse_with(text, "\u{feff}0\r\n", &[], Options::default()).unwrap().options;
+    assert_eq!((zero.id.unwrap().as_u64(), &*zero.peer.unwrap().value), (1_000_000_000_000, "a:1"));
+}
+
+#[test]
+fn a_standalone_server_needs_no_myid_and_publishes_no_client_address() {
+    let cfg = parse_with("server.7=localhost:2888:3888;2181", "", &[], Options::default());
+    let options = cfg.unwrap().options;
+    assert_eq!((options.id, options.clients), (NodeId::new(7), None));
+    let two =
+        parse_with("clientPort=1\nserver.1=a:1:2\nserver.2=b:1:2", "", &[], Options::default());
+    assert!(two.unwrap_err().contains("myid must contain"));
+}
+
+#[test]
+fn numbers_and_words_are_read_as_in_java() {
+    let cfg = parse(
+        "clientPort=2181\nminSessionTimeout=-1\nmaxSessionTimeout=060000\njute.maxbuffer=0x400000\n\
+         maxClientCnxns=2\nmaxClientCnxns=0\nmaxCnxns=010\nenforceQuota=FALSE\nreconfigEnabled=false\n\
+         4lw.commands.whitelist=ruok, reqs\nmetricsProvider.httpPort=7001\nfoo=1\ninitLimit=5",
+    );
+    let ZooCfg { options, http, remarks, .. } = cfg.unwrap();
+    assert_eq!(
+        (options.session_min_ms, options.session_max_ms),
+        (None, Some(Duration::from_secs(60)))
+    );
+    assert_eq!((options.jute_maxbuffer, options.connections), (Some(4 << 20), Some(8)));
+    assert_eq!(options.connections_of_address, Some(i32::MAX as usize));
+    assert_eq!((options.enforce_quota, options.reconfig), (Some(false), Some(false)));
+    assert_eq!(options.words, Some([Word::Ruok, Word::Srvr].into()));
+    assert_eq!(http.unwrap().value, "*:7001");
+    for part in ["unknown word reqs", "unknown key foo", "not needed here: initLimit"] {
+        assert!(remarks.iter().any(|it| it.contains(part)), "{part}: {remarks:?}");
+    }
+}
+
+#[test]
+fn flags_override_the_file() {
+    let flags = Options { id: NodeId::new(2), tick_ms: Some(Duration::ZERO), ..Options::default() };
+    let text = "tickTime=2000\nclientPort=1\nserver.1=a:1:2\nserver.2=b:1:2";
+    let options = parse_with(text, "1", &[], flags).unwrap().options;
+    assert_eq!((&*options.peer.unwrap().value, options.tick_ms), ("b:1", Some(Duration::ZERO)));
+}
+
+#[test]
+fn errors_name_the_key() {
+    for line in [
+        "dataDir=",
+        "clientPort=70000",
+        "clientPortAddress=a b",
+        "tickTime=soon",
+        "jute.maxbuffer=0x7fffffff",
+        "server.x=a:1:2",
+        "server.1=a:1",
+        "server.1=a:1:2:leader",
+        "sslQuorum=ture",
+        "ssl.clientAuth=needed",
+        "DigestAuthenticationProvider.superDigest=super",
+    ] {
+        let error = parse(&format!("clientPort=2181\n{line}")).unwrap_err();
+        assert!(error.starts_with(line.split('=').next().unwrap()), "{line}: {error}");
+    }
+}
+
+#[test]
+fn a_restriction_that_cannot_be_enforced_stops_the_start_unless_it_is_waived() {
+    let base = "secureClientPort=2281\nserver.1=a:1:2\nmetricsProvider.httpPort=7000\n";
+    for lines in [
+        "sessionRequireClientSASLAuth=TRUE",
+        "enforce.auth.enabled=true",
+        "requireClientAuthScheme=sasl",
+        "DigestAuthenticationProvider.enabled=false",
+        "DigestAuthenticationProvider.digestAlg=SHA3-256",
+        "quorum.auth.serverRequireSasl=true",
+        "quorum.auth.learnerRequireSasl=true",
+        "ssl.crl=true",
+        "ssl.enabledProtocols=TLSv1.1",
+        "ssl.authProvider=custom",
+        "ssl.clientHostnameVerification=true",
+        "ssl.context.supplier.class=Custom",
+        "ssl.quorum.ocsp=true\nsslQuorum=true",
+        "metricsProvider.ssl.need.client.auth=true",
+    ] {
+        let (text, key) = (format!("{base}{lines}"), lines.split('=').next().unwrap());
+        let error = parse(&text).unwrap_err();
+        assert!(error.ends_with(&format!("--ignore-setting {key}")), "{error}");
+        parse_with(&text, "1", &[key], Options::default()).unwrap();
+    }
+}
+
+#[test]
+fn a_restriction_of_a_closed_port_or_one_that_is_met_does_not_stop_the_start() {
+    parse("clientPort=1\nssl.crl=true\nssl.quorum.crl=true\nenforce.auth.enabled=false").unwrap();
+    let text = "clientPort=1\nserver.1=a:1:2\nquorum.auth.serverRequireSasl=true";
+    let flags = Options { secret_file: Some("secret".into()), ..Options::default() };
+    parse_with(text, "1", &[], flags).unwrap();
+}
+
+#[test]
+fn tls_settings_are_applied() {
+    let tls = |lines: &str| options(&format!("secureClientPort=2281\nserver.1=a:1:2\n{lines}"));
+    for (mode, is_optional) in [("NEED", false), ("", false), ("Want", true), ("none", true)] {
+        let options = tls(&format!("ssl.clientAuth={mode}"));
+        assert_eq!(options.clients_without_certificate, Some(is_optional), "{mode}");
+    }
+    let settings = tls("ssl.protocol=TLSv1.2\nssl.enabledProtocols=TLSv1.3").zoo_cfg.client_tls;
+    assert!(settings.disables_tls12 && !settings.disables_tls13);
+    let options = tls("sslQuorum=true\nportUnification=true\nssl.quorum.keyStore.location=q.pem");
+    assert_eq!(options.accept_unproven, Some(true));
+    assert_eq!(options.zoo_cfg.verified_hosts.unwrap(), ["a"]);
+    assert_eq!(options.zoo_cfg.quorum_tls.unwrap().key_store, Some("q.pem".into()));
+}

@@ -1,0 +1,80 @@
+//! Membership that follows from `zoo.cfg`.
+
+use super::*;
+
+#[test]
+fn every_disk_is_replaced_in_turn_without_a_command() {
+    let mut servers = Servers::new();
+    let lines = servers.lines(&[0, 1, 2]);
+    (0..3).for_each(|n| servers.start(n, &lines, &[]));
+    servers.wait_for(0, &["set", "/a", "kept"], "");
+    // The last round finds no server under its first id.
+    for n in [2, 1, 0, 2] {
+        servers.kill(n);
+        fs::remove_dir_all(servers.path(n)).unwrap();
+        servers.start(n, &lines, &[]);
+        servers.wait_for_log(n, "rejoining as member");
+        servers.wait_for_voters(&[n]);
+        (0..3).for_each(|n| servers.wait_for(n, &["status"], "3, of which 3 vote"));
+    }
+    (0..3).for_each(|n| servers.kill(n));
+    [0, 2].into_iter().for_each(|n| servers.start(n, &lines, &[]));
+    servers.wait_for(2, &["get", "/a"], "kept");
+    let status = String::from_utf8(servers.run(2, &["status"]).stdout).unwrap();
+    assert!(!status.contains("differ"), "{status}");
+}
+
+#[test]
+fn a_second_process_with_the_same_myid_does_not_replace_a_running_member() {
+    let mut servers = Servers::new();
+    let lines = servers.lines(&[1, 2]);
+    [1, 2].into_iter().for_each(|n| servers.start(n, &lines, &[]));
+    servers.wait_for(1, &["set", "/a", "1"], "");
+    let elsewhere = lines.replace(&servers.peers[2], &servers.peers[3]);
+    servers.start(3, &elsewhere, &["--id", "2"]);
+    servers.wait_for_log(3, "waiting");
+    servers.wait_for(1, &["set", "/a", "2"], "");
+    servers.wait_for(1, &["status"], "2, of which 2 vote");
+    assert!(!exchange(servers.clients[3], "srvr").contains("Mode"));
+}
+
+#[test]
+fn an_observer_becomes_a_learner_and_stays_one_on_a_new_disk() {
+    let mut servers = Servers::new();
+    let lines = servers.lines(&[1, 2]) + &format!("server.3={}:3888:observer", servers.peers[3]);
+    (1..=3).for_each(|n| servers.start(n, &lines, &[]));
+    servers.wait_for_mode(3, &["observer"]);
+    servers.wait_for(3, &["set", "/a", "1"], "");
+    servers.kill(3);
+    fs::remove_dir_all(servers.path(3)).unwrap();
+    servers.start(3, &lines, &[]);
+    servers.wait_for_mode(3, &["observer"]);
+    servers.wait_for(1, &["status"], "3, of which 2 vote");
+}
+
+#[test]
+fn a_wildcard_for_oneself_is_not_published() {
+    let mut servers = Servers::new();
+    for n in [1, 2] {
+        let own = &servers.peers[n];
+        servers.start(
+            n,
+            &servers.lines(&[1, 2]).replace(own, &own.replace("127.0.0.1", "0.0.0.0")),
+            &[],
+        );
+    }
+    let [_, one, two, ..] = &servers.peers;
+    let expected = format!("server.1={one}:0:participant\nserver.2={two}:0:participant");
+    servers.wait_for(1, &["get", "/zookeeper/config"], &expected);
+}
+
+#[test]
+fn a_server_that_is_only_listed_names_the_commands_that_add_it() {
+    let mut servers = Servers::new();
+    [1, 2].into_iter().for_each(|n| servers.start(n, &servers.lines(&[1, 2]), &[]));
+    servers.wait_for_voters(&[1, 2]);
+    servers.start(3, &servers.lines(&[1, 2, 3]), &[]);
+    let [_, one, two, ..] = &servers.peers;
+    servers.wait_for_log(3, &format!("`--join 1={one},2={two}`"));
+    servers.wait_for_log(3, "quorate members add 3");
+}

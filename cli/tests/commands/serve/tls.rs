@@ -1,0 +1,90 @@
+//! The TLS keys of `zoo.cfg`.
+
+use testkit::certificates::Authority;
+
+use super::*;
+
+/// Writes a key store for `name`, and returns the keys with this prefix that refer to it.
+fn stores(authority: &Authority, name: &str, prefix: &str) -> String {
+    let [certificate, key, authorities] = authority.write(&[name], name, 2040);
+    let both = [&key, &certificate].map(|it| fs::read_to_string(it).unwrap()).concat();
+    fs::write(&certificate, both).unwrap();
+    let (store, authorities) = (certificate.display(), authorities.display());
+    format!("{prefix}keyStore.location={store}\n{prefix}trustStore.location={authorities}\n")
+}
+
+#[test]
+fn quorum_tls_accepts_certificates_for_the_listed_hosts_only() {
+    let (mut servers, authority) = (Servers::new(), Authority::new());
+    let lines = servers.lines(&[1, 2]) + "sslQuorum=true\n";
+    let listed = lines.clone() + &stores(&authority, "127.0.0.1", "ssl.quorum.");
+    servers.start(1, &listed, &[]);
+    let unlisted = lines + &stores(&authority, "other", "ssl.quorum.");
+    servers.start(2, &unlisted, &[]);
+    servers.wait_for_log(2, "peers will refuse this member");
+    servers.wait_for_log(1, "CN=other");
+    servers.start(2, &listed, &[]);
+    servers.wait_for_voters(&[1, 2]);
+    assert!(!servers.run(1, &["ls"]).status.success(), "it has no certificate");
+    let files = authority.write(&["operator"], "operator", 2040).map(|it| it.display().to_string());
+    let [certificate, key, authorities] = &files;
+    let tls = ["--certificate", certificate, "--key", key, "--authorities", authorities];
+    let names = ["--cluster", "zookeeper", "--member-hosts", "127.0.0.1", "ls"];
+    servers.wait_for(1, &[&tls[..], &names].concat(), "zookeeper");
+
+    let unverified = unlisted + "ssl.quorum.hostnameVerification=false";
+    [1, 2].into_iter().for_each(|n| servers.start(n, &unverified, &[]));
+    servers.wait_for_voters(&[1, 2]);
+}
+
+#[test]
+fn a_key_store_for_clients_is_used_between_members_only_if_it_has_their_name() {
+    let authority = Authority::new();
+    for (name, is_plaintext) in [("localhost", true), ("member.zookeeper", false)] {
+        let mut servers = Servers::new();
+        servers.start(1, &(servers.lines(&[1]) + &stores(&authority, name, "ssl.")), &[]);
+        servers.wait_for_voters(&[1]);
+        assert_eq!(servers.run(1, &["ls"]).status.success(), is_plaintext, "{name}");
+    }
+}
+
+#[test]
+fn a_tls_only_server_has_no_plaintext_way_in_and_logs_refused_handshakes() {
+    let (mut servers, authority, port) = (Servers::new(), Authority::new(), ports::port());
+    let lines =
+        format!("clientPort=0\nsecureClientPort={port}\nsecureClientPortAddress=127.0.0.1\n");
+    servers.start(
+        1,
+        &(lines + &servers.lines(&[1]) + &stores(&authority, "localhost", "ssl.")),
+        &[],
+    );
+    servers.wait_for_log(1, "serving TLS on");
+    assert!(!servers.log(1).contains("serving on"));
+    assert!(!servers.run(1, &["ls"]).status.success());
+    assert!(!exchange(port, "srvr and more").contains("Mode"));
+    servers.wait_for_log(1, "TLS handshake");
+}
+
+#[test]
+fn an_unusable_tls_setting_is_named() {
+    let (mut servers, authority) = (Servers::new(), Authority::new());
+    let lines = format!("secureClientPort={}\n", ports::port()) + &stores(&authority, "a", "ssl.");
+    let log = servers.refused(1, &(lines.clone() + "ssl.ciphersuites=TLS_RSA_WITH_RC4_128_SHA"));
+    assert!(log.contains("ssl.ciphersuites: ") && log.contains("TLS_AES_128_GCM_SHA256"), "{log}");
+    let store = servers.path("store.jks");
+    fs::write(&store, [0xfe, 0xed, 0xfe, 0xed, 0, 0, 0, 2]).unwrap();
+    let log = servers.refused(1, &format!("{lines}ssl.trustStore.location={}", store.display()));
+    assert!(log.contains("ssl.trustStore.location: ") && log.contains("keytool"), "{log}");
+    let log = servers.refused(1, &(servers.lines(&[1]) + "sslQuorum=true"));
+    assert!(log.contains("sslQuorum requires ssl.quorum.keyStore.location"), "{log}");
+}
+
+#[test]
+fn a_byte_order_mark_in_a_secret_is_reported() {
+    let mut servers = Servers::new();
+    let secret = servers.path("secret").display().to_string();
+    fs::write(&secret, "\u{feff}0123456789abcdef\n").unwrap();
+    servers.start(1, &servers.lines(&[1]), &["--secret-file", &secret]);
+    servers.wait_for_log(1, "byte order mark");
+    servers.wait_for(1, &["--secret-file", &secret, "ls"], "zookeeper");
+}

@@ -1,0 +1,52 @@
+//! Reading certificates and keys from PEM files.
+
+use std::{fs, path::Path};
+
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+
+use super::TlsError;
+
+/// Reads all certificates in a file, which must have at least one.
+pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let wrong = |why: String| TlsError::File { path: path.to_owned(), what: "certificate", why };
+    let text = read(path).map_err(wrong)?;
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+    let found = found.map_err(|error| wrong(error.to_string()))?;
+    if found.is_empty() {
+        return Err(wrong("no PEM certificate section found".to_owned()));
+    }
+    Ok(found)
+}
+
+/// Reads the first private key in a file.
+pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
+    let wrong = |why: String| TlsError::File { path: path.to_owned(), what: "private key", why };
+    let text = read(path).map_err(wrong)?;
+    PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
+        let is_encrypted = ENCRYPTION_MARKERS.iter().any(|it| text.contains(it));
+        wrong(if is_encrypted { ENCRYPTED.to_owned() } else { error.to_string() })
+    })
+}
+
+fn read(path: &Path) -> Result<String, String> {
+    #[expect(clippy::disallowed_methods, reason = "certificates are not read on the event loop")]
+    let bytes = fs::read(path).map_err(|error| error.to_string())?;
+    // Concatenated files can have a byte order mark before each section.
+    let text = String::from_utf8_lossy(&bytes).replace('\u{feff}', "");
+    match bytes[..] {
+        _ if text.contains("-----BEGIN") => Ok(text),
+        [0xfe, 0xed, 0xfe, 0xed, ..] => Err(JKS.to_owned()),
+        [0x30, 0x80..=0x84, ..] => Err(DER.to_owned()),
+        _ => Ok(text),
+    }
+}
+
+/// The markers of PKCS #8 and of OpenSSL's traditional format.
+const ENCRYPTION_MARKERS: [&str; 2] = ["BEGIN ENCRYPTED PRIVATE KEY", "Proc-Type: 4,ENCRYPTED"];
+const ENCRYPTED: &str = "the key is encrypted with a password, which is not supported: decrypt it \
+    with `openssl pkey -in FILE -out plain.key`";
+const JKS: &str = "the file is a Java key store, but must be PEM: convert it with `keytool \
+    -importkeystore -srckeystore FILE -destkeystore store.p12 -deststoretype PKCS12` and `openssl \
+    pkcs12 -in store.p12 -nodes -out store.pem`";
+const DER: &str = "the file is PKCS #12 or DER, but must be PEM: convert it with `openssl pkcs12 \
+    -in FILE -nodes -out store.pem` or `openssl x509 -inform DER -in FILE -out certificate.pem`";
