@@ -64,6 +64,9 @@ pub mod command_line {}
 #[doc = include_str!("../docs/zookeeper.md")]
 pub mod zookeeper {}
 
+#[doc = include_str!("../docs/serving.md")]
+pub mod serving {}
+
 #[doc = include_str!("../docs/building.md")]
 pub mod building {}
 

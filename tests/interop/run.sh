@@ -80,6 +80,7 @@ for members in 1 3; do
     "$cluster" stop
 done
 noted 3 tests/interop/secure.sh
+noted 3 "$INTEROP_PYTHON" tests/interop/migrate.py
 # Into members that have nothing yet.
 "$cluster" start 3
 noted 3 tests/interop/import.sh "$("$cluster" hosts)"
