@@ -31,8 +31,10 @@ pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
 fn read(path: &Path) -> Result<String, String> {
     #[expect(clippy::disallowed_methods, reason = "certificates are not read on the event loop")]
     let bytes = fs::read(path).map_err(|error| error.to_string())?;
-    // Concatenated files can have a byte order mark before each section.
+    // Concatenated files can have a byte order mark before each section, and lack a line break
+    // after it. The parser would skip such a section.
     let text = String::from_utf8_lossy(&bytes).replace('\u{feff}', "");
+    let text = text.replace("----------BEGIN", "-----\n-----BEGIN");
     match bytes[..] {
         _ if text.contains("-----BEGIN") => Ok(text),
         [0xfe, 0xed, 0xfe, 0xed, ..] => Err(JKS.to_owned()),

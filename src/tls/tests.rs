@@ -131,6 +131,16 @@ fn byte_order_marks_are_skipped() {
 }
 
 #[test]
+fn sections_without_a_line_break_between_them_are_read() {
+    let authority = Authority::new();
+    let [certificate, key, authorities] = authority.write(&["member.a"], "one", 2040);
+    let both =
+        [&certificate, &key].map(|it| std::fs::read_to_string(it).unwrap().trim().to_owned());
+    std::fs::write(&key, both.concat()).unwrap();
+    Certificates::from_files(&key, &key, authorities).unwrap();
+}
+
+#[test]
 fn errors_name_encrypted_keys_unsupported_curves_and_version_1() {
     let authority = Authority::new();
     let [certificate, key, authorities] = authority.write(&["member.a"], "one", 2040);

@@ -88,4 +88,4 @@ fn check_stopped(options: &server::Options) -> Result<(), String> {
 
 const AFTER_HELP: &str = "\
 Replace a stopped ZooKeeper: quorate import --config /etc/zookeeper/conf/zoo.cfg
-Copy into a running cluster: quorate import --from-data DIR --to HOST:PORT --to-auth digest:super:PASSWORD";
+Copy into a running cluster: quorate import --from-data DIR --to HOST:PORT";

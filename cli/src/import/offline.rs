@@ -35,7 +35,7 @@ pub(super) fn import(
     limits: Limits,
 ) -> Result<(), Failure> {
     if store::exists(data) {
-        // This fails while a server runs. One that has waited for the import has left an empty store.
+        // This fails while a server runs. One that has waited for the import leaves an empty store.
         let store = Store::open(data, id).map_err(|it| it.to_string())?;
         if store.restored.has_state() {
             let data = data.display();
@@ -72,10 +72,10 @@ fn build(
     limits: Limits,
 ) -> Result<(), Failure> {
     let cluster = ClusterId::named(CLUSTER);
-    let packet_bytes = limits.payload_bytes_max;
+    let data_bytes_max = limits.payload_bytes_max;
     let config = Config::founding(cluster, id, [id]).limits(limits.clone());
     let temporary = start(config, &staging.join("temporary"))?;
-    let image = receive(options, source, &temporary, packet_bytes)?;
+    let image = receive(options, source, &temporary, data_bytes_max)?;
     stop(temporary)?;
     eprintln!("writing the store");
     let config = Config::restoring(cluster, id, [id], image.chunks()).limits(limits);
@@ -87,7 +87,7 @@ fn receive(
     options: &Options,
     source: Source,
     member: &Driver,
-    packet_bytes: usize,
+    data_bytes_max: usize,
 ) -> Result<Image, Failure> {
     let mut random = [0; 24];
     io::Read::read_exact(&mut File::open("/dev/urandom")?, &mut random)?;
@@ -95,8 +95,8 @@ fn receive(
     let mut served = ListenerOptions::default();
     let superuser = DigestId::of_password("super", &password)?;
     served.connection.super_digest = Some(format!("super:{}", superuser.hash()));
-    // A request also carries the path and the ACL, and may repeat them.
-    served.connection.packet_bytes_max = packet_bytes.saturating_mul(2);
+    // A znode that is too large must fail by itself, instead of closing the connection.
+    served.connection.packet_bytes_max = PACKET_BYTES_MAX;
     // The importer takes the only connection, so no other local user can read or write the tree.
     served.connections_max = 1;
     let listener =
@@ -107,7 +107,9 @@ fn receive(
     let copied = options.transfer(source, &target);
     let image = member.client().image().wait();
     listener.stop();
-    copied?;
+    copied.map_err(|error| {
+        format!("{error}. For data of more than {data_bytes_max} bytes, raise jute.maxbuffer")
+    })?;
     Ok(image?)
 }
 
@@ -148,4 +150,6 @@ fn remove(dir: &Path) -> io::Result<()> {
 
 /// The subdirectory of the data directory in which the store is built.
 const STAGING: &str = "quorate-import";
+/// Twice the size of the largest possible znode.
+const PACKET_BYTES_MAX: usize = 128 << 20;
 const RESTORED: &str = "restored";

@@ -40,8 +40,8 @@ pub(crate) type Failure = Box<dyn Error>;
 #[derive(Args)]
 #[command(args_override_self = true)]
 pub(crate) struct Options {
-    /// Client addresses of a running ZooKeeper to read from. Container and TTL znodes become
-    /// persistent
+    /// Plaintext client addresses of a running ZooKeeper to read from. Container and TTL znodes
+    /// become persistent
     #[arg(long, value_name = "HOST:PORT,..")]
     pub(crate) from: Option<String>,
     /// Credentials for --from, such as digest:super:PASSWORD
@@ -53,7 +53,7 @@ pub(crate) struct Options {
     /// dataLogDir of that ZooKeeper, if it has one
     #[arg(long, value_name = "DIR")]
     pub(crate) from_log: Option<PathBuf>,
-    /// Client addresses of a running cluster to write to
+    /// Plaintext client addresses of a running cluster to write to
     #[arg(long, value_name = "HOST:PORT,..")]
     pub(crate) to: Option<String>,
     /// Credentials for --to, such as digest:super:PASSWORD

@@ -41,8 +41,8 @@ pub(crate) fn listen<T>(
     Err(format!("stopped before {option} {address} became available"))
 }
 
-/// Resolves `address` to all of its socket addresses. The host `*` stands for the wildcard addresses
-/// of IPv6 and IPv4.
+/// Resolves `address` to all of its socket addresses. The host `*` stands for the wildcard
+/// addresses of IPv6 and IPv4.
 pub(crate) fn look_up(address: &str) -> io::Result<Vec<SocketAddr>> {
     if let Some(Ok(port)) = address.strip_prefix("*:").map(str::parse::<u16>) {
         return Ok(vec![

@@ -105,7 +105,8 @@ impl Server<'_> {
         listener.stop();
         match member.driver.stop() {
             None => Ok(next),
-            Some(why @ (Ended::Wiped { .. } | Ended::Removed { .. }))
+            // A wiped member that joins may notice it first from the leader's commit index.
+            Some(why @ (Ended::Wiped { .. } | Ended::Removed { .. } | Ended::Consensus { .. }))
                 if options.has_other_servers() =>
             {
                 Ok(Some(Start::Replacing(why)))

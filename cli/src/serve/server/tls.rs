@@ -71,7 +71,7 @@ impl Options {
         }
     }
 
-    /// Loads the files that the setting `user` requires. The keys of `settings` start with `prefix`.
+    /// Loads the files that the setting `user` needs. The keys of `settings` start with `prefix`.
     fn load(
         &self,
         user: &str,

@@ -92,7 +92,7 @@ pub(super) fn stopped(why: &Ended, options: &Options) -> String {
     }
 }
 
-const LOST_QUORUM: &str = "If a majority of the voters have lost their data for good, run `quorate \
-    backup FILE` against a remaining server, stop all servers, move their stores away, run `quorate \
-    restore FILE --id N --data DIR` on one, and start them all";
+const LOST_QUORUM: &str = "If a majority of the voters have lost their data for good, run \
+    `quorate backup FILE` against a remaining server, stop all servers, move their stores away, \
+    run `quorate restore FILE --id N --data DIR` on one, and start them all";
 const QUIET: Duration = Duration::from_secs(1);

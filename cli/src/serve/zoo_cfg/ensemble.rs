@@ -33,7 +33,7 @@ impl ZooCfg {
         let standalone_enabled = keys.boolean("standaloneEnabled")?.unwrap_or(true);
         let is_standalone = servers.is_empty() || servers.len() == 1 && standalone_enabled;
         let id = self.own_id(&servers, is_standalone)?;
-        self.options.id = Some(id);
+        fill(&mut self.options.id, Some(id));
         let own = servers.get(&id);
         self.read_client_ports(keys, own)?;
         let on_all_addresses = keys.boolean("quorumListenOnAllIPs")?.unwrap_or(false);
@@ -51,22 +51,25 @@ impl ZooCfg {
         Ok(servers.into_values().map(host).collect())
     }
 
+    /// Returns the id that selects this server's line. A server that has joined under another
+    /// `--id` keeps the line of its `myid`.
     fn own_id(&self, servers: &Servers, is_standalone: bool) -> Result<NodeId, String> {
+        let flag = self.options.id;
+        if let Some(id) = flag.filter(|it| servers.is_empty() || servers.contains_key(it)) {
+            return Ok(id);
+        }
         let file = self.options.zoo_cfg.data_dir.as_ref().map(|it| it.join("myid"));
-        let (name, id) = match (self.options.id, &file) {
-            (Some(id), _) => ("--id", Some(id)),
-            (None, Some(file)) => ("myid", read_myid(file)?),
-            (None, None) => ("myid", None),
-        };
-        match (id, servers.keys().next()) {
-            (Some(id), first) if first.is_none() || servers.contains_key(&id) => Ok(id),
+        let myid = file.as_deref().map(read_myid).transpose()?.flatten();
+        let unlisted =
+            |name, id| format!("{name} is {0}, but there is no server.{0}", ids::server(id));
+        match (myid, servers.keys().next(), flag) {
+            (Some(id), first, _) if first.is_none() || servers.contains_key(&id) => Ok(id),
+            (None, None, _) => Ok(NodeId::new(1).expect("it is not 0")),
+            (_, _, Some(id)) => Err(unlisted("--id", id)),
             // A standalone ZooKeeper does not read the file.
-            (_, Some(&only)) if is_standalone && self.options.id.is_none() => Ok(only),
-            (Some(id), _) => {
-                Err(format!("{name} is {0}, but there is no server.{0}", ids::server(id)))
-            }
-            (None, None) => Ok(NodeId::new(1).expect("it is not 0")),
-            (None, Some(_)) => {
+            (_, Some(&only), _) if is_standalone => Ok(only),
+            (Some(id), ..) => Err(unlisted("myid", id)),
+            (None, ..) => {
                 let file = file.as_deref().unwrap_or(Path::new("myid")).display();
                 Err(format!("{file} must contain the id of this server"))
             }

@@ -1,7 +1,7 @@
 //! Reads `zoo.cfg` as Apache ZooKeeper does.
 //!
-//! Invariant: each key is applied, is reported in a remark, or stops the start. A key that restricts
-//! access is never merely reported.
+//! Invariant: each key is applied, is reported in a remark, or stops the start. A key that
+//! restricts access is never merely reported.
 
 mod ensemble;
 mod keys;

@@ -45,14 +45,14 @@ const SCHEMES: &str = "the supported schemes are `digest`, `ip` and `x509`";
 const SUPERUSER: &str = "set the superuser with DigestAuthenticationProvider.superDigest";
 
 /// Keys that tune ZooKeeper's implementation, or belong to a key that is handled elsewhere.
-const UNNEEDED: &str = "allowSaslFailedClients autopurge.* client.certReload clientPortListenBacklog \
-    clientTcpKeepAlive closeSessionTxn.* cnxTimeout commitLogCount commitProcessor.* \
-    connectToLearnerMasterLimit connection_throttle_* db.autocreate digest.enabled electionAlg \
-    electionPortBindRetry emulate353TTLNodes enableEagerACLCheck enforce.auth.schemes \
-    extendedTypesEnabled fastleader.* fips-mode flushDelay fsync.* globalOutstandingLimit initLimit \
-    jaasLoginRenew jvm.* kerberos.* largeRequest* leader* learner.* localSessions* maxBatchSize \
-    maxGetChildrenResponseCacheSize maxResponseCacheSize maxWriteQueuePollTime metricsProvider.* \
-    multiAddress.* netty.* nio.* observer* pathStats.* peerType preAllocSize quorum.cnxn.* \
-    quorumCnxnTimeoutMs request_* serverCnxnFactory snap* sslQuorumReloadCertFiles syncEnabled \
-    syncLimit tcpKeepAlive txnLogSizeLimitInKb version watchManagerName watcherClean* \
-    znode.container.*";
+const UNNEEDED: &str = "allowSaslFailedClients autopurge.* client.certReload \
+    clientPortListenBacklog clientTcpKeepAlive closeSessionTxn.* cnxTimeout commitLogCount \
+    commitProcessor.* connectToLearnerMasterLimit connection_throttle_* db.autocreate \
+    digest.enabled electionAlg electionPortBindRetry emulate353TTLNodes enableEagerACLCheck \
+    enforce.auth.schemes extendedTypesEnabled fastleader.* fips-mode flushDelay fsync.* \
+    globalOutstandingLimit initLimit jaasLoginRenew jvm.* kerberos.* largeRequest* leader* \
+    learner.* localSessions* maxBatchSize maxGetChildrenResponseCacheSize maxResponseCacheSize \
+    maxWriteQueuePollTime metricsProvider.* multiAddress.* netty.* nio.* observer* pathStats.* \
+    peerType preAllocSize quorum.cnxn.* quorumCnxnTimeoutMs request_* serverCnxnFactory snap* \
+    sslQuorumReloadCertFiles syncEnabled syncLimit tcpKeepAlive txnLogSizeLimitInKb version \
+    watchManagerName watcherClean* znode.container.*";

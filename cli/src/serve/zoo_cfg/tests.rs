@@ -77,7 +77,8 @@ fn a_standalone_server_needs_no_myid_and_publishes_no_client_address() {
 fn numbers_and_words_are_read_as_in_java() {
     let cfg = parse(
         "clientPort=2181\nminSessionTimeout=-1\nmaxSessionTimeout=060000\njute.maxbuffer=0x400000\n\
-         maxClientCnxns=2\nmaxClientCnxns=0\nmaxCnxns=010\nenforceQuota=FALSE\nreconfigEnabled=false\n\
+         maxClientCnxns=2\nmaxClientCnxns=0\nmaxCnxns=010\nenforceQuota=FALSE\n\
+         reconfigEnabled=false\n\
          4lw.commands.whitelist=ruok, reqs\nmetricsProvider.httpPort=7001\nfoo=1\ninitLimit=5",
     );
     let ZooCfg { options, http, remarks, .. } = cfg.unwrap();
@@ -101,6 +102,9 @@ fn flags_override_the_file() {
     let text = "tickTime=2000\nclientPort=1\nserver.1=a:1:2\nserver.2=b:1:2";
     let options = parse_with(text, "1", &[], flags).unwrap().options;
     assert_eq!((&*options.peer.unwrap().value, options.tick_ms), ("b:1", Some(Duration::ZERO)));
+    let flags = Options { id: NodeId::new(4), ..Options::default() };
+    let options = parse_with(text, "1", &[], flags).unwrap().options;
+    assert_eq!((&*options.peer.unwrap().value, options.id), ("a:1", NodeId::new(4)));
 }
 
 #[test]

@@ -33,6 +33,11 @@ fn an_ensemble_waits_for_the_import_on_one_server_and_joins_it() {
     (1..=3).for_each(|n| servers.wait_for(n, &["get", "/plain"], "two"));
     servers.start(1, &lines, &[]);
     servers.wait_for_voters(&[1]);
+    // A server that loses its store must not return to ZooKeeper's data, or start an empty tree.
+    servers.kill(2);
+    fs::remove_dir_all(servers.path("2/quorate")).unwrap();
+    servers.start(2, &lines, &[]);
+    servers.wait_for(2, &["get", "/plain"], "two");
 }
 
 #[test]

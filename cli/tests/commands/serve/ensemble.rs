@@ -17,6 +17,8 @@ fn every_disk_is_replaced_in_turn_without_a_command() {
         servers.wait_for_voters(&[n]);
         (0..3).for_each(|n| servers.wait_for(n, &["status"], "3, of which 3 vote"));
     }
+    // Later writes make the commit of the last removal durable.
+    [0, 2].into_iter().for_each(|n| servers.wait_for(n, &["set", "/b", "1"], ""));
     (0..3).for_each(|n| servers.kill(n));
     [0, 2].into_iter().for_each(|n| servers.start(n, &lines, &[]));
     servers.wait_for(2, &["get", "/a"], "kept");
