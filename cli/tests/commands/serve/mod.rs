@@ -1,4 +1,5 @@
 //! `quorate serve` and `quorate import` with a `zoo.cfg`.
+#![expect(clippy::unwrap_used, reason = "a fixture that fails should fail its test")]
 
 mod data;
 mod ensemble;
