@@ -1,8 +1,10 @@
 //! The `quorate` command-line tool. See docs/command-line.md for its manual.
 
 mod cluster;
+mod commands;
 mod ended;
 mod hold;
+mod import;
 mod inspect;
 mod print;
 mod properties;
@@ -13,7 +15,7 @@ mod store;
 mod supervised;
 mod tree;
 
-use std::process::ExitCode;
+use std::{env, ffi::OsString, process::ExitCode};
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
@@ -32,36 +34,12 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Show the cluster status, as seen by one member
-    Status(status::Status),
-    /// List the members
-    Members(status::Members),
-    /// Print the value of a znode
-    Get(tree::Get),
-    /// Set the value of a znode, creating it if it does not exist
-    Set(tree::Set),
-    /// List the children of a znode
-    Ls(tree::List),
-    /// Delete a znode
-    Rm(tree::Remove),
-    /// Print each change to a znode or subtree
-    Watch(tree::Watch),
-    /// Run a command while holding a lock
-    Lock(hold::Lock),
-    /// Join a leader election, and run a command while this process is the leader
-    Lead(hold::Lead),
-    /// Write a backup of the cluster's state to a file
-    Backup(store::Backup),
-    /// Print and verify the store of a stopped member, without modifying it
-    Inspect(inspect::Inspect),
-    /// Restore a backup into an empty directory, to start a new cluster
-    Restore(store::Restore),
-    /// Force the recovery of a cluster that has permanently lost its quorum
-    Rescue(rescue::Rescue),
+    #[command(flatten)]
+    Common(commands::Command),
     /// Run a server for ZooKeeper clients
-    Serve(serve::Serve),
-    #[command(hide = true)]
-    Supervised(supervised::Supervised),
+    Serve(Box<serve::Serve>),
+    /// Import the data of Apache ZooKeeper
+    Import(Box<import::Import>),
 }
 
 fn main() -> ExitCode {
@@ -77,31 +55,24 @@ fn main() -> ExitCode {
 fn run() -> Result<ExitCode, Failure> {
     let Arguments { cluster, command } = parse()?;
     match command {
-        Command::Status(it) => it.run(&cluster)?,
-        Command::Members(it) => it.run(&cluster)?,
-        Command::Get(it) => it.run(&cluster)?,
-        Command::Set(it) => it.run(&cluster)?,
-        Command::Ls(it) => it.run(&cluster)?,
-        Command::Rm(it) => it.run(&cluster)?,
-        Command::Watch(it) => it.run(&cluster)?,
-        Command::Lock(it) => return it.run(&cluster),
-        Command::Lead(it) => it.run(&cluster)?,
-        Command::Inspect(it) => it.run(&cluster)?,
-        Command::Backup(it) => it.run(&cluster)?,
-        Command::Restore(it) => it.run()?,
-        Command::Rescue(it) => it.run()?,
+        Command::Common(it) => return it.run(&cluster),
         Command::Serve(it) => it.run(&cluster)?,
-        Command::Supervised(it) => return Err(it.run()),
+        Command::Import(it) => it.run(&cluster)?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Parses the arguments. Flags override the environment, which overrides the `--config` file.
 fn parse() -> Result<Arguments, Failure> {
-    let arguments = Arguments::parse();
+    let mut words: Vec<OsString> = env::args_os().collect();
+    let mut arguments = parse_words(&words);
+    if matches!(&arguments.command, Command::Serve(it) if !it.after_separator.is_empty()) {
+        words.retain(|it| it != "--");
+        arguments = parse_words(&words);
+    }
     let Some(file) = arguments.cluster.config.as_deref() else { return Ok(arguments) };
-    // For `serve`, the file is a zoo.cfg with ZooKeeper's keys.
-    if matches!(arguments.command, Command::Serve(_)) {
+    // For these, the file is a zoo.cfg with ZooKeeper's keys.
+    if matches!(arguments.command, Command::Serve(_) | Command::Import(_)) {
         return Ok(arguments);
     }
     let mut command = Arguments::command();
@@ -115,4 +86,17 @@ fn parse() -> Result<Arguments, Failure> {
     }
     Arguments::from_arg_matches(&command.get_matches())
         .map_err(|error| Failure::usage(error.to_string()))
+}
+
+/// Parses flags and the environment, or exits. An invalid option of `serve` has the exit code 1, as
+/// in release 0.2.
+fn parse_words(words: &[OsString]) -> Arguments {
+    Arguments::try_parse_from(words).unwrap_or_else(|error| {
+        let lenient = Arguments::command().ignore_errors(true).try_get_matches_from(words);
+        if error.use_stderr() && lenient.is_ok_and(|it| it.subcommand_name() == Some("serve")) {
+            let _ = error.print();
+            std::process::exit(1);
+        }
+        error.exit()
+    })
 }
