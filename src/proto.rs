@@ -1560,6 +1560,7 @@ pub struct MemberAsk {
     #[prost(uint64, tag = "1")]
     pub node: u64,
     /// 1 add a learner, 2 promote, 3 remove, 4 remove even if no quorum is reachable afterwards.
+    /// Since version 2: 5 transfer the leadership, whose response is one empty piece.
     #[prost(uint32, tag = "2")]
     pub change: u32,
 }

@@ -333,6 +333,8 @@ impl Client {
 
     /// Starts to transfer the leadership to another voter. Check the [status](Self::status) to see
     /// whether the transfer succeeded.
+    ///
+    /// A remote client must be a superuser, and be connected to a member of release 0.3 or later.
     #[doc(alias = "move_leader")]
     pub fn transfer_leader(&self, to: NodeId) -> Completion<()> {
         self.request(|promise| Call::Local(LocalCall::TransferLeader(to, promise)))

@@ -87,6 +87,7 @@ impl ClientPayload {
             Self::More => Record::More(true),
             Self::Admin(AdminRequest::Status) => Record::Inquiry(1),
             Self::Admin(AdminRequest::Image) => Record::Inquiry(2),
+            Self::Admin(AdminRequest::TransferLeader(to)) => member(*to, 5),
         }
     }
 
@@ -108,6 +109,9 @@ impl ClientPayload {
             Record::More(_) => Self::More,
             Record::Inquiry(1) => Self::Admin(AdminRequest::Status),
             Record::Inquiry(2) => Self::Admin(AdminRequest::Image),
+            Record::Member(proto::MemberAsk { node, change: 5 }) => {
+                Self::Admin(AdminRequest::TransferLeader(NodeId::new(node)?))
+            }
             request => Self::Request(request_from_record(request)?),
         })
     }

@@ -37,6 +37,7 @@ pub struct Connect {
     addresses: Vec<String>,
     cluster: Option<ClusterId>,
     login: Option<(String, String)>,
+    stale_images: bool,
     options: TcpOptions,
 }
 
@@ -72,7 +73,8 @@ impl Client {
     #[doc(alias("connectString", "endpoints", "newClient"))]
     pub fn connect(addresses: impl IntoIterator<Item = impl ToString>) -> Connect {
         let addresses = addresses.into_iter().map(|it| it.to_string()).collect();
-        Connect { addresses, cluster: None, login: None, options: TcpOptions::default() }
+        let options = TcpOptions::default();
+        Connect { addresses, cluster: None, login: None, stale_images: false, options }
     }
 }
 
@@ -114,6 +116,15 @@ impl Connect {
         self
     }
 
+    /// Lets [`Client::image`] use a member that has no leader, to back up a cluster that has lost
+    /// its quorum. Such an image may lack committed writes. By default, the request fails over to a
+    /// member that has a leader.
+    #[must_use]
+    pub fn allow_stale_images(mut self) -> Self {
+        self.stale_images = true;
+        self
+    }
+
     /// Sets the logger. By default, logs are discarded, or go to `tracing` if that feature is
     /// enabled.
     #[must_use]
@@ -146,6 +157,9 @@ impl Connect {
         }
         if let Some((user, password)) = self.login {
             host.log_in(user, password);
+        }
+        if self.stale_images {
+            host.allow_stale_images();
         }
         let client = host_context.client();
         exit::register(&host_context.shared);

@@ -81,6 +81,11 @@ impl RemoteHost {
         self.link.expect_cluster(cluster);
     }
 
+    /// Accepts an image from a member without a leader.
+    pub(crate) fn allow_stale_images(&mut self) {
+        self.link.allow_stale_images();
+    }
+
     /// Reports that a connection was established.
     pub(crate) fn connected(&mut self) {
         self.link.connected();
@@ -221,6 +226,7 @@ impl LocalCall {
         match self {
             Self::Status(_) => Some(AdminRequest::Status),
             Self::Image(_) => Some(AdminRequest::Image),
+            Self::TransferLeader(to, _) => Some(AdminRequest::TransferLeader(*to)),
             _ => None,
         }
     }
@@ -238,6 +244,7 @@ impl LocalCall {
             (Self::Image(promise), Ok(chunks)) => {
                 promise.fill(Image::from_pieces(chunks).ok_or_else(odd));
             }
+            (Self::TransferLeader(_, promise), Ok(_)) => promise.fill(Ok(())),
             (call, Ok(_)) => call.refuse(odd()),
             (call, Err(error)) => call.refuse(error),
         }

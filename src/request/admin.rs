@@ -4,6 +4,8 @@ use std::{fmt, iter::Peekable};
 
 use bytes::Bytes;
 
+use crate::id::NodeId;
+
 /// An administrative request from a remote client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum AdminRequest {
@@ -11,6 +13,8 @@ pub(crate) enum AdminRequest {
     Status,
     /// A snapshot of the member's applied state.
     Image,
+    /// A leadership transfer to this voter. The response is one empty chunk.
+    TransferLeader(NodeId),
 }
 
 /// The chunks of a response, produced lazily.

@@ -30,7 +30,7 @@ pub(crate) trait Endpoint {
     fn arm(&mut self, watch: Watch, content: bool) -> Result<(WatchId, Option<View>), SubmitError>;
 
     /// Answers a remote client's administrative request, if this is a member.
-    fn admin_request(&self, what: AdminRequest) -> Option<Chunks>;
+    fn admin_request(&mut self, what: AdminRequest) -> Result<Chunks, SubmitError>;
 
     /// Requests the content of a watch again. Returns `false` if the caller must arm a new watch
     /// instead.

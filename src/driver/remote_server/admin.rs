@@ -10,8 +10,8 @@ use crate::{
 };
 
 impl RemoteServer {
-    /// Handles an admin request. An image contains all data regardless of ACLs, so it requires a
-    /// superuser.
+    /// Handles an admin request. All but the status require a superuser: an image contains all data
+    /// regardless of ACLs.
     pub(super) fn admin_request(
         &mut self,
         id: RemoteId,
@@ -20,13 +20,16 @@ impl RemoteServer {
         endpoint: &mut dyn Endpoint,
     ) {
         let Some(client) = self.client(id) else { return };
-        if what == AdminRequest::Image && !client.who.is_super() {
+        if what != AdminRequest::Status && !client.who.is_super() {
             let error = OpError::NoAuth { path: Path::root(), right: Rights::ADMIN };
             return self.fail(id, number, error, endpoint);
         }
-        if let Some(chunks) = endpoint.admin_request(what) {
-            client.chunks.insert(number, chunks);
-            self.send_chunk(id, number);
+        match endpoint.admin_request(what) {
+            Ok(chunks) => {
+                client.chunks.insert(number, chunks);
+                self.send_chunk(id, number);
+            }
+            Err(error) => self.send(id, number, ServerPayload::Refused(error)),
         }
     }
 

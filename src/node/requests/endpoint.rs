@@ -35,8 +35,8 @@ impl Endpoint for Node {
         self.counted(armed)
     }
 
-    fn admin_request(&self, what: AdminRequest) -> Option<Chunks> {
-        Some(Self::admin_request(self, what))
+    fn admin_request(&mut self, what: AdminRequest) -> Result<Chunks, SubmitError> {
+        Self::admin_request(self, what)
     }
 
     fn reload(&mut self, _: WatchId) -> bool {

@@ -14,12 +14,15 @@ use crate::{
     },
     proto,
     release::Release,
-    request::{AdminRequest, Chunks},
+    request::{AdminRequest, Chunks, SubmitError},
 };
 
 impl Node {
-    pub(in crate::node) fn admin_request(&self, what: AdminRequest) -> Chunks {
-        match what {
+    pub(in crate::node) fn admin_request(
+        &mut self,
+        what: AdminRequest,
+    ) -> Result<Chunks, SubmitError> {
+        Ok(match what {
             AdminRequest::Status => {
                 let mut record = to_record(self.status());
                 record.limits = Some(self.namespace.parameters().to_record());
@@ -29,7 +32,11 @@ impl Node {
                 let image = self.image();
                 Chunks::new(std::iter::once(image.head()).chain(image.into_chunks()))
             }
-        }
+            AdminRequest::TransferLeader(to) => {
+                self.transfer_leader(to)?;
+                Chunks::new(std::iter::empty())
+            }
+        })
     }
 }
 

@@ -1,11 +1,12 @@
-//! Requests for a member's status or image, whose responses arrive in chunks.
+//! Requests for a member's status, its image or a leadership transfer. Responses arrive in chunks.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Link, LinkEvent};
+use super::{ConnectionState, Link, LinkEvent};
 use crate::{
+    release::Release,
     remote::{ClientMessage, ClientPayload},
     request::{AdminRequest, RequestError, SubmitError, Ticket},
 };
@@ -13,42 +14,91 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct PendingAdminRequest {
     what: AdminRequest,
+    /// Whether the request was sent to the current member.
+    sent: bool,
     /// The chunks received from the current member.
     chunks: Vec<Bytes>,
     /// The time of the request or of the last chunk.
     last_received: Duration,
 }
 
+impl PendingAdminRequest {
+    pub(super) fn is_sent(&self) -> bool {
+        self.sent
+    }
+
+    /// Restarts the request, because the response of the next member may differ.
+    pub(super) fn disconnected(&mut self) {
+        self.sent = false;
+        self.chunks.clear();
+    }
+
+    /// Returns whether a member without a leader can answer. `images` says whether it may provide
+    /// an image.
+    fn needs_no_leader(&self, images: bool) -> bool {
+        self.what == AdminRequest::Status || self.what == AdminRequest::Image && images
+    }
+}
+
 impl Link {
+    /// Accepts an image from a member without a leader.
+    pub(crate) fn allow_stale_images(&mut self) {
+        self.stale_images = true;
+    }
+
     /// Submits a request, and returns the ticket that its response will carry.
     pub(crate) fn admin_request(&mut self, what: AdminRequest) -> Ticket {
         let number = self.next_number();
-        let inquiring = PendingAdminRequest { what, chunks: Vec::new(), last_received: self.now };
-        self.admin_requests.insert(number, inquiring);
-        if self.is_up() {
-            self.out.push_back(ClientMessage { number, what: ClientPayload::Admin(what) });
-        }
+        let request =
+            PendingAdminRequest { what, sent: false, chunks: Vec::new(), last_received: self.now };
+        self.admin_requests.insert(number, request);
+        self.send_admin_requests();
         Ticket(number)
     }
 
-    /// Restarts the pending requests on a new member, whose responses may differ.
-    pub(super) fn resend_admin_requests(&mut self) {
-        for (&number, inquiring) in &mut self.admin_requests {
-            inquiring.chunks.clear();
-            self.out
-                .push_back(ClientMessage { number, what: ClientPayload::Admin(inquiring.what) });
+    /// Sends the unsent requests that the connected member can answer.
+    pub(super) fn send_admin_requests(&mut self) {
+        let mut unsupported = Vec::new();
+        for (&number, request) in self.admin_requests.iter_mut().filter(|(_, it)| !it.sent) {
+            request.sent = match self.connection {
+                ConnectionState::Up { .. } => true,
+                ConnectionState::Leaderless { images, .. } => request.needs_no_leader(images),
+                _ => false,
+            };
+            match request.what {
+                _ if !request.sent => {}
+                AdminRequest::TransferLeader(_) if self.member_version < 2 => {
+                    unsupported.push(number);
+                }
+                what => {
+                    self.out.push_back(ClientMessage { number, what: ClientPayload::Admin(what) });
+                }
+            }
+        }
+        for number in unsupported {
+            let error =
+                SubmitError::NeedsRelease { needed: Release::V0_3, held_back_by: [].into() };
+            self.refuse_admin_request(number, error);
         }
     }
 
-    /// Returns whether a status request is pending. A member can answer those without a leader.
-    pub(super) fn awaits_status(&self) -> bool {
-        self.admin_requests.values().any(|it| it.what == AdminRequest::Status)
+    /// Returns whether a request is pending that a member without a leader can answer.
+    pub(super) fn has_leaderless_request(&self, images: bool) -> bool {
+        self.admin_requests.values().any(|it| it.needs_no_leader(images))
+    }
+
+    pub(super) fn refuse_admin_request(&mut self, number: u64, error: SubmitError) {
+        self.admin_requests.remove(&number);
+        self.link_events.push_back(LinkEvent::Refused(Ticket(number), error));
     }
 
     pub(super) fn receive_chunk(&mut self, number: u64, data: Bytes, last: bool) {
         let Some(inquiring) = self.admin_requests.get_mut(&number) else { return };
         inquiring.last_received = self.now;
         inquiring.chunks.push(data);
+        if let ConnectionState::Leaderless { since, .. } = &mut self.connection {
+            *since = self.now;
+        }
         if !last {
             return self.out.push_back(ClientMessage { number, what: ClientPayload::More });
         }

@@ -85,6 +85,8 @@ pub(crate) struct Link {
     /// The shortest TTL of any session, updated at each tick.
     ttl_min: Duration,
     admin_requests: BTreeMap<u64, PendingAdminRequest>,
+    /// Whether a member without a leader may provide an image.
+    stale_images: bool,
     /// Watches that the member refused for now, and that are retried at the next tick.
     early: Vec<u64>,
     /// The highest zxid that was reported to the application. Later reads are at least as new.
@@ -107,8 +109,13 @@ enum ConnectionState {
     Down,
     /// The member has not reported its state yet.
     New { since: Duration },
-    /// The member has no leader, and receives only status requests.
-    Leaderless { since: Duration },
+    /// The member has no leader, and receives only admin requests that need none.
+    Leaderless {
+        /// The time of the first state or of the last chunk.
+        since: Duration,
+        /// Whether the member may be asked for an image.
+        images: bool,
+    },
     /// Requests are being sent.
     Up {
         /// The last time that the member was known to be in contact with a quorum.
@@ -167,6 +174,7 @@ impl Link {
             member_version: PROTOCOL_VERSION,
             ttl_min: Duration::MAX,
             admin_requests: BTreeMap::new(),
+            stale_images: false,
             early: Vec::new(),
             seen: Zxid::ZERO,
             affinity: Affinity::Any,
@@ -215,6 +223,7 @@ impl Link {
         self.member_version = PROTOCOL_VERSION;
         self.sessions.values_mut().for_each(LinkSession::disconnected);
         self.watches.values_mut().for_each(LinkWatch::disconnected);
+        self.admin_requests.values_mut().for_each(PendingAdminRequest::disconnected);
         self.mark_in_doubt();
     }
 
@@ -283,10 +292,10 @@ impl Link {
         let is_used =
             !(self.watches.is_empty() && self.sessions.is_empty() && self.pending.is_empty());
         let quiet_max = if is_used { QUIET_MAX } else { UNUSED_QUIET_MAX };
-        let awaits_status = self.awaits_status();
+        let awaits_response = self.admin_requests.values().any(PendingAdminRequest::is_sent);
         match &mut self.connection {
-            ConnectionState::Leaderless { since }
-                if !awaits_status || now.saturating_sub(*since) >= SILENCE_MAX =>
+            ConnectionState::Leaderless { since, .. }
+                if !awaits_response || now.saturating_sub(*since) >= SILENCE_MAX =>
             {
                 self.connection = ConnectionState::Left(LEADERLESS);
             }
@@ -333,6 +342,7 @@ impl Link {
                     self.admin_requests.remove(&number);
                     self.link_events.push_back(LinkEvent::Learned(Ticket(number), Err(error)));
                 }
+                ServerPayload::Refused(error) => self.refuse_admin_request(number, error),
                 _ => self.leave("it sent an unexpected response"),
             };
         }
@@ -377,13 +387,9 @@ impl Link {
             }
         }
         self.member_version = state.version;
-        let serves = state.led && has_history && self.rejection.is_none();
-        if !serves && matches!(self.connection, ConnectionState::New { .. }) && self.awaits_status()
-        {
-            self.connection = ConnectionState::Leaderless { since: self.now };
-            self.resend_admin_requests();
-        } else if !serves {
-            self.connection = ConnectionState::Left(LEADERLESS);
+        let has_state = has_history && self.rejection.is_none();
+        if !(state.led && has_state) {
+            self.handle_leaderless(self.stale_images && has_state);
         } else if matches!(
             self.connection,
             ConnectionState::New { .. } | ConnectionState::Leaderless { .. }
@@ -394,21 +400,41 @@ impl Link {
         }
     }
 
-    /// Resends all unanswered requests, once a member is usable again.
-    fn resume(&mut self) {
+    /// Stays with a member that has no leader only if it can answer a pending admin request.
+    fn handle_leaderless(&mut self, images: bool) {
+        match self.connection {
+            ConnectionState::New { .. } if self.has_leaderless_request(images) => {
+                self.connection = ConnectionState::Leaderless { since: self.now, images };
+                if images {
+                    self.send_login();
+                }
+                self.send_admin_requests();
+            }
+            // The member repeats its state while an image is being transferred.
+            ConnectionState::Leaderless { images: true, .. } if images => {}
+            _ => self.connection = ConnectionState::Left(LEADERLESS),
+        }
+    }
+
+    fn send_login(&mut self) {
         if let Some((user, password)) = self.login.clone() {
             self.out.push_back(ClientMessage {
                 number: 0,
                 what: ClientPayload::Login { user, password },
             });
         }
+    }
+
+    /// Resends all unanswered requests, once a member is usable again.
+    fn resume(&mut self) {
+        self.send_login();
         for session in self.sessions.keys().copied().collect::<Vec<_>>() {
             self.attach_again(session);
         }
         for watch in self.watches.keys().copied().collect::<Vec<_>>() {
             self.arm(watch);
         }
-        self.resend_admin_requests();
+        self.send_admin_requests();
         self.send_all();
     }
 
@@ -483,8 +509,8 @@ impl Endpoint for Link {
         Ok((self.begin_watch(watch, content)?, None))
     }
 
-    fn admin_request(&self, _: AdminRequest) -> Option<Chunks> {
-        None
+    fn admin_request(&mut self, _: AdminRequest) -> Result<Chunks, SubmitError> {
+        Err(NO_VIEW)
     }
 
     fn reload(&mut self, watch: WatchId) -> bool {

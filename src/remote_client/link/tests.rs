@@ -4,14 +4,17 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 
-use super::{Link, LinkOptions};
+use super::{Link, LinkEvent, LinkOptions};
 use crate::{
     Lineage, Op, Path, Zxid,
     op::{Identities, Outcome},
     remote::{
         ClientMessage, ClientPayload, MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload,
     },
-    request::{Caller, Consistency, Endpoint as _, Read, ReadOp, Request, Ticket},
+    request::{
+        AdminRequest, Caller, Consistency, Endpoint as _, Read, ReadOp, Request, SubmitError,
+        Ticket,
+    },
 };
 
 fn path(text: &str) -> Path {
@@ -126,4 +129,48 @@ fn the_name_of_the_cluster_is_checked_at_first_contact() {
     assert_eq!(contact(&mut link, member("orders", 1, &[])), Ok(()));
     assert_eq!(contact(&mut link, of_0_2), Ok(()));
     assert_eq!(contact(&mut link, member("renamed", 3, &[1])), Ok(()));
+}
+
+fn tell(link: &mut Link, number: u64, what: ServerPayload) {
+    let mut frame = BytesMut::new();
+    ServerMessage { number, what }.put(&mut frame);
+    link.receive(frame.freeze()).expect("valid");
+}
+
+#[test]
+fn a_member_without_a_leader_provides_an_image_only_if_that_is_allowed() {
+    let leaderless = |lineage| MemberState { led: false, ..member("orders", lineage, &[]) };
+    let mut link = link();
+    let Ticket(number) = link.admin_request(AdminRequest::Image);
+    link.connected();
+    tell(&mut link, 0, ServerPayload::State(leaderless(1)));
+    assert!(link.leaves().is_some());
+
+    link.allow_stale_images();
+    link.connected();
+    tell(&mut link, 0, ServerPayload::State(leaderless(0)));
+    assert!(link.leaves().is_some(), "an empty member has no state to back up");
+
+    link.connected();
+    for second in 1..20 {
+        tell(&mut link, 0, ServerPayload::State(leaderless(1)));
+        assert!(link.send(1 << 20).is_some());
+        link.begin_turn(Duration::from_secs(second));
+        link.tick();
+        assert_eq!(link.leaves(), None, "a long transfer continues");
+        tell(&mut link, number, ServerPayload::Chunk { data: "chunk".into(), last: second == 19 });
+    }
+    assert!(matches!(link.next_event(), Some(LinkEvent::Learned(_, Ok(all))) if all.len() == 19));
+}
+
+#[test]
+fn a_leadership_transfer_is_not_sent_to_a_member_that_cannot_decode_it() {
+    let mut link = link();
+    link.admin_request(AdminRequest::TransferLeader(crate::NodeId::new(2).expect("not 0")));
+    link.connected();
+    let of_0_2 = MemberState { version: 1, ..member("orders", 1, &[]) };
+    tell(&mut link, 0, ServerPayload::State(of_0_2));
+    assert_eq!(link.send(1 << 20), None);
+    let event = link.next_event();
+    assert!(matches!(event, Some(LinkEvent::Refused(_, SubmitError::NeedsRelease { .. }))));
 }
