@@ -3,7 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use quorate::{client::Client, tcp::ClusterSecret};
+use quorate::{
+    NodeId,
+    client::Client,
+    tcp::{ClusterSecret, Connect},
+};
 
 use crate::ended::Failure;
 
@@ -24,7 +28,7 @@ pub(crate) struct Cluster {
     /// Private key for --certificate, in PEM format
     #[arg(long, global = true, value_name = "FILE", env = "QUORATE_KEY")]
     key: Option<PathBuf>,
-    /// Trusted CA certificates, in PEM format
+    /// Trusted CA certificates, in PEM format; a client also requires --certificate
     #[arg(long, global = true, value_name = "FILE", env = "QUORATE_AUTHORITIES")]
     authorities: Option<PathBuf>,
     /// Name of the cluster; members of other clusters are rejected
@@ -47,7 +51,26 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Starts a remote client with these options.
     pub(crate) fn client(&self) -> Result<Client, Failure> {
-        let addresses = self.connect.iter().map(|it| it.trim()).filter(|it| !it.is_empty());
+        self.connector(&self.addresses())?.start().map_err(Failure::usage)
+    }
+
+    /// Returns the addresses in `--connect`.
+    pub(crate) fn addresses(&self) -> Vec<&str> {
+        self.connect.iter().map(|it| it.trim()).filter(|it| !it.is_empty()).collect()
+    }
+
+    /// Returns the builder of a client that connects to `addresses` with these credentials.
+    pub(crate) fn connector(&self, addresses: &[&str]) -> Result<Connect, Failure> {
+        // Incomplete credentials must not result in a plaintext or anonymous connection.
+        if self.authorities.is_some() {
+            self.need("--authorities", "--certificate", self.certificate.as_ref())?;
+        }
+        if self.key.is_some() {
+            self.need("--key", "--certificate", self.certificate.as_ref())?;
+        }
+        if self.password_file.is_some() {
+            self.need("--password-file", "--user", self.user.as_ref())?;
+        }
         let mut connect = Client::connect(addresses);
         if let Some(file) = &self.secret_file {
             connect = connect.secret(ClusterSecret::from_file(file).map_err(Failure::usage)?);
@@ -78,7 +101,7 @@ impl Cluster {
         if self.certificate.is_some() {
             return Err(Failure::usage("--certificate requires a build with the `tls` feature"));
         }
-        connect.start().map_err(Failure::usage)
+        Ok(connect)
     }
 
     /// Returns the secret and TLS options as arguments for the server.
@@ -106,6 +129,12 @@ impl Cluster {
 /// Parses a znode path.
 pub(crate) fn path(text: &str) -> Result<quorate::Path, String> {
     text.parse::<quorate::Path>().map_err(|error| format!("invalid path {text:?}: {error}"))
+}
+
+/// Parses a member id.
+pub(crate) fn member_id(text: &str) -> Result<NodeId, String> {
+    let id = text.parse().ok().and_then(NodeId::new);
+    id.ok_or_else(|| "must be a member id, which is a number of at least 1".to_owned())
 }
 
 /// Parses a duration such as `30s`, `1.5 min` or `500ms`. The default unit is seconds.

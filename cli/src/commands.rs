@@ -5,15 +5,20 @@ use std::process::ExitCode;
 use clap::Subcommand;
 
 use crate::{
-    cluster::Cluster, ended::Failure, hold, inspect, rescue, status, store, supervised, tree,
+    backup, cluster::Cluster, completions, ended::Failure, health, inspect, job, lock, members,
+    rescue, restore, status, tree, watch,
 };
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
     /// Show the cluster status, as seen by one member
     Status(status::Status),
-    /// List the members
-    Members(status::Members),
+    /// Check that the cluster has a leader and a quorum; the exit code is not 0 otherwise
+    Health(health::Health),
+    /// List, add, promote or remove members
+    Members(members::Members),
+    /// Make another voter the leader of the cluster
+    TransferLeader(members::TransferLeader),
     /// Print the value of a znode
     Get(tree::Get),
     /// Set the value of a znode, creating it if it does not exist
@@ -23,28 +28,34 @@ pub(crate) enum Command {
     /// Delete a znode
     Rm(tree::Remove),
     /// Print each change to a znode or subtree
-    Watch(tree::Watch),
+    Watch(watch::Watch),
     /// Run a command while holding a lock
-    Lock(hold::Lock),
+    Lock(lock::Lock),
     /// Join a leader election, and run a command while this process is the leader
-    Lead(hold::Lead),
+    Lead(lock::Lead),
     /// Write a backup of the cluster's state to a file
-    Backup(store::Backup),
+    Backup(backup::Backup),
     /// Print and verify the store of a stopped member, without modifying it
     Inspect(inspect::Inspect),
     /// Restore a backup into an empty directory, to start a new cluster
-    Restore(store::Restore),
+    Restore(restore::Restore),
     /// Force the recovery of a cluster that has permanently lost its quorum
     Rescue(rescue::Rescue),
+    /// Print a completion script for a shell
+    Completions(completions::Completions),
     #[command(hide = true)]
-    Supervised(supervised::Supervised),
+    Supervise(job::Supervise),
+    #[command(hide = true)]
+    Supervised(job::Exec),
 }
 
 impl Command {
     pub(crate) fn run(self, cluster: &Cluster) -> Result<ExitCode, Failure> {
         match self {
             Self::Status(it) => it.run(cluster)?,
+            Self::Health(it) => it.run(cluster)?,
             Self::Members(it) => it.run(cluster)?,
+            Self::TransferLeader(it) => it.run(cluster)?,
             Self::Get(it) => it.run(cluster)?,
             Self::Set(it) => it.run(cluster)?,
             Self::Ls(it) => it.run(cluster)?,
@@ -56,6 +67,8 @@ impl Command {
             Self::Backup(it) => it.run(cluster)?,
             Self::Restore(it) => it.run()?,
             Self::Rescue(it) => it.run()?,
+            Self::Completions(it) => it.run()?,
+            Self::Supervise(it) => it.run()?,
             Self::Supervised(it) => return Err(it.run()),
         }
         Ok(ExitCode::SUCCESS)

@@ -1,6 +1,6 @@
 //! Command failures and their exit codes.
 
-use std::{fmt, process::ExitCode};
+use std::{fmt, io, path::Path, process::ExitCode};
 
 use quorate::{OpError, client::Error, node::SubmitError};
 
@@ -18,6 +18,27 @@ impl Failure {
 
     pub(crate) fn usage(why: impl fmt::Display) -> Self {
         Self { code: 2, why: why.to_string() }
+    }
+
+    /// Creates the error for a failed operation on a file.
+    pub(crate) fn io(path: &Path, error: io::Error) -> Self {
+        Self::failed(format!("{}: {error}", path.display()))
+    }
+
+    /// Creates the error for a cluster that did not respond.
+    pub(crate) fn unreachable(why: impl fmt::Display) -> Self {
+        Self { code: 5, why: why.to_string() }
+    }
+
+    /// Converts the error of a request that only a superuser may make. `what` names the request.
+    pub(crate) fn of_superuser(what: &str, error: Error) -> Self {
+        match error.op() {
+            Some(OpError::NoAuth { .. }) => Self::failed(format!(
+                "permission denied: {what} requires a superuser; authenticate with --user and \
+                 --password-file"
+            )),
+            _ => error.into(),
+        }
     }
 
     /// Creates the error for a lock that was lost, or was not acquired in time.

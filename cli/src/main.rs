@@ -1,18 +1,24 @@
 //! The `quorate` command-line tool. See docs/command-line.md for its manual.
 
+mod backup;
 mod cluster;
 mod commands;
+mod completions;
 mod ended;
-mod hold;
+mod health;
 mod inspect;
+mod job;
+mod lock;
+mod members;
 mod print;
+mod progress;
 mod properties;
 mod rescue;
+mod restore;
 mod serve;
 mod status;
-mod store;
-mod supervised;
 mod tree;
+mod watch;
 
 use std::process::ExitCode;
 

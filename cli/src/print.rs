@@ -1,6 +1,9 @@
 //! Output formatting: plain text for terminals, JSON for scripts, and raw bytes for pipes.
 
-use std::io::{self, IsTerminal as _, Write as _};
+use std::{
+    fmt,
+    io::{self, IsTerminal as _, Write as _},
+};
 
 use base64::prelude::*;
 use quorate::{Lifetime, Stat};
@@ -42,6 +45,16 @@ pub(crate) fn data(data: &[u8]) -> Result<(), Failure> {
 pub(crate) fn say(line: &str) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     check_write(writeln!(out, "{line}").and_then(|()| out.flush()))
+}
+
+/// Prints one line, for a command whose exit code matters more than its output.
+pub(crate) fn say_if_open(line: &str) {
+    let _ = writeln!(io::stdout(), "{line}");
+}
+
+/// Prints a message to standard error. Unlike `eprintln!`, it does not panic if that is closed.
+pub(crate) fn note(message: impl fmt::Display) {
+    let _ = io::stderr().write_all(plain(&format!("{message}\n")).as_bytes());
 }
 
 fn check_write(result: io::Result<()>) -> Result<(), Failure> {

@@ -1,18 +1,23 @@
-//! The `status` and `members` commands.
+//! The `status` command, and the status queries of other commands.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    thread,
+    time::{Duration, Instant},
+};
 
 use clap::Args;
-use quorate::{NodeId, node};
+use quorate::{
+    NodeId, Path,
+    client::Client,
+    node::{self, Consistency},
+};
 use serde_json::json;
 
 use crate::{cluster::Cluster, ended::Failure, print};
 
 #[derive(Args)]
 pub(crate) struct Status {}
-
-#[derive(Args)]
-pub(crate) struct Members {}
 
 impl Status {
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
@@ -72,45 +77,31 @@ impl Status {
     }
 }
 
-impl Members {
-    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
-        let status = cluster.client()?.status().wait()?;
-        let mut rows = Vec::new();
-        for (id, member) in &status.members {
-            let leads = status.leader == Some(*id);
-            let role = match member.voter {
-                _ if leads => "leader",
-                true => "voter",
-                false => "learner",
-            };
-            let peer = status.peers.get(id);
-            let mut state = match peer {
-                Some(peer) if !peer.connected => "silent",
-                Some(_) => "answers",
-                None if *id == status.id => "asked",
-                None => "",
-            };
-            if status.full_disks.contains(id) {
-                state = "disk full";
+/// Returns a status that reflects all committed changes. Fails unless a quorum responds within
+/// `timeout`.
+pub(crate) fn current(client: &Client, timeout: Duration) -> Result<node::Status, Failure> {
+    let start = Instant::now();
+    let left = || timeout.saturating_sub(start.elapsed());
+    let timed_out = || {
+        Failure::unreachable(format!(
+            "no member with a leader responded within {timeout:?}; `quorate status` shows the cause"
+        ))
+    };
+    loop {
+        match client.exists(&Path::root(), Consistency::Linearizable).wait_timeout(left()) {
+            Some(Ok(_)) => break,
+            Some(Err(error)) if !error.is_transient() || left() < RETRY_DELAY => {
+                return Err(error.into());
             }
-            let address = peer.map_or("", |it| &it.address);
-            if cluster.json {
-                let line = json!({
-                    "id": id.as_u64(),
-                    "role": role,
-                    "address": address,
-                    "state": state,
-                });
-                print::say(&line.to_string())?;
-            }
-            rows.push(vec![id.to_string(), role.into(), state.into(), print::line(address)]);
+            Some(Err(_)) => thread::sleep(RETRY_DELAY),
+            None => return Err(timed_out()),
         }
-        if cluster.json { Ok(()) } else { print::table(&["ID", "ROLE", "STATE", "ADDRESS"], &rows) }
     }
+    Ok(client.status().wait_timeout(timeout).ok_or_else(timed_out)??)
 }
 
 /// Returns the problems that need an operator's attention.
-fn troubles(status: &node::Status) -> Vec<String> {
+pub(crate) fn troubles(status: &node::Status) -> Vec<String> {
     let mut troubles = Vec::new();
     troubles.extend(status.waiting.as_ref().map(|it| it.to_string()));
     if status.leader.is_none() {
@@ -149,6 +140,8 @@ fn troubles(status: &node::Status) -> Vec<String> {
     troubles
 }
 
-fn list(members: &BTreeSet<NodeId>) -> String {
+pub(crate) fn list(members: &BTreeSet<NodeId>) -> String {
     members.iter().map(|it| it.to_string()).collect::<Vec<_>>().join(", ")
 }
+
+const RETRY_DELAY: Duration = Duration::from_millis(100);

@@ -1,4 +1,4 @@
-//! The `get`, `set`, `ls`, `rm` and `watch` commands.
+//! The `get`, `set`, `ls` and `rm` commands.
 
 use std::{
     io::{self, IsTerminal as _, Read as _},
@@ -6,12 +6,7 @@ use std::{
 };
 
 use clap::Args;
-use quorate::{
-    Detail, EventKind, Filter, List as Listed, OpError, Path, Zxid,
-    client::{Client, Error},
-    node::{Consistency, Watch as Watching},
-    service::Service,
-};
+use quorate::{List as Listed, OpError, Path, node::Consistency, service::Service};
 use serde_json::json;
 
 use crate::{cluster::Cluster, cluster::path, ended::Failure, print};
@@ -43,6 +38,7 @@ pub(crate) struct Set {
     #[arg(value_parser = path)]
     path: Path,
     /// New value; read from standard input if neither this nor --file is given
+    #[arg(allow_negative_numbers = true)]
     value: Option<String>,
     /// Read the value from this file
     #[arg(long, short, conflicts_with = "value")]
@@ -72,7 +68,7 @@ impl Set {
 fn read_input() -> Result<Vec<u8>, Failure> {
     let (mut input, mut data) = (io::stdin().lock(), Vec::new());
     if input.is_terminal() {
-        eprintln!("enter the value, then press Ctrl-D:");
+        print::note("enter the value, then press Ctrl-D:");
     }
     let read = input.read_to_end(&mut data);
     read.map_err(|error| Failure::failed(format!("cannot read from stdin: {error}")))?;
@@ -154,98 +150,3 @@ impl Remove {
         }
     }
 }
-
-#[derive(Args)]
-pub(crate) struct Watch {
-    /// Path of the znode
-    #[arg(value_parser = path)]
-    path: Path,
-    /// Also watch all descendants
-    #[arg(long, short)]
-    recursive: bool,
-}
-
-impl Watch {
-    /// Prints every change until the process is stopped, and warns if any were missed.
-    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
-        let (client, mut from) = (cluster.client()?, None);
-        if client.exists(&self.path, Consistency::Linearizable).wait()?.is_none() {
-            eprintln!("znode {} does not exist yet", self.path);
-        }
-        loop {
-            match self.print_changes(&client, cluster.json, &mut from) {
-                Err(WatchError::Lagged) => {
-                    eprintln!("warning: the watch fell too far behind; some changes were missed");
-                    from = None;
-                }
-                Err(WatchError::Fatal(ended)) => return Err(ended),
-                Ok(()) => {}
-            }
-        }
-    }
-
-    fn print_changes(
-        &self,
-        client: &Client,
-        json: bool,
-        from: &mut Option<Zxid>,
-    ) -> Result<(), WatchError> {
-        let filter = match self.recursive {
-            true => Filter::Subtree(self.path.clone()),
-            false => Filter::Node(self.path.clone()),
-        };
-        let mut watch = Watching::of(filter, BUFFER);
-        (watch.detail, watch.from) = (Detail::After, *from);
-        for changes in client.watch_with(watch).wait().map_err(WatchError::of)? {
-            let changes = changes.map_err(WatchError::of)?;
-            *from = Some(changes.zxid);
-            for event in changes.events {
-                let data = event.after.as_deref().map(|it| &it.data[..]);
-                let kind = kind(event.kind);
-                print::say(&match json {
-                    true => json!({
-                        "zxid": event.zxid.as_u64(),
-                        "kind": kind,
-                        "path": event.path.as_str(),
-                        "data": data.map(print::json_data),
-                    })
-                    .to_string(),
-                    false => {
-                        let data = data.map(|it| print::line(&String::from_utf8_lossy(it)));
-                        let path = print::line(event.path.as_str());
-                        format!("{kind:<8} {path} {}", data.unwrap_or_default()).trim_end().into()
-                    }
-                })
-                .map_err(WatchError::Fatal)?;
-            }
-        }
-        Ok(())
-    }
-}
-
-enum WatchError {
-    /// The next changes are no longer in the history.
-    Lagged,
-    Fatal(Failure),
-}
-
-impl WatchError {
-    fn of(error: Error) -> Self {
-        match error {
-            Error::WatchEnded(_) => Self::Lagged,
-            error => Self::Fatal(error.into()),
-        }
-    }
-}
-
-fn kind(kind: EventKind) -> &'static str {
-    match kind {
-        EventKind::Created => "created",
-        EventKind::DataChanged => "changed",
-        EventKind::Deleted => "deleted",
-        _ => "rights",
-    }
-}
-
-/// The maximum number of events that wait to be printed.
-const BUFFER: u32 = 1_024;

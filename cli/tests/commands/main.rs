@@ -1,6 +1,14 @@
 //! The commands as an operator types them, against a server that one of them has started.
 #![cfg(unix)]
 
+mod backups;
+#[cfg(target_os = "linux")]
+mod jobs;
+mod membership;
+mod monitoring;
+mod options;
+mod processes;
+
 use std::{
     fs,
     path::Path,

@@ -1,5 +1,5 @@
-//! The hidden `supervised` command, which executes the child of `lock` or `lead`. On Linux, the
-//! child is killed when the lock holder exits for any reason.
+//! The hidden `supervised` command, which executes the command of a job. On Linux, the command is
+//! killed when its parent exits, which matters if the holder and the supervisor are both killed.
 
 use std::{ffi::OsString, io, os::unix::process::CommandExt as _, process::Command};
 
@@ -8,15 +8,16 @@ use clap::Args;
 use crate::ended::Failure;
 
 #[derive(Args)]
-pub(crate) struct Supervised {
-    /// Process id of the lock holder
+pub(crate) struct Exec {
+    /// Process id of the parent
     #[arg(long)]
     holder: u32,
+    /// Command to run
     #[arg(trailing_var_arg = true, required = true)]
     command: Vec<OsString>,
 }
 
-impl Supervised {
+impl Exec {
     /// Replaces this process with the command. Returns only on failure.
     pub(crate) fn run(&self) -> Failure {
         #[cfg(target_os = "linux")]
@@ -25,7 +26,7 @@ impl Supervised {
             if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
                 return Failure::not_run(125, error);
             }
-            // The holder may have exited before the death signal was set.
+            // The parent may have exited before the death signal was set.
             if getppid().is_none_or(|it| it.as_raw_nonzero().get() as u32 != self.holder) {
                 return Failure::not_run(125, "the process that held the lock has exited");
             }

@@ -1,0 +1,172 @@
+//! The `backup` command.
+
+use std::{
+    fs::File,
+    io::{self, IsTerminal as _, Write},
+    path::{Path, PathBuf},
+    sync::atomic::{AtomicUsize, Ordering},
+    thread,
+    time::{Duration, Instant},
+};
+
+use clap::Args;
+use quorate::{
+    client::Client,
+    node::{Divergence, Image, Status},
+};
+use tempfile::NamedTempFile;
+
+use crate::{cluster::Cluster, ended::Failure, print, progress, status};
+
+#[derive(Args)]
+pub(crate) struct Backup {
+    /// File to create, or `-` for standard output. It will contain all data, including password
+    /// hashes
+    file: PathBuf,
+    /// Fail if the cluster has no quorum, instead of saving a state that may lack recent writes
+    #[arg(long)]
+    require_quorum: bool,
+}
+
+impl Backup {
+    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
+        // Find problems with the output before the transfer.
+        let output = Output::open(&self.file)?;
+        let image = self.fetch(cluster)?;
+        let bytes = output.write(&image)?;
+        print::note(format_args!("wrote {bytes} bytes, up to transaction {}", image.zxid()));
+        Ok(())
+    }
+
+    fn fetch(&self, cluster: &Cluster) -> Result<Image, Failure> {
+        let client = cluster.client()?;
+        print::note("requesting a snapshot of the cluster's state");
+        let failure = match status::current(&client, QUORUM_TIMEOUT) {
+            Ok(status) => return download(&client, &status),
+            Err(failure) => failure,
+        };
+        if self.require_quorum {
+            return Err(failure);
+        }
+        let (address, status) = most_recent_member(cluster)?;
+        print::note(format_args!(
+            "warning: the cluster has no quorum; backing up member {} at {address}, which may lack \
+             the latest writes",
+            status.id
+        ));
+        let client = cluster.connector(&[address])?.allow_stale_images().start();
+        download(&client.map_err(Failure::failed)?, &status)
+    }
+}
+
+fn download(client: &Client, status: &Status) -> Result<Image, Failure> {
+    let Status { znodes, tree_bytes, .. } = status;
+    let describe = || format!("receiving {znodes} znodes with {tree_bytes} bytes");
+    progress::report(describe, || client.image().wait())
+        .map_err(|error| Failure::of_superuser("a backup contains all data, so it", error))
+}
+
+/// Returns the member in `--connect` that has the most recent state.
+fn most_recent_member(cluster: &Cluster) -> Result<(&str, Status), Failure> {
+    let mut requests = Vec::new();
+    for address in cluster.addresses() {
+        let client = cluster.connector(&[address])?.start().map_err(Failure::usage)?;
+        requests.push((address, client.status()));
+    }
+    let start = Instant::now();
+    let mut members = Vec::new();
+    let mut problems = Vec::new();
+    // If no member responds, wait for the requests to fail, because their errors give the cause.
+    while !requests.is_empty() && (members.is_empty() || start.elapsed() < STATUS_TIMEOUT) {
+        thread::sleep(POLL_INTERVAL);
+        requests.retain_mut(|(address, request)| {
+            match request.try_take() {
+                None => return true,
+                Some(Ok(status)) if has_state(&status) => members.push((*address, status)),
+                Some(Ok(_)) => problems.push(format!("{address} has no valid copy of the data")),
+                Some(Err(error)) => problems.push(error.to_string()),
+            }
+            false
+        });
+    }
+    members.into_iter().max_by_key(|(_, status)| status.zxid).ok_or_else(|| {
+        Failure::unreachable(format!("no member can provide a backup: {}", problems.join("; ")))
+    })
+}
+
+fn has_state(status: &Status) -> bool {
+    status.belongs && !matches!(status.divergence, Some(Divergence::Quarantined(_)))
+}
+
+enum Output<'a> {
+    Stdout,
+    /// A private file that gets the name `path` when it is complete, and is deleted otherwise.
+    File {
+        path: &'a Path,
+        temporary: NamedTempFile,
+    },
+}
+
+impl<'a> Output<'a> {
+    fn open(path: &'a Path) -> Result<Self, Failure> {
+        if path == Path::new("-") {
+            return match io::stdout().is_terminal() {
+                true => Err(Failure::usage("a backup is binary: redirect it, or name a file")),
+                false => Ok(Self::Stdout),
+            };
+        }
+        if path.symlink_metadata().is_ok() {
+            return Err(Failure::failed(format!(
+                "{}: the file already exists; name a new one, or `-` for standard output",
+                path.display()
+            )));
+        }
+        let temporary = NamedTempFile::with_prefix_in(".quorate-backup-", directory_of(path));
+        Ok(Self::File { path, temporary: temporary.map_err(|error| Failure::io(path, error))? })
+    }
+
+    /// Writes the image, and returns its size.
+    fn write(self, image: &Image) -> Result<usize, Failure> {
+        match self {
+            // Unlike with other commands, a closed pipe is an error: the backup is incomplete.
+            Self::Stdout => copy(image, &mut io::stdout().lock())
+                .map_err(|error| Failure::failed(format!("cannot write to stdout: {error}"))),
+            Self::File { path, temporary } => {
+                save(image, temporary, path).map_err(|error| Failure::io(path, error))
+            }
+        }
+    }
+}
+
+fn save(image: &Image, mut temporary: NamedTempFile, path: &Path) -> io::Result<usize> {
+    let bytes = copy(image, temporary.as_file_mut())?;
+    progress::report(|| "syncing the backup".to_owned(), || temporary.as_file().sync_all())?;
+    temporary.persist_noclobber(path)?;
+    // A directory that is only writable cannot be opened, and so not be synced.
+    if let Ok(directory) = File::open(directory_of(path)) {
+        directory.sync_all()?;
+    }
+    Ok(bytes)
+}
+
+fn copy(image: &Image, out: &mut impl Write) -> io::Result<usize> {
+    let total: usize = image.chunks().map(|chunk| chunk.len()).sum();
+    let written = AtomicUsize::new(0);
+    let describe = || format!("wrote {} of {total} bytes", written.load(Ordering::Relaxed));
+    progress::report(describe, || {
+        for chunk in image.chunks() {
+            out.write_all(&chunk)?;
+            written.fetch_add(chunk.len(), Ordering::Relaxed);
+        }
+        out.flush().map(|()| total)
+    })
+}
+
+fn directory_of(file: &Path) -> &Path {
+    file.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// This is long enough for an election.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -1,0 +1,54 @@
+//! The `health` command.
+
+use std::time::Duration;
+
+use clap::Args;
+use quorate::NodeId;
+use serde_json::json;
+
+use crate::{
+    cluster::{Cluster, time},
+    ended::Failure,
+    print, status,
+};
+
+#[derive(Args)]
+pub(crate) struct Health {
+    /// Time to wait for a leader that can reach a quorum
+    #[arg(long, value_name = "TIME", value_parser = time, default_value = "5s")]
+    timeout: Duration,
+}
+
+impl Health {
+    /// Succeeds if a quorum confirms a read. A member's own status may name a leader that is gone.
+    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
+        let client = cluster.client()?;
+        // A member answers this even without a leader, and so explains a failure.
+        let mut local = client.status();
+        let current = status::current(&client, self.timeout);
+        let local = local.try_take().and_then(Result::ok);
+        let troubles = current.as_ref().ok().or(local.as_ref()).map(status::troubles);
+        let troubles = troubles.unwrap_or_default();
+        let leader = current.as_ref().ok().and_then(|status| status.leader);
+        if cluster.json {
+            let line = json!({
+                "healthy": leader.is_some(),
+                "leader": leader.map(NodeId::as_u64),
+                "troubles": troubles,
+            });
+            // A closed pipe must not turn a failure into a success.
+            print::say_if_open(&line.to_string());
+        } else {
+            let verdict = leader.map(|leader| format!("healthy: member {leader} is the leader"));
+            print::say_if_open(verdict.as_deref().unwrap_or("unhealthy"));
+            for trouble in troubles {
+                print::say_if_open(&format!("trouble: {}", print::line(&trouble)));
+            }
+        }
+        match current {
+            Ok(_) if leader.is_some() => Ok(()),
+            Err(failure) if local.is_none() => Err(failure),
+            _ => Err(Failure::failed("the cluster has no leader that can reach a quorum")),
+        }
+    }
+}

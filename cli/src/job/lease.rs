@@ -1,0 +1,54 @@
+//! The deadlines of a job, on a clock that all processes of the machine share.
+
+use std::time::Duration;
+
+use quorate::{client::Client, recipes::State};
+use rustix::time::{ClockId, clock_gettime};
+
+/// The times at which a job must be signalled unless its session is renewed.
+///
+/// They are absolute, so they stay correct however long a message to the supervisor is delayed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Lease {
+    pub(super) terminate_at: Duration,
+    pub(super) kill_at: Duration,
+}
+
+impl Lease {
+    pub(super) const LOST: Self = Self { terminate_at: Duration::ZERO, kill_at: Duration::ZERO };
+
+    /// Returns the deadlines for a lock in `state`, whose session has the timeout `ttl`.
+    pub(crate) fn of(state: &State, ttl: Duration, client: &Client) -> Self {
+        let State::Held { until, .. } = state else { return Self::LOST };
+        // In this order, a delay between the two readings can only shorten the lease.
+        let start = now();
+        let end = start + until.saturating_sub(client.now());
+        Self { terminate_at: end.saturating_sub(ttl / 4), kill_at: end.saturating_sub(ttl / 10) }
+    }
+
+    /// Returns whether too little time is left to start or continue a job.
+    pub(crate) fn must_terminate(self) -> bool {
+        now() >= self.terminate_at
+    }
+
+    pub(super) fn must_kill(self) -> bool {
+        now() >= self.kill_at
+    }
+
+    /// Returns whether the difference is more than the noise of converting between the clocks.
+    pub(super) fn differs_from(self, other: Self) -> bool {
+        self.kill_at.abs_diff(other.kill_at) > NOISE_MAX
+    }
+}
+
+/// Returns the time on the shared clock.
+pub(super) fn now() -> Duration {
+    Duration::try_from(clock_gettime(CLOCK)).expect("a monotonic clock is not negative")
+}
+
+/// This clock also advances while the machine is suspended.
+#[cfg(target_os = "linux")]
+const CLOCK: ClockId = ClockId::Boottime;
+#[cfg(not(target_os = "linux"))]
+const CLOCK: ClockId = ClockId::Monotonic;
+const NOISE_MAX: Duration = Duration::from_millis(1);

@@ -1,0 +1,153 @@
+//! Runs the command of `lock` or `lead`, and ends all its processes before the lease expires.
+//!
+//! ```text
+//! holder: has the session, and receives signals
+//!   supervisor: has the lease deadline, and adopts orphaned processes
+//!     the command, and its descendants
+//! ```
+//!
+//! The supervisor ends the job if the holder is stopped or killed. On Linux, the holder does the
+//! same if the supervisor is. This module is the holder's side.
+
+mod channel;
+mod descendants;
+mod exec;
+mod lease;
+mod signals;
+mod supervisor;
+
+use std::{
+    env,
+    ffi::OsString,
+    io::{self, IsTerminal as _},
+    os::{fd::OwnedFd, unix::process::CommandExt as _},
+    process::{Child, Command, ExitStatus},
+    thread,
+    time::Duration,
+};
+
+use channel::{Channel, Message};
+use descendants::Descendants;
+pub(crate) use exec::Exec;
+pub(crate) use lease::Lease;
+pub(crate) use signals::Signals;
+pub(crate) use supervisor::Supervise;
+
+/// The reason why a job ended.
+pub(crate) enum Exit {
+    /// The command exited with this status.
+    Exited(ExitStatus),
+    /// It was terminated because the lock was lost or about to expire.
+    Lost,
+}
+
+/// A running command. Dropping it kills its processes, so drop it before the lock is released.
+pub(crate) struct Job {
+    supervisor: Child,
+    channel: Channel,
+    descendants: Option<Descendants>,
+    /// Whether the job shares the holder's process group, and so receives signals from its terminal.
+    shares_group: bool,
+    /// Whether the supervisor has reported that no process is left.
+    finished: bool,
+}
+
+impl Job {
+    /// Starts `command`. `grace` is the time for which its descendants may outlive it.
+    pub(crate) fn start(
+        command: &[OsString],
+        token: u64,
+        lease: Lease,
+        grace: Duration,
+    ) -> io::Result<Self> {
+        let descendants = Descendants::track();
+        // Only the foreground process group can read from a terminal. Without `descendants`, a
+        // separate group is the only way to reach the whole job, so it is given up reluctantly.
+        let shares_group =
+            io::stdin().is_terminal() || descendants.is_some() && signals::has_terminal();
+        let (channel, remote) = Channel::pair()?;
+        channel.send_stdin()?;
+        channel.send(Message::Lease(lease))?;
+        let mut supervisor = internal_command("supervise")?;
+        supervisor.arg(format!("--grace-ms={}", grace.as_millis().min(u64::MAX.into())));
+        if shares_group {
+            supervisor.arg("--share-group");
+        } else {
+            supervisor.process_group(0);
+        }
+        supervisor.arg("--").args(command).env("QUORATE_TOKEN", token.to_string());
+        let supervisor = supervisor.stdin(OwnedFd::from(remote)).spawn()?;
+        Ok(Self { supervisor, channel, descendants, shares_group, finished: false })
+    }
+
+    /// Passes on renewals of the lease and signals, until all processes of the job have exited.
+    pub(crate) fn wait(
+        mut self,
+        lease: impl Fn() -> Lease,
+        signals: &mut Signals,
+    ) -> io::Result<Exit> {
+        let mut sent = Lease::LOST;
+        loop {
+            if let Some(status) = self.supervisor.try_wait()? {
+                return self.outcome(status);
+            }
+            let lease = lease();
+            if lease.must_kill() {
+                return Ok(Exit::Lost);
+            }
+            // A send fails only if the supervisor is stopped or gone, which the checks above handle.
+            if lease.differs_from(sent) && self.channel.send(Message::Lease(lease)).is_ok() {
+                sent = lease;
+            }
+            for received in signals.take() {
+                let _ = self.channel.send(match received.from_keyboard && self.shares_group {
+                    true => Message::Interrupted,
+                    false => Message::Signal(received.signal),
+                });
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    fn outcome(&mut self, supervisor: ExitStatus) -> io::Result<Exit> {
+        let exit = match self.channel.receive() {
+            Ok(Some(Message::Exited(status))) => Exit::Exited(status),
+            Ok(Some(Message::Expired)) => Exit::Lost,
+            _ => return Err(io::Error::other(format!("its supervisor ended ({supervisor})"))),
+        };
+        self.finished = true;
+        Ok(exit)
+    }
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        if self.finished {
+            return;
+        }
+        match &self.descendants {
+            // These include the supervisor.
+            Some(descendants) => descendants.kill(),
+            None => {
+                let _ = self.channel.send(Message::Lease(Lease::LOST));
+                let _ = self.supervisor.wait();
+            }
+        }
+    }
+}
+
+/// Returns a command that runs a hidden subcommand of this program.
+fn internal_command(name: &str) -> io::Result<Command> {
+    // On Linux, this link leads to the running program even after its file was replaced or deleted.
+    let program = match cfg!(target_os = "linux") {
+        true => "/proc/self/exe".into(),
+        false => env::current_exe()?,
+    };
+    let mut command = Command::new(program);
+    // The file in QUORATE_CONFIG may have changed since the holder read it.
+    command.arg0("quorate").args(["--config", "/dev/null", name]);
+    Ok(command)
+}
+
+/// The interval at which the holder and the supervisor check for events.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);

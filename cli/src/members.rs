@@ -1,0 +1,316 @@
+//! The `members` and `transfer-leader` commands.
+
+use std::{
+    thread,
+    time::{Duration, Instant},
+};
+
+use clap::{Args, Subcommand};
+use quorate::{
+    NodeId, OpError, Path,
+    client::{Client, Error},
+    node::{Consistency, MembershipError, RequestError, Status, SubmitError},
+};
+use serde_json::json;
+
+use crate::{
+    cluster::{Cluster, member_id, time},
+    ended::Failure,
+    print, progress, status,
+};
+
+#[derive(Args)]
+pub(crate) struct Members {
+    #[command(subcommand)]
+    change: Option<Change>,
+}
+
+#[derive(Subcommand)]
+enum Change {
+    /// Add a member as a learner, which receives the data but does not vote
+    Add(Add),
+    /// Make a learner a voter, once it has caught up
+    Promote(Promote),
+    /// Remove a member permanently; its id cannot be used again
+    Remove(Remove),
+}
+
+#[derive(Args)]
+struct Add {
+    /// Id of the new member, which the cluster must never have used
+    #[arg(value_parser = member_id)]
+    id: NodeId,
+    /// Member port of the new server, which is published in /zookeeper/config. Omit it if the
+    /// members already know the address
+    #[arg(value_name = "HOST:PORT", value_parser = address)]
+    address: Option<String>,
+    /// Address of the new server for ZooKeeper clients, to publish along with its member port
+    #[arg(long, value_name = "HOST:PORT", value_parser = address, requires = "address")]
+    client: Option<String>,
+}
+
+#[derive(Args)]
+struct Promote {
+    /// Id of the learner, as listed by `quorate members`
+    #[arg(value_parser = member_id)]
+    id: NodeId,
+    /// Time to wait for the learner to catch up
+    #[arg(long, value_name = "TIME", value_parser = time, default_value = "60s")]
+    wait: Duration,
+}
+
+#[derive(Args)]
+struct Remove {
+    /// Id of the member, as listed by `quorate members`
+    #[arg(value_parser = member_id)]
+    id: NodeId,
+    /// Proceed even if the reachable voters are not a quorum afterwards. The cluster is then
+    /// unavailable until enough of the others return
+    #[arg(long)]
+    force: bool,
+}
+
+#[derive(Args)]
+pub(crate) struct TransferLeader {
+    /// Id of the voter that becomes the leader [default: another voter that is reachable]
+    #[arg(value_parser = member_id)]
+    id: Option<NodeId>,
+}
+
+impl Members {
+    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
+        let client = cluster.client()?;
+        match &self.change {
+            None => list(&client.status().wait()?, cluster.json),
+            Some(Change::Add(it)) => it.run(&client),
+            Some(Change::Promote(it)) => it.run(&client),
+            Some(Change::Remove(it)) => it.run(&client),
+        }
+    }
+}
+
+fn list(status: &Status, json: bool) -> Result<(), Failure> {
+    let mut rows = Vec::new();
+    for (id, member) in &status.members {
+        let role = match member.voter {
+            _ if status.leader == Some(*id) => "leader",
+            true => "voter",
+            false => "learner",
+        };
+        let peer = status.peers.get(id);
+        let state = match peer {
+            _ if status.full_disks.contains(id) => "disk full",
+            Some(peer) if !peer.connected => "silent",
+            Some(_) => "answers",
+            None if *id == status.id => "asked",
+            None => "",
+        };
+        let address = peer.map_or("", |it| &it.address);
+        if json {
+            let line =
+                json!({ "id": id.as_u64(), "role": role, "address": address, "state": state });
+            print::say(&line.to_string())?;
+        }
+        rows.push(vec![id.to_string(), role.into(), state.into(), print::line(address)]);
+    }
+    if json { Ok(()) } else { print::table(&["ID", "ROLE", "STATE", "ADDRESS"], &rows) }
+}
+
+impl Add {
+    /// Adds the learner and publishes its address. Repeating it completes an interrupted run.
+    fn run(&self, client: &Client) -> Result<(), Failure> {
+        let id = self.id;
+        let member = status::current(client, TIMEOUT)?.members.get(&id).copied();
+        if member.is_some_and(|it| it.voter) {
+            return Err(Failure::failed(format!("member {id} is already a voter")));
+        }
+        // Reject an address that cannot be published before the id is used up.
+        self.edited_config(client)?;
+        if member.is_none() {
+            retry(TIMEOUT, || client.add_learner(id).wait()).map_err(change_failure)?;
+        }
+        let start = Instant::now();
+        while let Some((text, version)) = self.edited_config(client)? {
+            match client.set(&config_path(), text, Some(version)).wait() {
+                Ok(_) => break,
+                // The servers also update the znode when the membership changes.
+                Err(error)
+                    if matches!(error.op(), Some(OpError::BadVersion { .. }))
+                        && start.elapsed() < TIMEOUT => {}
+                Err(error) => return Err(change_failure(error)),
+            }
+        }
+        print::note(format_args!(
+            "member {id} is a learner; `quorate members promote {id}` makes it a voter"
+        ));
+        Ok(())
+    }
+
+    /// Returns `/zookeeper/config` with a line for the new member, and the version that it replaces.
+    /// Returns `None` if no address was given.
+    fn edited_config(&self, client: &Client) -> Result<Option<(String, u64)>, Failure> {
+        let Some(address) = &self.address else { return Ok(None) };
+        let (data, stat) = match client.get(&config_path(), Consistency::Linearizable).wait() {
+            Err(error) if matches!(error.op(), Some(OpError::NoNode { .. })) => {
+                return Err(Failure::failed(format!(
+                    "cannot publish {address}: only a cluster that serves ZooKeeper clients has \
+                     {CONFIG}; omit the address, and configure it on the members"
+                )));
+            }
+            read => read?,
+        };
+        let own = format!("server.{}=", self.id);
+        let old = String::from_utf8_lossy(&data);
+        let mut text = String::new();
+        for line in old.lines().filter(|it| it.starts_with("server.") && !it.starts_with(&own)) {
+            if line.contains(&format!("={address}:")) {
+                return Err(Failure::failed(format!(
+                    "{address} is the address of another member ({line}): remove that one first"
+                )));
+            }
+            text += &format!("{line}\n");
+        }
+        let client_address = self.client.as_ref().map(|it| format!(";{it}")).unwrap_or_default();
+        let version = client.status().wait()?.zxid.as_u64();
+        text += &format!("{own}{address}:0:observer{client_address}\nversion={version:x}");
+        Ok(Some((text, stat.version)))
+    }
+}
+
+impl Promote {
+    fn run(&self, client: &Client) -> Result<(), Failure> {
+        let id = self.id;
+        let describe = || format!("waiting for member {id} to catch up");
+        let status = status::current(client, TIMEOUT)?;
+        if !is_voter(&status, id)? {
+            progress::report(describe, || retry(self.wait, || client.promote(id).wait()))
+                .map_err(change_failure)?;
+        }
+        print::note(format_args!("member {id} is a voter"));
+        Ok(())
+    }
+}
+
+impl Remove {
+    fn run(&self, client: &Client) -> Result<(), Failure> {
+        let id = self.id;
+        let status = status::current(client, TIMEOUT)?;
+        is_voter(&status, id)?;
+        if status.leader == Some(id) && status.members.values().filter(|it| it.voter).count() > 1 {
+            transfer(client, successor(&status)?)?;
+        }
+        let remove = || if self.force { client.force_remove(id) } else { client.remove(id) }.wait();
+        match retry(TIMEOUT, remove) {
+            Ok(()) => {}
+            // A member that removes itself may close the connection before it responds.
+            Err(error)
+                if error.outcome_unknown()
+                    && status::current(client, TIMEOUT)
+                        .is_ok_and(|status| !status.members.contains_key(&id)) => {}
+            Err(error) => return Err(change_failure(error)),
+        }
+        print::note(format_args!("member {id} was removed"));
+        Ok(())
+    }
+}
+
+impl TransferLeader {
+    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
+        let client = cluster.client()?;
+        let status = status::current(&client, TIMEOUT)?;
+        let to = self.id.map_or_else(|| successor(&status), Ok)?;
+        if !is_voter(&status, to)? {
+            return Err(Failure::failed(format!(
+                "member {to} is a learner: run `quorate members promote {to}` first"
+            )));
+        }
+        transfer(&client, to)
+    }
+}
+
+/// Transfers the leadership, and waits until `to` has it.
+fn transfer(client: &Client, to: NodeId) -> Result<(), Failure> {
+    retry(TIMEOUT, || client.transfer_leader(to).wait())
+        .map_err(|error| Failure::of_superuser("a leadership transfer", error))?;
+    // It is not repeated: the leader accepts no writes while it waits for `to`.
+    let start = Instant::now();
+    while client.status().wait()?.leader != Some(to) {
+        if start.elapsed() >= TRANSFER_TIMEOUT {
+            return Err(Failure::failed(format!(
+                "member {to} did not become the leader within {TRANSFER_TIMEOUT:?}: check that it \
+                 is running and has caught up"
+            )));
+        }
+        thread::sleep(RETRY_DELAY);
+    }
+    print::note(format_args!("member {to} is the leader"));
+    Ok(())
+}
+
+/// Chooses a reachable voter to replace the leader, preferring one that is known to be in sync.
+fn successor(status: &Status) -> Result<NodeId, Failure> {
+    let is_reachable = |id: &NodeId| status.peers.get(id).is_none_or(|peer| peer.connected);
+    let voters = status.members.iter().filter(|(_, member)| member.voter).map(|(&id, _)| id);
+    voters
+        .filter(|id| status.leader != Some(*id) && is_reachable(id))
+        .filter(|id| !status.full_disks.contains(id))
+        .max_by_key(|id| (status.synced.contains(id), *id == status.id))
+        .ok_or_else(|| Failure::failed("no other voter is available to become the leader"))
+}
+
+/// Returns whether `id` is a voter. Fails if it is not a member.
+fn is_voter(status: &Status, id: NodeId) -> Result<bool, Failure> {
+    status.members.get(&id).map(|member| member.voter).ok_or_else(|| {
+        let members = status::list(&status.members.keys().copied().collect());
+        Failure::failed(format!("id {id} is not a member; the members are {members}"))
+    })
+}
+
+/// Repeats a request for at most `timeout`, while it is rejected for a reason that will pass.
+fn retry(timeout: Duration, request: impl Fn() -> Result<(), Error>) -> Result<(), Error> {
+    let start = Instant::now();
+    loop {
+        let result = request();
+        let is_early = matches!(
+            result,
+            Err(Error::Submit(
+                SubmitError::NoLeader | SubmitError::Membership(MembershipError::UnderWay)
+            ) | Error::Request(RequestError::Membership(
+                MembershipError::UnderWay | MembershipError::NotCaughtUp { .. }
+            )))
+        );
+        if !is_early || start.elapsed() >= timeout {
+            return result;
+        }
+        thread::sleep(RETRY_DELAY);
+    }
+}
+
+fn change_failure(error: Error) -> Failure {
+    Failure::of_superuser("a membership change", error)
+}
+
+/// Parses an address that is valid in a line of `/zookeeper/config`.
+fn address(text: &str) -> Result<String, String> {
+    let is_valid = text.rsplit_once(':').is_some_and(|(host, port)| {
+        let bracketed = host.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
+        let symbols = if bracketed.is_some() { "-_.:%" } else { "-_." };
+        let name = bracketed.unwrap_or(host);
+        !name.is_empty()
+            && name.chars().all(|it| it.is_ascii_alphanumeric() || symbols.contains(it))
+            && port.parse::<u16>().is_ok_and(|port| port > 0)
+    });
+    is_valid
+        .then(|| text.to_owned())
+        .ok_or_else(|| "must be HOST:PORT, with an IPv6 address in brackets".to_owned())
+}
+
+fn config_path() -> Path {
+    CONFIG.parse().expect("the path is valid")
+}
+
+const CONFIG: &str = "/zookeeper/config";
+const TIMEOUT: Duration = Duration::from_secs(15);
+/// The leader abandons a transfer after one election timeout.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_millis(100);

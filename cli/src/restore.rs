@@ -1,0 +1,228 @@
+//! The `restore` command.
+
+use std::{
+    fs::{self, File},
+    io::{self, IsTerminal as _, Read as _},
+    path::{Path, PathBuf},
+};
+
+use clap::{Args, ValueHint};
+use quorate::{
+    Bytes, ClusterId, Config, NodeId,
+    driver::{Driver, Host, Inbox, MemoryNetwork},
+    node::Consistency,
+};
+use rustix::{
+    fs::{FlockOperation, flock},
+    io::Errno,
+};
+
+use crate::{cluster::member_id, ended::Failure, print, progress};
+
+#[derive(Args)]
+pub(crate) struct Restore {
+    /// File written by `quorate backup`, or `-` for standard input
+    backup: PathBuf,
+    /// Name of the new cluster, as configured on its members. A new name keeps members of the old
+    /// cluster out. With `serve`, it must be `zookeeper`
+    #[arg(long, default_value = SERVE_CLUSTER)]
+    name: String,
+    /// Data directory of the first member; must be empty or not exist. With a zoo.cfg, it is the
+    /// subdirectory `quorate` of dataDir
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
+    data: PathBuf,
+    /// Id of the first member [default: the `myid` of dataDir, or 1]
+    #[arg(long, value_parser = member_id)]
+    id: Option<NodeId>,
+}
+
+impl Restore {
+    pub(crate) fn run(&self) -> Result<(), Failure> {
+        self.check_directory()?;
+        let id = self.member_id()?;
+        let backup = progress::report(|| "reading the backup".to_owned(), || self.read())
+            .map_err(|error| Failure::io(&self.backup, error))?;
+        let named = |error| Failure::io(&self.data, error);
+        let staging = Staging::create(&self.data).map_err(named)?;
+        // Another restore may have finished since the first check.
+        self.check_directory()?;
+        let bytes = backup.len();
+        let describe = || format!("restoring {bytes} bytes");
+        progress::report(describe, || self.bootstrap(id, backup, &staging.path))?;
+        staging.commit().map_err(named)?;
+        print::note(format_args!(
+            "{} is the first member of the new cluster `{}`, with id {id}\n\
+             start the other members with empty data directories, and do not restore the backup \
+             there: the cluster accepts writes once a majority of its voters has joined",
+            self.data.display(),
+            self.name
+        ));
+        Ok(())
+    }
+
+    fn check_directory(&self) -> Result<(), Failure> {
+        let dir = self.data.display();
+        if ["myid", "version-2", SERVE_DIRECTORY].iter().any(|it| self.data.join(it).exists()) {
+            return Err(Failure::failed(format!(
+                "{dir} is not empty: if it is the dataDir of a zoo.cfg, use --data {}",
+                self.data.join(SERVE_DIRECTORY).display()
+            )));
+        }
+        match first_entry(&self.data).map_err(|error| Failure::io(&self.data, error))? {
+            Some(entry) => Err(Failure::failed(format!(
+                "{dir} is not empty (it contains {}): a backup must be restored into a new \
+                 directory",
+                entry.display()
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the id of the new member, and checks that `serve` would open its store.
+    fn member_id(&self) -> Result<NodeId, Failure> {
+        let given = self.id.unwrap_or(NodeId::new(1).expect("1 is a valid id"));
+        let file = self.data.with_file_name("myid");
+        let myid = fs::read_to_string(&file).ok().and_then(|text| member_id(text.trim()).ok());
+        let Some(myid) = myid else { return Ok(given) };
+        if !self.data.ends_with(SERVE_DIRECTORY) {
+            print::note(format_args!(
+                "warning: with a zoo.cfg, `quorate serve` uses {}, not {}",
+                self.data.with_file_name(SERVE_DIRECTORY).display(),
+                self.data.display()
+            ));
+            return Ok(given);
+        }
+        if self.name != SERVE_CLUSTER {
+            return Err(Failure::usage(format!(
+                "--name {}: the cluster of `quorate serve` must be named `{SERVE_CLUSTER}`",
+                self.name
+            )));
+        }
+        if let Some(id) = self.id.filter(|&id| id != myid) {
+            print::note(format_args!("warning: --id is {id}, but {} has {myid}", file.display()));
+        }
+        Ok(self.id.unwrap_or(myid))
+    }
+
+    fn read(&self) -> io::Result<Bytes> {
+        if self.backup != Path::new("-") {
+            return fs::read(&self.backup).map(Bytes::from);
+        }
+        if io::stdin().is_terminal() {
+            return Err(io::Error::other(
+                "standard input is a terminal: redirect it from a backup",
+            ));
+        }
+        let mut bytes = Vec::new();
+        io::stdin().read_to_end(&mut bytes)?;
+        Ok(bytes.into())
+    }
+
+    /// Runs a single-member cluster in `dir` until the backup is committed.
+    fn bootstrap(&self, id: NodeId, backup: Bytes, dir: &Path) -> Result<(), Failure> {
+        let failed = |error: &dyn std::fmt::Display| {
+            Failure::failed(format!("cannot restore {}: {error}", self.backup.display()))
+        };
+        let cluster = ClusterId::named(&self.name);
+        let config = Config::restoring(cluster, id, [id], [backup]).found_at_once(true).build();
+        let config = config.map_err(|error| failed(&error))?;
+        let inbox = Inbox::new();
+        let network = MemoryNetwork::new().connect(id, inbox.clone());
+        let host = Host::open(config, dir, network, inbox).map_err(|error| failed(&error))?;
+        let driver = Driver::spawn(host).map_err(|error| failed(&error))?;
+        let root = quorate::Path::root();
+        let read = || driver.client().exists(&root, Consistency::Linearizable).wait();
+        let mut result = read();
+        // Writing a large snapshot can take longer than the timeout of a request.
+        for _ in 0..READ_RETRIES {
+            if result.as_ref().is_err_and(|error| error.is_transient()) && driver.is_running() {
+                result = read();
+            }
+        }
+        match driver.stop() {
+            Some(why) => Err(failed(&why)),
+            None => result.map(drop).map_err(|error| failed(&error)),
+        }
+    }
+}
+
+/// A subdirectory of the data directory, in which the store is built. Dropping it deletes all that
+/// was not committed.
+///
+/// It is not a sibling, because the data directory may be the root of a volume.
+struct Staging {
+    path: PathBuf,
+    target: PathBuf,
+    /// The data directory, which is locked against other restores.
+    directory: File,
+    /// The files that an unfinished commit has moved to the data directory.
+    moved: Vec<PathBuf>,
+}
+
+impl Staging {
+    fn create(target: &Path) -> io::Result<Self> {
+        fs::create_dir_all(target)?;
+        let directory = File::open(target)?;
+        // Some network file systems cannot lock a directory. The store's own lock still applies.
+        if flock(&directory, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK) {
+            return Err(io::Error::other("another restore into this directory is in progress"));
+        }
+        let path = target.join(STAGING);
+        if path.exists() {
+            fs::remove_dir_all(&path)?;
+        }
+        Ok(Self { path, target: target.to_owned(), directory, moved: Vec::new() })
+    }
+
+    /// Moves the store into the data directory.
+    fn commit(mut self) -> io::Result<()> {
+        let entries = fs::read_dir(&self.path)?.map(|entry| Ok(entry?.file_name()));
+        let mut names = entries.collect::<io::Result<Vec<_>>>()?;
+        // A member refuses a store without a manifest, so it cannot open a partly moved one.
+        names.sort_by_key(|name| name == "MANIFEST");
+        for name in names {
+            let file = self.target.join(&name);
+            fs::rename(self.path.join(&name), &file)?;
+            self.moved.push(file);
+            self.directory.sync_all()?;
+        }
+        // The data directory itself may be new.
+        if let Ok(parent) = File::open(self.target.join("..")) {
+            parent.sync_all()?;
+        }
+        self.moved.clear();
+        Ok(())
+    }
+}
+
+impl Drop for Staging {
+    fn drop(&mut self) {
+        for file in self.moved.iter().rev() {
+            let _ = fs::remove_file(file);
+        }
+        let _ = fs::remove_dir_all(&self.path);
+    }
+}
+
+/// Returns an entry of `dir`, other than the `lost+found` of a new volume and the remains of a
+/// restore that was killed.
+fn first_entry(dir: &Path) -> io::Result<Option<PathBuf>> {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        entries => entries?,
+    };
+    for entry in entries {
+        let name = entry?.file_name();
+        if name != "lost+found" && name != STAGING {
+            return Ok(Some(name.into()));
+        }
+    }
+    Ok(None)
+}
+
+const STAGING: &str = "restore.tmp";
+/// The subdirectory of `dataDir` that `serve` uses, and the name of its cluster.
+const SERVE_DIRECTORY: &str = "quorate";
+const SERVE_CLUSTER: &str = "zookeeper";
+/// With a request timeout of 10 s, this allows ten minutes.
+const READ_RETRIES: usize = 60;

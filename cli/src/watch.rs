@@ -1,0 +1,137 @@
+//! The `watch` command.
+
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use quorate::{
+    Detail, EventKind, Filter, Path, Stat,
+    client::{Changes, Client, Completion, Error},
+    node::{self, Consistency},
+};
+use serde_json::json;
+
+use crate::{
+    cluster::{Cluster, path},
+    ended::Failure,
+    print,
+};
+
+#[derive(Args)]
+pub(crate) struct Watch {
+    /// Path of the znode
+    #[arg(value_parser = path)]
+    path: Path,
+    /// Also watch all descendants
+    #[arg(long, short)]
+    recursive: bool,
+}
+
+impl Watch {
+    /// Prints every change until the process is stopped, and warns if any were missed.
+    pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
+        let client = cluster.client()?;
+        let filter = match self.recursive {
+            true => Filter::Subtree(self.path.clone()),
+            false => Filter::Node(self.path.clone()),
+        };
+        let mut watch = node::Watch::of(filter, BUFFER);
+        watch.detail = Detail::After;
+        let mut watcher = client.watch_with(watch.clone()).wait()?;
+        if client.exists(&self.path, Consistency::Linearizable).wait()?.is_none() {
+            print::note(format_args!("znode {} does not exist yet", self.path));
+        }
+        let mut monitor = ConnectionMonitor::new(&client);
+        loop {
+            match watcher.next_timeout(POLL_INTERVAL) {
+                Some(Ok(changes)) => print_changes(&changes, cluster.json)?,
+                // The next changes are no longer in the history.
+                Some(Err(Error::WatchEnded(_))) => {
+                    print::note("warning: the watch fell too far behind; some changes were missed");
+                    watcher = client.watch_with(watch.clone()).wait()?;
+                }
+                Some(Err(error)) => return Err(error.into()),
+                None => {}
+            }
+            monitor.poll();
+        }
+    }
+}
+
+fn print_changes(changes: &Changes, json: bool) -> Result<(), Failure> {
+    for event in &changes.events {
+        let data = event.after.as_deref().map(|it| &it.data[..]);
+        let kind = kind(event.kind);
+        print::say(&match json {
+            true => json!({
+                "zxid": event.zxid.as_u64(),
+                "kind": kind,
+                "path": event.path.as_str(),
+                "data": data.map(print::json_data),
+            })
+            .to_string(),
+            false => {
+                let data = data.map(|it| print::line(&String::from_utf8_lossy(it)));
+                let path = print::line(event.path.as_str());
+                format!("{kind:<8} {path} {}", data.unwrap_or_default()).trim_end().into()
+            }
+        })?;
+    }
+    Ok(())
+}
+
+/// Reports when the cluster stops and resumes responding. A watch itself is silent meanwhile.
+struct ConnectionMonitor<'a> {
+    client: &'a Client,
+    /// The read in flight, which only a quorum can answer.
+    probe: Option<Completion<Option<Stat>>>,
+    last_response: Instant,
+    /// The time of the first probe that has not been answered.
+    waiting_since: Option<Instant>,
+    connected: bool,
+}
+
+impl<'a> ConnectionMonitor<'a> {
+    fn new(client: &'a Client) -> Self {
+        let last_response = Instant::now();
+        Self { client, probe: None, last_response, waiting_since: None, connected: true }
+    }
+
+    fn poll(&mut self) {
+        if let Some(result) = self.probe.as_mut().and_then(Completion::try_take) {
+            self.probe = None;
+            if result.is_ok() {
+                self.last_response = Instant::now();
+                self.waiting_since = None;
+            }
+        }
+        let connected = self.waiting_since.is_none_or(|since| since.elapsed() < PROBE_TIMEOUT);
+        match (self.connected, connected) {
+            (true, false) => {
+                print::note("warning: disconnected: no member with a leader responds; retrying");
+            }
+            (false, true) => print::note("reconnected"),
+            _ => {}
+        }
+        self.connected = connected;
+        if self.probe.is_none() && self.last_response.elapsed() >= PROBE_INTERVAL {
+            self.probe = Some(self.client.exists(&Path::root(), Consistency::Linearizable));
+            self.waiting_since.get_or_insert_with(Instant::now);
+        }
+    }
+}
+
+fn kind(kind: EventKind) -> &'static str {
+    match kind {
+        EventKind::Created => "created",
+        EventKind::DataChanged => "changed",
+        EventKind::Deleted => "deleted",
+        _ => "rights",
+    }
+}
+
+/// The maximum number of events that wait to be printed.
+const BUFFER: u32 = 1_024;
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// A failover to another member usually takes less, and is not reported.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);

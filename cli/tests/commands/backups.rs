@@ -1,0 +1,94 @@
+//! `backup` and `restore`.
+
+use std::{
+    fs::{self, File},
+    os::unix::fs::PermissionsExt as _,
+    path::Path,
+};
+
+use crate::{
+    Server,
+    processes::{Servers, assert_exit},
+    quorate, wait_for_output,
+};
+
+fn entries(dir: impl AsRef<Path>) -> Vec<String> {
+    let entries = fs::read_dir(dir).expect("a directory").map(|it| it.expect("an entry"));
+    let mut names: Vec<_> = entries.map(|it| it.file_name().to_string_lossy().into()).collect();
+    names.sort();
+    names
+}
+
+fn back_up(server: &Server, file: &str) -> std::process::Output {
+    server.run(&["--user", "super", "--password-file", &server.path("password"), "backup", file])
+}
+
+#[test]
+fn a_survivor_provides_a_backup_without_a_quorum() {
+    let mut servers = Servers::start();
+    servers.succeed(&["set", "/color", "ultramarine"]);
+    let get = ["--connect", &servers.peers[2], "get", "/color"];
+    wait_for_output(&get, |_, output| output == "ultramarine");
+    servers.kill(1);
+    servers.kill(2);
+    let file = servers.path("backup");
+    assert_exit(&servers.run(&["backup", "--require-quorum", &file]), 5, "leader");
+    assert_exit(&servers.run(&["backup", &file]), 0, "warning: the cluster has no quorum");
+    let backup = fs::read(&file).expect("it exists");
+    assert!(String::from_utf8_lossy(&backup).contains("ultramarine"));
+    servers.succeed(&["restore", &file, "--data", &servers.path("new")]);
+}
+
+#[test]
+fn a_backup_touches_only_its_own_file() {
+    let server = Server::start();
+    server.say(&["ls"]);
+    let dir = server.path("backups");
+    fs::create_dir(&dir).expect("it is new");
+    fs::write(format!("{dir}/b.part"), "unrelated").expect("written");
+    let file = format!("{dir}/b.1");
+    assert_exit(&server.run(&["backup", &file]), 1, "requires a superuser");
+    assert_eq!(entries(&dir), ["b.part"]);
+    assert_exit(&back_up(&server, &file), 0, "wrote");
+    assert_exit(&back_up(&server, &file), 1, "already exists");
+    assert_eq!(entries(&dir), ["b.1", "b.part"]);
+    assert_eq!(fs::metadata(&file).expect("it exists").permissions().mode() & 0o077, 0);
+}
+
+#[test]
+fn a_failed_restore_leaves_no_files_and_can_be_repeated() {
+    let server = Server::start();
+    server.say(&["set", "/color", "blue"]);
+    let backup = back_up(&server, "-");
+    assert_exit(&backup, 0, "wrote");
+    let volume = server.path("volume");
+    fs::create_dir_all(format!("{volume}/lost+found")).expect("it is new");
+    let restore = |bytes: &[u8]| {
+        fs::write(server.path("input"), bytes).expect("written");
+        let input = File::open(server.path("input")).expect("it exists");
+        quorate().args(["restore", "-", "--data", &volume]).stdin(input).output().expect("it runs")
+    };
+    assert_exit(&restore(&backup.stdout[..backup.stdout.len() / 2]), 1, "cannot restore");
+    assert_eq!(entries(&volume), ["lost+found"]);
+    // A restore that is killed leaves this.
+    fs::create_dir(format!("{volume}/restore.tmp")).expect("it is new");
+    fs::write(format!("{volume}/restore.tmp/MANIFEST"), "").expect("written");
+    assert_exit(&restore(&backup.stdout), 0, "first member");
+    assert!(!entries(&volume).contains(&"restore.tmp".to_owned()));
+    assert!(server.say(&["inspect", &volume]).contains("every checksum holds"));
+}
+
+#[test]
+fn a_restore_follows_the_layout_of_a_zookeeper_data_directory() {
+    let server = Server::start();
+    server.say(&["ls"]);
+    let backup = server.path("backup");
+    assert_exit(&back_up(&server, &backup), 0, "wrote");
+    let data_dir = server.path("dataDir");
+    fs::create_dir(&data_dir).expect("it is new");
+    fs::write(format!("{data_dir}/myid"), "3\n").expect("written");
+    let store = format!("{data_dir}/quorate");
+    assert_exit(&server.run(&["restore", &backup, "--data", &data_dir]), 1, &store);
+    assert_exit(&server.run(&["restore", &backup, "--data", &store, "--name=x"]), 2, "zookeeper");
+    assert_exit(&server.run(&["restore", &backup, "--data", &store]), 0, "with id 3");
+}

@@ -1,0 +1,178 @@
+//! `lock` and `lead`: no process of a job outlives its lock.
+
+use std::{
+    fs::{self, File},
+    path::Path,
+    process::{Command, Stdio},
+};
+
+use rustix::process::{Pid, Signal, kill_process};
+use testkit::wait;
+
+use crate::{
+    Server,
+    processes::{Background, assert_exit},
+    wait_for,
+};
+
+/// A script whose worker ignores all signals that it can, and leaves the session. The worker writes
+/// its id to the file `$0`. It exits when the test's directory is deleted.
+const DETACHED_WORKER: &str = r#"
+    echo $PPID > "$0.supervisor"
+    setsid sh -c 'trap "" HUP INT QUIT TERM; echo $$ > "$0"; while test -e "$0"; do sleep 0.2; done' "$0" &
+    wait"#;
+
+/// Starts [`DETACHED_WORKER`] under the lock `/NAME`, and waits until the worker runs.
+fn start_worker(server: &Server, name: &str, stdin: Stdio) -> Background {
+    let file = server.path(name);
+    let mut command = server.command(&["lock", &format!("/{name}"), "--ttl=4s", "--grace=200ms"]);
+    command.args(["--", "sh", "-c", DETACHED_WORKER, &file]).stdin(stdin);
+    let holder = Background::start(&mut command, format!("{file}.log"));
+    wait_for(Path::new(&file));
+    holder
+}
+
+/// Checks that the worker is gone at the moment when the next holder gets the lock.
+#[track_caller]
+fn assert_no_overlap(server: &Server, name: &str) {
+    let check = r#"! test -e "/proc/$(cat "$0")""#;
+    let next =
+        server.run(&["lock", &format!("/{name}"), "--", "sh", "-c", check, &server.path(name)]);
+    assert!(next.status.success(), "{name}: {next:?}");
+}
+
+fn terminal() -> Stdio {
+    File::options().read(true).write(true).open("/dev/ptmx").expect("a terminal").into()
+}
+
+fn supervisor(server: &Server, name: &str) -> Pid {
+    let text = wait_for(Path::new(&server.path(&format!("{name}.supervisor"))));
+    Pid::from_raw(text.trim().parse().expect("a number")).expect("not 0")
+}
+
+#[test]
+fn no_process_outlives_the_lock_whatever_signal_the_holder_gets() {
+    let server = Server::start();
+    let mut holders = Vec::new();
+    for signal in [Signal::TERM, Signal::INT, Signal::KILL, Signal::STOP] {
+        for (kind, stdin) in [("null", Stdio::null()), ("terminal", terminal())] {
+            let name = format!("{kind}-{}", signal.as_raw());
+            let holder = start_worker(&server, &name, stdin);
+            holder.signal(signal);
+            holders.push((name, signal, holder));
+        }
+    }
+    for (name, signal, holder) in &mut holders {
+        assert_no_overlap(&server, name);
+        if *signal == Signal::STOP {
+            holder.signal(Signal::CONT);
+            assert_eq!(holder.wait().code(), Some(124), "{}", holder.output());
+        }
+    }
+}
+
+#[test]
+fn the_holder_ends_the_job_if_the_supervisor_cannot() {
+    let mut server = Server::start();
+    let mut holder = start_worker(&server, "killed", Stdio::null());
+    kill_process(supervisor(&server, "killed"), Signal::KILL).expect("it runs");
+    assert_no_overlap(&server, "killed");
+    assert_eq!(holder.wait().code(), Some(125), "{}", holder.output());
+
+    let mut holder = start_worker(&server, "stopped", Stdio::null());
+    kill_process(supervisor(&server, "stopped"), Signal::STOP).expect("it runs");
+    server.process.kill().expect("it runs");
+    assert_eq!(holder.wait().code(), Some(124), "{}", holder.output());
+    let worker = wait_for(Path::new(&server.path("stopped")));
+    assert!(!Path::new("/proc").join(worker.trim()).exists());
+}
+
+#[test]
+fn signals_are_forwarded_unchanged() {
+    let server = Server::start();
+    let script = r#"for s in USR1 USR2; do trap "echo got $s" $s; done; trap "echo got INT; exit" INT
+        echo started; while :; do sleep 0.1; done"#;
+    let mut command = server.command(&["lead", "/job", "--", "sh", "-c", script]);
+    let mut leader = Background::start(&mut command, server.path("log"));
+    leader.wait_for("started");
+    for (signal, name) in [(Signal::USR1, "USR1"), (Signal::USR2, "USR2"), (Signal::INT, "INT")] {
+        leader.signal(signal);
+        leader.wait_for(&format!("got {name}"));
+    }
+    assert!(leader.wait().success());
+}
+
+#[test]
+fn a_job_under_nohup_still_ignores_sighup() {
+    let server = Server::start();
+    let output = Command::new("nohup")
+        .args([env!("CARGO_BIN_EXE_quorate"), "--connect", &format!("127.0.0.1:{}", server.peer)])
+        .args(["lock", "/job", "--", "sh", "-c", "kill -HUP $$"])
+        .output();
+    assert_exit(&output.expect("it runs"), 0, "");
+}
+
+#[test]
+fn the_child_of_a_script_has_time_to_clean_up() {
+    let server = Server::start();
+    let child =
+        "trap 'sleep 0.3; echo cleaned; exit' TERM; echo started; while :; do sleep 0.1; done";
+    let mut command =
+        server.command(&["lock", "/job", "--", "sh", "-c", r#"sh -c "$0"; :"#, child]);
+    let mut holder = Background::start(&mut command, server.path("log"));
+    holder.wait_for("started");
+    holder.signal(Signal::TERM);
+    assert_eq!(holder.wait().code(), Some(128 + 15));
+    assert!(holder.output().contains("cleaned"), "{}", holder.output());
+}
+
+#[test]
+fn the_command_has_the_input_and_the_exit_code_of_lock() {
+    let server = Server::start();
+    let input = server.path("input");
+    fs::write(&input, "text").expect("written");
+    let mut command = server.command(&["lock", "/job", "--", "sh", "-c", "cat >&2; exit 42"]);
+    let output = command.stdin(File::open(&input).expect("it exists")).output();
+    assert_exit(&output.expect("it runs"), 42, "text");
+    assert_exit(&server.run(&["lock", "/job", "--", &input]), 126, "input");
+    assert_exit(&server.run(&["lock", "/job", "--", &server.path("none")]), 127, "none");
+    // The server grants far less than this.
+    assert_exit(&server.run(&["lock", "/job", "--ttl=1000h", "--", "sleep", "0.2"]), 0, "");
+}
+
+#[test]
+fn a_wait_of_zero_makes_one_attempt() {
+    let mut server = Server::start();
+    server.say(&["ls"]);
+    let attempt = ["lock", "/job", "--wait", "0", "--", "true"];
+    assert_exit(&server.run(&attempt), 0, "");
+    let holder = start_worker(&server, "job", Stdio::null());
+    assert_exit(&server.run(&attempt), 124, "timed out waiting for lock /job");
+    drop(holder);
+    server.process.kill().expect("it runs");
+    // The request timeout has another message.
+    assert_exit(&server.run(&attempt), 5, "timed out waiting for lock /job");
+}
+
+#[test]
+fn a_standby_runs_its_job_after_an_upgrade() {
+    let server = Server::start();
+    let mut leader = start_worker(&server, "job", Stdio::null());
+    let installed = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
+    let program = installed.path().join("quorate");
+    fs::hard_link(env!("CARGO_BIN_EXE_quorate"), &program).expect("the same file system");
+    let options = server.path("options");
+    fs::write(&options, format!("connect = 127.0.0.1:{}\n", server.peer)).expect("written");
+    let mut command = Command::new(&program);
+    command.env("QUORATE_CONFIG", &options).args(["lead", "/job", "--", "echo", "took over"]);
+    let standby = Background::start(command.stdin(Stdio::null()), server.path("standby"));
+    wait::until_ok("two candidates", || {
+        let candidates = server.say(&["ls", "/job"]);
+        (candidates.lines().count() == 2).then_some(()).ok_or(candidates)
+    });
+    fs::remove_file(&program).expect("it exists");
+    fs::write(&options, "option-of-the-next-release = 1\n").expect("written");
+    leader.signal(Signal::TERM);
+    leader.wait();
+    standby.wait_for("took over");
+}

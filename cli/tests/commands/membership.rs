@@ -1,0 +1,41 @@
+//! `members add|promote|remove` and `transfer-leader`.
+
+use crate::{
+    processes::{Servers, assert_exit},
+    quorate, wait_for_output,
+};
+
+#[test]
+fn the_leader_is_replaced_by_a_new_server() {
+    let mut servers = Servers::start();
+    let new = servers.peers[3].clone();
+    for arguments in
+        [&["members", "add", "4"][..], &["members", "remove", "3"], &["transfer-leader"]]
+    {
+        let anonymous = quorate().args(["--connect", &servers.peers[0]]).args(arguments).output();
+        assert_exit(&anonymous.expect("it runs"), 1, "requires a superuser");
+    }
+    let config = ["--connect", &servers.peers[0], "get", "/zookeeper/config"];
+    wait_for_output(&config, |_, output| output.contains("server.1="));
+    let taken = servers.run(&["members", "add", "4", &servers.peers[0]]);
+    assert_exit(&taken, 1, "the address of another member");
+    assert_exit(&servers.run(&["members", "add", "4", "a:1;b"]), 2, "must be HOST:PORT");
+    assert_exit(&servers.run(&["members", "promote", "4"]), 1, "the members are 1, 2, 3");
+
+    servers.succeed(&["members", "add", "4", &new]);
+    servers.succeed(&["members", "add", "4", &new]);
+    assert_exit(&servers.run(&["transfer-leader", "4"]), 1, "is a learner");
+    assert_exit(&servers.run(&["members", "promote", "4", "--wait=0"]), 1, "learner 4");
+    servers.start_server(4);
+    servers.succeed(&["members", "promote", "4"]);
+    servers.succeed(&["transfer-leader", "4"]);
+    assert_eq!(servers.succeed(&["health"]), "healthy: member 4 is the leader\n");
+
+    servers.succeed(&["transfer-leader", "1"]);
+    servers.succeed(&["--connect", &servers.peers[0], "members", "remove", "1"]);
+    let members = ["--connect", &new, "members"];
+    wait_for_output(&members, |_, output| {
+        output.lines().skip(1).map(|line| &line[..1]).eq(["2", "3", "4"])
+    });
+    assert_exit(&servers.run(&["members", "add", "1"]), 1, "cannot be reused");
+}
