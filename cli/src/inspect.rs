@@ -22,7 +22,7 @@ use serde_json::json;
 use crate::{
     cluster::{Cluster, directory},
     ended::Failure,
-    print,
+    print, progress,
 };
 
 #[derive(Args)]
@@ -39,8 +39,10 @@ impl Inspect {
         let dir = directory(&self.dir)?;
         // A running member would change the files while they are being read.
         let _held = lock(dir)?;
-        let (mut log, restored, owner) = open(dir)?;
-        verify(&mut log).map_err(Failure::failed)?;
+        let (mut log, restored, owner) =
+            progress::report(|| "reading the store".to_owned(), || open(dir))?;
+        progress::report(|| "verifying the store".to_owned(), || verify(&mut log))
+            .map_err(Failure::failed)?;
         let facts = facts(owner, &restored, &log.status());
         if cluster.json {
             let facts = facts.into_iter().map(|(name, value)| (name.to_owned(), value.into()));
@@ -70,19 +72,15 @@ fn lock(dir: &Path) -> Result<Option<File>, Failure> {
     let path = dir.join(LOCK);
     let file = match File::open(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        opened => opened.map_err(|error| named(&path, error))?,
+        opened => opened.map_err(|error| Failure::io(&path, error))?,
     };
     match flock(&file, FlockOperation::NonBlockingLockShared) {
         Ok(()) => Ok(Some(file)),
         Err(Errno::WOULDBLOCK) => {
             Err(Failure::failed(format!("{} is locked: is its member running?", dir.display())))
         }
-        Err(error) => Err(named(&path, error.into())),
+        Err(error) => Err(Failure::io(&path, error.into())),
     }
-}
-
-fn named(path: &Path, error: io::Error) -> Failure {
-    Failure::failed(format!("{}: {error}", path.display()))
 }
 
 /// Opens an in-memory copy of the store, because opening a store writes to it.
@@ -109,11 +107,11 @@ fn read(dir: &Path) -> Result<Vec<(String, Vec<u8>)>, Failure> {
     // The lock file contains the watermark, which is needed to detect a destroyed tail.
     let is_needed = |name: &&str| is_store_file(name) || *name == LOCK;
     let (mut files, mut is_store) = (Vec::new(), false);
-    for entry in std::fs::read_dir(dir).map_err(|error| named(dir, error))? {
-        let path = entry.map_err(|error| named(dir, error))?.path();
+    for entry in std::fs::read_dir(dir).map_err(|error| Failure::io(dir, error))? {
+        let path = entry.map_err(|error| Failure::io(dir, error))?.path();
         if let Some(name) = path.file_name().and_then(|it| it.to_str()).filter(is_needed) {
             is_store |= name == MANIFEST;
-            let bytes = std::fs::read(&path).map_err(|error| named(&path, error))?;
+            let bytes = std::fs::read(&path).map_err(|error| Failure::io(&path, error))?;
             files.push((name.to_owned(), bytes));
         }
     }

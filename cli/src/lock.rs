@@ -184,7 +184,7 @@ impl<'a> Waiter<'a> {
     ) -> Result<T, Failure> {
         let step_start = Instant::now();
         loop {
-            // Read the clock first, so that `step` sees an expired limit before this loop acts on it.
+            // Read the clock first, so that `step` is the first to see an expired limit.
             let is_late = self.limit.is_some_and(|limit| self.start.elapsed() >= limit)
                 && step_start.elapsed() >= RESPONSE_TIME_MIN;
             if self.signals.is_stopping() {

@@ -146,7 +146,7 @@ impl Add {
         Ok(())
     }
 
-    /// Returns `/zookeeper/config` with a line for the new member, and the version that it replaces.
+    /// Returns `/zookeeper/config` with a line for the new member, and the znode's version.
     /// Returns `None` if no address was given.
     fn edited_config(&self, client: &Client) -> Result<Option<(String, u64)>, Failure> {
         let Some(address) = &self.address else { return Ok(None) };

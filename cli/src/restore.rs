@@ -11,6 +11,7 @@ use quorate::{
     Bytes, ClusterId, Config, NodeId,
     driver::{Driver, Host, Inbox, MemoryNetwork},
     node::Consistency,
+    wal::{Fs as _, OsFs},
 };
 use rustix::{
     fs::{FlockOperation, flock},
@@ -161,7 +162,7 @@ struct Staging {
 
 impl Staging {
     fn create(target: &Path) -> io::Result<Self> {
-        fs::create_dir_all(target)?;
+        OsFs.create_dir(target)?;
         let directory = File::open(target)?;
         // Some network file systems cannot lock a directory. The store's own lock still applies.
         if flock(&directory, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK) {

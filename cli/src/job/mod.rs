@@ -46,7 +46,7 @@ pub(crate) struct Job {
     supervisor: Child,
     channel: Channel,
     descendants: Option<Descendants>,
-    /// Whether the job shares the holder's process group, and so receives signals from its terminal.
+    /// Whether the job is in the holder's process group, to which the terminal sends signals.
     shares_group: bool,
     /// Whether the supervisor has reported that no process is left.
     finished: bool,
@@ -62,7 +62,7 @@ impl Job {
     ) -> io::Result<Self> {
         let descendants = Descendants::track();
         // Only the foreground process group can read from a terminal. Without `descendants`, a
-        // separate group is the only way to reach the whole job, so it is given up reluctantly.
+        // separate group is the only way to reach the whole job, so only input takes precedence.
         let shares_group =
             io::stdin().is_terminal() || descendants.is_some() && signals::has_terminal();
         let (channel, remote) = Channel::pair()?;
@@ -71,6 +71,7 @@ impl Job {
         let mut supervisor = internal_command("supervise")?;
         supervisor.arg(format!("--grace-ms={}", grace.as_millis().min(u64::MAX.into())));
         if shares_group {
+            // The supervisor leaves the group after it has started the command there.
             supervisor.arg("--share-group");
         } else {
             supervisor.process_group(0);
@@ -95,7 +96,7 @@ impl Job {
             if lease.must_kill() {
                 return Ok(Exit::Lost);
             }
-            // A send fails only if the supervisor is stopped or gone, which the checks above handle.
+            // A send fails only if the supervisor is stopped or gone. The checks above handle that.
             if lease.differs_from(sent) && self.channel.send(Message::Lease(lease)).is_ok() {
                 sent = lease;
             }
@@ -150,4 +151,4 @@ fn internal_command(name: &str) -> io::Result<Command> {
 }
 
 /// The interval at which the holder and the supervisor check for events.
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);

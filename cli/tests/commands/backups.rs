@@ -27,10 +27,14 @@ fn back_up(server: &Server, file: &str) -> std::process::Output {
 fn a_survivor_provides_a_backup_without_a_quorum() {
     let mut servers = Servers::start();
     servers.succeed(&["set", "/color", "ultramarine"]);
-    let get = ["--connect", &servers.peers[2], "get", "/color"];
-    wait_for_output(&get, |_, output| output == "ultramarine");
+    // A later write makes the commit of the first one durable.
+    servers.succeed(&["set", "/shape", "round"]);
+    let get = ["--connect", &servers.peers[2], "get", "/shape"];
+    wait_for_output(&get, |_, output| output == "round");
     servers.kill(1);
     servers.kill(2);
+    servers.kill(3);
+    servers.start_server(3);
     let file = servers.path("backup");
     assert_exit(&servers.run(&["backup", "--require-quorum", &file]), 5, "leader");
     assert_exit(&servers.run(&["backup", &file]), 0, "warning: the cluster has no quorum");

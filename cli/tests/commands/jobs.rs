@@ -4,6 +4,7 @@ use std::{
     fs::{self, File},
     path::Path,
     process::{Command, Stdio},
+    sync::Arc,
 };
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -18,8 +19,10 @@ use crate::{
 /// A script whose worker ignores all signals that it can, and leaves the session. The worker writes
 /// its id to the file `$0`. It exits when the test's directory is deleted.
 const DETACHED_WORKER: &str = r#"
+    ulimit -c 0
     echo $PPID > "$0.supervisor"
-    setsid sh -c 'trap "" HUP INT QUIT TERM; echo $$ > "$0"; while test -e "$0"; do sleep 0.2; done' "$0" &
+    setsid sh -c 'trap "" HUP INT QUIT TERM; echo $$ > "$0"
+        while test -e "$0"; do sleep 0.2; done' "$0" &
     wait"#;
 
 /// Starts [`DETACHED_WORKER`] under the lock `/NAME`, and waits until the worker runs.
@@ -53,8 +56,14 @@ fn supervisor(server: &Server, name: &str) -> Pid {
 #[test]
 fn no_process_outlives_the_lock_whatever_signal_the_holder_gets() {
     let server = Server::start();
+    // If the tests were started with these signals ignored, the holders must not inherit that.
+    for signal in [Signal::HUP, Signal::QUIT] {
+        signal_hook::flag::register_conditional_default(signal.as_raw(), Arc::new(true.into()))
+            .expect("a handler");
+    }
     let mut holders = Vec::new();
-    for signal in [Signal::TERM, Signal::INT, Signal::KILL, Signal::STOP] {
+    for signal in [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT, Signal::KILL, Signal::STOP]
+    {
         for (kind, stdin) in [("null", Stdio::null()), ("terminal", terminal())] {
             let name = format!("{kind}-{}", signal.as_raw());
             let holder = start_worker(&server, &name, stdin);
@@ -90,7 +99,8 @@ fn the_holder_ends_the_job_if_the_supervisor_cannot() {
 #[test]
 fn signals_are_forwarded_unchanged() {
     let server = Server::start();
-    let script = r#"for s in USR1 USR2; do trap "echo got $s" $s; done; trap "echo got INT; exit" INT
+    let script = r#"for s in USR1 USR2; do trap "echo got $s" $s; done
+        trap "echo got INT; exit" INT
         echo started; while :; do sleep 0.1; done"#;
     let mut command = server.command(&["lead", "/job", "--", "sh", "-c", script]);
     let mut leader = Background::start(&mut command, server.path("log"));
@@ -136,7 +146,7 @@ fn the_command_has_the_input_and_the_exit_code_of_lock() {
     assert_exit(&output.expect("it runs"), 42, "text");
     assert_exit(&server.run(&["lock", "/job", "--", &input]), 126, "input");
     assert_exit(&server.run(&["lock", "/job", "--", &server.path("none")]), 127, "none");
-    // The server grants far less than this.
+    // The server grants at most a day, which is less than a tenth of this.
     assert_exit(&server.run(&["lock", "/job", "--ttl=1000h", "--", "sleep", "0.2"]), 0, "");
 }
 

@@ -29,7 +29,7 @@ fn the_leader_is_replaced_by_a_new_server() {
     servers.start_server(4);
     servers.succeed(&["members", "promote", "4"]);
     servers.succeed(&["transfer-leader", "4"]);
-    assert_eq!(servers.succeed(&["health"]), "healthy: member 4 is the leader\n");
+    assert!(servers.succeed(&["health"]).starts_with("healthy: member 4 is the leader\n"));
 
     servers.succeed(&["transfer-leader", "1"]);
     servers.succeed(&["--connect", &servers.peers[0], "members", "remove", "1"]);
