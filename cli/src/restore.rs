@@ -187,10 +187,6 @@ impl Staging {
             self.moved.push(file);
             self.directory.sync_all()?;
         }
-        // The data directory itself may be new.
-        if let Ok(parent) = File::open(self.target.join("..")) {
-            parent.sync_all()?;
-        }
         self.moved.clear();
         Ok(())
     }
