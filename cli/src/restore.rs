@@ -18,7 +18,15 @@ use rustix::{
     io::Errno,
 };
 
-use crate::{cluster::member_id, ended::Failure, print, progress};
+use crate::{
+    cluster::member_id,
+    ended::Failure,
+    print, progress,
+    serve::{
+        server::{CLUSTER, existing::STORE_DIR},
+        zoo_cfg::read_myid,
+    },
+};
 
 #[derive(Args)]
 pub(crate) struct Restore {
@@ -26,7 +34,7 @@ pub(crate) struct Restore {
     backup: PathBuf,
     /// Name of the new cluster, as configured on its members. A new name keeps members of the old
     /// cluster out. With `serve`, it must be `zookeeper`
-    #[arg(long, default_value = SERVE_CLUSTER)]
+    #[arg(long, default_value = CLUSTER)]
     name: String,
     /// Data directory of the first member; must be empty or not exist. With a zoo.cfg, it is the
     /// subdirectory `quorate` of dataDir
@@ -63,10 +71,10 @@ impl Restore {
 
     fn check_directory(&self) -> Result<(), Failure> {
         let dir = self.data.display();
-        if ["myid", "version-2", SERVE_DIRECTORY].iter().any(|it| self.data.join(it).exists()) {
+        if ["myid", "version-2", STORE_DIR].iter().any(|it| self.data.join(it).exists()) {
             return Err(Failure::failed(format!(
                 "{dir} is not empty: if it is the dataDir of a zoo.cfg, use --data {}",
-                self.data.join(SERVE_DIRECTORY).display()
+                self.data.join(STORE_DIR).display()
             )));
         }
         match first_entry(&self.data).map_err(|error| Failure::io(&self.data, error))? {
@@ -83,19 +91,18 @@ impl Restore {
     fn member_id(&self) -> Result<NodeId, Failure> {
         let given = self.id.unwrap_or(NodeId::new(1).expect("1 is a valid id"));
         let file = self.data.with_file_name("myid");
-        let myid = fs::read_to_string(&file).ok().and_then(|text| member_id(text.trim()).ok());
-        let Some(myid) = myid else { return Ok(given) };
-        if !self.data.ends_with(SERVE_DIRECTORY) {
+        let Ok(Some(myid)) = read_myid(&file) else { return Ok(given) };
+        if !self.data.ends_with(STORE_DIR) {
             print::note(format_args!(
                 "warning: with a zoo.cfg, `quorate serve` uses {}, not {}",
-                self.data.with_file_name(SERVE_DIRECTORY).display(),
+                self.data.with_file_name(STORE_DIR).display(),
                 self.data.display()
             ));
             return Ok(given);
         }
-        if self.name != SERVE_CLUSTER {
+        if self.name != CLUSTER {
             return Err(Failure::usage(format!(
-                "--name {}: the cluster of `quorate serve` must be named `{SERVE_CLUSTER}`",
+                "--name {}: the cluster of `quorate serve` must be named `{CLUSTER}`",
                 self.name
             )));
         }
@@ -218,8 +225,5 @@ fn first_entry(dir: &Path) -> io::Result<Option<PathBuf>> {
 }
 
 const STAGING: &str = "restore.tmp";
-/// The subdirectory of `dataDir` that `serve` uses, and the name of its cluster.
-const SERVE_DIRECTORY: &str = "quorate";
-const SERVE_CLUSTER: &str = "zookeeper";
 /// With a request timeout of 10 s, this allows ten minutes.
 const READ_RETRIES: usize = 60;

@@ -20,6 +20,8 @@ use std::{
 use tempfile::TempDir;
 use testkit::{cluster::Founders, ports, wait};
 
+mod serve;
+
 /// A server of its own for each test, on the loopback.
 struct Server {
     folder: TempDir,

@@ -9,6 +9,7 @@ fn incomplete_credentials_are_rejected() {
     let [address] = ports::addresses();
     for (given, missing) in [
         ("--authorities", "--certificate"),
+        ("--member-hosts", "--certificate"),
         ("--key", "--certificate"),
         ("--password-file", "--user"),
         ("--user", "--password-file"),
