@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use clap::Args;
+use clap::{Args, builder::BoolishValueParser};
 use quorate::{
     NodeId,
     client::Client,
@@ -49,7 +49,7 @@ pub(crate) struct Cluster {
     #[arg(long, global = true, value_name = "FILE", env = "QUORATE_CONFIG")]
     pub(crate) config: Option<PathBuf>,
     /// Print JSON, one value per line
-    #[arg(long, global = true)]
+    #[arg(long, global = true, value_parser = BoolishValueParser::new())]
     pub(crate) json: bool,
 }
 

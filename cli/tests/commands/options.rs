@@ -29,3 +29,13 @@ fn completions_offer_the_public_commands() {
         assert!(!script.contains("supervise"), "{shell}");
     }
 }
+
+#[test]
+fn a_switch_in_the_options_file_may_be_spelled_in_any_case() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let [address] = ports::addresses();
+    std::fs::write(&file, format!("connect = {address}\njson = True\n")).expect("written");
+    let output =
+        quorate().arg("--config").arg(file.path()).args(["health", "--timeout=0"]).output();
+    assert!(output.expect("it runs").stdout.starts_with(b"{"));
+}
