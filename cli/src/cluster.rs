@@ -2,8 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use clap::Args;
-use quorate::{client::Client, tcp::ClusterSecret};
+use clap::{Args, builder::BoolishValueParser};
+use quorate::{
+    NodeId,
+    client::Client,
+    tcp::{ClusterSecret, Connect},
+};
 
 use crate::ended::Failure;
 
@@ -24,7 +28,7 @@ pub(crate) struct Cluster {
     /// Private key for --certificate, in PEM format
     #[arg(long, global = true, value_name = "FILE", env = "QUORATE_KEY")]
     key: Option<PathBuf>,
-    /// Trusted CA certificates, in PEM format
+    /// Trusted CA certificates, in PEM format; a client also requires --certificate
     #[arg(long, global = true, value_name = "FILE", env = "QUORATE_AUTHORITIES")]
     authorities: Option<PathBuf>,
     /// Name of the cluster; members of other clusters are rejected
@@ -33,7 +37,6 @@ pub(crate) struct Cluster {
     /// Host names or IP addresses in the members' certificates, if those lack `member.CLUSTER`
     #[arg(long, global = true, value_name = "HOST,..", value_delimiter = ',')]
     #[arg(env = "QUORATE_MEMBER_HOSTS")]
-    #[cfg_attr(not(feature = "tls"), allow(dead_code, reason = "there are no certificates"))]
     member_hosts: Vec<String>,
     /// User name for ACL checks; requires --password-file
     #[arg(long, global = true, value_name = "NAME", env = "QUORATE_USER")]
@@ -46,14 +49,36 @@ pub(crate) struct Cluster {
     #[arg(long, global = true, value_name = "FILE", env = "QUORATE_CONFIG")]
     pub(crate) config: Option<PathBuf>,
     /// Print JSON, one value per line
-    #[arg(long, global = true)]
+    #[arg(long, global = true, value_parser = BoolishValueParser::new())]
     pub(crate) json: bool,
 }
 
 impl Cluster {
     /// Starts a remote client with these options.
     pub(crate) fn client(&self) -> Result<Client, Failure> {
-        let addresses = self.connect.iter().map(|it| it.trim()).filter(|it| !it.is_empty());
+        self.connector(&self.addresses())?.start().map_err(Failure::usage)
+    }
+
+    /// Returns the addresses in `--connect`.
+    pub(crate) fn addresses(&self) -> Vec<&str> {
+        self.connect.iter().map(|it| it.trim()).filter(|it| !it.is_empty()).collect()
+    }
+
+    /// Returns the builder of a client that connects to `addresses` with these credentials.
+    pub(crate) fn connector(&self, addresses: &[&str]) -> Result<Connect, Failure> {
+        // Incomplete credentials must not result in a plaintext or anonymous connection.
+        if self.authorities.is_some() {
+            self.need("--authorities", "--certificate", self.certificate.as_ref())?;
+        }
+        if self.key.is_some() {
+            self.need("--key", "--certificate", self.certificate.as_ref())?;
+        }
+        if !self.member_hosts.is_empty() {
+            self.need("--member-hosts", "--certificate", self.certificate.as_ref())?;
+        }
+        if self.password_file.is_some() {
+            self.need("--password-file", "--user", self.user.as_ref())?;
+        }
         let mut connect = Client::connect(addresses);
         if let Some(file) = &self.secret_file {
             let secret: Result<ClusterSecret, _> = crate::serve::server::trust::read_secret(file);
@@ -86,7 +111,7 @@ impl Cluster {
         if self.certificate.is_some() {
             return Err(Failure::usage("--certificate requires a build with the `tls` feature"));
         }
-        connect.start().map_err(Failure::usage)
+        Ok(connect)
     }
 
     fn need<'a, T: ?Sized>(
@@ -102,6 +127,12 @@ impl Cluster {
 /// Parses a znode path.
 pub(crate) fn path(text: &str) -> Result<quorate::Path, String> {
     text.parse::<quorate::Path>().map_err(|error| format!("invalid path {text:?}: {error}"))
+}
+
+/// Parses a member id.
+pub(crate) fn member_id(text: &str) -> Result<NodeId, String> {
+    let id = text.parse().ok().and_then(NodeId::new);
+    id.ok_or_else(|| "must be a member id, which is a number of at least 1".to_owned())
 }
 
 /// Parses a duration such as `30s`, `1.5 min` or `500ms`. The default unit is seconds.

@@ -157,7 +157,7 @@ impl ZooCfg {
 }
 
 /// Returns `None` if the file is missing or holds no id.
-fn read_myid(file: &Path) -> Result<Option<NodeId>, String> {
+pub(crate) fn read_myid(file: &Path) -> Result<Option<NodeId>, String> {
     match std::fs::read(file) {
         Ok(bytes) => Ok(properties::decode(&bytes).split_whitespace().next().and_then(member_id)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

@@ -17,6 +17,7 @@ use quorate::zookeeper::Word;
 
 use super::server::{self, ListenAddress, Options, existing::STORE_DIR};
 use crate::{ended::Failure, properties};
+pub(crate) use ensemble::read_myid;
 use keys::Keys;
 use security::Restriction;
 
