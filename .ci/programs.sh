@@ -38,6 +38,9 @@ rm -r tests/tidy
 sed -e 's/"--workspace",/& "--exclude", "quorate", "--exclude", "testkit",/' \
     -e 's/^pub fn/pub(crate) fn/' "$tree/testkit/src/example.rs" >tests/processes/example.rs
 
+# A repeated boot nonce made a node acknowledge writes that never happened, and is now refused.
+sed -i 's/let mut entry = restored(1);/& entry.boot.nonce += 1;/' tests/known_bugs.rs
+
 skipped=()
 if [ "$release" = 0.1 ]; then
     # These use `quorate::fuzz` and `Replica`, which are hidden.

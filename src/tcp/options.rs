@@ -220,7 +220,7 @@ pub enum TcpError {
     },
     /// A member list is not of the form `1=host:port,2=host:port`, or repeats an id.
     #[error(
-        "`{peers}` is not a valid member: the list must have the form 1=host:port,2=host:port, \
+        "`{peers}` is no member entry: the list must have the form 1=host:port,2=host:port, \
          with distinct ids of 1 or more"
     )]
     Peers {

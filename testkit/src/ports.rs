@@ -15,7 +15,7 @@ use std::{
 
 use rustix::net::{self, AddressFamily, SocketType, sockopt};
 
-/// Returns a TCP port on `127.0.0.1` that is reserved for the caller until the process exits.
+/// Returns a TCP or UDP port on `127.0.0.1` that is reserved for the caller until the process exits.
 pub fn port() -> u16 {
     static RESERVED: Mutex<Reserved> = Mutex::new(Reserved { blocks: Vec::new(), unused: 0..0 });
     let mut reserved = RESERVED.lock().expect("no earlier reservation has failed");
@@ -52,7 +52,7 @@ impl Reserved {
             let first = FIRST_PORT + (start + offset) % BLOCKS * BLOCK_PORTS;
             if let Ok(socket) = UdpSocket::bind((Ipv4Addr::LOCALHOST, first)) {
                 self.blocks.push(socket);
-                self.unused = first..first + BLOCK_PORTS;
+                self.unused = first + 1..first + BLOCK_PORTS;
                 return;
             }
         }

@@ -457,6 +457,7 @@ fn nested_groups_overrun_no_stack() {
         let mut alone = Cluster::new(1);
         alone.elect(1);
         let mut entry = restored(1);
+        entry.boot.nonce += 1;
         let chunks =
             alone.writes.iter().flat_map(|it| &it.1.snapshot).filter_map(|step| match step {
                 SnapshotWrite::Chunk { bytes, .. } => Some(bytes.clone()),

@@ -129,7 +129,7 @@ fn each_mistake_is_reported_with_its_remedy_and_does_no_harm() {
     waits_for(&first, "lists different founders");
     waits_for(&differs, &at[2]);
     let status = first.client().status().wait().expect("it answers without a cluster, too");
-    assert!(status.waiting.is_some_and(|it| it.to_string().contains("other founders")));
+    assert!(status.waiting.is_some_and(|it| it.to_string().contains("different founders")));
     drop(differs);
     let stranger = Member::builder("other").data(other.data.path().join("x")).listen(&at[1]);
     let stranger = stranger.founders([&at[1]]).start().expect("another cluster");
