@@ -35,7 +35,7 @@ impl Failure {
         match error.op() {
             Some(OpError::NoAuth { .. }) => Self::failed(format!(
                 "permission denied: {what} requires a superuser; authenticate with --user and \
-                 --password-file"
+                 --password-file, which must match the superuser that the members are started with"
             )),
             _ => error.into(),
         }

@@ -122,6 +122,11 @@ impl Add {
         let id = self.id;
         let member = status::current(client, TIMEOUT)?.members.get(&id).copied();
         if member.is_some_and(|it| it.voter) {
+            // A restored cluster adds and promotes its configured servers by itself.
+            if self.address.is_none() {
+                print::note(format_args!("member {id} is already a voter"));
+                return Ok(());
+            }
             return Err(Failure::failed(format!("member {id} is already a voter")));
         }
         // Reject an address that cannot be published before the id is used up.

@@ -22,6 +22,12 @@ pub(crate) struct Status {}
 impl Status {
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let status = cluster.client()?.status().wait()?;
+        if status.members.is_empty() {
+            print::note(
+                "warning: this server has not joined a cluster yet, so its figures are not those \
+                 of the cluster: name another one in --connect",
+            );
+        }
         let troubles = troubles(&status);
         let voters = status.members.values().filter(|it| it.voter).count();
         let predecessors: Vec<_> = status.predecessors.iter().map(ToString::to_string).collect();
@@ -84,7 +90,8 @@ pub(crate) fn current(client: &Client, timeout: Duration) -> Result<node::Status
     let left = || timeout.saturating_sub(start.elapsed());
     let timed_out = || {
         Failure::unreachable(format!(
-            "no member with a leader responded within {timeout:?}; `quorate status` shows the cause"
+            "no member with a leader responded within {timeout:?}, or all refused this client's \
+             secret or certificate; `quorate status` shows the cause"
         ))
     };
     loop {

@@ -15,7 +15,7 @@ use std::{
 
 use rustix::net::{self, AddressFamily, SocketType, sockopt};
 
-/// Returns a TCP or UDP port on `127.0.0.1` that is reserved for the caller until the process exits.
+/// Returns a TCP or UDP port on `127.0.0.1` that is reserved until the process exits.
 pub fn port() -> u16 {
     static RESERVED: Mutex<Reserved> = Mutex::new(Reserved { blocks: Vec::new(), unused: 0..0 });
     let mut reserved = RESERVED.lock().expect("no earlier reservation has failed");

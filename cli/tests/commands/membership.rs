@@ -19,6 +19,7 @@ fn the_leader_is_replaced_by_a_new_server() {
     wait_for_output(&config, |_, output| output.contains("server.1="));
     let taken = servers.run(&["members", "add", "4", &servers.peers[0]]);
     assert_exit(&taken, 1, "the address of another member");
+    assert_exit(&servers.run(&["members", "add", "2"]), 0, "already a voter");
     assert_exit(&servers.run(&["members", "add", "4", "a:1;b"]), 2, "must be HOST:PORT");
     assert_exit(&servers.run(&["members", "promote", "4"]), 1, "the members are 1, 2, 3");
 

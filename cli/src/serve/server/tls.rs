@@ -63,7 +63,14 @@ impl Options {
             files.key_store.as_ref().is_some_and(|it| it.extension() == Some("pem".as_ref()));
         if is_pem && (files.trust_store.is_some() || self.authorities.is_some()) {
             let certificates = load("ssl.keyStore.location")?;
-            return Ok(certificates.has_member_name(CLUSTER).then_some(certificates));
+            let is_for_members = certificates.has_member_name(CLUSTER);
+            if is_for_members {
+                eprintln!(
+                    "the member port uses TLS, because the certificate in ssl.keyStore.location \
+                     has the name member.{CLUSTER}; `--member-tls no` turns that off"
+                );
+            }
+            return Ok(is_for_members.then_some(certificates));
         }
         match self.authorities.is_some() && self.secure_client.is_none() {
             true => Err("--authorities requires --certificate and --key".into()),

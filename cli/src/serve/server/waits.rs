@@ -45,7 +45,11 @@ impl<'a> WaitReporter<'a> {
         );
         match (waiting, &self.unimported) {
             (Waiting::Admission, Some(data)) => {
-                format!("waiting to join the server that has imported the data. {data}")
+                format!(
+                    "waiting to join the server that has imported the data, or restored a backup. \
+                     If this cluster has run on quorate before, do not import again: ZooKeeper's \
+                     files lack all later writes. Otherwise, {data}"
+                )
             }
             (Waiting::Admission, None) if self.options.is_observer(id) => format!(
                 "waiting to be added as an observer: the leader does so if its own configuration \
@@ -67,6 +71,11 @@ impl<'a> WaitReporter<'a> {
                 )
             }
             (Waiting::Voters(_), _) => format!("{waiting}. {LOST_QUORUM}"),
+            (Waiting::RestoredVoters { voters, required }, _) => format!(
+                "this cluster was imported or restored from a backup, and accepts no writes until \
+                 it has {required} voters (it has {voters}): start the other servers, without a \
+                 quorate store. Import or restore on one server only"
+            ),
             _ => waiting.to_string(),
         }
     }

@@ -175,4 +175,5 @@ fn member_id(text: &str) -> Option<NodeId> {
 
 /// The remark for a server without a peer address.
 const NO_PEER_PORT: &str = "ZooKeeper clients are served, but `quorate status` and the other \
-    commands need a peer port; add `server.1=127.0.0.1:2888:3888` to open one";
+    commands need a member port; to open one, add `server.N=127.0.0.1:2888:3888`, where N is the \
+    number in `myid`, or 1";
