@@ -149,6 +149,7 @@ impl Restore {
         }
         match driver.stop() {
             Some(why) => Err(failed(&why)),
+            None if crate::status::is_answered(&result) => Ok(()),
             None => result.map(drop).map_err(|error| failed(&error)),
         }
     }

@@ -83,6 +83,11 @@ impl Status {
     }
 }
 
+/// Returns whether a quorum has answered a linearizable read. A denial by an ACL is an answer too.
+pub(crate) fn is_answered<T>(result: &Result<T, quorate::Error>) -> bool {
+    result.as_ref().err().is_none_or(|error| error.op().is_some())
+}
+
 /// Returns a status that reflects all committed changes. Fails unless a quorum responds within
 /// `timeout`.
 pub(crate) fn current(client: &Client, timeout: Duration) -> Result<node::Status, Failure> {
@@ -96,11 +101,11 @@ pub(crate) fn current(client: &Client, timeout: Duration) -> Result<node::Status
     };
     loop {
         match client.exists(&Path::root(), Consistency::Linearizable).wait_timeout(left()) {
-            Some(Ok(_)) => break,
+            Some(result) if is_answered(&result) => break,
             Some(Err(error)) if !error.is_transient() || left() < RETRY_DELAY => {
                 return Err(error.into());
             }
-            Some(Err(_)) => thread::sleep(RETRY_DELAY),
+            Some(_) => thread::sleep(RETRY_DELAY),
             None => return Err(timed_out()),
         }
     }

@@ -99,7 +99,7 @@ impl<'a> ConnectionMonitor<'a> {
     fn poll(&mut self) {
         if let Some(result) = self.probe.as_mut().and_then(Completion::try_take) {
             self.probe = None;
-            if result.is_ok() {
+            if crate::status::is_answered(&result) {
                 self.last_response = Instant::now();
                 self.waiting_since = None;
             }

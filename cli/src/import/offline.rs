@@ -119,8 +119,9 @@ fn start(config: ConfigBuilder, dir: &Path) -> Result<Driver, Failure> {
     let network = MemoryNetwork::new().connect(config.id(), inbox.clone());
     let driver = Driver::spawn(Host::open(config, dir, network, inbox)?)?;
     match driver.client().exists(&quorate::Path::root(), Consistency::Linearizable).wait() {
-        Ok(_) => Ok(driver),
-        Err(error) => Err(stop(driver).err().unwrap_or(error.into())),
+        // A denial by the ACL of the root also shows that the member serves.
+        Err(error) if error.op().is_none() => Err(stop(driver).err().unwrap_or(error.into())),
+        _ => Ok(driver),
     }
 }
 

@@ -3,6 +3,7 @@
 use std::{
     fs::{self, File},
     io,
+    sync::Arc,
 };
 
 use rustix::process::Signal;
@@ -24,6 +25,8 @@ pub(super) struct Received {
 
 impl Signals {
     pub(crate) fn install() -> io::Result<Self> {
+        // If SIGCHLD is inherited as ignored, the exit status of a child is discarded.
+        signal_hook::flag::register(Signal::CHILD.as_raw(), Arc::default())?;
         // A handler would undo `nohup`: the job inherits only ignored signals.
         let ignored = ignored_signals();
         let others = [Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2, Signal::ALARM];

@@ -53,6 +53,12 @@ impl Supervise {
             _ => return channel.send(Message::Expired),
         };
         let descendants = Descendants::track();
+        if descendants.is_none() && cfg!(target_os = "linux") {
+            crate::print::note(
+                "warning: /proc is missing or belongs to another PID namespace, so a process that \
+                 leaves the command's process group can outlive the lock",
+            );
+        }
         let mut command = internal_command("supervised")?;
         command.args(["--holder", &process::id().to_string(), "--"]).args(&self.command);
         if !self.share_group {
@@ -186,6 +192,10 @@ impl Processes {
 
     /// Sends the signals to every process. One that has exited or is not ours is skipped.
     fn signal_all(&self, signals: &[Signal]) {
+        // A process that keeps forking is faster than the listing, but cannot escape its group.
+        if self.own_group && signals.contains(&Signal::KILL) {
+            let _ = kill_process_group(self.pid, Signal::KILL);
+        }
         let listed = self.descendants.as_ref().map(Descendants::list);
         for &signal in signals {
             match &listed {

@@ -96,3 +96,20 @@ fn a_restore_follows_the_layout_of_a_zookeeper_data_directory() {
     assert_exit(&server.run(&["restore", &backup, "--data", &store, "--name=x"]), 2, "zookeeper");
     assert_exit(&server.run(&["restore", &backup, "--data", &store]), 0, "with id 3");
 }
+
+#[test]
+fn a_cluster_whose_root_is_not_readable_is_healthy_and_can_be_restored() {
+    use quorate::{Acl, Client, Grant, Principal, Rights};
+
+    let server = Server::start();
+    let client = Client::connect([format!("127.0.0.1:{}", server.peer)]).start().expect("a client");
+    let acl = Acl::new([Grant { principal: Principal::World, rights: Rights::CREATE }]);
+    let acl = acl.expect("a valid ACL");
+    client.set_acl(&quorate::Path::root(), acl, None).wait().expect("the root is open");
+    assert_exit(&server.run(&["ls", "/"]), 1, "permission denied");
+    server.say(&["health"]);
+    let file = server.path("backup");
+    assert!(back_up(&server, &file).status.success());
+    let target = tempfile::tempdir().expect("a directory");
+    server.say(&["restore", &file, "--data", &target.path().join("new").display().to_string()]);
+}

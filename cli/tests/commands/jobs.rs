@@ -186,3 +186,13 @@ fn a_standby_runs_its_job_after_an_upgrade() {
     leader.wait();
     standby.wait_for("took over");
 }
+
+#[test]
+fn an_ignored_sigchld_does_not_hide_the_end_of_the_job() {
+    let server = Server::start();
+    let mut command = Command::new("bash");
+    command.args(["-c", r#"trap "" CHLD; exec "$0" lock /a -- sh -c "exit 7""#]);
+    command.arg(env!("CARGO_BIN_EXE_quorate"));
+    command.env("QUORATE_CONNECT", format!("127.0.0.1:{}", server.peer));
+    assert_eq!(Background::start(&mut command, server.path("log")).wait().code(), Some(7));
+}

@@ -39,6 +39,14 @@ pub(crate) fn read(data: &Path, log: Option<&Path>) -> Result<Tree, String> {
 /// no transaction since it received a snapshot.
 pub(crate) fn read_server(data: &Path, log: &Path) -> Result<Tree, String> {
     let logs = numbered(log, "log.")?;
+    // ZooKeeper creates this directory at its first start.
+    if logs.is_empty() && log != data && !log.join("version-2").is_dir() {
+        return Err(format!(
+            "{} has no `version-2`, so the transactions after the last snapshot are missing: check \
+             `dataLogDir`, and that its volume is mounted",
+            log.display()
+        ));
+    }
     for (zxid, file) in numbered(data, "snapshot.")?.into_iter().rev() {
         match snapshot(&file) {
             Ok(tree) => return replay_logs(tree, zxid, &logs),
@@ -150,3 +158,13 @@ const HEAD_BYTES: usize = 8 + 4 + 8 + 8 + 4;
 /// The bits of a zxid that count transactions within an epoch.
 const COUNTER: i64 = 0xffff_ffff;
 const FIRST: i64 = 0x1_0000_0001;
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_log_directory_that_zookeeper_has_never_used_is_refused() {
+        let [data, log] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+        let error = super::read_server(data.path(), log.path()).err().expect("an error");
+        assert!(error.contains("has no `version-2`"), "{error}");
+    }
+}

@@ -80,7 +80,8 @@ impl Tree {
     /// already contain the znode.
     pub(crate) fn create(&mut self, path: String, znode: Znode, cversion: i32) {
         let above = path.rsplit_once('/').map_or("", |it| it.0).to_owned();
-        if self.znodes.contains_key(&path) || !self.insert(path, znode) {
+        let exists = self.znodes.contains_key(&path);
+        if !exists && !self.insert(path, znode) || exists && cversion < 0 {
             return;
         }
         if let Some(parent) = self.znodes.get_mut(&above) {
@@ -90,12 +91,16 @@ impl Tree {
         }
     }
 
+    /// Replays the deletion of a znode. It had no children then, so any that a fuzzy snapshot shows
+    /// belong to a later znode at the same path, and later transactions create them again.
     pub(crate) fn remove(&mut self, path: &str) {
-        let Some(znode) = self.znodes.remove(path) else {
-            return;
-        };
-        if let Some(owned) = self.owned.get_mut(&znode.owner) {
-            owned.remove(path);
+        let mut left = vec![path.to_owned()];
+        while let Some(path) = left.pop() {
+            let Some(znode) = self.znodes.remove(&path) else { continue };
+            if let Some(owned) = self.owned.get_mut(&znode.owner) {
+                owned.remove(&path);
+            }
+            left.extend(znode.children.iter().map(|name| format!("{path}/{name}")));
         }
         let parent = path.rsplit_once('/').and_then(|it| Some((self.znodes.get_mut(it.0)?, it.1)));
         if let Some((parent, name)) = parent {
@@ -112,5 +117,30 @@ impl Tree {
 
     pub(crate) fn len(&self) -> usize {
         self.znodes.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The snapshot was written after all of the replayed transactions.
+    #[test]
+    fn a_znode_that_was_recreated_during_a_snapshot_keeps_its_descendants() {
+        let mut tree = Tree::empty();
+        let paths = ["/a", "/a/b", "/a/b/c"];
+        paths.iter().for_each(|path| assert!(tree.insert((*path).to_owned(), Znode::default())));
+        tree.remove("/a");
+        paths.iter().for_each(|path| tree.create((*path).to_owned(), Znode::default(), 1));
+        assert_eq!([tree.children("/a"), tree.children("/a/b")], [["b"], ["c"]]);
+    }
+
+    /// The snapshot has the parent from before the creation, and the child from after it.
+    #[test]
+    fn replaying_the_creation_of_an_existing_znode_advances_the_sequence_number() {
+        let mut tree = Tree::empty();
+        tree.insert("/a".to_owned(), Znode::default());
+        tree.create("/a".to_owned(), Znode::default(), 7);
+        assert_eq!(tree.node("/").map(|root| root.children_made), Some(7));
     }
 }

@@ -23,6 +23,11 @@ pub(crate) fn is_same_server(one: NodeId, other: NodeId) -> bool {
     server(one) == server(other)
 }
 
+/// Returns whether `id` is not the first member id of its server.
+pub(crate) fn is_replacement(id: NodeId) -> bool {
+    id.as_u64() >= 2 * MODULUS.get()
+}
+
 /// Returns a new member id for the server of `id`. If it was used before, the peers reject it like
 /// the previous one, and the server draws again.
 pub(crate) fn replacement(id: NodeId) -> NodeId {

@@ -49,7 +49,12 @@ impl<'a> LimitUpdater<'a> {
         // The local state may lag behind the log, so only a linearizable read shows the limits.
         if status.belongs && self.wanted(&status) != status.limits {
             let read = self.client.exists(&quorate::Path::root(), Consistency::Linearizable);
-            let Some(Ok(_)) = { read }.wait_timeout(FIRST_UPDATE_MAX) else { return };
+            match { read }.wait_timeout(FIRST_UPDATE_MAX) {
+                Some(Ok(_)) => {}
+                // A denial by an ACL is linearizable too.
+                Some(Err(error)) if error.op().is_some() => {}
+                _ => return,
+            }
             let Some(Ok(status)) = self.client.status().wait_timeout(FIRST_UPDATE_MAX) else {
                 return;
             };

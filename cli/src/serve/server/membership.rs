@@ -67,12 +67,15 @@ impl<'a> MembershipController<'a> {
         });
     }
 
-    /// Returns the next step towards the configured observers and, in a restored cluster, voters.
+    /// Returns the next step towards the configured observers, and towards the configured voters
+    /// that have replaced their stores or are missing from a restored cluster.
     fn complete(&self, status: &Status, connections: &[PeerStatus]) -> Option<Change> {
         let is_restored = !status.predecessors.is_empty();
         let is_missing = |id: &&NodeId| {
             let is_same = |it: &NodeId| ids::is_same_server(*it, **id);
-            let is_voter = is_restored && status.configured.iter().any(is_same);
+            // A server that was removed returns under a replacement id.
+            let is_voter =
+                is_restored && !ids::is_replacement(**id) && status.configured.iter().any(is_same);
             (is_voter || self.options.is_observer(**id))
                 && !status.members.keys().any(is_same)
                 && is_connected(connections, **id)
@@ -80,7 +83,8 @@ impl<'a> MembershipController<'a> {
         if let Some(&id) = status.applicants.iter().find(is_missing) {
             return Some(Change::Add(id));
         }
-        let mut caught_up = status.configured.intersection(&status.synced).filter(|_| is_restored);
+        let should_vote = |id: &&NodeId| is_restored || ids::is_replacement(**id);
+        let mut caught_up = status.configured.intersection(&status.synced).filter(should_vote);
         let learner = caught_up.find(|id| status.members.get(id).is_some_and(|it| !it.voter))?;
         Some(Change::Promote(*learner))
     }
@@ -88,7 +92,9 @@ impl<'a> MembershipController<'a> {
 
 /// Returns the next step if the server of the member `old` now answers with another id.
 ///
-/// The old member is removed last, because until then it shows whether the new one should vote.
+/// An old voter is removed before the new member is promoted. With both as voters, a second failure
+/// of that server would count twice. Only if the configuration does not list the server is the
+/// order reversed, because nothing else would show that the new member should vote.
 fn replace(
     status: &Status,
     old: &PeerStatus,
@@ -105,7 +111,12 @@ fn replace(
         return status.applicants.contains(&new).then_some(Change::Add(new));
     };
     if votes && !member.voter {
-        return status.synced.contains(&new).then_some(Change::Promote(new));
+        if !status.synced.contains(&new) {
+            return None;
+        }
+        if !(status.configured.contains(&old.peer) && ids::is_replacement(new)) {
+            return Some(Change::Promote(new));
+        }
     }
     let has_address = recorded.contains_key(&new) || !recorded.contains_key(&old.peer);
     has_address.then_some(Change::Remove(old.peer))

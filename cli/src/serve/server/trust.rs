@@ -1,6 +1,9 @@
 //! Authentication on the member port.
 
-use std::path::{Path, PathBuf};
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+};
 
 use quorate::{
     Identity,
@@ -35,6 +38,17 @@ impl Options {
                  TLS: to allow them, authenticate the members with a secret or certificates"
             );
             options.clients_max = 0;
+        }
+        let is_local = |it: &super::ListenAddress| {
+            let ip = it.value.parse().map(|it: SocketAddr| it.ip());
+            it.value.starts_with("localhost:") || ip.is_ok_and(|ip| ip.is_loopback())
+        };
+        let is_exposed = !is_authenticated && self.peer.as_ref().is_some_and(|it| !is_local(it));
+        if is_exposed && self.client.as_ref().is_some_and(is_local) {
+            eprintln!(
+                "warning: the client port is restricted to this machine, but other machines can \
+                 read and write through the member port: set --secret-file or `sslQuorum`"
+            );
         }
         Ok(options)
     }

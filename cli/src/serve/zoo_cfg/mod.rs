@@ -112,7 +112,7 @@ impl ZooCfg {
         let Some(list) = keys.text(KEY) else { return };
         // ZooKeeper always enables `srvr`, which its scripts need.
         let mut words = std::collections::BTreeSet::from([Word::Srvr]);
-        for name in list.split([',', ';', ' ']) {
+        for name in list.split(',').map(str::trim) {
             match Word::list(name) {
                 Some(known) => words.extend(known),
                 None => self.remarks.push(format!("{KEY}: ignoring unknown word {name}")),

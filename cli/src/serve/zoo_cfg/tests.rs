@@ -79,7 +79,7 @@ fn numbers_and_words_are_read_as_in_java() {
         "clientPort=2181\nminSessionTimeout=-1\nmaxSessionTimeout=060000\njute.maxbuffer=0x400000\n\
          maxClientCnxns=2\nmaxClientCnxns=0\nmaxCnxns=010\nenforceQuota=FALSE\n\
          reconfigEnabled=false\n\
-         4lw.commands.whitelist=ruok, reqs\nmetricsProvider.httpPort=7001\nfoo=1\ninitLimit=5",
+         4lw.commands.whitelist=ruok, reqs, x *\nmetricsProvider.httpPort=7001\nfoo=1\ninitLimit=5",
     );
     let ZooCfg { options, http, remarks, .. } = cfg.unwrap();
     assert_eq!(

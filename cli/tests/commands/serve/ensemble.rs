@@ -16,6 +16,14 @@ fn every_disk_is_replaced_in_turn_without_a_command() {
         servers.wait_for_log(n, "rejoining as member");
         servers.wait_for_voters(&[n]);
         (0..3).for_each(|n| servers.wait_for(n, &["status"], "3, of which 3 vote"));
+        // With four voters, another failure of this server would cost the quorum.
+        for log in (0..3).map(|n| servers.log(n)) {
+            let is_removal = |line: &&str| line.starts_with("removed the replaced");
+            let since_addition = log.rsplit_once("added member").map_or("", |it| it.1);
+            let mut after_promotion =
+                since_addition.lines().skip_while(|it| !it.contains("promoted"));
+            assert_eq!(after_promotion.find(is_removal), None, "{log}");
+        }
     }
     // Later writes make the commit of the last removal durable.
     [0, 2].into_iter().for_each(|n| servers.wait_for(n, &["set", "/b", "1"], ""));
