@@ -40,6 +40,8 @@ sed -e 's/"--workspace",/& "--exclude", "quorate", "--exclude", "testkit",/' \
 
 # A repeated boot nonce made a node acknowledge writes that never happened, and is now refused.
 sed -i 's/let mut entry = restored(1);/& entry.boot.nonce += 1;/' tests/known_bugs.rs
+# The test must set its watch before it closes the session, or the znode may be gone already.
+sed -i '53{h;d};54G' tests/zookeeper/sessions.rs
 
 skipped=()
 if [ "$release" = 0.1 ]; then

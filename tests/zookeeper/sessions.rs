@@ -50,8 +50,8 @@ fn a_session_and_its_acknowledged_writes_outlive_each_member() {
         other.set_data("/watched", b"new", None).await.expect("set");
         let event = watched.changed().await;
         assert_eq!((event.event_type, &*event.path), (EventType::NodeDataChanged, "/watched"));
-        drop(zk);
         let (_, gone) = other.check_and_watch_stat("/mine").await.expect("read");
+        drop(zk);
         assert_eq!(gone.changed().await.event_type, EventType::NodeDeleted, "it was closed");
     });
 }
