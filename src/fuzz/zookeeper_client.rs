@@ -145,8 +145,8 @@ impl Server {
         let (watches, options) = (Watches::default(), Arc::new(options));
         let now = Duration::ZERO;
         let mut server = Self { host, gateway, watches, options, now, next: 1 };
-        let mut nobody = FuzzedClient::new(server.connection());
-        server.run(&mut nobody, ELECTION);
+        let mut anonymous = FuzzedClient::new(server.connection());
+        server.run(&mut anonymous, ELECTION);
         server
     }
 

@@ -81,7 +81,7 @@ impl Node {
                 } else if self.config.id_modulus.is_some()
                     && self.membership.removed.contains(&peer)
                 {
-                    // An empty joiner contacts nobody, and must learn that it needs a new id.
+                    // An empty joiner sends nothing, and must learn that it needs a new id.
                     let (known, promise) = (None, Promise::default());
                     self.send(peer, Body::Refused { reason: Refusal::Removed, known, promise });
                 }
