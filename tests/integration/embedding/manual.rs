@@ -129,6 +129,8 @@ fn a_log_in_a_directory_is_compacted_and_reopened() {
         let open = || {
             let mut limits = Limits::default();
             (limits.snapshot_log_bytes, limits.log_tail_bytes_max) = (256 << 10, 1 << 10);
+            // The log may grow to the size of the last snapshot, which includes the history.
+            limits.history_count_max = 4;
             let config = config(1, 1).limits(limits).build().unwrap();
             let mut options = WalOptions::default();
             options.segment_bytes = 1 << 20;
