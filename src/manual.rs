@@ -15,6 +15,9 @@ pub mod concepts {}
 #[doc = include_str!("../docs/service.md")]
 pub mod service {}
 
+#[doc = include_str!("../docs/recipes.md")]
+pub mod recipes {}
+
 #[doc = include_str!("../docs/data-model.md")]
 pub mod data_model {}
 

@@ -135,6 +135,14 @@ mutants! {
     // Recipes.
     OrderOfNames, "order-of-names", "recipes", "contenders queue by name, not by number";
     HeldPastLease, "held-past-lease", "recipes", "a holder ignores its lease deadline";
+    WriterJoinsReaders, "writer-joins-readers", "recipes", "a writer does not wait for readers";
+    ExtraPermit, "extra-permit", "recipes", "a semaphore grants one permit more than its limit";
+    BarrierOpensEarly, "barrier-opens-early", "recipes", "a barrier opens for one participant less";
+    MovesUnderJob, "moves-under-job", "recipes", "a partition is released when its notice begins";
+    UpdateUnguarded, "update-unguarded", "recipes", "an update ignores a concurrent write";
+    BlocksOverlap, "blocks-overlap", "recipes", "a block of ids includes the first id of the next";
+    RecordsAfterRun, "records-after-run", "recipes", "an at-most-once run is recorded afterwards";
+    RecordsBeforeRun, "records-before-run", "recipes", "an at-least-once run is recorded first";
     // Services.
     WritesOvertake, "writes-overtake", "service", "writes that are queued together are reversed";
     FollowsEmptyTree, "follows-empty-tree", "service", "a followed value starts from a stale tree";

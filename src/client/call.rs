@@ -6,10 +6,11 @@ use bytes::Bytes;
 
 use crate::{
     client::{
-        Error, LeaderGuard, Lease, LockGuard, Session, SessionKey, Watcher, Written,
+        Error, Lease, Session, SessionKey, Watcher, Written,
         answer::ReadPromise,
         completion::{Adopt, Promise},
         local::LocalCall,
+        recipe::Held,
         state::{
             gateway::{GatewayCell, GatewayRequest},
             place::PlaceCell,
@@ -21,7 +22,7 @@ use crate::{
     id::{LeaseId, Secret},
     op::{Identities, Txn},
     path::Path,
-    recipes::{Layout, Leadership},
+    recipes::{Layout, Leadership, contender::OwnZnode, layout::Role},
     request::{Read, Request, Watch, WatchId},
 };
 
@@ -84,22 +85,12 @@ pub(crate) enum Call {
     },
     /// Stops the keep-alives without closing the session.
     Leave(Arc<SessionCell>),
-    Lock {
+    Contend {
         /// Keeps the session open until the contender leaves the queue.
         session: Session,
-        layout: Layout,
-        path: Path,
-        data: Bytes,
+        start: Start,
         cell: Arc<PlaceCell>,
-        promise: Promise<LockGuard>,
-    },
-    Campaign {
-        session: Session,
-        layout: Layout,
-        path: Path,
-        proposal: Bytes,
-        cell: Arc<PlaceCell>,
-        promise: Promise<LeaderGuard>,
+        promise: Promise<Held>,
     },
     /// Leaves a queue. Completes when the contender's znode has been deleted.
     Release {
@@ -134,6 +125,15 @@ pub(crate) enum Call {
         remote_queue: Arc<RemoteQueue>,
         connection_events: Vec<(u64, ConnectionEvent)>,
     },
+}
+
+/// The way in which a contender gets its znode.
+#[derive(Debug)]
+pub(crate) enum Start {
+    /// It joins the queue at `path`.
+    Join { layout: Layout, role: Role, path: Path, data: Bytes },
+    /// It holds a znode that its session has created.
+    Adopt(OwnZnode),
 }
 
 /// The time that a session's write waits for its response.
@@ -174,8 +174,7 @@ impl Call {
                 let silent = Self::Release { cell: Arc::clone(&cell), promise: None };
                 (Some(silent), Some(Self::Release { cell, promise }))
             }
-            Self::Lock { .. }
-            | Self::Campaign { .. }
+            Self::Contend { .. }
             | Self::Observe { .. }
             | Self::Gateway { .. }
             | Self::Remote { .. }
@@ -200,6 +199,8 @@ impl Call {
                 | Self::Close { .. }
                 | Self::Leave(_)
                 | Self::Release { .. }
+                // Nothing else would delete the znode.
+                | Self::Contend { start: Start::Adopt(_), .. }
                 | Self::Unobserve(_)
                 | Self::Unfollow(_)
                 | Self::GatewayGone(_)
@@ -237,8 +238,7 @@ impl Call {
             Self::Read { promise, .. } => promise.refuse(error),
             Self::Watch { promise, .. } => promise.fill(Err(error)),
             Self::Open { promise, .. } | Self::Attach { promise, .. } => promise.fill(Err(error)),
-            Self::Lock { promise, .. } => promise.fill(Err(error)),
-            Self::Campaign { promise, .. } => promise.fill(Err(error)),
+            Self::Contend { promise, .. } => promise.fill(Err(error)),
             Self::Observe { cell, .. } => cell.end(error),
             Self::Change { promise, .. } => promise.fill(Err(error)),
             #[cfg(feature = "tcp")]

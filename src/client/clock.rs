@@ -8,6 +8,8 @@ pub struct Clock {
     read: Arc<dyn Fn() -> Duration + Send + Sync>,
     /// Returns the total length of the pauses that were detected after a given time.
     pub(super) paused_since: Arc<dyn Fn(Duration) -> Duration + Send + Sync>,
+    /// Returns the time since the Unix epoch. Without it, the monotonic time is used.
+    wall: Option<Arc<dyn Fn() -> Duration + Send + Sync>>,
 }
 
 /// The detected pauses of the machine, which the clock did not count.
@@ -55,7 +57,16 @@ impl Clock {
     /// assert_eq!(stopped.now(), Duration::from_secs(7));
     /// ```
     pub fn new(read: impl Fn() -> Duration + Send + Sync + 'static) -> Self {
-        Self { read: Arc::new(read), paused_since: Arc::new(|_| Duration::ZERO) }
+        Self { read: Arc::new(read), paused_since: Arc::new(|_| Duration::ZERO), wall: None }
+    }
+
+    pub(crate) fn with_wall(self, wall: impl Fn() -> Duration + Send + Sync + 'static) -> Self {
+        Self { wall: Some(Arc::new(wall)), ..self }
+    }
+
+    /// Returns the time since the Unix epoch.
+    pub(crate) fn wall(&self) -> Duration {
+        self.wall.as_ref().unwrap_or(&self.read)()
     }
 
     pub(crate) fn with_pauses(

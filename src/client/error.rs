@@ -101,6 +101,67 @@ pub enum Error {
     /// The result of the completion was already taken.
     #[error("the result was already taken")]
     Taken,
+    /// Others held the lock or the permits for longer than the caller was willing to wait. The job
+    /// did not run.
+    #[error("{path} is held by others, and was not acquired within {timeout:?}")]
+    #[non_exhaustive]
+    NotAcquired {
+        /// The path of the lock or semaphore.
+        path: Path,
+        /// The time that the caller allowed for the wait.
+        timeout: Duration,
+    },
+    /// The path is used by another recipe, with other parameters, or for other data. Nothing was
+    /// changed.
+    #[error(
+        "{path} holds {found}, but the call expects {expected}; make all callers agree, use \
+         another path, or delete the znode if it is no longer in use"
+    )]
+    #[non_exhaustive]
+    Conflict {
+        /// The znode that does not match the call.
+        path: Path,
+        /// A description of what the znode holds.
+        found: String,
+        /// A description of what the call needs.
+        expected: String,
+    },
+    /// An argument of a recipe, or the result of a function that was passed to it, is out of range.
+    #[error("invalid {name} {value}: must be {allowed}")]
+    #[non_exhaustive]
+    InvalidArgument {
+        /// The name of the argument.
+        name: &'static str,
+        /// The rejected value.
+        value: String,
+        /// A description of the allowed values.
+        allowed: String,
+    },
+    /// A znode's data is not JSON of the requested type.
+    #[error("cannot decode the JSON value at {path}: {why}")]
+    #[non_exhaustive]
+    Decode {
+        /// The path of the znode.
+        path: Path,
+        /// The decoder's message.
+        why: String,
+    },
+    /// A value cannot be represented as JSON. Nothing was written.
+    #[error("cannot encode the value for {path} as JSON: {why}")]
+    #[non_exhaustive]
+    Encode {
+        /// The path that was to be written.
+        path: Path,
+        /// The encoder's message.
+        why: String,
+    },
+    /// The operating system refused to start a thread for a blocking job.
+    #[error("cannot start a thread for a job: {why}; raise the thread limit, or use an async job")]
+    #[non_exhaustive]
+    NoThread {
+        /// The error from the operating system.
+        why: String,
+    },
 }
 
 /// The reason why a node sends no more responses.
@@ -142,10 +203,11 @@ impl Error {
             Self::Request(error) => error.is_retryable(),
             Self::Closed { .. } => false,
             Self::Withheld | Self::Full { .. } | Self::NoRandomness { .. } => true,
-            Self::PlaceLost => true,
+            Self::PlaceLost | Self::NotAcquired { .. } => true,
             Self::WatchEnded(_) | Self::SessionOver { .. } | Self::Taken => false,
             Self::LockLost | Self::TermLost { .. } | Self::NotReleased(_) => false,
-            Self::ServiceClosed => false,
+            Self::ServiceClosed | Self::Conflict { .. } | Self::InvalidArgument { .. } => false,
+            Self::Decode { .. } | Self::Encode { .. } | Self::NoThread { .. } => false,
         }
     }
 
@@ -231,6 +293,22 @@ impl Error {
             Self::SessionOver { .. }
                 | Self::Submit(SubmitError::NotAttached { .. } | SubmitError::Ended(_))
         ) || matches!(self.op(), Some(OpError::SessionEnded { .. } | OpError::Moved { .. }))
+    }
+
+    /// Returns the index of the guard that refused a transaction.
+    pub(crate) fn failed_guard(&self) -> Option<u64> {
+        match self.op_cause()? {
+            OpError::GuardFailed { index, .. } => Some(*index),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn invalid(
+        name: &'static str,
+        value: impl ToString,
+        allowed: impl Into<String>,
+    ) -> Self {
+        Self::InvalidArgument { name, value: value.to_string(), allowed: allowed.into() }
     }
 
     /// Returns the error of a request to a stopped host.

@@ -2,7 +2,7 @@
 
 use std::{
     fmt,
-    future::Future,
+    future::{Future, pending},
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -39,13 +39,18 @@ use crate::{
 /// ```
 #[must_use = "dropping it leaves the queue"]
 pub struct Acquire<T> {
-    completion: Completion<T>,
+    completion: Completion<Held>,
     place: Option<QueuePlace>,
+    guard: fn(Held) -> T,
 }
 
 impl<T> Acquire<T> {
-    pub(crate) fn new(completion: Completion<T>, place: QueuePlace) -> Self {
-        Self { completion, place: Some(place) }
+    pub(crate) fn new(
+        completion: Completion<Held>,
+        place: QueuePlace,
+        guard: fn(Held) -> T,
+    ) -> Self {
+        Self { completion, place: Some(place), guard }
     }
 
     /// Blocks until the lock or leadership is acquired.
@@ -62,11 +67,15 @@ impl<T> Acquire<T> {
         let result = std::mem::replace(&mut self.completion, Completion::ready(Err(Error::Taken)));
         let result = result.wait();
         self.keep();
-        result
+        result.map(self.guard)
     }
 
     /// Blocks for at most `timeout` until the lock or leadership is acquired. On timeout, leaves
     /// the queue and returns `None`.
+    ///
+    /// The timeout includes the write that joins the queue, so a very short one misses a free lock.
+    /// To wait only for other holders, use [`Service::try_lock`](crate::Service::try_lock) or
+    /// [`Lock::timeout`](crate::service::Lock::timeout).
     ///
     /// # Errors
     ///
@@ -75,12 +84,11 @@ impl<T> Acquire<T> {
     /// # Panics
     ///
     /// As [`wait`](Self::wait).
-    #[doc(alias = "try_lock")]
     pub fn wait_timeout(mut self, timeout: Duration) -> Result<Option<T>, Error> {
         match self.completion.wait_timeout(timeout) {
             Some(result) => {
                 self.keep();
-                result.map(Some)
+                result.map(self.guard).map(Some)
             }
             None => Ok(None),
         }
@@ -90,7 +98,7 @@ impl<T> Acquire<T> {
     pub fn try_take(&mut self) -> Option<Result<T, Error>> {
         let result = self.completion.try_take()?;
         self.keep();
-        Some(result)
+        Some(result.map(self.guard))
     }
 
     /// Returns the last known number of contenders ahead of this one, or `None` before the queue
@@ -99,6 +107,16 @@ impl<T> Acquire<T> {
         match self.place.as_ref()?.cell.phase.lock().clone() {
             PlacePhase::Waiting(ahead) => ahead,
             _ => None,
+        }
+    }
+
+    /// Waits until another contender is known to be ahead of this one.
+    pub(crate) fn blocked(&self) -> impl Future<Output = ()> + Send + use<T> {
+        let cell = self.place.as_ref().map(|place| Arc::clone(&place.cell));
+        async move {
+            let Some(cell) = cell else { return pending().await };
+            let is_blocked = || matches!(cell.phase(), PlacePhase::Waiting(Some(_))).then_some(());
+            cell.changed.wait_for(is_blocked).await;
         }
     }
 
@@ -118,7 +136,7 @@ impl<T> Future for Acquire<T> {
         if result.is_ready() {
             self.keep();
         }
-        result
+        result.map_ok(self.guard)
     }
 }
 
@@ -212,10 +230,6 @@ impl LockGuard {
         self.held.ownership.states()
     }
 
-    pub(crate) fn into_held(self) -> Held {
-        self.held
-    }
-
     /// Releases the lock, and waits for at most the request timeout until its znode is deleted. The
     /// release continues after a timeout. If an ACL denies it, the lock stays taken until the
     /// permission is granted or the session ends.
@@ -263,10 +277,6 @@ impl LeaderGuard {
     /// Returns a stream of the leadership's state changes.
     pub fn states(&self) -> States {
         self.held.ownership.states()
-    }
-
-    pub(crate) fn into_held(self) -> Held {
-        self.held
     }
 
     /// Replaces the proposal that observers see, if this leadership is still held.

@@ -13,12 +13,12 @@ use crate::{
         Acquire, Answer, Client, Completion, Lease, LeaseState, SessionKey, States, Watcher,
         Written,
         answer::ReadPromise,
-        call::{Call, Timeout},
+        call::{Call, Start, Timeout},
         calls::{WATCH_BUFFER, calls},
         completion::Promise,
         local::LocalCall,
         notify::Subscription,
-        recipe::{LeaderGuard, LockGuard, QueuePlace},
+        recipe::{Held, LeaderGuard, LockGuard, QueuePlace},
         state::{place::PlaceCell, session::SessionCell},
         states::Observable,
     },
@@ -26,7 +26,7 @@ use crate::{
     namespace::{Past, View},
     op::{Acl, CreateMode, Filter, List, Op, Owned, Page, Quota, Stat, Txn, Usage},
     path::{Path, PathPrefix},
-    recipes::Layout,
+    recipes::{Layout, layout::Role},
     request::{Caller, Consistency, Detach, Read, ReadOp, Watch},
 };
 
@@ -130,14 +130,7 @@ impl Session {
         data: impl Into<Bytes>,
     ) -> Acquire<LockGuard> {
         let (path, data) = (path.clone(), data.into());
-        self.acquire(|session, cell, promise| Call::Lock {
-            session,
-            layout,
-            path,
-            data,
-            cell,
-            promise,
-        })
+        self.contend(Start::Join { layout, role: Role::Lock, path, data }, LockGuard::new)
     }
 
     /// Waits, without a timeout, to become the leader at `path` in Curator's `LeaderLatch` layout.
@@ -157,15 +150,8 @@ impl Session {
         path: &Path,
         proposal: impl Into<Bytes>,
     ) -> Acquire<LeaderGuard> {
-        let (path, proposal) = (path.clone(), proposal.into());
-        self.acquire(|session, cell, promise| Call::Campaign {
-            session,
-            layout,
-            path,
-            proposal,
-            cell,
-            promise,
-        })
+        let (path, data) = (path.clone(), proposal.into());
+        self.contend(Start::Join { layout, role: Role::Candidate, path, data }, LeaderGuard::new)
     }
 
     /// Closes the session after all earlier requests, and deletes its ephemeral znodes.
@@ -252,15 +238,13 @@ impl Session {
         }
     }
 
-    /// Joins the queue of a lock or election, with a call that the caller builds.
-    fn acquire<T>(
-        &self,
-        call: impl FnOnce(Self, Arc<PlaceCell>, Promise<T>) -> Call,
-    ) -> Acquire<T> {
+    /// Starts a contender, whose result is passed through `guard`.
+    pub(crate) fn contend<T>(&self, start: Start, guard: fn(Held) -> T) -> Acquire<T> {
         let cell = Arc::new(PlaceCell::new(self.client().next_id()));
         let place = QueuePlace::new(Arc::clone(&cell), self.clone());
-        let completion = self.client().request(|promise| call(self.clone(), cell, promise));
-        Acquire::new(completion, place)
+        let session = self.clone();
+        let held = self.client().request(|promise| Call::Contend { session, start, cell, promise });
+        Acquire::new(held, place, guard)
     }
 }
 

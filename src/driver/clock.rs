@@ -54,7 +54,9 @@ impl SystemClock {
     /// Returns the monotonic clock in the form that client handles use.
     pub fn handle(&self) -> Clock {
         let clock = *self;
-        Clock::new(move || clock.reading(monotonic())).with_pauses(move |at| clock.paused_since(at))
+        Clock::new(move || clock.reading(monotonic()))
+            .with_pauses(move |at| clock.paused_since(at))
+            .with_wall(wall)
     }
 
     fn reading(&self, monotonic: Duration) -> Duration {
@@ -97,7 +99,7 @@ impl TurnClock {
         let for_pauses = Arc::clone(&self.0);
         let read = move || for_time.lock().map_or(Duration::ZERO, |it| it.reading(monotonic()));
         let paused = move |at| for_pauses.lock().map_or(Duration::ZERO, |it| it.paused_since(at));
-        Clock::new(read).with_pauses(paused)
+        Clock::new(read).with_pauses(paused).with_wall(wall)
     }
 }
 

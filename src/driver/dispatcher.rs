@@ -9,29 +9,27 @@ mod watches;
 
 use std::{sync::Arc, task::Waker, time::Duration};
 
-use bytes::Bytes;
-
 use crate::{
     client::{
         Answer, Changes, Client, Error, Lease, NodeGone, Session, SessionKey, Shared, Written,
-        call::{Call, Timeout},
+        call::{Call, Start, Timeout},
         completion::{Promise, wake},
         lease::LeaseCell,
+        recipe::Held,
         state::{gateway::GatewayAnswer, place::PlaceCell, session::SessionCell},
     },
     driver::{
         follows::Follows,
         gateways::Gateways,
         ids::{ClientId, RemoteId},
-        recipes::{Grant, Recipes},
+        recipes::Recipes,
         remote_server::RemoteServer,
         routes::{Routes, Waiter, Watching},
         sessions::{Owner, over},
     },
     id::{LeaseId, Secret, SessionId},
     op::{Identities, Op, Outcome, Txn},
-    path::Path,
-    recipes::{Observer, contender::Contender},
+    recipes::{Observer, contender::Contender, layout::Role},
     remote::ServerPayload,
     request::{
         Attachment, Caller, Consistency, Detach, Endpoint, Output, Read, ReadOp, ReadOutcome,
@@ -162,13 +160,8 @@ impl Dispatcher {
                     self.detached(cell.id, owner, Detach::Moved, endpoint);
                 }
             }
-            Call::Lock { session, layout, path, data, cell, promise } => {
-                let prefix = |random| layout.lock_prefix(random);
-                self.contend(path, prefix, data, session, cell, Grant::Lock(promise));
-            }
-            Call::Campaign { session, layout, path, proposal, cell, promise } => {
-                let prefix = |random| layout.election_prefix(random);
-                self.contend(path, prefix, proposal, session, cell, Grant::Leader(promise));
+            Call::Contend { session, start, cell, promise } => {
+                self.contend(start, session, cell, promise)
             }
             Call::Release { cell, promise } => self.recipes.release(cell.id, promise, self.now),
             Call::Observe { id, who, path, cell } => {
@@ -367,23 +360,27 @@ impl Dispatcher {
     /// Enqueues a contender at `path`. `prefix` derives the start of its name from random bytes.
     fn contend(
         &mut self,
-        path: Path,
-        prefix: impl FnOnce([u8; 16]) -> String,
-        data: Bytes,
+        start: Start,
         session: Session,
         cell: Arc<PlaceCell>,
-        grant: Grant,
+        grant: Promise<Held>,
     ) {
-        match self.entropy.random_bytes() {
-            Err(error) => grant.refuse(error),
-            Ok(_) if !self.routes.sessions.is_of_handle(session.cell()) => {
-                grant.refuse(over(session.cell()));
-            }
-            Ok(random) => {
-                let contender = Contender::new(path);
-                self.recipes.contend(contender, prefix(random), data, session, cell, grant);
-            }
+        if !self.routes.sessions.is_of_handle(session.cell()) {
+            return grant.fill(Err(over(session.cell())));
         }
+        let (contender, is_exclusive) = match start {
+            Start::Adopt(znode) => (Contender::holding(znode), false),
+            Start::Join { layout, role, path, data } => {
+                let id = match self.entropy.random_bytes() {
+                    Ok(id) => id,
+                    Err(error) => return grant.fill(Err(error)),
+                };
+                let mut contender = Contender::new(path);
+                contender.contend(layout.prefix(role, id), data);
+                (contender, matches!(role, Role::Lock | Role::Candidate))
+            }
+        };
+        self.recipes.contend(contender, is_exclusive, session, cell, grant);
     }
 
     fn answer(

@@ -13,14 +13,12 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
-
-pub(super) use self::contention::Grant;
 use self::{contention::Contention, queues::Queues, sweep::Sweep};
 use crate::{
     client::{
         Error, NodeGone, Session,
         completion::Promise,
+        recipe::Held,
         state::{place::PlaceCell, stream::Stream},
     },
     driver::{
@@ -90,19 +88,18 @@ enum RecipeStatus {
 }
 
 impl Recipes {
-    /// Starts a contender, which creates a znode with this prefix and data.
+    /// Starts a contender. One that `is_exclusive` can get its position from a shared queue.
     pub(super) fn contend(
         &mut self,
-        mut contender: Contender,
-        prefix: String,
-        data: Bytes,
+        contender: Contender,
+        is_exclusive: bool,
         session: Session,
         cell: Arc<PlaceCell>,
-        grant: Grant,
+        grant: Promise<Held>,
     ) {
-        contender.contend(prefix, data);
         let id = cell.id;
-        let shares_queue = self.queues.join(contender.path(), session.client().identities());
+        let shares_queue =
+            is_exclusive && self.queues.join(contender.path(), session.client().identities());
         let contention = Contention {
             contender,
             session,

@@ -1,6 +1,9 @@
 //! The methods of [`Service`], on a member.
+//!
+//! `Deref` provides all of them. Those that release 0.2 had are also inherent methods, because a path
+//! such as `Member::put` does not resolve through `Deref`. Add no more.
 
-use std::{collections::BTreeMap, future::Future, sync::Arc};
+use std::{collections::BTreeMap, future::Future, ops::Deref, sync::Arc};
 
 use bytes::Bytes;
 
@@ -11,8 +14,16 @@ use crate::{
     service::{Followed, Registration, Service, Term, WhileHeld},
 };
 
+impl Deref for Member {
+    type Target = Service;
+
+    fn deref(&self) -> &Service {
+        &self.service
+    }
+}
+
 impl Member {
-    /// Returns the service behind the methods below. Clone it for other threads and tasks.
+    /// Returns the service that this member dereferences to. Clone it for other threads and tasks.
     pub fn service(&self) -> &Service {
         &self.service
     }

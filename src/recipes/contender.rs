@@ -109,6 +109,14 @@ impl Contender {
         }
     }
 
+    /// Creates the holder of an ephemeral znode that a transaction of its session has created.
+    #[cfg(feature = "driver")]
+    pub(crate) fn holding(own: OwnZnode) -> Self {
+        let mut contender = Self::new(own.path.parent().unwrap_or_else(Path::root));
+        contender.watch(Filter::Node(own.path.clone()), own.token);
+        Self { phase: Phase::Held, own: Some(own), wanted: true, ..contender }
+    }
+
     /// Joins the queue, after deleting any znode left from an earlier attempt.
     pub(crate) fn contend(&mut self, prefix: String, data: Bytes) {
         if self.wanted && !self.is_over() {
@@ -451,7 +459,7 @@ impl Contender {
             return;
         };
         listing.add_page(own.path.name(), zxid, names);
-        if more && !names.is_empty() {
+        if (more && !names.is_empty()) || listing.restart_to_confirm(own.path.name()) {
             return;
         }
         match listing.position() {

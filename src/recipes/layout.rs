@@ -23,21 +23,43 @@ pub enum Layout {
     Kazoo,
 }
 
+/// The kind of a contender, which its znode's name records.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[cfg_attr(not(feature = "driver"), allow(dead_code, reason = "only services read and write"))]
+pub(crate) enum Role {
+    Lock,
+    Candidate,
+    Writer,
+    /// The only role that does not wait for earlier contenders of its own kind.
+    Reader,
+}
+
 impl Layout {
-    pub(crate) fn lock_prefix(self, id: [u8; 16]) -> String {
-        self.prefix(id, "-lock-")
-    }
-
-    pub(crate) fn election_prefix(self, id: [u8; 16]) -> String {
-        self.prefix(id, "-latch-")
-    }
-
-    fn prefix(self, id: [u8; 16], mark: &str) -> String {
+    /// Returns the name of a contender's znode, without its sequence number.
+    pub(crate) fn prefix(self, role: Role, id: [u8; 16]) -> String {
+        let mark = match (self, role) {
+            (Self::Curator, Role::Lock) => "-lock-",
+            (Self::Curator, Role::Candidate) => "-latch-",
+            (Self::Curator, Role::Writer) => "-__WRIT__",
+            (Self::Curator, Role::Reader) => "-__READ__",
+            (Self::Kazoo, Role::Reader) => "__rlock__",
+            (Self::Kazoo, _) => "__lock__",
+        };
         match self {
             Self::Curator => format!("_c_{}{mark}", uuid(id, true)),
-            Self::Kazoo => format!("{}__lock__", uuid(id, false)),
+            Self::Kazoo => format!("{}{mark}", uuid(id, false)),
         }
     }
+}
+
+/// Returns whether `name` is the name or prefix of a reader's znode, in either layout.
+pub(crate) fn is_reader(name: &str) -> bool {
+    name.contains("__READ__") || name.contains("__rlock__")
+}
+
+/// Returns whether `name` belongs to a writer in Curator's layout, where a holder can downgrade.
+pub(crate) fn is_curator_writer(name: &str) -> bool {
+    name.contains("__WRIT__")
 }
 
 /// Returns the sequence number of a contender's znode, or `None` for any other znode.
@@ -73,7 +95,7 @@ fn uuid(mut bytes: [u8; 16], dashes: bool) -> String {
     text
 }
 
-const MARKS: [&str; 3] = ["-lock-", "-latch-", "__lock__"];
+const MARKS: [&str; 6] = ["-lock-", "-latch-", "__lock__", "__rlock__", "__READ__", "__WRIT__"];
 const DIGITS_MIN: usize = 10;
 const DIGITS_MAX: usize = 20;
 
@@ -85,14 +107,17 @@ mod tests {
     fn names_are_those_of_curator_and_kazoo() {
         let id = [0xab; 16];
         assert_eq!(
-            Layout::Curator.lock_prefix(id),
+            Layout::Curator.prefix(Role::Lock, id),
             "_c_abababab-abab-4bab-abab-abababababab-lock-"
         );
         assert_eq!(
-            Layout::Curator.election_prefix(id),
+            Layout::Curator.prefix(Role::Candidate, id),
             "_c_abababab-abab-4bab-abab-abababababab-latch-"
         );
-        assert_eq!(Layout::Kazoo.lock_prefix(id), "abababababab4bababababababababab__lock__");
+        assert_eq!(
+            Layout::Kazoo.prefix(Role::Lock, id),
+            "abababababab4bababababababababab__lock__"
+        );
     }
 
     #[test]

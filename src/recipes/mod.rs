@@ -17,7 +17,7 @@
 
 pub(crate) mod contender;
 mod election;
-mod layout;
+pub(crate) mod layout;
 mod listing;
 mod lock;
 mod observer;

@@ -116,10 +116,7 @@ impl Service {
         &self,
         path: impl AsRef<str>,
     ) -> Completion<Followed<Arc<BTreeMap<Path, Bytes>>>> {
-        with_path(path, |path| {
-            Followed::new(self.client(), path, Scope::Subtree, Freshness::CaughtUp, Arc::clone)
-                .loaded()
-        })
+        with_path(path, |path| Followed::load(self.client(), path, Scope::Subtree, Arc::clone))
     }
 
     /// Follows the data of the [registrations](Self::register) below `parent`, oldest session
@@ -142,9 +139,7 @@ impl Service {
     pub fn living(&self, parent: impl AsRef<str>) -> Completion<Followed<Vec<Bytes>>> {
         let scope = Scope::EphemeralChildren;
         let select = |znodes: &Znodes| znodes.values().cloned().collect();
-        with_path(parent, |parent| {
-            Followed::new(self.client(), parent, scope, Freshness::CaughtUp, select).loaded()
-        })
+        with_path(parent, |parent| Followed::load(self.client(), parent, scope, select))
     }
 }
 
@@ -152,7 +147,7 @@ impl Followed<Option<Bytes>> {
     /// Starts to follow a value. Its first change is the initial load.
     pub(super) fn value(client: &Client, path: Path) -> Self {
         let select = |znodes: &Znodes| znodes.values().next().cloned();
-        Self::new(client, path, Scope::Value, Freshness::CaughtUp, select)
+        Self::start(client, path, Scope::Value, select)
     }
 }
 
@@ -161,6 +156,28 @@ impl Followed<Znodes> {
     /// Starts to follow a subtree of the member's own tree, whether or not that has caught up.
     pub(crate) fn local_tree(client: &Client, path: Path) -> Self {
         Self::new(client, path, Scope::Subtree, Freshness::Local, Arc::clone)
+    }
+}
+
+impl<T: 'static> Followed<T> {
+    /// Follows the znodes in `scope`, and completes with the first value.
+    pub(super) fn load(
+        client: &Client,
+        path: Path,
+        scope: Scope,
+        select: fn(&Znodes) -> T,
+    ) -> Completion<Self> {
+        Self::start(client, path, scope, select).loaded()
+    }
+
+    /// Starts to follow the znodes in `scope`. Its first change is the initial load.
+    pub(super) fn start(
+        client: &Client,
+        path: Path,
+        scope: Scope,
+        select: fn(&Znodes) -> T,
+    ) -> Self {
+        Self::new(client, path, scope, Freshness::CaughtUp, select)
     }
 }
 
@@ -227,6 +244,12 @@ impl<T> Followed<T> {
         self.next_within(Some(timeout))
     }
 
+    /// Returns the number of the newest version, which grows with each change.
+    #[cfg(feature = "serde")]
+    pub(super) fn version(&self) -> u64 {
+        self.source.cell.version()
+    }
+
     /// Returns the value if it is newer than version `seen`, or the error that has ended it.
     fn newer_than(&self, seen: u64) -> Option<Result<T, Error>> {
         let cell = &self.source.cell;
@@ -258,7 +281,7 @@ impl<T> Followed<T> {
     }
 
     /// Returns this handle once it has its first value.
-    fn loaded(self) -> Completion<Self>
+    pub(super) fn loaded(self) -> Completion<Self>
     where
         T: 'static,
     {
@@ -271,7 +294,7 @@ impl<T> Followed<T> {
     }
 
     /// Applies the unread changes, and returns the value with its version.
-    fn read(&self) -> (T, u64) {
+    pub(super) fn read(&self) -> (T, u64) {
         let cell = &self.source.cell;
         let mut znodes = self.source.znodes.lock();
         let (update, version) = cell.take();

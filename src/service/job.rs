@@ -1,79 +1,59 @@
-//! Acquiring and releasing the lock or leadership of one run of a job.
+//! The guard of one run of a job, whatever recipe it runs under.
 
-use std::sync::Arc;
+use std::{future::poll_fn, pin::pin, sync::Arc, task::Poll};
 
-use bytes::Bytes;
-
-use super::{Service, Term, inner::Inner};
+use super::{
+    Term,
+    inner::Inner,
+    recipes::{Claim, Request},
+};
 use crate::{
-    client::{Completion, Error, completion::Promise, notify::unless, recipe::Held},
+    client::{Completion, Error, LeaseState, States, completion::Promise},
     path::Path,
 };
 
-/// The recipe that a job runs under.
+/// The handling of a job that is interrupted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
+    /// It runs again in the next term.
     Leadership,
+    /// The call fails.
     Lock,
 }
 
-/// Holds a lock for a job. The service does not close its session while this exists, so it must be
+/// Holds a claim for a job. The service does not close its session while this exists, so it must be
 /// dropped only after the job has ended.
 pub(super) struct JobGuard {
     service: Arc<Inner>,
-    kind: Kind,
     term: Term,
     /// `None` only during the drop.
-    held: Option<Held>,
+    claim: Option<Claim>,
     released: Option<Promise<()>>,
 }
 
 impl JobGuard {
-    /// Waits for the lock, in as many sessions as that takes.
-    pub(super) async fn acquire(service: Service, kind: Kind, path: Path) -> Result<Self, Error> {
-        let Service { inner, layout } = service;
-        loop {
-            let attempt = async {
-                let session = inner.session().await?;
-                Ok(match kind {
-                    Kind::Leadership => {
-                        session.campaign_with(layout, &path, Bytes::new()).await?.into_held()
-                    }
-                    Kind::Lock => session.lock_with(layout, &path, Bytes::new()).await?.into_held(),
-                })
-            };
-            match unless(inner.closing.wait(), attempt).await? {
-                Ok(held) => {
-                    let term = Term::new(held.ownership(), &inner);
-                    // If this was polled late, the lease may have run out already.
-                    if term.is_held() {
-                        inner.begin_job()?;
-                        let held = Some(held);
-                        return Ok(Self {
-                            service: Arc::clone(&inner),
-                            kind,
-                            term,
-                            held,
-                            released: None,
-                        });
-                    }
-                }
-                Err(error) => {
-                    inner.check_open()?;
-                    inner.back_off(error).await?;
-                }
-            }
+    /// Begins a job. Returns `None` if the lease has already run out.
+    pub(super) fn new(
+        service: &Arc<Inner>,
+        path: &Path,
+        claim: Claim,
+    ) -> Result<Option<Self>, Error> {
+        let term = Term::new(claim.ownership(), path, service);
+        if !term.is_held() {
+            return Ok(None);
         }
+        service.begin_job()?;
+        Ok(Some(Self { service: Arc::clone(service), term, claim: Some(claim), released: None }))
     }
 
     pub(super) fn term(&self) -> &Term {
         &self.term
     }
 
-    /// Releases the lock after the job has returned. Returns `None` if the lock was not held until
-    /// then, so that the job's output does not count.
-    pub(super) fn finish(mut self) -> Option<Completion<()>> {
-        let gave_up = self.kind == Kind::Leadership && self.term.was_reported_lost();
+    /// Releases the claim after the job has returned. Returns `None` if it was not held until then,
+    /// so that the job's output does not count.
+    pub(super) fn finish(mut self, kind: Kind) -> Option<Completion<()>> {
+        let gave_up = kind == Kind::Leadership && self.term.was_interrupted();
         if gave_up || !self.term.is_held() {
             return None;
         }
@@ -86,10 +66,10 @@ impl JobGuard {
 impl Drop for JobGuard {
     fn drop(&mut self) {
         self.term.end();
-        if let Some(held) = self.held.take() {
+        if let Some(claim) = self.claim.take() {
             // The next holder must see the job's writes, including those that it did not await.
             let released = self.released.take();
-            self.service.after_writes(|| held.release(released));
+            self.service.after_writes(|| claim.release(released));
         }
         self.service.end_job();
     }
@@ -104,17 +84,34 @@ pub(super) fn check_released(result: Result<(), Error>) -> Result<(), Error> {
     }
 }
 
-/// Runs `job` once on this thread. Returns its output if the lock was held until it returned.
+/// Runs `job` once on this thread. Returns its output if the claim was held until it returned.
 pub(super) fn run_blocking<T>(
-    service: &Service,
+    request: &Request,
     kind: Kind,
-    path: &Path,
     job: impl FnOnce(Term) -> T,
 ) -> Result<Option<T>, Error> {
-    let acquire = JobGuard::acquire(service.clone(), kind, path.clone());
-    let guard = service.client().block_on(None, acquire).unwrap_or(Err(Error::Taken))?;
+    let acquire = request.clone().acquire();
+    let guard = request.service.client().block_on(None, acquire).unwrap_or(Err(Error::Taken))?;
     let output = job(guard.term().clone());
-    let Some(released) = guard.finish() else { return Ok(None) };
+    let Some(released) = guard.finish(kind) else { return Ok(None) };
     check_released(released.wait())?;
     Ok(Some(output))
+}
+
+/// Polls `work` only right after `states` has confirmed the lease. Returns `None` once it does not.
+pub(super) async fn run_while_held<T>(
+    mut states: States,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    let mut work = pin!(work);
+    poll_fn(|cx| {
+        loop {
+            match states.poll_next(cx) {
+                Poll::Ready(Some(LeaseState::Held { .. })) => {}
+                Poll::Ready(_) => return Poll::Ready(None),
+                Poll::Pending => return work.as_mut().poll(cx).map(Some),
+            }
+        }
+    })
+    .await
 }

@@ -1,4 +1,4 @@
-//! Leader election, locks, shared values and service discovery, in one call each.
+//! Leader election, locks, partitions, shared values and service discovery, in one call each.
 //!
 //! ```no_run
 //! # fn example(client: quorate::client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -22,23 +22,31 @@
 //! Every call can be awaited on any runtime, or waited for without one. Background work runs on the
 //! member's host, including one that is simulated or driven by the application.
 //!
+//! The [manual](crate::manual::recipes) has a table of all recipes.
+//!
 //! Each call states how long it can wait. The *request timeout* is 10 s by default; see
 //! [`Completion`].
 
 mod followed;
 mod inner;
 mod job;
+#[cfg(feature = "serde")]
+mod json;
+mod operation;
+mod recipes;
 mod registration;
 mod session;
 mod snapshots;
 mod term;
 #[cfg(test)]
 mod tests;
+mod time;
+mod update;
 mod values;
 mod while_held;
 mod writes;
 
-use std::{fmt, future::Future, sync::Arc, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
@@ -46,11 +54,15 @@ use crate::{
     client::{Client, Completion, Error, state::services::Shutdown},
     path::Path,
     recipes::Layout,
-    request::SubmitError,
-    service::{inner::Inner, job::Kind},
+    request::{Consistency, SubmitError},
+    service::inner::Inner,
 };
 
 pub use followed::Followed;
+#[cfg(feature = "serde")]
+pub use json::FollowedJson;
+pub use operation::Operation;
+pub use recipes::{Assignment, Counter, Group, Ids, Lock, Partitioning, Schedule};
 pub use registration::Registration;
 pub use term::Term;
 pub use while_held::WhileHeld;
@@ -98,7 +110,7 @@ impl Service {
         Self { inner: Inner::new(client, ttl), layout: Layout::default() }
     }
 
-    /// Returns a clone whose locks and elections use the znode names of another client library. The
+    /// Returns a clone whose locks, semaphores and elections use the znode names of another client library. The
     /// default is Curator's layout (docs/sharing.md).
     ///
     /// ```no_run
@@ -114,128 +126,29 @@ impl Service {
         Self { inner: Arc::clone(&self.inner), layout }
     }
 
-    /// Runs `job` whenever this instance is the leader of the election at `path`.
+    /// Waits, without a timeout, until the cluster has a quorum and this service has a session.
     ///
-    /// The returned future does nothing until it is awaited, spawned or
-    /// [waited for](WhileHeld::wait). It waits for the leadership without a timeout, and checks the
-    /// lease before each poll of the job. If the leadership is lost, it drops the job and campaigns
-    /// again.
-    ///
-    /// If the job completes while it leads, this resigns and returns the job's output. Resigning
-    /// waits for the service's earlier writes, and then for at most the request timeout. Dropping
-    /// the future also resigns.
-    ///
-    /// Work that the job has handed off, such as a spawned task or a request to another system, is
-    /// not stopped with it. Such work must check the [`Term`] or be fenced by its token.
+    /// Other calls need not wait for this. Use it at startup, so that they do not time out while
+    /// the cluster is still forming.
     ///
     /// # Errors
     ///
-    /// Fails if `path` is invalid, the service is closed or the member has stopped, or if an ACL
-    /// denies `CREATE` or `READ` on `path`. Without `DELETE`, the job runs and the call then fails
-    /// with [`Error::NotReleased`]. Transient errors are retried.
-    ///
-    /// ```no_run
-    /// # async fn example(service: quorate::service::Service)
-    /// # -> Result<(), quorate::client::Error> {
-    /// # async fn poll_the_queue(term: quorate::service::Term) {}
-    /// service.lead("/leader", |term| poll_the_queue(term)).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    #[doc(alias = "election", alias = "campaign", alias = "LeaderSelector")]
-    pub fn lead<F, J>(&self, path: impl AsRef<str>, job: F) -> WhileHeld<F, J>
-    where
-        F: FnMut(Term) -> J,
-        J: Future,
-    {
-        WhileHeld::lead(self, parse_path(path), job)
-    }
-
-    /// Runs `job` on this thread whenever this instance is the leader. Waits as
-    /// [`lead`](Self::lead) does.
-    ///
-    /// The job must check [`Term::is_held`] before each step, and return when that is false. Its
-    /// output is then discarded, and this campaigns again. If the job returns while it leads, this
-    /// resigns and returns its output.
-    ///
-    /// # Errors
-    ///
-    /// Fails as [`lead`](Self::lead) does.
-    ///
-    /// ```no_run
-    /// # fn example(service: quorate::service::Service) -> Result<(), quorate::client::Error> {
-    /// # fn poll_the_queue() {}
-    /// service.lead_blocking("/leader", |term| {
-    ///     while term.is_held() {
-    ///         poll_the_queue();
-    ///     }
-    /// })
-    /// # }
-    /// ```
-    pub fn lead_blocking<T>(
-        &self,
-        path: impl AsRef<str>,
-        mut job: impl FnMut(Term) -> T,
-    ) -> Result<T, Error> {
-        let path = parse_path(path)?;
-        loop {
-            if let Some(output) = job::run_blocking(self, Kind::Leadership, &path, &mut job)? {
-                return Ok(output);
+    /// Fails if the service is closed, the member has stopped, or the cluster has too many sessions.
+    #[doc(alias = "blockUntilConnected")]
+    pub fn ready(&self) -> Completion<()> {
+        let service = Arc::clone(&self.inner);
+        self.client().run_cancellable(async move {
+            loop {
+                let attempt = async {
+                    service.session().await?;
+                    service.client.exists(&Path::root(), Consistency::Linearizable).await
+                };
+                match attempt.await {
+                    Ok(_) => return Ok(()),
+                    Err(error) => service.back_off(error).await?,
+                }
             }
-        }
-    }
-
-    /// Acquires the fair lock at `path`, runs `work` once, and releases the lock.
-    ///
-    /// Waits for the lock without a timeout; drop the future to cancel. The lease is checked before
-    /// each poll of the work and after the last. The release waits for the service's earlier
-    /// writes, so the next holder sees them, and then for at most the request timeout.
-    ///
-    /// The lock is not reentrant, and must not share its path with an election.
-    ///
-    /// # Errors
-    ///
-    /// Fails with [`Error::LockLost`] if the lease ran out or a shutdown began before the work
-    /// completed. The work is then dropped, and its effects so far remain. Otherwise fails as
-    /// [`lead`](Self::lead) does.
-    ///
-    /// ```no_run
-    /// # async fn example(service: quorate::service::Service)
-    /// # -> Result<(), quorate::client::Error> {
-    /// # async fn send_report(fence: u64) {}
-    /// service.with_lock("/locks/report", |held| send_report(held.token().as_u64())).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    #[doc(alias = "mutex", alias = "InterProcessMutex")]
-    pub fn with_lock<F, J>(&self, path: impl AsRef<str>, work: F) -> WhileHeld<F, J>
-    where
-        F: FnOnce(Term) -> J,
-        J: Future,
-    {
-        WhileHeld::lock(self, parse_path(path), work)
-    }
-
-    /// Runs `work` on this thread under the lock at `path`. Waits as
-    /// [`with_lock`](Self::with_lock) does. Long work must check [`Term::is_held`] before each
-    /// step.
-    ///
-    /// # Errors
-    ///
-    /// Fails as [`with_lock`](Self::with_lock) does, and then discards the work's output.
-    ///
-    /// ```no_run
-    /// # fn example(service: quorate::service::Service) -> Result<(), quorate::client::Error> {
-    /// # fn send_report(fence: u64) {}
-    /// service.with_lock_blocking("/locks/report", |held| send_report(held.token().as_u64()))
-    /// # }
-    /// ```
-    pub fn with_lock_blocking<T>(
-        &self,
-        path: impl AsRef<str>,
-        work: impl FnOnce(Term) -> T,
-    ) -> Result<T, Error> {
-        job::run_blocking(self, Kind::Lock, &parse_path(path)?, work)?.ok_or(Error::LockLost)
+        })
     }
 
     /// Creates an ephemeral znode with `data` below `parent`, which [`living`](Self::living) lists.

@@ -125,6 +125,11 @@ impl Registration {
         self.service.client.run_cancellable(async move { entry.settled(number).await })
     }
 
+    #[cfg(feature = "serde")]
+    pub(super) fn parent(&self) -> &Path {
+        &self.entry.parent
+    }
+
     /// Returns a stream of state changes: `Suspended` while the znode may be missing, and `Lost`
     /// once the handle is dropped or the znode cannot be created again.
     pub fn states(&self) -> States {
@@ -313,7 +318,7 @@ impl Reconciler {
 }
 
 /// Waits until the znode has been deleted.
-async fn deleted(client: &Client, path: &Path, followed: &Followed<Option<Bytes>>) {
+pub(super) async fn deleted(client: &Client, path: &Path, followed: &Followed<Option<Bytes>>) {
     while let Ok(mut value) = followed.changed().await {
         // A znode that this service may not read appears as absent, too.
         while value.is_none() {

@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use super::{
     inner::{Inner, Latch},
+    job::run_while_held,
     with_path,
     writes::{Origin, Plan},
 };
@@ -26,7 +27,7 @@ use crate::{
     request::RequestError,
 };
 
-/// One period of holding a lock or leadership. This is unrelated to Raft's terms.
+/// One period of holding a lock, leadership, permit or partition. This is unrelated to Raft's terms.
 ///
 /// A term can be cloned and kept. It does not keep the lock, and reports [`LeaseState::Lost`] once
 /// its job has ended or the service is shutting down.
@@ -47,17 +48,23 @@ pub struct Term(Arc<TermState>);
 
 struct TermState {
     ownership: Ownership,
+    /// The path of the recipe.
+    path: Path,
     service: Weak<Inner>,
     closing: Latch<Error>,
     ended: Latch<()>,
+    /// Set once the job has been asked to stop.
+    stopping: Latch<()>,
     /// Whether the job was last told that the term is not held.
     reported_lost: AtomicBool,
 }
 
 impl Term {
-    pub(super) fn new(ownership: &Ownership, service: &Arc<Inner>) -> Self {
+    pub(super) fn new(ownership: &Ownership, path: &Path, service: &Arc<Inner>) -> Self {
         Self(Arc::new(TermState {
             ownership: ownership.clone(),
+            path: path.clone(),
+            stopping: Latch::new(),
             service: Arc::downgrade(service),
             closing: service.closing.clone(),
             ended: Latch::new(),
@@ -68,7 +75,8 @@ impl Term {
     /// Returns the fencing token, which grows with each holder.
     ///
     /// Send `token().as_u64()` with each request to another system, and have that system refuse a
-    /// token smaller than one it has seen.
+    /// token smaller than one it has seen. That does not apply to read locks and semaphores, whose
+    /// holders overlap.
     #[doc(alias = "fencing_token")]
     pub fn token(&self) -> Zxid {
         self.0.ownership.token()
@@ -80,6 +88,28 @@ impl Term {
     #[doc(alias = "hasLeadership", alias = "is_leader")]
     pub fn is_held(&self) -> bool {
         matches!(self.state(), LeaseState::Held { .. })
+    }
+
+    /// Returns whether the job should save its progress and return. Once true, this stays true.
+    ///
+    /// It becomes true when a [partition](super::Service::partitions) is about to move, and when
+    /// [`is_held`](Self::is_held) becomes false.
+    #[doc(alias = "is_revoked", alias = "is_cancelled")]
+    pub fn is_stopping(&self) -> bool {
+        if !self.is_held() {
+            self.request_stop();
+        }
+        self.was_asked_to_stop()
+    }
+
+    /// Waits until [`is_stopping`](Self::is_stopping) is true. This is cancel safe.
+    #[doc(alias = "revoked", alias = "cancelled")]
+    pub fn stopping(&self) -> impl Future<Output = ()> + Send + use<> {
+        let term = self.clone();
+        async move {
+            run_while_held(term.states(), term.0.stopping.wait()).await;
+            term.request_stop();
+        }
     }
 
     /// Returns the current state, without waiting.
@@ -136,15 +166,28 @@ impl Term {
         self.0.ownership.session()
     }
 
+    pub(super) fn request_stop(&self) {
+        self.0.stopping.set(());
+    }
+
+    pub(super) fn was_asked_to_stop(&self) -> bool {
+        self.0.stopping.get().is_some()
+    }
+
+    /// Returns the states of the lease, which outlast the start of a shutdown.
+    pub(super) fn lease_states(&self) -> States {
+        self.0.ownership.states()
+    }
+
     /// Records that the job has ended.
     pub(super) fn end(&self) {
         self.0.ended.set(());
     }
 
-    /// Returns whether the job was last told that the term is not held. It may have returned early
-    /// for that reason, even if the lease has been renewed since.
-    pub(super) fn was_reported_lost(&self) -> bool {
-        self.0.reported_lost.load(Ordering::Relaxed)
+    /// Returns whether the job was asked to stop, or last told that the term is not held. It may
+    /// have returned early for that reason, even if the lease has been renewed since.
+    pub(super) fn was_interrupted(&self) -> bool {
+        self.0.reported_lost.load(Ordering::Relaxed) || self.was_asked_to_stop()
     }
 
     /// Turns the error of a write into [`Error::TermLost`] if the loss of the term caused it.
@@ -162,7 +205,7 @@ impl Term {
 
     pub(super) fn lost(&self, outcome_unknown: bool, cause: Option<&OpError>) -> Error {
         self.0.reported_lost.store(true, Ordering::Relaxed);
-        let path = self.0.ownership.path().parent().unwrap_or_else(Path::root);
+        let path = self.0.path.clone();
         Error::TermLost { path, outcome_unknown, cause: cause.cloned().map(Box::new) }
     }
 

@@ -1,13 +1,19 @@
 //! Reading and writing single values.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::{
-    Service, with_path,
+    Service,
+    inner::Inner,
+    with_path,
     writes::{Origin, Plan},
 };
 use crate::{
-    client::{Completion, notify::unless},
+    client::{Completion, Error, Written, notify::unless},
+    op::{Stat, Txn},
+    path::Path,
     request::{Consistency, RequestError},
 };
 
@@ -53,20 +59,8 @@ impl Service {
     #[doc(alias = "getData")]
     pub fn get(&self, path: impl AsRef<str>) -> Completion<Option<Bytes>> {
         with_path(path, |path| {
-            let flushed = self.inner.flush();
-            let client = self.client().clone();
-            self.client().run(async move {
-                let read = async {
-                    flushed.await?;
-                    client.get(&path, Consistency::Linearizable).await
-                };
-                match unless(client.sleep(client.call_timeout()), read).await {
-                    Ok(Ok((data, _))) => Ok(Some(data)),
-                    Ok(Err(error)) if error.is_no_node() => Ok(None),
-                    Ok(Err(error)) => Err(error),
-                    Err(()) => Err(RequestError::TimedOut.into()),
-                }
-            })
+            let read = self.inner.read(path);
+            self.client().run(async move { Ok(read.await?.map(|(data, _)| data)) })
         })
     }
 
@@ -77,5 +71,51 @@ impl Service {
     /// Fails if the znode has children, and otherwise as [`put`](Self::put) does.
     pub fn delete(&self, path: impl AsRef<str>) -> Completion<()> {
         with_path(path, |path| self.inner.write(Origin::Service, Plan::Delete { path }))
+    }
+
+    /// Submits a transaction in this service's session. Is ordered and waits as
+    /// [`put`](Self::put) does.
+    ///
+    /// An ephemeral znode that it creates ends with the current session, and is not created again.
+    /// Use [`register`](Self::register) for that.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a guard or an operation fails, and otherwise as [`put`](Self::put) does.
+    ///
+    /// ```no_run
+    /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+    /// use quorate::{Op, Txn};
+    /// let host = Op::Put { path: "/db/host".parse()?, data: "db-2".into() };
+    /// let port = Op::Put { path: "/db/port".parse()?, data: "5433".into() };
+    /// service.txn(Txn::all([host, port])).await?;
+    /// # Ok(()) }
+    /// ```
+    #[doc(alias = "multi", alias = "transaction")]
+    pub fn txn(&self, txn: Txn) -> Completion<Written> {
+        self.inner.txn(Origin::Service, txn)
+    }
+}
+
+impl Inner {
+    /// Reads a znode linearizably, after the earlier writes of this service.
+    pub(super) fn read(
+        self: &Arc<Self>,
+        path: Path,
+    ) -> impl Future<Output = Result<Option<(Bytes, Stat)>, Error>> + Send + use<> {
+        let flushed = self.flush();
+        let client = self.client.clone();
+        async move {
+            let read = async {
+                flushed.await?;
+                client.get(&path, Consistency::Linearizable).await
+            };
+            match unless(client.sleep(client.call_timeout()), read).await {
+                Ok(Ok(znode)) => Ok(Some(znode)),
+                Ok(Err(error)) if error.is_no_node() => Ok(None),
+                Ok(Err(error)) => Err(error),
+                Err(()) => Err(RequestError::TimedOut.into()),
+            }
+        }
     }
 }

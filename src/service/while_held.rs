@@ -12,14 +12,15 @@ use std::{
 
 use crate::{
     client::{Completion, Error, LeaseState, States},
-    path::Path,
     service::{
-        Service, Term,
+        Term,
         job::{JobGuard, Kind, check_released},
+        recipes::Request,
     },
 };
 
-/// The future of [`Service::lead`] and [`Service::with_lock`].
+/// The future of [`Service::lead`](super::Service::lead), [`Service::with_lock`](super::Service::with_lock)
+/// and [`Lock::run`](super::Lock::run).
 ///
 /// ```no_run
 /// # fn example(service: quorate::service::Service) -> Result<(), quorate::client::Error> {
@@ -30,8 +31,7 @@ use crate::{
 /// ```
 #[must_use = "it does nothing until it is awaited, spawned or waited for"]
 pub struct WhileHeld<F, J: Future> {
-    service: Service,
-    path: Result<Path, Error>,
+    request: Request,
     kind: Kind,
     work: Option<F>,
     /// Creates the job's future, unless the job can run only once and already has.
@@ -55,30 +55,21 @@ enum Step<J: Future> {
 }
 
 impl<F, J: Future> WhileHeld<F, J> {
-    pub(super) fn lead(service: &Service, path: Result<Path, Error>, job: F) -> Self
-    where
-        F: FnMut(Term) -> J,
-    {
-        let begin = |job: &mut Option<F>, term| job.as_mut().map(|job| job(term));
-        Self::new(service, path, Kind::Leadership, job, begin)
-    }
-
-    pub(super) fn lock(service: &Service, path: Result<Path, Error>, work: F) -> Self
+    /// Creates a future that runs `work` at most once.
+    pub(super) fn once(request: Request, work: F) -> Self
     where
         F: FnOnce(Term) -> J,
     {
-        let begin = |work: &mut Option<F>, term| work.take().map(|work| work(term));
-        Self::new(service, path, Kind::Lock, work, begin)
+        Self::new(request, Kind::Lock, work, |work, term| work.take().map(|work| work(term)))
     }
 
-    fn new(
-        service: &Service,
-        path: Result<Path, Error>,
+    pub(super) fn new(
+        request: Request,
         kind: Kind,
         work: F,
         begin: fn(&mut Option<F>, Term) -> Option<J>,
     ) -> Self {
-        Self { service: service.clone(), path, kind, work: Some(work), begin, step: Step::New }
+        Self { request, kind, work: Some(work), begin, step: Step::New }
     }
 
     /// Runs the future on this thread until it completes.
@@ -91,7 +82,7 @@ impl<F, J: Future> WhileHeld<F, J> {
     ///
     /// Panics in a simulation (`sim`), as [`Completion::wait`] does.
     pub fn wait(self) -> Result<J::Output, Error> {
-        let client = self.service.client().clone();
+        let client = self.request.service.client().clone();
         client.block_on(None, self).unwrap_or(Err(Error::Taken))
     }
 
@@ -99,7 +90,7 @@ impl<F, J: Future> WhileHeld<F, J> {
     fn end_job(&mut self, output: Option<J::Output>) -> Result<Step<J>, Error> {
         if let Step::Running { job, guard, .. } = std::mem::replace(&mut self.step, Step::New) {
             drop(job);
-            if let Some(released) = guard.finish().filter(|_| output.is_some()) {
+            if let Some(released) = guard.finish(self.kind).filter(|_| output.is_some()) {
                 return Ok(Step::Releasing { released, output });
             }
         }
@@ -117,14 +108,7 @@ impl<F, J: Future> Future for WhileHeld<F, J> {
         let this = &mut *self;
         loop {
             this.step = match &mut this.step {
-                Step::New => {
-                    let path = this.path.clone()?;
-                    Step::Waiting(Box::pin(JobGuard::acquire(
-                        this.service.clone(),
-                        this.kind,
-                        path,
-                    )))
-                }
+                Step::New => Step::Waiting(Box::pin(this.request.clone().acquire())),
                 Step::Waiting(acquire) => {
                     let acquired = ready!(acquire.as_mut().poll(cx));
                     this.step = Step::New;
@@ -161,6 +145,6 @@ impl<F, J: Future> fmt::Debug for WhileHeld<F, J> {
             Step::Running { .. } => "running",
             Step::Releasing { .. } => "releasing",
         };
-        write!(f, "WhileHeld({:?}, {:?}, {step})", self.kind, self.path)
+        write!(f, "WhileHeld({:?}, {:?}, {step})", self.kind, self.request.path())
     }
 }

@@ -15,6 +15,7 @@ use crate::{client::Clock, time::Now};
 pub(super) struct LocalClock {
     /// The time that handles read, in nanoseconds.
     shown: Arc<AtomicU64>,
+    shown_wall_ms: Arc<AtomicU64>,
     /// The virtual time at which the clock was last set.
     set_at: Duration,
     set_to: Duration,
@@ -26,7 +27,8 @@ impl LocalClock {
     /// Creates a clock that starts at zero.
     pub(super) fn start(now: Duration) -> Self {
         let (set_at, set_to) = (now, Duration::ZERO);
-        Self { shown: Arc::default(), set_at, set_to, drift_ppm: 0, wall_skew_ms: 0 }
+        let shown_wall_ms = Arc::new(AtomicU64::new(WALL_MS as u64 + now.as_millis() as u64));
+        Self { shown: Arc::default(), shown_wall_ms, set_at, set_to, drift_ppm: 0, wall_skew_ms: 0 }
     }
 
     /// Resets the monotonic clock to zero, as on a restart.
@@ -37,21 +39,24 @@ impl LocalClock {
 
     pub(super) fn handle(&self) -> Clock {
         let shown = Arc::clone(&self.shown);
+        let wall_ms = Arc::clone(&self.shown_wall_ms);
         Clock::new(move || Duration::from_nanos(shown.load(Ordering::Relaxed)))
+            .with_wall(move || Duration::from_millis(wall_ms.load(Ordering::Relaxed)))
     }
 
     /// Advances the time that handles read to the virtual time `now`.
     pub(super) fn advance(&self, now: Duration) -> Duration {
         let mono = self.at(now);
         self.shown.store(mono.as_nanos() as u64, Ordering::Relaxed);
+        let wall = WALL_MS + now.as_millis() as i64 + self.wall_skew_ms;
+        self.shown_wall_ms.store(wall.max(0) as u64, Ordering::Relaxed);
         mono
     }
 
     /// Advances the clocks to the virtual time `now`, and returns their readings.
     pub(super) fn show(&self, now: Duration) -> Now {
         let mono = self.advance(now);
-        let wall = WALL_MS + now.as_millis() as i64 + self.wall_skew_ms;
-        Now { mono, wall_ms: wall.max(0) as u64 }
+        Now { mono, wall_ms: self.shown_wall_ms.load(Ordering::Relaxed) }
     }
 
     /// Returns the monotonic reading at the virtual time `now`.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::RecipeStatus;
 use crate::{
     client::{
-        Error, LeaderGuard, LockGuard, Session,
+        Error, Session,
         completion::Promise,
         recipe::{Held, QueuePlace},
         state::place::{PlaceCell, PlacePhase},
@@ -19,19 +19,13 @@ pub(super) struct Contention {
     /// Keeps the session open until the place is given up.
     pub(super) session: Session,
     pub(super) cell: Arc<PlaceCell>,
-    pub(super) grant: Option<Grant>,
+    /// The call that waits to become the holder.
+    pub(super) grant: Option<Promise<Held>>,
     pub(super) released: Vec<Promise<()>>,
     /// Whether the contender counts as a user of its path's shared queue.
     pub(super) shares_queue: bool,
     /// Whether the next position must come from a listing instead of the shared queue.
     pub(super) lists_next: bool,
-}
-
-/// The call that waits for the lock or leadership.
-#[derive(Debug)]
-pub(in crate::driver) enum Grant {
-    Lock(Promise<LockGuard>),
-    Leader(Promise<LeaderGuard>),
 }
 
 impl Contention {
@@ -54,16 +48,14 @@ impl Contention {
             (PlacePhase::Held, Some(own)) => {
                 let place = QueuePlace::new(Arc::clone(&self.cell), self.session.clone());
                 let held = Held::new(place, own.path.clone(), own.token);
-                match self.grant.take() {
-                    Some(Grant::Lock(promise)) => promise.fill(Ok(LockGuard::new(held))),
-                    Some(Grant::Leader(promise)) => promise.fill(Ok(LeaderGuard::new(held))),
-                    None => drop(held),
+                if let Some(grant) = self.grant.take() {
+                    grant.fill(Ok(held));
                 }
                 RecipeStatus::Running
             }
             (PlacePhase::Lost | PlacePhase::Failed(_), _) => {
                 if let Some(grant) = self.grant.take() {
-                    grant.refuse(phase.error());
+                    grant.fill(Err(phase.error()));
                 }
                 let released = if phase == PlacePhase::Lost { Ok(()) } else { Err(phase.error()) };
                 self.released.drain(..).for_each(|promise| promise.fill(released.clone()));
@@ -83,19 +75,10 @@ impl Contention {
     pub(super) fn end(self, lost: &Error, released: Result<(), Error>) {
         self.cell.set(PlacePhase::Lost);
         if let Some(grant) = self.grant {
-            grant.refuse(lost.clone());
+            grant.fill(Err(lost.clone()));
         }
         for promise in self.released {
             promise.fill(released.clone());
-        }
-    }
-}
-
-impl Grant {
-    pub(in crate::driver) fn refuse(self, error: Error) {
-        match self {
-            Self::Lock(promise) => promise.fill(Err(error)),
-            Self::Leader(promise) => promise.fill(Err(error)),
         }
     }
 }

@@ -30,7 +30,7 @@ use crate::{
 pub(super) struct Pipeline {
     /// The unresolved writes, by their position in the queue.
     writes: BTreeMap<u64, Box<Write>>,
-    /// The deadlines of the unresolved writes that have no term. They grow with the position.
+    /// The deadlines of the unresolved writes that have a timeout. They grow with the position.
     deadlines: BTreeMap<u64, Duration>,
     /// The unresolved writes that have a term.
     fenced: BTreeSet<u64>,
@@ -96,10 +96,12 @@ impl Pipeline {
                     self.callbacks.insert(position, callback);
                 }
                 Entry::Write(write) => {
-                    if write.term().is_some() {
-                        self.fenced.insert(position);
-                    } else {
-                        self.deadlines.insert(position, deadline);
+                    match write.origin {
+                        Origin::Term(_) => drop(self.fenced.insert(position)),
+                        Origin::Claim(_) => {}
+                        Origin::Service | Origin::Session(_) => {
+                            drop(self.deadlines.insert(position, deadline))
+                        }
                     }
                     self.writes.insert(position, write);
                 }
@@ -189,7 +191,7 @@ impl Pipeline {
             }
             let session = match &write.origin {
                 Origin::Service => self.current_session(service),
-                Origin::Session(session) => Some(Ok(Arc::clone(session))),
+                Origin::Session(session) | Origin::Claim(session) => Some(Ok(Arc::clone(session))),
                 Origin::Term(term) => Some(Ok(Arc::clone(term.session()))),
             };
             match session {

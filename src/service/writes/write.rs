@@ -29,6 +29,8 @@ pub(in crate::service) enum Origin {
     /// The service's session at the time of sending.
     Service,
     Session(Arc<SessionCell>),
+    /// This session, without a timeout: the write has a result unless the session ends.
+    Claim(Arc<SessionCell>),
     /// The session of a term. The write is fenced, and waits for as long as the term is held.
     Term(Term),
 }
@@ -46,7 +48,7 @@ impl Write {
     pub(super) fn term(&self) -> Option<&Term> {
         match &self.origin {
             Origin::Term(term) => Some(term),
-            Origin::Service | Origin::Session(_) => None,
+            Origin::Service | Origin::Session(_) | Origin::Claim(_) => None,
         }
     }
 

@@ -1,0 +1,295 @@
+//! Typed values, stored as JSON.
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::{
+    Followed, Operation, Registration, Service, Term, parse_path, snapshots::Znodes, with_path,
+};
+use crate::{
+    client::{Client, Completion, Error, state::followed::Scope},
+    path::Path,
+};
+
+/// Typed values. A znode without data, such as the parent of another one, counts as absent.
+impl Service {
+    /// Like [`put`](Self::put), for a value that is stored as JSON.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::Encode`], or as [`put`](Self::put) does.
+    ///
+    /// ```no_run
+    /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+    /// service.put_json("/ports", &[80, 443]).await?;
+    /// let ports: Option<Vec<u16>> = service.get_json("/ports").await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn put_json<T: Serialize + ?Sized>(
+        &self,
+        path: impl AsRef<str>,
+        value: &T,
+    ) -> Completion<()> {
+        with_path(path, |path| with_json(&path, value, |data| self.put(&path, data)))
+    }
+
+    /// Like [`get`](Self::get), for a value that is stored as JSON.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::Decode`], or as [`get`](Self::get) does.
+    pub fn get_json<T: DeserializeOwned>(
+        &self,
+        path: impl AsRef<str>,
+    ) -> Operation<'static, Option<T>> {
+        let (service, path) = (Arc::clone(&self.inner), parse_path(path));
+        Operation::new(self.client(), async move {
+            let path = path?;
+            let data = service.read(path.clone()).await?.map(|(data, _)| data);
+            decode_optional(&path, data)
+        })
+    }
+
+    /// Like [`update`](Self::update), for a value that is stored as JSON.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::Decode`] or [`Error::Encode`] and writes nothing, or fails as
+    /// [`update`](Self::update) does.
+    ///
+    /// ```no_run
+    /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+    /// let runs = service.update_json("/runs", |runs: Option<u64>| runs.unwrap_or(0) + 1).await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn update_json<'a, T: Serialize + DeserializeOwned + Send + 'a>(
+        &self,
+        path: impl AsRef<str>,
+        mut change: impl FnMut(Option<T>) -> T + Send + 'a,
+    ) -> Operation<'a, T> {
+        let (service, path) = (Arc::clone(&self.inner), parse_path(path));
+        Operation::new(self.client(), async move {
+            let path = path?;
+            let change = |old| {
+                let new = change(decode_optional(&path, old)?);
+                Ok((encode(&path, &new)?, new))
+            };
+            service.modify(&path, change).await?
+        })
+    }
+
+    /// Like [`follow`](Self::follow), for a value that is stored as JSON.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::Decode`] if the first value does not decode, or as
+    /// [`follow`](Self::follow) does.
+    pub fn follow_json<T>(&self, path: impl AsRef<str>) -> Completion<FollowedJson<T>>
+    where
+        T: DeserializeOwned + Clone + Send + 'static,
+    {
+        with_path(path, |path| {
+            let client = self.client().clone();
+            let followed = self.follow(&path);
+            self.client()
+                .run_cancellable(async move { FollowedJson::new(client, path, followed.await?) })
+        })
+    }
+
+    /// Like [`register`](Self::register), for a value that is stored as JSON.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::Encode`], or as [`register`](Self::register) does.
+    pub fn register_json<T: Serialize + ?Sized>(
+        &self,
+        parent: impl AsRef<str>,
+        value: &T,
+    ) -> Completion<Registration> {
+        with_path(parent, |parent| with_json(&parent, value, |data| self.register(&parent, data)))
+    }
+
+    /// Like [`living`](Self::living), for values that are stored as JSON. A registration that does
+    /// not decode appears as an [`Error::Decode`], and does not hide the others.
+    ///
+    /// Each read decodes all registrations.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`living`](Self::living) does.
+    pub fn living_json<T: DeserializeOwned + 'static>(
+        &self,
+        parent: impl AsRef<str>,
+    ) -> Completion<Followed<Vec<Result<T, Error>>>> {
+        let select =
+            |znodes: &Znodes| znodes.iter().map(|(path, data)| decode(path, data)).collect();
+        with_path(parent, |parent| {
+            Followed::load(self.client(), parent, Scope::EphemeralChildren, select)
+        })
+    }
+}
+
+impl Term {
+    /// Like [`put`](Self::put), for a value that is stored as JSON.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::Encode`], or as [`put`](Self::put) does.
+    pub fn put_json<T: Serialize + ?Sized>(
+        &self,
+        path: impl AsRef<str>,
+        value: &T,
+    ) -> Completion<()> {
+        with_path(path, |path| with_json(&path, value, |data| self.put(&path, data)))
+    }
+}
+
+impl Registration {
+    /// Like [`update`](Self::update), for a value that is stored as JSON.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::Encode`], or as [`update`](Self::update) does.
+    pub fn update_json<T: Serialize + ?Sized>(&self, value: &T) -> Completion<()> {
+        with_json(self.parent(), value, |data| self.update(data))
+    }
+}
+
+/// A [`Followed`] value that is decoded from JSON. It is `None` while there is no value.
+///
+/// If a new value does not decode, [`latest`](Self::latest) keeps the last one that did, and
+/// [`changed`](Self::changed) and [`error`](Self::error) report the error. A value that is replaced
+/// before it has reached this follower is skipped.
+///
+/// ```no_run
+/// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+/// let limit = service.follow_json::<u32>("/config/limit").await?;
+/// loop {
+///     match limit.changed().await {
+///         Ok(limit) => println!("the limit is {limit:?}"),
+///         Err(error @ quorate::Error::Decode { .. }) => eprintln!("keeping the limit: {error}"),
+///         Err(error) => return Err(error),
+///     }
+/// }
+/// # }
+/// ```
+#[derive(Clone)]
+pub struct FollowedJson<T> {
+    client: Client,
+    followed: Followed<Option<Bytes>>,
+    decoder: Arc<Decoder<T>>,
+    /// Decodes each new value, so that a good one is kept even if it is never read.
+    _task: Arc<Mutex<Completion<()>>>,
+}
+
+struct Decoder<T> {
+    path: Path,
+    followed: Followed<Option<Bytes>>,
+    decoded: Mutex<Decoded<T>>,
+}
+
+struct Decoded<T> {
+    version: u64,
+    good: Option<T>,
+    error: Option<Error>,
+}
+
+impl<T: DeserializeOwned + Clone + Send + 'static> FollowedJson<T> {
+    fn new(client: Client, path: Path, followed: Followed<Option<Bytes>>) -> Result<Self, Error> {
+        let (data, version) = followed.read();
+        let decoded =
+            Mutex::new(Decoded { version, good: decode_optional(&path, data)?, error: None });
+        let decoder = Arc::new(Decoder { path, followed: followed.clone(), decoded });
+        let shared = Arc::clone(&decoder);
+        let task = client.run_cancellable(async move {
+            loop {
+                shared.followed.changed().await?;
+                shared.read(|_| ());
+            }
+        });
+        Ok(Self { client, followed, decoder, _task: Arc::new(Mutex::new(task)) })
+    }
+
+    /// Returns the newest value that decoded, without waiting.
+    pub fn latest(&self) -> Option<T> {
+        self.decoder.read(|decoded| decoded.good.clone())
+    }
+
+    /// Returns the error if the newest value does not decode.
+    pub fn error(&self) -> Option<Error> {
+        self.decoder.read(|decoded| decoded.error.clone())
+    }
+
+    /// Waits for a value that this handle has not seen, as [`Followed::changed`] does.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::Decode`] if that value does not decode; the next call waits for another
+    /// one. Fails with [`Error::Closed`] once the member has stopped.
+    pub async fn changed(&self) -> Result<Option<T>, Error> {
+        self.followed.changed().await?;
+        self.decoder.read(|it| it.error.clone().map_or_else(|| Ok(it.good.clone()), Err))
+    }
+
+    /// Blocks for at most `timeout` until [`changed`](Self::changed) completes. Returns `None` on
+    /// timeout.
+    ///
+    /// # Panics
+    ///
+    /// Panics in a simulation (`sim`) if it would block. Use a zero timeout there.
+    pub fn next_timeout(&self, timeout: Duration) -> Option<Result<Option<T>, Error>> {
+        self.client.block_on(Some(timeout), self.changed())
+    }
+}
+
+impl<T: DeserializeOwned> Decoder<T> {
+    /// Decodes the newest value if that has not been done, and passes the result to `read`.
+    fn read<R>(&self, read: impl FnOnce(&Decoded<T>) -> R) -> R {
+        let mut decoded = self.decoded.lock();
+        if self.followed.version() > decoded.version {
+            let (data, version) = self.followed.read();
+            decoded.version = version;
+            match decode_optional(&self.path, data) {
+                Ok(value) => (decoded.good, decoded.error) = (value, None),
+                Err(error) => decoded.error = Some(error),
+            }
+        }
+        read(&decoded)
+    }
+}
+
+impl<T> fmt::Debug for FollowedJson<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "FollowedJson({})", self.decoder.path)
+    }
+}
+
+/// Makes a call with the encoded value, or returns the encoder's error as its result.
+fn with_json<T: Serialize + ?Sized, R>(
+    path: &Path,
+    value: &T,
+    call: impl FnOnce(Bytes) -> Completion<R>,
+) -> Completion<R> {
+    encode(path, value).map_or_else(|error| Completion::ready(Err(error)), call)
+}
+
+fn encode<T: Serialize + ?Sized>(path: &Path, value: &T) -> Result<Bytes, Error> {
+    let failed =
+        |error: serde_json::Error| Error::Encode { path: path.clone(), why: error.to_string() };
+    serde_json::to_vec(value).map(Bytes::from).map_err(failed)
+}
+
+fn decode<T: DeserializeOwned>(path: &Path, data: &[u8]) -> Result<T, Error> {
+    serde_json::from_slice(data)
+        .map_err(|error| Error::Decode { path: path.clone(), why: error.to_string() })
+}
+
+fn decode_optional<T: DeserializeOwned>(
+    path: &Path,
+    data: Option<Bytes>,
+) -> Result<Option<T>, Error> {
+    data.filter(|data| !data.is_empty()).map(|data| decode(path, &data)).transpose()
+}

@@ -1,0 +1,67 @@
+//! A call of several steps that runs on the caller's task.
+
+use std::{
+    fmt,
+    pin::Pin,
+    task::{Context, Poll, ready},
+};
+
+use futures_util::future::BoxFuture;
+
+use crate::client::{Client, Error};
+
+/// A call that runs on the task that awaits it, or on the thread that [waits](Self::wait) for it.
+///
+/// Unlike a [`Completion`](crate::client::Completion), it does nothing until then, and dropping it
+/// cancels it. A write that it has already submitted may still be applied.
+///
+/// ```no_run
+/// # fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+/// let visits = service.counter("/visits").add(1).wait()?; // or `.await?`
+/// # Ok(()) }
+/// ```
+#[must_use = "it does nothing until it is awaited, spawned or waited for"]
+pub struct Operation<'a, T> {
+    client: Client,
+    /// `None` once it has completed.
+    future: Option<BoxFuture<'a, Result<T, Error>>>,
+}
+
+impl<'a, T> Operation<'a, T> {
+    pub(super) fn new(
+        client: &Client,
+        future: impl Future<Output = Result<T, Error>> + Send + 'a,
+    ) -> Self {
+        Self { client: client.clone(), future: Some(Box::pin(future)) }
+    }
+
+    /// Runs the call on this thread until it completes.
+    ///
+    /// # Errors
+    ///
+    /// Fails as the method that returned it does.
+    ///
+    /// # Panics
+    ///
+    /// Panics in a simulation (`sim`), as [`Completion::wait`](crate::client::Completion::wait) does.
+    pub fn wait(self) -> Result<T, Error> {
+        self.client.clone().block_on(None, self).unwrap_or(Err(Error::Taken))
+    }
+}
+
+impl<T> Future for Operation<'_, T> {
+    type Output = Result<T, Error>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let Some(future) = &mut self.future else { return Poll::Ready(Err(Error::Taken)) };
+        let result = ready!(future.as_mut().poll(cx));
+        self.future = None;
+        Poll::Ready(result)
+    }
+}
+
+impl<T> fmt::Debug for Operation<'_, T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Operation").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,198 @@
+//! A reusable barrier.
+//!
+//! The version of the barrier's znode numbers the rounds. A participant adds an ephemeral znode, and
+//! the last one instead deletes all of those and starts the next round, in the same transaction.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::{
+    Attempt, check_range,
+    definition::{Definition, foreign},
+};
+use crate::{
+    client::{Error, notify::unless, state::session::SessionCell},
+    id::Zxid,
+    mutant::Mutant,
+    op::{Check, Children, CreateMode, Field, Guard, List, Op, Relation, Stat, Txn},
+    path::Path,
+    request::Consistency,
+    service::{Operation, Service, inner::Latch, parse_path, writes::Origin},
+};
+
+impl Service {
+    /// Waits, without a timeout, until `participants` calls are waiting at `path`. All of them then
+    /// return the number of the round, which grows by one each time, and the barrier can be used again.
+    ///
+    /// Dropping the result withdraws this participant. So does the end of its session, after which
+    /// it arrives again by itself; if the round was completed meanwhile, it returns with the others.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::Conflict`] if the barrier has another size or the path has another use.
+    /// Fails if `participants` is not from 1 to 10,000, an ACL denies a step, the service is closed
+    /// or the member has stopped. Transient errors are retried.
+    ///
+    /// ```no_run
+    /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+    /// service.barrier("/load-test/start", 12).await?;
+    /// # Ok(()) }
+    /// ```
+    #[doc(alias = "DistributedDoubleBarrier", alias = "rendezvous")]
+    pub fn barrier(&self, path: impl AsRef<str>, participants: u32) -> Operation<'static, u64> {
+        let (service, path) = (self.clone(), parse_path(path));
+        Operation::new(self.client(), async move {
+            let inner = Arc::clone(&service.inner);
+            let mut participant = Participant::new(service, path?, participants)?;
+            loop {
+                match unless(inner.closing.wait(), participant.attend()).await? {
+                    Ok(Some(round)) => return Ok(round),
+                    Ok(None) => {}
+                    Err(error) => inner.back_off(error).await?,
+                }
+            }
+        })
+    }
+}
+
+struct Participant {
+    service: Service,
+    definition: Definition,
+    /// The parent of the participants' znodes.
+    waiting: Path,
+    size: u32,
+    /// The last arrival, if it may have been counted in a round that is still open.
+    arrival: Option<Arrival>,
+}
+
+struct Arrival {
+    znode: Path,
+    session: Arc<SessionCell>,
+    round: Round,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Round {
+    /// The czxid of the barrier, which changes if that is deleted and created again.
+    barrier: Zxid,
+    version: u64,
+}
+
+impl Participant {
+    fn new(service: Service, path: Path, size: u32) -> Result<Self, Error> {
+        check_range("number of participants", size, SIZE_MAX)?;
+        let waiting = path.join("waiting")?;
+        let definition = Definition {
+            path,
+            marker: "quorate:barrier ",
+            size: Some(size),
+            is_container: false,
+            is_shared: false,
+            parts: vec![(waiting.clone(), Bytes::new())],
+        };
+        Ok(Self { service, definition, waiting, size, arrival: None })
+    }
+
+    /// Returns the number of the round once it is complete. Otherwise arrives, and returns `None`
+    /// when the participant's znode is gone.
+    async fn attend(&mut self) -> Result<Option<u64>, Error> {
+        let inner = Arc::clone(&self.service.inner);
+        inner.check_open()?;
+        self.definition.ensure(&inner).await?;
+        let (_, stat) = inner.read(self.definition.path.clone()).await?.ok_or(Error::PlaceLost)?;
+        let round = Round::of(&stat);
+        if let Some(arrival) = &self.arrival {
+            if arrival.round.barrier == round.barrier && arrival.round.version < round.version {
+                return Ok(self.complete());
+            }
+        }
+        let persistent = List::of(self.waiting.clone()).only(Children::Persistent).limit(1);
+        if let Some(child) =
+            inner.client.list(persistent, Consistency::Local).await?.children.first()
+        {
+            return Err(foreign(&self.waiting.join(&child.name)?, &self.definition.data()));
+        }
+        let attempt = Attempt::new(&self.service, Bytes::new(), &Latch::new()).await?;
+        // The name stays, so that a znode of an earlier session is not counted beside the new one.
+        let znode = match &self.arrival {
+            Some(arrival) => arrival.znode.clone(),
+            None => self.waiting.join(&attempt.unique_name())?,
+        };
+        let txn = self.transaction(&attempt, &znode, round);
+        let session = Arc::clone(attempt.session.cell());
+        let earlier = self.arrival.replace(Arrival { znode: znode.clone(), session, round });
+        match attempt.claim(txn).await {
+            Ok((_, Some(claim))) => claim.ownership().states().lost().await,
+            Ok((_, None)) => return Ok(self.complete()),
+            // The round has ended without this arrival, or the earlier znode still exists.
+            Err(error) if error.failed_guard().is_some() || error.is_no_node() => {
+                self.arrival = earlier;
+                if self.arrival.is_some() {
+                    let delete = Op::Delete { path: znode, version: None };
+                    let failure = inner.txn(Origin::Service, delete.into()).await.err();
+                    failure.filter(|error| !error.is_no_node()).map_or(Ok(()), Err)?;
+                }
+            }
+            Err(error) => {
+                // The last two can also occur after the znode was created.
+                if !(error.outcome_unknown()
+                    || error == Error::PlaceLost
+                    || error.is_session_lost())
+                {
+                    self.arrival = earlier;
+                }
+                return Err(error);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the number of the round of the last arrival, which needs no withdrawal.
+    fn complete(&mut self) -> Option<u64> {
+        self.arrival.take().map(|arrival| arrival.round.version)
+    }
+
+    fn transaction(&self, attempt: &Attempt, znode: &Path, round: Round) -> Txn {
+        let path = &self.definition.path;
+        let check = |path: &Path, check| Op::Check(Guard { path: path.clone(), check });
+        let checks = [
+            check(path, Check::Czxid(round.barrier)),
+            check(path, Check::Version(round.version)),
+            check(&self.waiting, Check::Exists(true)),
+            check(znode, Check::Exists(false)),
+        ];
+        let wait = attempt.create(znode.clone(), CreateMode::Ephemeral);
+        let open = [
+            Op::DeleteTree { path: self.waiting.clone() },
+            attempt.create(self.waiting.clone(), CreateMode::Persistent),
+            Op::Set { path: path.clone(), data: self.definition.data(), version: None },
+        ];
+        let others =
+            u64::from(self.size - 1).saturating_sub(Mutant::BarrierOpensEarly.active().into());
+        let is_early = Check::Compare { field: Field::Children, is: Relation::Less, to: others };
+        Txn::all(checks.clone().into_iter().chain([wait]))
+            .guard(Guard { path: self.waiting.clone(), check: is_early })
+            .or_else(checks.into_iter().chain(open))
+    }
+}
+
+impl Round {
+    fn of(stat: &Stat) -> Self {
+        Self { barrier: stat.czxid, version: stat.version }
+    }
+}
+
+impl Drop for Participant {
+    /// Withdraws through the write queue, so that a later arrival of this service is not counted
+    /// together with the cancelled one.
+    fn drop(&mut self) {
+        if let Some(Arrival { znode, session, .. }) = self.arrival.take() {
+            let delete = Op::Delete { path: znode, version: None };
+            drop(self.service.inner.txn(Origin::Claim(session), delete.into()));
+        }
+    }
+}
+
+/// The default limit on the znodes that one transaction deletes.
+const SIZE_MAX: u32 = 10_000;

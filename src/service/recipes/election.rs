@@ -1,0 +1,163 @@
+//! Leader election, and the lookup of the leader.
+
+use bytes::Bytes;
+
+use super::Request;
+use crate::{
+    client::{Completion, Error, state::followed::Scope},
+    recipes::layout::{Role, sequence},
+    service::{
+        Followed, Service, Term, WhileHeld,
+        job::{self, Kind},
+        snapshots::Znodes,
+        with_path,
+    },
+};
+
+impl Service {
+    /// Runs `job` whenever this instance is the leader of the election at `path`.
+    ///
+    /// The returned future does nothing until it is awaited, spawned or
+    /// [waited for](WhileHeld::wait). It waits for the leadership without a timeout, and checks the
+    /// lease before each poll of the job. If the leadership is lost, it drops the job and campaigns
+    /// again.
+    ///
+    /// If the job completes while it leads, this resigns and returns the job's output. Resigning
+    /// waits for the service's earlier writes, and then for at most the request timeout. Dropping
+    /// the future also resigns.
+    ///
+    /// Work that the job has handed off, such as a spawned task or a request to another system, is
+    /// not stopped with it. Such work must check the [`Term`] or be fenced by its token.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `path` is invalid, the service is closed or the member has stopped, or if an ACL
+    /// denies `CREATE` or `READ` on `path`. Without `DELETE`, the job runs and the call then fails
+    /// with [`Error::NotReleased`]. Transient errors are retried.
+    ///
+    /// ```no_run
+    /// # async fn example(service: quorate::service::Service)
+    /// # -> Result<(), quorate::client::Error> {
+    /// # async fn poll_the_queue(term: quorate::service::Term) {}
+    /// service.lead("/leader", |term| poll_the_queue(term)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(alias = "election", alias = "campaign", alias = "LeaderSelector")]
+    pub fn lead<F, J>(&self, path: impl AsRef<str>, job: F) -> WhileHeld<F, J>
+    where
+        F: FnMut(Term) -> J,
+        J: Future,
+    {
+        let begin = |job: &mut Option<F>, term| job.as_mut().map(|job| job(term));
+        WhileHeld::new(self.candidacy(path, Bytes::new()), Kind::Leadership, job, begin)
+    }
+
+    /// Runs `job` on this thread whenever this instance is the leader. Waits as
+    /// [`lead`](Self::lead) does.
+    ///
+    /// The job must check [`Term::is_held`] before each step, and return when that is false. Its
+    /// output is then discarded, and this campaigns again. If the job returns while it leads, this
+    /// resigns and returns its output.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`lead`](Self::lead) does.
+    ///
+    /// ```no_run
+    /// # fn example(service: quorate::service::Service) -> Result<(), quorate::client::Error> {
+    /// # fn poll_the_queue() {}
+    /// service.lead_blocking("/leader", |term| {
+    ///     while term.is_held() {
+    ///         poll_the_queue();
+    ///     }
+    /// })
+    /// # }
+    /// ```
+    pub fn lead_blocking<T>(
+        &self,
+        path: impl AsRef<str>,
+        job: impl FnMut(Term) -> T,
+    ) -> Result<T, Error> {
+        self.lead_with_blocking(path, Bytes::new(), job)
+    }
+
+    /// Like [`lead`](Self::lead), and publishes `value` to [`follow_leader`](Self::follow_leader)
+    /// while this instance leads.
+    ///
+    /// `job` is cloned for each term, so it can move what it captures into its future.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`lead`](Self::lead) does.
+    ///
+    /// ```no_run
+    /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+    /// let queue = String::from("orders");
+    /// service
+    ///     .lead_with("/leader", "10.0.0.1:8080", |term| async move {
+    ///         println!("draining {queue} with token {}", term.token());
+    ///     })
+    ///     .await
+    /// # }
+    /// ```
+    #[doc(alias = "proclaim")]
+    pub fn lead_with<F, J>(
+        &self,
+        path: impl AsRef<str>,
+        value: impl Into<Bytes>,
+        job: F,
+    ) -> WhileHeld<F, J>
+    where
+        F: FnOnce(Term) -> J + Clone,
+        J: Future,
+    {
+        let begin = |job: &mut Option<F>, term| job.clone().map(|job| job(term));
+        WhileHeld::new(self.candidacy(path, value.into()), Kind::Leadership, job, begin)
+    }
+
+    /// Like [`lead_blocking`](Self::lead_blocking), and publishes `value` as
+    /// [`lead_with`](Self::lead_with) does.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`lead`](Self::lead) does.
+    pub fn lead_with_blocking<T>(
+        &self,
+        path: impl AsRef<str>,
+        value: impl Into<Bytes>,
+        mut job: impl FnMut(Term) -> T,
+    ) -> Result<T, Error> {
+        let request = self.candidacy(path, value.into());
+        loop {
+            if let Some(output) = job::run_blocking(&request, Kind::Leadership, &mut job)? {
+                return Ok(output);
+            }
+        }
+    }
+
+    /// Follows the value that the leader of the election at `path` has published, or `None` while
+    /// there is no candidate. The value is empty if the leader used [`lead`](Self::lead).
+    ///
+    /// Use it to route requests, not to decide who may act: a leader that has crashed is shown until
+    /// its session expires. Waits as [`follow`](Self::follow) does.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`follow`](Self::follow) does.
+    #[doc(alias = "getLeader", alias = "observe", alias = "current_leader")]
+    pub fn follow_leader(&self, path: impl AsRef<str>) -> Completion<Followed<Option<Bytes>>> {
+        let select = |znodes: &Znodes| {
+            let candidates =
+                znodes.iter().filter_map(|(path, data)| Some((sequence(path.name())?, data)));
+            candidates.min().map(|(_, data)| data.clone())
+        };
+        with_path(path, |path| {
+            Followed::load(self.client(), path, Scope::EphemeralChildren, select)
+        })
+    }
+
+    pub(super) fn candidacy(&self, path: impl AsRef<str>, data: Bytes) -> Request {
+        Request { data, ..self.queue(path, Role::Candidate) }
+    }
+}

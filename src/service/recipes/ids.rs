@@ -1,0 +1,136 @@
+//! Unique ids, reserved in blocks.
+
+use std::{fmt, ops::Range, str, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::{check_range, definition::conflict};
+use crate::{
+    client::{Error, notify::unless},
+    mutant::Mutant,
+    path::Path,
+    service::{
+        Operation, Service,
+        inner::{Inner, Latch},
+        parse_path,
+    },
+};
+
+impl Service {
+    /// Returns a source of unique ids, which reserves `block` of them with each write to `path`.
+    /// Instances may use different block sizes.
+    #[doc(alias = "sequence", alias = "allocator", alias = "unique_id")]
+    pub fn ids(&self, path: impl AsRef<str>, block: u32) -> Ids {
+        let path = check_range("block size", block, u32::MAX).and(parse_path(path));
+        Ids { service: Arc::clone(&self.inner), path, block, first: 1, state: Arc::default() }
+    }
+}
+
+/// A source of ids that are unique in the cluster. Clones share one block.
+///
+/// The ids of one source grow. Those of different sources interleave, and the rest of a block is
+/// lost when its source is dropped, so keep the source. Deleting the znode, or restoring an older
+/// backup, makes ids repeat.
+///
+/// ```no_run
+/// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+/// let orders = service.ids("/ids/orders", 1_000);
+/// let id = orders.next().await?;
+/// # Ok(()) }
+/// ```
+#[derive(Clone)]
+pub struct Ids {
+    service: Arc<Inner>,
+    path: Result<Path, Error>,
+    block: u32,
+    first: u64,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Default)]
+struct State {
+    reserved: Range<u64>,
+    /// The result of the reservation in progress, which all callers wait for.
+    reserving: Option<Latch<Result<(), Error>>>,
+}
+
+impl Ids {
+    /// Returns a source whose ids are at least `first`, for example to continue the numbering of
+    /// another system. The default is 1.
+    #[must_use]
+    pub fn starting_at(self, first: u64) -> Self {
+        Self { first, state: Arc::default(), ..self }
+    }
+
+    /// Returns the next id. This sends no request until the block is used up.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::Conflict`] if the path has another use, and otherwise as
+    /// [`Service::update`] does. It is always safe to call this again.
+    pub fn next(&self) -> Operation<'static, u64> {
+        let ids = self.clone();
+        Operation::new(&self.service.client, async move {
+            loop {
+                let reserving = {
+                    let mut state = ids.state.lock();
+                    if let Some(id) = state.reserved.next() {
+                        return Ok(id);
+                    }
+                    state.reserving.get_or_insert_with(|| ids.start_reserving()).clone()
+                };
+                let stopped = ids.service.client.sleep(Duration::MAX);
+                unless(stopped, reserving.wait()).await.unwrap_or(Err(Error::stopped(false)))?;
+            }
+        })
+    }
+
+    /// Reserves a block on the host, so that a caller that is cancelled does not hold up the others.
+    fn start_reserving(&self) -> Latch<Result<(), Error>> {
+        let (ids, done) = (self.clone(), Latch::new());
+        let result = done.clone();
+        self.service.client.spawn(async move {
+            let reserved = ids.reserve().await;
+            *ids.state.lock() =
+                State { reserved: reserved.clone().unwrap_or_default(), reserving: None };
+            done.set(reserved.map(drop));
+        });
+        result
+    }
+
+    async fn reserve(&self) -> Result<Range<u64>, Error> {
+        let path = self.path.clone()?;
+        let change = |old: Option<Bytes>| {
+            let start = match old.filter(|old| !old.is_empty()) {
+                Some(old) => parse(&old).ok_or_else(|| conflict(&path, &old, "a source of ids"))?,
+                None => 0,
+            };
+            let start = start.max(self.first);
+            let left = || {
+                Error::invalid(
+                    "block size",
+                    self.block,
+                    format!("at most the {} ids that are left", u64::MAX - start),
+                )
+            };
+            let end = start.checked_add(self.block.into()).ok_or_else(left)?;
+            let block = start..end + u64::from(Mutant::BlocksOverlap.active());
+            Ok((format!("{MARKER}{end}").into(), block))
+        };
+        self.service.modify(&path, change).await?
+    }
+}
+
+impl fmt::Debug for Ids {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Ids").field("path", &self.path).field("block", &self.block).finish()
+    }
+}
+
+/// Returns the first id that has not been reserved.
+fn parse(data: &[u8]) -> Option<u64> {
+    str::from_utf8(data).ok()?.strip_prefix(MARKER)?.parse().ok()
+}
+
+const MARKER: &str = "quorate:ids ";

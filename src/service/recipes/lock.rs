@@ -1,0 +1,226 @@
+//! The fair lock and the read-write lock, and the options that all locks share.
+
+use std::{fmt, time::Duration};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+
+use super::{
+    Attempt, Claim, Recipe, Request,
+    definition::{conflict, is_marker},
+};
+use crate::{
+    client::{Error, notify::unless},
+    path::Path,
+    recipes::layout::Role,
+    request::Consistency,
+    service::{
+        Service, Term, WhileHeld,
+        job::{self, Kind},
+        parse_path,
+    },
+};
+
+impl Service {
+    /// Acquires the fair lock at `path`, runs `work` once, and releases the lock.
+    ///
+    /// Waits for the lock without a timeout; drop the future to cancel. The lease is checked before
+    /// each poll of the work and after the last. The release waits for the service's earlier
+    /// writes, so the next holder sees them, and then for at most the request timeout.
+    ///
+    /// The lock is not reentrant, and must not share its path with an election.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::LockLost`] if the lease ran out or a shutdown began before the work
+    /// completed. The work is then dropped, and its effects so far remain. Otherwise fails as
+    /// [`lead`](Self::lead) does.
+    ///
+    /// ```no_run
+    /// # async fn example(service: quorate::service::Service)
+    /// # -> Result<(), quorate::client::Error> {
+    /// # async fn send_report(fence: u64) {}
+    /// service.with_lock("/locks/report", |held| send_report(held.token().as_u64())).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(alias = "mutex", alias = "InterProcessMutex")]
+    pub fn with_lock<F, J>(&self, path: impl AsRef<str>, work: F) -> WhileHeld<F, J>
+    where
+        F: FnOnce(Term) -> J,
+        J: Future,
+    {
+        self.lock(path).run(work)
+    }
+
+    /// Runs `work` on this thread under the lock at `path`. Waits as
+    /// [`with_lock`](Self::with_lock) does. Long work must check [`Term::is_held`] before each
+    /// step.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`with_lock`](Self::with_lock) does, and then discards the work's output.
+    ///
+    /// ```no_run
+    /// # fn example(service: quorate::service::Service) -> Result<(), quorate::client::Error> {
+    /// # fn send_report(fence: u64) {}
+    /// service.with_lock_blocking("/locks/report", |held| send_report(held.token().as_u64()))
+    /// # }
+    /// ```
+    pub fn with_lock_blocking<T>(
+        &self,
+        path: impl AsRef<str>,
+        work: impl FnOnce(Term) -> T,
+    ) -> Result<T, Error> {
+        self.lock(path).run_blocking(work)
+    }
+
+    /// Returns the fair lock at `path`, which [`with_lock`](Self::with_lock) also uses, so that you
+    /// can set a timeout or data before you run a job under it.
+    pub fn lock(&self, path: impl AsRef<str>) -> Lock {
+        Lock(self.queue(path, Role::Lock))
+    }
+
+    /// Returns the lock at `path` with a zero [timeout](Lock::timeout). A job runs only if no other
+    /// contender holds the lock or waits for it.
+    ///
+    /// ```no_run
+    /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+    /// # async fn compact() {}
+    /// match service.try_lock("/locks/compaction").run(|_| compact()).await {
+    ///     Err(quorate::Error::NotAcquired { .. }) => println!("another instance is compacting"),
+    ///     result => result?,
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn try_lock(&self, path: impl AsRef<str>) -> Lock {
+        self.lock(path).timeout(Duration::ZERO)
+    }
+
+    /// Returns the shared side of the read-write lock at `path`.
+    ///
+    /// Any number of readers hold it together. Contenders are served in order of arrival, so a
+    /// reader waits for a writer that came earlier. A holder must therefore not ask for the lock
+    /// again. There is no upgrade or downgrade.
+    ///
+    /// ```no_run
+    /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+    /// # async fn query() {}
+    /// # async fn migrate() {}
+    /// service.read_lock("/schema").run(|_| query()).await?;
+    /// service.write_lock("/schema").run(|_| migrate()).await?;
+    /// # Ok(()) }
+    /// ```
+    #[doc(alias = "RwLock", alias = "InterProcessReadWriteLock", alias = "shared_lock")]
+    pub fn read_lock(&self, path: impl AsRef<str>) -> Lock {
+        Lock(self.queue(path, Role::Reader))
+    }
+
+    /// Returns the exclusive side of the [read-write lock](Self::read_lock) at `path`.
+    pub fn write_lock(&self, path: impl AsRef<str>) -> Lock {
+        Lock(self.queue(path, Role::Writer))
+    }
+
+    /// Returns the request to contend at `path` in `role`.
+    pub(super) fn queue(&self, path: impl AsRef<str>, role: Role) -> Request {
+        Request::new(self, parse_path(path).map(|path| Queue { path, role }))
+    }
+}
+
+/// A lock, one side of a read-write lock, or permits of a semaphore, under which jobs can run.
+///
+/// Creating it sends no request. It can be kept, cloned and used for any number of jobs.
+///
+/// ```no_run
+/// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+/// # async fn send_report(fence: u64) {}
+/// use std::time::Duration;
+/// let lock = service.lock("/locks/report").timeout(Duration::from_secs(5));
+/// lock.run(|term| send_report(term.token().as_u64())).await?;
+/// # Ok(()) }
+/// ```
+#[derive(Clone)]
+#[must_use = "it acquires nothing until a job is run under it"]
+pub struct Lock(pub(super) Request);
+
+impl Lock {
+    /// Limits the wait for other holders. It does not limit the job.
+    ///
+    /// A free lock is acquired however short the timeout is. If the cluster has not reported whether
+    /// it is free, the call goes on for up to the request timeout longer, and then fails with
+    /// [`RequestError::TimedOut`](crate::node::RequestError::TimedOut).
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.0.timeout = Some(timeout);
+        self
+    }
+
+    /// Sets the data of the holder's znode, which tells other clients who holds the lock.
+    pub fn data(mut self, data: impl Into<Bytes>) -> Self {
+        self.0.data = data.into();
+        self
+    }
+
+    /// Acquires the lock, runs `work` once, and releases the lock, as [`Service::with_lock`] does.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::NotAcquired`] after the [timeout](Self::timeout), and with
+    /// [`Error::Conflict`] if the path has another use. Otherwise fails as [`Service::with_lock`]
+    /// does.
+    pub fn run<F, J>(&self, work: F) -> WhileHeld<F, J>
+    where
+        F: FnOnce(Term) -> J,
+        J: Future,
+    {
+        WhileHeld::once(self.0.clone(), work)
+    }
+
+    /// Runs `work` on this thread under the lock, as [`Service::with_lock_blocking`] does.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`run`](Self::run) does.
+    pub fn run_blocking<T>(&self, work: impl FnOnce(Term) -> T) -> Result<T, Error> {
+        job::run_blocking(&self.0, Kind::Lock, work)?.ok_or(Error::LockLost)
+    }
+}
+
+impl fmt::Debug for Lock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Lock")
+            .field("path", &self.0.path())
+            .field("timeout", &self.0.timeout)
+            .finish()
+    }
+}
+
+/// A contender in a queue of sequential znodes.
+struct Queue {
+    path: Path,
+    role: Role,
+}
+
+impl Recipe for Queue {
+    fn path(&self) -> &Path {
+        &self.path
+    }
+
+    fn acquire<'a>(&'a self, attempt: &'a Attempt) -> BoxFuture<'a, Result<Claim, Error>> {
+        Box::pin(async move {
+            let mut place = attempt.join(self.role, &self.path);
+            let held = unless(place.blocked(), &mut place).await.ok().transpose()?;
+            // The member has applied the contender's znode, so a local read is recent enough.
+            match attempt.inner().client.get(&self.path, Consistency::Local).await {
+                Ok((data, _)) if is_marker(&data) => {
+                    return Err(conflict(&self.path, &data, "a lock or an election"));
+                }
+                _ => {}
+            }
+            if let Some(held) = held {
+                return Ok(held.into());
+            }
+            attempt.report_blocked().await;
+            Ok(place.await?.into())
+        })
+    }
+}

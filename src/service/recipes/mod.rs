@@ -1,0 +1,223 @@
+//! The recipes of a service (docs/design/recipes.md).
+//!
+//! A recipe that runs jobs implements [`Recipe`]: it gets a [`Claim`] in one session. Retries, new
+//! sessions, timeouts, cancellation, fencing and the release are the same for all of them.
+
+mod barrier;
+mod counter;
+mod definition;
+mod election;
+mod ids;
+mod lock;
+mod partitions;
+mod schedule;
+mod semaphore;
+
+use std::{convert::identity, future::poll_fn, mem, sync::Arc, task::Poll, time::Duration};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+
+pub use self::{
+    counter::Counter,
+    ids::Ids,
+    lock::Lock,
+    partitions::{Assignment, Group, Partitioning},
+    schedule::Schedule,
+};
+use super::{
+    Service,
+    inner::{Inner, Latch},
+    job::JobGuard,
+    writes::Origin,
+};
+use crate::{
+    client::{
+        Acquire, Completion, Error, Session, call::Start, completion::Promise, notify::unless,
+        ownership::Ownership, recipe::Held,
+    },
+    op::{CreateMode, Op, Outcome, Txn},
+    path::Path,
+    recipes::{contender::OwnZnode, layout::Role},
+    request::RequestError,
+};
+
+/// A way to become a holder.
+pub(super) trait Recipe: Send + Sync {
+    /// Returns the path that errors name.
+    fn path(&self) -> &Path;
+
+    /// Waits for a claim in the attempt's session. After a transient error it is called again.
+    /// Dropping the future must leave no ephemeral znode behind.
+    fn acquire<'a>(&'a self, attempt: &'a Attempt) -> BoxFuture<'a, Result<Claim, Error>>;
+}
+
+/// A recipe, together with the options of one call.
+#[derive(Clone)]
+pub(super) struct Request {
+    pub(super) service: Service,
+    /// The recipe, or the error in its arguments.
+    recipe: Result<Arc<dyn Recipe>, Error>,
+    data: Bytes,
+    timeout: Option<Duration>,
+}
+
+impl Request {
+    fn new(service: &Service, recipe: Result<impl Recipe + 'static, Error>) -> Self {
+        let recipe = recipe.map(|recipe| Arc::new(recipe) as Arc<dyn Recipe>);
+        Self { service: service.clone(), recipe, data: Bytes::new(), timeout: None }
+    }
+
+    pub(super) fn path(&self) -> Option<&Path> {
+        self.recipe.as_ref().ok().map(|recipe| recipe.path())
+    }
+
+    /// Waits for a claim, in as many sessions as that takes.
+    pub(super) async fn acquire(self) -> Result<JobGuard, Error> {
+        let recipe = self.recipe.clone()?;
+        let service = &self.service.inner;
+        let blocked = Latch::new();
+        let acquire = async {
+            loop {
+                let attempt = async {
+                    let attempt = Attempt::new(&self.service, self.data.clone(), &blocked).await?;
+                    recipe.acquire(&attempt).await
+                };
+                match unless(service.closing.wait(), attempt).await? {
+                    Ok(claim) => {
+                        if let Some(guard) = JobGuard::new(service, recipe.path(), claim)? {
+                            return Ok(guard);
+                        }
+                    }
+                    Err(error) => {
+                        service.check_open()?;
+                        service.back_off(error).await?;
+                    }
+                }
+            }
+        };
+        let Some(timeout) = self.timeout else { return acquire.await };
+        let expired = async {
+            let client = &service.client;
+            client.sleep(timeout).await;
+            // A free lock is acquired even if its requests take longer than the timeout.
+            match unless(client.sleep(client.call_timeout()), blocked.wait()).await {
+                _ if client.is_stopped() => Error::stopped(false),
+                Ok(()) => Error::NotAcquired { path: recipe.path().clone(), timeout },
+                Err(()) => RequestError::TimedOut.into(),
+            }
+        };
+        unless(expired, acquire).await?
+    }
+}
+
+/// The ephemeral znodes that make their owner a holder. Dropping this deletes them.
+pub(super) struct Claim {
+    /// The znode that fences the holder's writes. It is deleted last.
+    fence: Held,
+    others: Vec<Held>,
+}
+
+impl Claim {
+    pub(super) fn ownership(&self) -> &Ownership {
+        self.fence.ownership()
+    }
+
+    /// Deletes the znodes, and then fills `promise`.
+    pub(super) fn release(self, promise: Option<Promise<()>>) {
+        drop(self.others);
+        self.fence.release(promise);
+    }
+}
+
+impl From<Held> for Claim {
+    fn from(fence: Held) -> Self {
+        Self { fence, others: Vec::new() }
+    }
+}
+
+/// The steps that a recipe can take in one session.
+pub(super) struct Attempt {
+    service: Service,
+    session: Session,
+    /// The data for the claim's znodes.
+    data: Bytes,
+    blocked: Latch<()>,
+}
+
+impl Attempt {
+    async fn new(service: &Service, data: Bytes, blocked: &Latch<()>) -> Result<Self, Error> {
+        let session = service.inner.session().await?;
+        Ok(Self { service: service.clone(), session, data, blocked: blocked.clone() })
+    }
+
+    fn inner(&self) -> &Arc<Inner> {
+        &self.service.inner
+    }
+
+    /// Reports that the recipe has to wait for other holders, and lets its timeout take effect.
+    async fn report_blocked(&self) {
+        self.blocked.set(());
+        let mut has_yielded = false;
+        poll_fn(|cx| {
+            if mem::replace(&mut has_yielded, true) {
+                return Poll::Ready(());
+            }
+            cx.waker().wake_by_ref();
+            Poll::Pending
+        })
+        .await;
+    }
+
+    /// Joins the queue at `path`.
+    fn join(&self, role: Role, path: &Path) -> Acquire<Held> {
+        let (layout, path, data) = (self.service.layout, path.clone(), self.data.clone());
+        self.session.contend(Start::Join { layout, role, path, data }, identity)
+    }
+
+    /// Returns a name that no other call in the cluster gets. Names sort by the age of the session.
+    fn unique_name(&self) -> String {
+        format!("{:016x}{:016x}", self.session.id().as_u64(), self.session.client().next_id())
+    }
+
+    /// Returns the operation that creates one znode of a claim.
+    fn create(&self, path: Path, mode: CreateMode) -> Op {
+        Op::Create { path: path.into(), data: self.data.clone(), mode, acl: None }
+    }
+
+    /// Submits a transaction of several operations. Returns their outcomes, and the claim on the
+    /// ephemeral znodes that they created. If the result is dropped, those are deleted again.
+    fn claim(&self, txn: Txn) -> Completion<(Vec<Outcome>, Option<Claim>)> {
+        let session = self.session.clone();
+        let written = self.inner().txn(Origin::Claim(Arc::clone(session.cell())), txn);
+        self.session.client().run(async move {
+            let Outcome::Txn { results, .. } = written.await?.outcome else {
+                return Ok((Vec::new(), None));
+            };
+            let adopt = |outcome: &Outcome| match outcome {
+                Outcome::Created { path, stat } if stat.owner.is_some() => {
+                    let znode = OwnZnode { path: path.clone(), token: stat.czxid };
+                    Some(session.contend(Start::Adopt(znode), identity))
+                }
+                _ => None,
+            };
+            let adopting: Vec<_> = results.iter().filter_map(adopt).collect();
+            let mut others = Vec::new();
+            for held in adopting {
+                others.push(held.await?);
+            }
+            Ok((results, others.pop().map(|fence| Claim { fence, others })))
+        })
+    }
+}
+
+/// Returns `value` if it is from 1 to `max`.
+fn check_range(name: &'static str, value: u32, max: u32) -> Result<u32, Error> {
+    match (1..=max).contains(&value) {
+        true => Ok(value),
+        false => Err(Error::invalid(name, value, format!("from 1 to {max}"))),
+    }
+}
+
+/// The interval at which a waiter looks again, because an ACL can hide a deletion from a watch.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);

@@ -1,0 +1,251 @@
+//! Partition assignment (docs/design/recipes.md, "Partitions").
+//!
+//! The oldest member writes a plan, and each member claims the partitions that the plan gives it.
+//! Safety rests on the claims alone, so an outdated plan only costs time.
+
+mod assignment;
+mod member;
+mod owner;
+mod plan;
+mod strategy;
+
+use std::{
+    fmt,
+    panic::{self, AssertUnwindSafe},
+    sync::Arc,
+    thread,
+    time::Duration,
+};
+
+use bytes::Bytes;
+
+use self::member::GroupMember;
+pub use self::{assignment::Assignment, strategy::Group};
+use super::{
+    check_range,
+    definition::{Sizes, conflict},
+};
+use crate::{
+    client::Error,
+    path::Path,
+    service::{Operation, Service, Term, job::JobGuard, parse_path},
+};
+
+impl Service {
+    /// Shares numbered partitions among the instances that make this call, and runs `job` for each
+    /// partition that this instance owns.
+    ///
+    /// `partitioning` is the number of partitions, or a [`Partitioning`]. Each partition has at most
+    /// one owner, whose [token](Term::token) is greater than that of all earlier ones. At rest, all
+    /// partitions are owned and the shares differ by at most one. When an instance joins or leaves,
+    /// as few partitions as possible move, and the jobs of the others keep running.
+    ///
+    /// Before a partition moves, and when the service is [closed](Self::close),
+    /// [`Term::stopping`] completes. The job can then save its progress through the term, and
+    /// return. After the [notice](Partitioning::notice) it is dropped. It is dropped without notice
+    /// if the lease runs out, or if the returned future is dropped.
+    ///
+    /// `job` is cloned for each partition. All jobs run in the returned future, so they must not
+    /// block. If one returns without having been asked to stop, the others get notice, this instance
+    /// leaves, and the call returns that job's output.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::Conflict`] if the path has another use or another number of partitions,
+    /// and with [`Error::InvalidArgument`] if the number is not from 1 to 65,536 or the strategy's
+    /// result is invalid. Otherwise fails as [`lead`](Self::lead) does.
+    ///
+    /// ```no_run
+    /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+    /// # async fn consume_batch(partition: u32) -> String { String::new() }
+    /// service
+    ///     .partitions("/ingest", 32, |partition, term| async move {
+    ///         while !term.is_stopping() {
+    ///             let offset = consume_batch(partition).await;
+    ///             let _ = term.put(format!("/offsets/{partition}"), offset).await;
+    ///         }
+    ///     })
+    ///     .await
+    /// # }
+    /// ```
+    #[doc(
+        alias = "shards",
+        alias = "SetPartitioner",
+        alias = "consumer_group",
+        alias = "rebalance"
+    )]
+    pub fn partitions<'a, F, J>(
+        &self,
+        path: impl AsRef<str>,
+        partitioning: impl Into<Partitioning>,
+        job: F,
+    ) -> Operation<'a, J::Output>
+    where
+        F: FnOnce(u32, Term) -> J + Clone + Send + 'a,
+        J: Future<Output: Send> + Send + 'a,
+    {
+        let member = GroupMember::new(self, path, partitioning.into());
+        let start = move |partition, guard: Arc<JobGuard>| {
+            let job = job(partition, guard.term().clone());
+            async move { Ok(job.await) }
+        };
+        Operation::new(self.client(), async move { member?.run(start).await })
+    }
+
+    /// Like [`partitions`](Self::partitions), but blocks, and runs each job on a thread of its own.
+    ///
+    /// A job must check [`Term::is_stopping`] before each step, and return when that is true. After
+    /// the notice, [`Term::is_held`] becomes false and writes through the term fail. The partition
+    /// moves only once the job has returned, or the lease has run out.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::NoThread`], or as [`partitions`](Self::partitions) does.
+    ///
+    /// # Panics
+    ///
+    /// Panics if a job does, after the other jobs have returned.
+    pub fn partitions_blocking<T: Send>(
+        &self,
+        path: impl AsRef<str>,
+        partitioning: impl Into<Partitioning>,
+        job: impl Fn(u32, Term) -> T + Sync,
+    ) -> Result<T, Error> {
+        let member = GroupMember::new(self, path, partitioning.into())?;
+        let (client, job) = (self.client(), &job);
+        thread::scope(|scope| {
+            let start = move |partition, guard: Arc<JobGuard>| {
+                let (returned, promise) = client.promise();
+                let thread = thread::Builder::new().name(format!("partition-{partition}"));
+                let spawned = thread.spawn_scoped(scope, move || {
+                    let run = || job(partition, guard.term().clone());
+                    promise.fill(Ok(panic::catch_unwind(AssertUnwindSafe(run))));
+                });
+                let spawned =
+                    spawned.map(drop).map_err(|error| Error::NoThread { why: error.to_string() });
+                async move {
+                    spawned?;
+                    Ok(returned.await?.unwrap_or_else(|payload| panic::resume_unwind(payload)))
+                }
+            };
+            client.block_on(None, member.run(start)).unwrap_or(Err(Error::Taken))
+        })
+    }
+
+    /// Raises the number of partitions at `path` to `count`. The running instances take on the new
+    /// ones, and instances that still name an earlier number can join.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::InvalidArgument`] if `count` is below the current number or above 65,536,
+    /// and with [`Error::Conflict`] if there are no partitions at `path`. Otherwise fails as
+    /// [`update`](Self::update) does.
+    pub fn grow_partitions(&self, path: impl AsRef<str>, count: u32) -> Operation<'static, ()> {
+        let (service, paths) = (Arc::clone(&self.inner), Paths::new(path));
+        Operation::new(self.client(), async move {
+            let owners = paths?.owners;
+            check_range("number of partitions", count, COUNT_MAX)?;
+            let change = |old: Option<Bytes>| {
+                let mut counts = parse_counts(&owners, &old.unwrap_or_default())?;
+                if count < counts.current {
+                    let allowed = format!("at least the current {}", counts.current);
+                    return Err(Error::invalid("number of partitions", count, allowed));
+                }
+                counts.set(count);
+                Ok((format!("{COUNT_MARKER}{counts}").into(), ()))
+            };
+            service.modify(&owners, change).await?
+        })
+    }
+}
+
+/// The options of [`Service::partitions`].
+///
+/// ```
+/// use std::time::Duration;
+/// use quorate::service::Partitioning;
+/// let shards = Partitioning::new(32).address("10.0.0.1:8080").notice(Duration::from_secs(2));
+/// ```
+#[derive(Clone)]
+#[must_use]
+pub struct Partitioning {
+    count: u32,
+    address: Bytes,
+    notice: Duration,
+    strategy: Arc<Strategy>,
+}
+
+type Strategy = dyn Fn(&Group) -> Vec<usize> + Send + Sync;
+
+impl Partitioning {
+    /// Creates the options for partitions `0..count`.
+    pub fn new(count: u32) -> Self {
+        let notice = Duration::from_secs(5);
+        Self { count, address: Bytes::new(), notice, strategy: Arc::new(Group::balance) }
+    }
+
+    /// Sets the value that identifies this instance in an [`Assignment`] and to the strategy. The
+    /// default is empty.
+    pub fn address(self, address: impl Into<Bytes>) -> Self {
+        Self { address: address.into(), ..self }
+    }
+
+    /// Sets the time that a job has to save its progress before its partition moves. The default is
+    /// 5 s. When the service is closed, a job gets at most 4 s.
+    pub fn notice(self, notice: Duration) -> Self {
+        Self { notice, ..self }
+    }
+
+    /// Replaces [`Group::balance`] as the function that assigns the partitions.
+    ///
+    /// It must return, for each partition, an index into [`Group::members`]. It runs on one
+    /// instance, whenever the members or the number of partitions change, so give every instance the
+    /// same one.
+    pub fn strategy(self, strategy: impl Fn(&Group) -> Vec<usize> + Send + Sync + 'static) -> Self {
+        Self { strategy: Arc::new(strategy), ..self }
+    }
+}
+
+impl From<u32> for Partitioning {
+    fn from(count: u32) -> Self {
+        Self::new(count)
+    }
+}
+
+impl fmt::Debug for Partitioning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Partitioning")
+            .field("count", &self.count)
+            .field("address", &self.address)
+            .field("notice", &self.notice)
+            .finish_non_exhaustive()
+    }
+}
+
+/// The znodes of one group.
+#[derive(Clone)]
+struct Paths {
+    root: Path,
+    members: Path,
+    plan: Path,
+    /// The parent of the claims. Its data has the number of partitions.
+    owners: Path,
+}
+
+impl Paths {
+    fn new(root: impl AsRef<str>) -> Result<Self, Error> {
+        let root = parse_path(root)?;
+        let (members, plan, owners) =
+            (root.join("members")?, root.join("plan")?, root.join("owners")?);
+        Ok(Self { root, members, plan, owners })
+    }
+}
+
+fn parse_counts(owners: &Path, data: &[u8]) -> Result<Sizes, Error> {
+    let counts = Sizes::parse(COUNT_MARKER, data).filter(|counts| counts.current <= COUNT_MAX);
+    counts.ok_or_else(|| conflict(owners, data, "a number of partitions"))
+}
+
+const COUNT_MARKER: &str = "quorate:count ";
+/// The plan for this many partitions fits into one znode, and their claims into one session.
+const COUNT_MAX: u32 = 1 << 16;

@@ -1,0 +1,191 @@
+//! Conditional writes: read-modify-write, and create if absent.
+
+use std::{convert::Infallible, hash::BuildHasher, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+
+use super::{Operation, Service, inner::Inner, parse_path, with_path, writes::Origin};
+use crate::{
+    client::{Completion, Error},
+    mutant::Mutant,
+    op::{Check, CreateMode, Field, Guard, Op, OpError, Relation, Stat, Txn},
+    path::Path,
+    request::SubmitError,
+};
+
+impl Service {
+    /// Atomically replaces the value at `path` with `change(old)`, and returns the new value. `old`
+    /// is `None` if there is no znode, which is then created as by [`put`](Self::put).
+    ///
+    /// If another write comes between the read and the write, this backs off and calls `change`
+    /// again, so `change` should have no side effects. On success, exactly one of its results was
+    /// written. Each read and write waits for at most the request timeout.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`get`](Self::get) and [`put`](Self::put) do. The update was then not applied, unless
+    /// [`Error::outcome_unknown`] is true; in that case it is applied at most once.
+    ///
+    /// ```no_run
+    /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+    /// service.update("/audit", |old| [&old.unwrap_or_default()[..], b"deployed\n"].concat()).await?;
+    /// # Ok(()) }
+    /// ```
+    #[doc(alias = "compare_and_swap", alias = "cas", alias = "DistributedAtomicValue")]
+    pub fn update<'a, B: Into<Bytes>>(
+        &self,
+        path: impl AsRef<str>,
+        mut change: impl FnMut(Option<Bytes>) -> B + Send + 'a,
+    ) -> Operation<'a, Bytes> {
+        let update = self.try_update(path, move |old| Ok::<Bytes, Infallible>(change(old).into()));
+        Operation::new(self.client(), async move {
+            let Ok(new) = update.await?;
+            Ok(new)
+        })
+    }
+
+    /// Like [`update`](Self::update), but `change` can refuse. Nothing is written then, and its error
+    /// is the inner result.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`update`](Self::update) does.
+    pub fn try_update<'a, B: Into<Bytes>, E: Send + 'a>(
+        &self,
+        path: impl AsRef<str>,
+        mut change: impl FnMut(Option<Bytes>) -> Result<B, E> + Send + 'a,
+    ) -> Operation<'a, Result<Bytes, E>> {
+        let (service, path) = (Arc::clone(&self.inner), parse_path(path));
+        let change = move |old| change(old).map(Into::into).map(|new: Bytes| (new.clone(), new));
+        Operation::new(self.client(), async move { service.modify(&path?, change).await })
+    }
+
+    /// Creates the znode at `path` with its parents, unless it exists. Returns whether this call
+    /// created it. Is ordered and waits as [`put`](Self::put) does.
+    ///
+    /// A znode that was only created as the parent of another one also exists.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`put`](Self::put) does.
+    #[doc(alias = "put_if_absent", alias = "create_if_absent")]
+    pub fn create(&self, path: impl AsRef<str>, data: impl Into<Bytes>) -> Completion<bool> {
+        with_path(path, |path| {
+            self.client().run(self.inner.compare_and_put(path, None, data.into()))
+        })
+    }
+}
+
+impl Inner {
+    /// Replaces a value with the data that `change` returns, and returns the rest of its result.
+    pub(super) async fn modify<T, E>(
+        self: &Arc<Self>,
+        path: &Path,
+        mut change: impl FnMut(Option<Bytes>) -> Result<(Bytes, T), E>,
+    ) -> Result<Result<T, E>, Error> {
+        let mut backoff = BACKOFF_MIN;
+        loop {
+            let (old, stat) = self.read(path.clone()).await?.unzip();
+            let (new, output) = match change(old) {
+                Ok(changed) => changed,
+                Err(refusal) => return Ok(Err(refusal)),
+            };
+            if self.compare_and_put(path.clone(), stat, new).await? {
+                return Ok(Ok(output));
+            }
+            // Derived from the clock, so that a simulation is reproducible.
+            let seed = (self.client.now(), self.client.next_id());
+            let jitter = foldhash::quality::FixedState::default().hash_one(seed) % 1024;
+            self.client.sleep(backoff * jitter as u32 / 1024).await;
+            backoff = BACKOFF_MAX.min(backoff * 2);
+        }
+    }
+
+    /// Queues a `put` that applies only if the znode is as it was when `seen` was read, where `None`
+    /// means absent. The future returns whether it was applied.
+    pub(super) fn compare_and_put(
+        self: &Arc<Self>,
+        path: Path,
+        seen: Option<Stat>,
+        data: Bytes,
+    ) -> impl Future<Output = Result<bool, Error>> + Send + use<> {
+        let put = Op::Put { path: path.clone(), data: data.clone() };
+        let put = self.txn(Origin::Service, Txn::new(put).guard(unchanged(&path, seen)));
+        let service = Arc::clone(self);
+        async move {
+            match (put.await, seen) {
+                // The cluster is still on the 0.2 rules.
+                (Err(Error::Submit(SubmitError::NeedsRelease { .. })), None) => {
+                    service.create_all(path, data, CreateMode::Persistent).await
+                }
+                (Err(Error::Submit(SubmitError::NeedsRelease { .. })), Some(seen)) => {
+                    service.compare_and_set(path, seen, data).await
+                }
+                (result, _) => was_applied(result),
+            }
+        }
+    }
+
+    /// Like [`compare_and_put`](Self::compare_and_put), but a container stays a container.
+    pub(super) async fn compare_and_set(
+        self: &Arc<Self>,
+        path: Path,
+        seen: Stat,
+        data: Bytes,
+    ) -> Result<bool, Error> {
+        let guard = unchanged(&path, Some(seen));
+        let set = Txn::new(Op::Set { path, data, version: None }).guard(guard);
+        was_applied(self.txn(Origin::Service, set).await)
+    }
+
+    /// Creates a znode and its missing parents in `mode`. Returns `false` if the znode exists.
+    pub(super) async fn create_all(
+        self: &Arc<Self>,
+        path: Path,
+        data: Bytes,
+        mode: CreateMode,
+    ) -> Result<bool, Error> {
+        let mut missing = vec![(path, data)];
+        let mut was_created = false;
+        while let Some((path, data)) = missing.last().cloned() {
+            let create = Op::Create { path: path.clone().into(), data, mode, acl: None };
+            was_created = match self.txn(Origin::Service, create.into()).await {
+                Ok(_) => true,
+                Err(error) => match (error.op(), path.parent()) {
+                    (Some(OpError::NodeExists { .. } | OpError::Root), _) => false,
+                    (Some(OpError::NoNode { .. }), Some(parent)) => {
+                        missing.push((parent, Bytes::new()));
+                        continue;
+                    }
+                    _ => return Err(error),
+                },
+            };
+            missing.pop();
+        }
+        Ok(was_created)
+    }
+}
+
+fn unchanged(path: &Path, seen: Option<Stat>) -> Guard {
+    let check = match seen {
+        Some(_) if Mutant::UpdateUnguarded.active() => Check::Exists(true),
+        // Unlike the version, the mzxid also differs after a delete and a create.
+        Some(stat) => {
+            Check::Compare { field: Field::Mzxid, is: Relation::Equal, to: stat.mzxid.as_u64() }
+        }
+        None => Check::Exists(false),
+    };
+    Guard { path: path.clone(), check }
+}
+
+fn was_applied<T>(result: Result<T, Error>) -> Result<bool, Error> {
+    match result {
+        Ok(_) => Ok(true),
+        Err(error) if error.failed_guard().is_some() => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+/// The range of the longest delay after a conflict, which doubles with each one.
+const BACKOFF_MIN: Duration = Duration::from_millis(2);
+const BACKOFF_MAX: Duration = Duration::from_millis(500);
