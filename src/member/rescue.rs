@@ -54,6 +54,12 @@ pub enum RescueError {
         /// The address of that survivor.
         place: String,
     },
+    /// The instance has stopped.
+    #[error("the instance has stopped: {why}")]
+    Ended {
+        /// The reason why it has stopped.
+        why: String,
+    },
     /// Another survivor has already rescued the cluster.
     #[error("the cluster has already been rescued: this instance will join {place} by itself")]
     AlreadyRescued {
@@ -63,12 +69,6 @@ pub enum RescueError {
     /// A rescue with a different list of lost members is in progress on this instance.
     #[error("another rescue is in progress on this instance: wait for its result")]
     InProgress,
-    /// The instance has stopped.
-    #[error("the instance has stopped: {why}")]
-    Ended {
-        /// The reason why it has stopped.
-        why: String,
-    },
 }
 
 /// The channel on which a requester receives the outcome of a rescue.

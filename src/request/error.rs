@@ -418,13 +418,10 @@ pub enum Misuse {
     /// The session's reply window is full of replies that the node has delivered, because
     /// [`Seq::acked`](crate::node::Seq::acked) does not advance.
     #[error(
-        "the last {replies} replies of the session are unacknowledged: set `Seq::acked` to the \
+        "the session has too many unacknowledged replies: set `Seq::acked` to the \
          sequence number of the last reply that was received"
     )]
-    NotAcknowledged {
-        /// The size of the window, [`Limits::window_count_max`](crate::Limits::window_count_max).
-        replies: u64,
-    },
+    NotAcknowledged,
 }
 
 impl From<SubmitError> for Failure {

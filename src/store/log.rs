@@ -2,7 +2,12 @@
 //!
 //! Invariant: each write is one commit, which also rewrites the header.
 
-use std::{collections::BTreeMap, fmt, mem, ops::Range};
+use std::{
+    collections::BTreeMap,
+    fmt, mem,
+    ops::Range,
+    sync::{Mutex, PoisonError},
+};
 
 use bytes::Bytes;
 
@@ -40,7 +45,8 @@ use crate::{
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct StoreLog {
-    store: Box<dyn Store>,
+    /// Never locked. The mutex makes the log `Sync`, although a store need not be.
+    store: Mutex<Box<dyn Store>>,
     header: Header,
     /// All records except the header.
     index: BTreeMap<u64, Summary>,
@@ -87,7 +93,7 @@ impl StoreLog {
         header.boots += 1;
         let boot = Boot { counter: header.boots, nonce: u64::from_le_bytes(random()?) };
         let mut log = Self {
-            store: Box::new(store),
+            store: Mutex::new(Box::new(store)),
             header: Header { digest: 0, ..header },
             index: BTreeMap::new(),
             staged: None,
@@ -298,7 +304,11 @@ impl StoreLog {
         let record = seal(HEADER_KEY, &[&self.header.encode()]);
         self.changes.push(Change::Put { key: HEADER_KEY, record });
         let batch = Batch { interrupt_after, ..Batch::new(mem::take(&mut self.changes)) };
-        self.store.commit(batch).map_err(StoreError::Commit)
+        self.store
+            .get_mut()
+            .unwrap_or_else(PoisonError::into_inner)
+            .commit(batch)
+            .map_err(StoreError::Commit)
     }
 }
 

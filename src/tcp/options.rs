@@ -246,18 +246,6 @@ pub enum TcpError {
         /// The underlying error.
         source: io::Error,
     },
-    /// Client secrets or further accepted secrets are set, but the members' own secret is not.
-    #[error(
-        "a client secret or an accepted secret is set without a secret for members, so connections \
-         would not be authenticated: set the members' secret too"
-    )]
-    NoMemberSecret,
-    /// A client secret is also a secret of the members.
-    #[error(
-        "a client secret must differ from the secrets of members, or clients could act as members: \
-         generate one with `openssl rand -hex 32`"
-    )]
-    SharedClientSecret,
     /// The peer has this member's own id.
     #[error("member {id} must not be its own peer")]
     Itself {
@@ -270,12 +258,24 @@ pub enum TcpError {
         /// The limit.
         max: usize,
     },
-    /// Another running member uses the same [`Streams`].
-    #[error("the streams are already used by a running member: create one `Streams` for each")]
-    StreamsTaken,
     /// The transport was dropped.
     #[error("the transport is closed")]
     Closed,
+    /// Client secrets or further accepted secrets are set, but the members' own secret is not.
+    #[error(
+        "a client secret or an accepted secret is set without a secret for members, so connections \
+         would not be authenticated: set the members' secret too"
+    )]
+    NoMemberSecret,
+    /// A client secret is also a secret of the members.
+    #[error(
+        "a client secret must differ from the secrets of members, or clients could act as members: \
+         generate one with `openssl rand -hex 32`"
+    )]
+    SharedClientSecret,
+    /// Another running member uses the same [`Streams`].
+    #[error("the streams are already used by a running member: create one `Streams` for each")]
+    StreamsTaken,
 }
 
 const DAY_MS: u64 = 86_400_000;

@@ -268,6 +268,15 @@ pub enum TlsError {
         /// The underlying error.
         why: String,
     },
+    /// The cluster name cannot be used in a certificate's DNS name.
+    #[error(
+        "cluster name `{cluster}` cannot be used in a certificate: it must contain only \
+         letters, digits, `-` and `.`"
+    )]
+    Name {
+        /// The name of the cluster.
+        cluster: String,
+    },
     /// The process has no default crypto provider, and the feature `tls` is not enabled.
     ///
     /// With only `tls-no-provider`, install a provider before loading certificates:
@@ -292,14 +301,5 @@ pub enum TlsError {
     NoCipherSuite {
         /// The IANA names of the cipher suites that are supported with those versions.
         supported: Vec<String>,
-    },
-    /// The cluster name cannot be used in a certificate's DNS name.
-    #[error(
-        "cluster name `{cluster}` cannot be used in a certificate: it must contain only \
-         letters, digits, `-` and `.`"
-    )]
-    Name {
-        /// The name of the cluster.
-        cluster: String,
     },
 }

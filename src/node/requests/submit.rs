@@ -144,7 +144,7 @@ impl Node {
         let window = self.namespace.parameters().window_count_max;
         let has_all_replies = !self.mistakes.is_hosted && self.drain.outputs.is_empty();
         if has_all_replies && queue.lacks_acknowledgement(&seq, window) {
-            return Err(Misuse::NotAcknowledged { replies: window }.into());
+            return Err(Misuse::NotAcknowledged.into());
         }
         queue.check_seq(&seq, window)?;
         if limited {

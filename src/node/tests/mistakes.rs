@@ -100,7 +100,7 @@ fn replies_that_are_never_acknowledged_are_not_reported_as_overload() {
     assert!(in_flight.is_retryable(), "{in_flight}");
     cluster.settle();
     let answered = cluster.submit_seq(id(1), session, 3, create("/b")).expect_err("full");
-    assert_eq!(answered, Misuse::NotAcknowledged { replies: 2 }.into());
+    assert_eq!(answered, Misuse::NotAcknowledged.into());
     assert!(!answered.is_retryable());
     let seq = Seq { session, epoch: 1, seq: 3, acked: 2 };
     cluster.submit(id(1), Request::SessionTxn { seq, txn: create("/b") });
