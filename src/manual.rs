@@ -15,6 +15,7 @@ pub mod concepts {}
 #[doc = include_str!("../docs/service.md")]
 pub mod service {}
 
+#[cfg(any(feature = "serde", not(doctest)))]
 #[doc = include_str!("../docs/recipes.md")]
 pub mod recipes {}
 

@@ -15,8 +15,8 @@ pub struct EntryRecord {
     /// Length-delimited CommandRecord.
     #[prost(bytes = "bytes", tag = "4")]
     pub commands: ::prost::bytes::Bytes,
-    /// The release that wrote this entry, and can therefore apply it: major * 65536 + minor. A member
-    /// that cannot apply the entry reports this release.
+    /// The release that wrote this entry, and can therefore apply it: major * 65536 + minor. A
+    /// member that cannot apply the entry reports this release.
     #[prost(uint32, tag = "5")]
     pub needs_release: u32,
 }
@@ -832,8 +832,8 @@ pub struct SessionRecord {
     pub keep_alive: u64,
     #[prost(uint64, tag = "9")]
     pub opened_zxid: u64,
-    /// The member, and its boot nonce, on which the session was opened under the current epoch. 0 once
-    /// the session has been attached.
+    /// The member, and its boot nonce, on which the session was opened under the current epoch. 0
+    /// once the session has been attached.
     #[prost(uint64, tag = "10")]
     pub opener_node: u64,
     #[prost(uint64, tag = "11")]
@@ -967,8 +967,8 @@ pub struct Hello {
     /// The sender's disk is full.
     #[prost(bool, tag = "12")]
     pub disk_full: bool,
-    /// The time at which the sender became a member, in ms since the Unix epoch, if it has no contact
-    /// with the store that its log records for the receiver. Otherwise 0.
+    /// The time at which the sender became a member, in ms since the Unix epoch, if it has no
+    /// contact with the store that its log records for the receiver. Otherwise 0.
     #[prost(uint64, tag = "9")]
     pub member_since_ms: u64,
     /// Between founders: the receiver has reported exactly the stores in `pins` to the sender.
@@ -1035,7 +1035,8 @@ pub struct LocalRecord {
     pub founder: bool,
     #[prost(bool, tag = "4")]
     pub founded: bool,
-    /// The log lost a tail that may have been acknowledged. The member must catch up before it votes.
+    /// The log lost a tail that may have been acknowledged. The member must catch up before it
+    /// votes.
     #[prost(bool, tag = "5")]
     pub recovering: bool,
     /// Length-delimited PinRecord.

@@ -3,8 +3,9 @@
 //! `RUSTFLAGS="--cfg quorate_mutants" cargo run --release --features sim --example swarm --
 //! --mutants [NAME ..] [--seeds N] [--from SEED] [--threads N]`
 //!
-//! Every seed is a run of the standard swarm. If 2,000 seeds do not detect a mutant, the checks
-//! have a gap and the command fails. A panic counts as a detection by the check `panic`.
+//! Every seed is a run of the swarm, with the faults that a rare mutant needs. If 2,000 seeds do
+//! not detect a mutant, the checks have a gap and the command fails. A panic counts as a detection
+//! by the check `panic`.
 
 use std::{
     panic,
@@ -14,11 +15,12 @@ use std::{
         atomic::{AtomicU64, Ordering},
     },
     thread,
+    time::Duration,
 };
 
 use quorate::{
     mutant::Mutant,
-    sim::{Plan, run_instances, swarm::Swarm},
+    sim::{FaultKind, Faults, Plan, run_instances, swarm::Swarm},
 };
 
 use crate::{
@@ -94,6 +96,14 @@ fn search(mutant: Mutant, from: u64, end: u64, threads: u64) -> Option<Found> {
     // A mutant of the remote client can only be detected in runs with remote clients.
     let mut swarm = Swarm::default();
     swarm.outside = (mutant.source() == "remote").then_some(true);
+    if mutant == Mutant::LimitsFirst {
+        // A client must move to a member with a full disk while its write has no response.
+        let every = Duration::from_secs(2);
+        swarm.faults = Faults::none()
+            .every(FaultKind::FullDisk, every)
+            .every(FaultKind::Crash, every)
+            .every(FaultKind::Isolation, every);
+    }
     thread::scope(|scope| {
         for _ in 0..threads {
             scope.spawn(|| {

@@ -45,6 +45,7 @@ impl Totals {
         total.shown += report.shown;
         total.service_calls += report.service_calls;
         total.service_jobs += report.service_jobs;
+        total.recipe_results += report.recipe_results;
         total.killed += report.killed;
         total.cut += report.cut;
         match report.recovery {
@@ -101,6 +102,7 @@ impl Totals {
         );
         println!("{} locks won, {} sessions moved", self.total.acquired, self.total.moves);
         println!("{} service calls, {} jobs", self.total.service_calls, self.total.service_jobs);
+        println!("{} results of recipes", self.total.recipe_results);
         println!("{} membership changes", self.total.changes);
         println!("{} of {} histories undecided", self.total.undecided, self.total.histories);
         println!("{} runs needed an operator (truncated logs, diverged states)", self.stuck);

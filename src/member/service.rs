@@ -1,7 +1,7 @@
 //! The methods of [`Service`], on a member.
 //!
-//! `Deref` provides all of them. Those that release 0.2 had are also inherent methods, because a path
-//! such as `Member::put` does not resolve through `Deref`. Add no more.
+//! `Deref` provides all of them. Those that release 0.2 had are also inherent methods, because a
+//! path such as `Member::put` does not resolve through `Deref`. Add no more.
 
 use std::{collections::BTreeMap, future::Future, ops::Deref, sync::Arc};
 

@@ -81,7 +81,8 @@ impl Listing {
     /// it did.
     ///
     /// A Curator writer downgrades by creating a reader with its own number, and then deleting its
-    /// znode. Pages from before and after that may show neither, but a later listing has the reader.
+    /// znode. Pages from before and after that may show neither, but a later listing has the
+    /// reader.
     pub(super) fn restart_to_confirm(&mut self, own: &str) -> bool {
         let is_unsure = self.pages > 1 && self.ahead == 0 && !self.is_confirming;
         let restarts = is_unsure && is_curator_writer(own);

@@ -371,3 +371,24 @@ fn a_predecessor_deleted_between_two_pages_is_not_missed() {
     let watch = lock.action();
     assert!(matches!(watch, Some(Action::Watch { from, .. }) if from < Zxid::new(11)));
 }
+
+#[test]
+fn a_downgrade_between_two_pages_does_not_let_a_writer_in() {
+    use super::{contender::Contender, layout::Role};
+    let mut writer = Contender::new(Path::new("/rw").unwrap());
+    let prefix = Layout::Curator.prefix(Role::Writer, [0x77; 16]);
+    let own = format!("{prefix}0000000002");
+    writer.contend(prefix, Bytes::new());
+    assert!(matches!(writer.action(), Some(Action::Submit(_))));
+    let created =
+        Outcome::Created { path: format!("/rw/{own}").parse().unwrap(), stat: Stat::default() };
+    writer.handle(Input::Replied { zxid: Zxid::ZERO, result: Ok(created) });
+    // The holder's znode would be on the second page. Its replacement belongs on the first.
+    let reader = "_c_0-__READ__0000000001".to_owned();
+    let pages = [(vec![own.clone()], true), (vec![], false), (vec![reader, own], false)];
+    for page in pages {
+        assert!(std::iter::from_fn(|| writer.action()).any(|it| matches!(it, Action::List { .. })));
+        writer.handle(Input::Listed { zxid: Zxid::ZERO, result: Ok(page) });
+    }
+    assert_eq!(writer.state(Duration::ZERO), State::Waiting { ahead: Some(1) });
+}

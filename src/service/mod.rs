@@ -110,8 +110,8 @@ impl Service {
         Self { inner: Inner::new(client, ttl), layout: Layout::default() }
     }
 
-    /// Returns a clone whose locks, semaphores and elections use the znode names of another client library. The
-    /// default is Curator's layout (docs/sharing.md).
+    /// Returns a clone whose locks, semaphores and elections use the znode names of another client
+    /// library. The default is Curator's layout (docs/sharing.md).
     ///
     /// ```no_run
     /// # async fn example(service: quorate::service::Service)
@@ -133,7 +133,8 @@ impl Service {
     ///
     /// # Errors
     ///
-    /// Fails if the service is closed, the member has stopped, or the cluster has too many sessions.
+    /// Fails if the service is closed, the member has stopped, or the cluster has too many
+    /// sessions.
     #[doc(alias = "blockUntilConnected")]
     pub fn ready(&self) -> Completion<()> {
         let service = Arc::clone(&self.inner);

@@ -43,7 +43,8 @@ impl<'a, T> Operation<'a, T> {
     ///
     /// # Panics
     ///
-    /// Panics in a simulation (`sim`), as [`Completion::wait`](crate::client::Completion::wait) does.
+    /// Panics in a simulation (`sim`), as [`Completion::wait`](crate::client::Completion::wait)
+    /// does.
     pub fn wait(self) -> Result<T, Error> {
         self.client.clone().block_on(None, self).unwrap_or(Err(Error::Taken))
     }

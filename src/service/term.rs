@@ -6,6 +6,7 @@ use std::{
         Arc, Weak,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -27,7 +28,8 @@ use crate::{
     request::RequestError,
 };
 
-/// One period of holding a lock, leadership, permit or partition. This is unrelated to Raft's terms.
+/// One period of holding a lock, leadership, permit or partition. This is unrelated to Raft's
+/// terms.
 ///
 /// A term can be cloned and kept. It does not keep the lock, and reports [`LeaseState::Lost`] once
 /// its job has ended or the service is shutting down.
@@ -117,6 +119,12 @@ impl Term {
         let state = self.0.state(self.0.ownership.client());
         self.0.reported_lost.store(!matches!(state, LeaseState::Held { .. }), Ordering::Relaxed);
         state
+    }
+
+    /// Returns the TTL that the cluster has granted to the session. An unrenewed term ends after at
+    /// most this long.
+    pub fn ttl(&self) -> Duration {
+        self.session().ttl
     }
 
     /// Returns a stream of state changes.

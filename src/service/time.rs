@@ -6,8 +6,8 @@ use super::{Operation, Service};
 use crate::client::Error;
 
 impl Service {
-    /// Waits until `duration` has passed since this call. It needs no runtime, and uses virtual time
-    /// in a simulation.
+    /// Waits until `duration` has passed since this call. It needs no runtime, and uses virtual
+    /// time in a simulation.
     ///
     /// # Errors
     ///

@@ -23,12 +23,12 @@ impl Service {
     ///
     /// # Errors
     ///
-    /// Fails as [`get`](Self::get) and [`put`](Self::put) do. The update was then not applied, unless
-    /// [`Error::outcome_unknown`] is true; in that case it is applied at most once.
+    /// Fails as [`get`](Self::get) and [`put`](Self::put) do. The update was then not applied,
+    /// unless [`Error::outcome_unknown`] is true; in that case it is applied at most once.
     ///
     /// ```no_run
     /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
-    /// service.update("/audit", |old| [&old.unwrap_or_default()[..], b"deployed\n"].concat()).await?;
+    /// service.update("/log", |old| [&old.unwrap_or_default()[..], b"done"].concat()).await?;
     /// # Ok(()) }
     /// ```
     #[doc(alias = "compare_and_swap", alias = "cas", alias = "DistributedAtomicValue")]
@@ -44,8 +44,8 @@ impl Service {
         })
     }
 
-    /// Like [`update`](Self::update), but `change` can refuse. Nothing is written then, and its error
-    /// is the inner result.
+    /// Like [`update`](Self::update), but `change` can refuse. Nothing is written then, and its
+    /// error is the inner result.
     ///
     /// # Errors
     ///
@@ -101,8 +101,8 @@ impl Inner {
         }
     }
 
-    /// Queues a `put` that applies only if the znode is as it was when `seen` was read, where `None`
-    /// means absent. The future returns whether it was applied.
+    /// Queues a `put` that applies only if the znode is as it was when `seen` was read, where
+    /// `None` means absent. The future returns whether it was applied.
     pub(super) fn compare_and_put(
         self: &Arc<Self>,
         path: Path,

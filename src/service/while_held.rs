@@ -19,8 +19,8 @@ use crate::{
     },
 };
 
-/// The future of [`Service::lead`](super::Service::lead), [`Service::with_lock`](super::Service::with_lock)
-/// and [`Lock::run`](super::Lock::run).
+/// The future of [`Service::lead`](super::Service::lead),
+/// [`Service::with_lock`](super::Service::with_lock) and [`Lock::run`](super::Lock::run).
 ///
 /// ```no_run
 /// # fn example(service: quorate::service::Service) -> Result<(), quorate::client::Error> {

@@ -151,14 +151,14 @@ fn c6_appends_are_durable_in_order_and_nothing_is_acknowledged_before() {
     for index in [6, 7] {
         node.step(id(2), append(2, (index - 1, 2), 5, entries(index, index, 2))).unwrap();
         let batch = node.drain().unwrap();
-        assert_eq!(acks(&batch.messages), []);
+        assert!(acks(&batch.messages).is_empty());
         assert_eq!(batch.write.unwrap().entries, entries(index, index, 2));
     }
     // The response to an empty matching append acknowledges entries 6 and 7.
     node.step(id(2), heartbeat(2, 5)).unwrap();
     node.step(id(2), append(2, (7, 2), 7, vec![])).unwrap();
     let batch = node.drain().unwrap();
-    assert_eq!(acks(&batch.messages), [], "an acknowledgement before fsync");
+    assert!(acks(&batch.messages).is_empty(), "an acknowledgement before fsync");
     assert_eq!(batch.messages[0].1.kind, HEARTBEAT_RESPONSE, "it acknowledges no entry");
     assert!(batch.committed.is_empty(), "committed, but not durable here");
     // A campaign, or a vote in one, would rely on entries that are not durable.
@@ -186,10 +186,10 @@ fn commit_only_appends_get_one_response_per_heartbeat() {
     let commit = |index| append(2, (7, 2), index, vec![]);
     assert_eq!(answers(append(2, (5, 2), 5, entries(6, 7, 2))), [7]);
     assert_eq!(answers(append(2, (5, 2), 5, entries(6, 7, 2))), [7], "the leader may not know it");
-    assert_eq!(answers(commit(6)), [], "the leader knows it");
-    assert_eq!(answers(heartbeat(2, 6)), []);
+    assert!(answers(commit(6)).is_empty(), "the leader knows it");
+    assert!(answers(heartbeat(2, 6)).is_empty());
     assert_eq!(answers(commit(6)), [7], "the answer before may be lost");
-    assert_eq!(answers(commit(7)), []);
+    assert!(answers(commit(7)).is_empty());
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! A reusable barrier.
 //!
-//! The version of the barrier's znode numbers the rounds. A participant adds an ephemeral znode, and
-//! the last one instead deletes all of those and starts the next round, in the same transaction.
+//! The version of the barrier's znode numbers the rounds. A participant adds an ephemeral znode,
+//! and the last one instead deletes all of those and starts the next round, in the same
+//! transaction.
 
 use std::sync::Arc;
 
@@ -23,10 +24,12 @@ use crate::{
 
 impl Service {
     /// Waits, without a timeout, until `participants` calls are waiting at `path`. All of them then
-    /// return the number of the round, which grows by one each time, and the barrier can be used again.
+    /// return the number of the round, which grows by one each time, and the barrier can be used
+    /// again.
     ///
     /// Dropping the result withdraws this participant. So does the end of its session, after which
-    /// it arrives again by itself; if the round was completed meanwhile, it returns with the others.
+    /// it arrives again by itself; if the round was completed meanwhile, it returns with the
+    /// others.
     ///
     /// # Errors
     ///

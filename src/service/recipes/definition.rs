@@ -171,7 +171,11 @@ impl fmt::Display for Sizes {
 }
 
 /// Fails if a lock or an election is in use at `path`, where the caller wants to write `wanted`.
-async fn check_no_contenders(service: &Inner, path: &Path, wanted: &[u8]) -> Result<(), Error> {
+pub(super) async fn check_no_contenders(
+    service: &Inner,
+    path: &Path,
+    wanted: &[u8],
+) -> Result<(), Error> {
     let page = match service.client.list(List::of(path.clone()), Consistency::Linearizable).await {
         Err(error) if error.is_no_node() => return Ok(()),
         page => page?,

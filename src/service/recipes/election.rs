@@ -139,8 +139,8 @@ impl Service {
     /// Follows the value that the leader of the election at `path` has published, or `None` while
     /// there is no candidate. The value is empty if the leader used [`lead`](Self::lead).
     ///
-    /// Use it to route requests, not to decide who may act: a leader that has crashed is shown until
-    /// its session expires. Waits as [`follow`](Self::follow) does.
+    /// Use it to route requests, not to decide who may act: a leader that has crashed is shown
+    /// until its session expires. Waits as [`follow`](Self::follow) does.
     ///
     /// # Errors
     ///

@@ -5,11 +5,15 @@ use std::{fmt, ops::Range, str, sync::Arc, time::Duration};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{check_range, definition::conflict};
+use super::{
+    check_range,
+    definition::{check_no_contenders, conflict},
+};
 use crate::{
     client::{Error, notify::unless},
     mutant::Mutant,
     path::Path,
+    request::Consistency,
     service::{
         Operation, Service,
         inner::{Inner, Latch},
@@ -86,7 +90,8 @@ impl Ids {
         })
     }
 
-    /// Reserves a block on the host, so that a caller that is cancelled does not hold up the others.
+    /// Reserves a block on the host, so that a caller that is cancelled does not hold up the
+    /// others.
     fn start_reserving(&self) -> Latch<Result<(), Error>> {
         let (ids, done) = (self.clone(), Latch::new());
         let result = done.clone();
@@ -101,6 +106,14 @@ impl Ids {
 
     async fn reserve(&self) -> Result<Range<u64>, Error> {
         let path = self.path.clone()?;
+        let client = &self.service.client;
+        if client
+            .exists(&path, Consistency::Linearizable)
+            .await?
+            .is_some_and(|it| it.data_length == 0)
+        {
+            check_no_contenders(&self.service, &path, MARKER.trim_end().as_bytes()).await?;
+        }
         let change = |old: Option<Bytes>| {
             let start = match old.filter(|old| !old.is_empty()) {
                 Some(old) => parse(&old).ok_or_else(|| conflict(&path, &old, "a source of ids"))?,

@@ -146,9 +146,9 @@ pub struct Lock(pub(super) Request);
 impl Lock {
     /// Limits the wait for other holders. It does not limit the job.
     ///
-    /// A free lock is acquired however short the timeout is. If the cluster has not reported whether
-    /// it is free, the call goes on for up to the request timeout longer, and then fails with
-    /// [`RequestError::TimedOut`](crate::node::RequestError::TimedOut).
+    /// A free lock is acquired however short the timeout is. If the cluster has not reported
+    /// whether it is free, the call goes on for up to the request timeout longer, and then fails
+    /// with [`RequestError::TimedOut`](crate::node::RequestError::TimedOut).
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.0.timeout = Some(timeout);
         self

@@ -26,12 +26,12 @@ impl Service {
     /// Runs `job` at each time of `schedule`, on one of the instances that make this call.
     ///
     /// Runs never overlap, and follow the order of their due times. A time that passes during an
-    /// election, an outage or a long run is run late. The schedule starts with the first call in the
-    /// cluster.
+    /// election, an outage or a long run is run late. The schedule starts with the first call in
+    /// the cluster.
     ///
     /// The job gets its due time, which identifies the run to other systems. It is cloned for each
-    /// run, and is dropped as in [`lead`](Self::lead) if the leadership is lost. A run counts as done
-    /// when the job returns, so the job must handle its own errors.
+    /// run, and is dropped as in [`lead`](Self::lead) if the leadership is lost. A run counts as
+    /// done when the job returns, so the job must handle its own errors.
     ///
     /// # Errors
     ///

@@ -23,7 +23,8 @@ use crate::{
 };
 
 impl Service {
-    /// Returns one permit of the semaphore at `path`, which has `limit` permits in the whole cluster.
+    /// Returns one permit of the semaphore at `path`, which has `limit` permits in the whole
+    /// cluster.
     ///
     /// Waiters are served in order of arrival. The first caller stores the limit, and a job fails
     /// with [`Error::Conflict`] if its caller names another one. Use
@@ -49,8 +50,8 @@ impl Service {
         Lock(Request::new(self, semaphore))
     }
 
-    /// Sets the limit of the semaphore at `path`, for current waiters and all later callers. Holders
-    /// keep their permits.
+    /// Sets the limit of the semaphore at `path`, for current waiters and all later callers.
+    /// Holders keep their permits.
     ///
     /// Callers that still name an earlier limit get the new one. In kazoo's layout they fail
     /// instead, as kazoo's own clients do.

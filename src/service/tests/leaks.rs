@@ -8,11 +8,13 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::try_join;
+
 use super::{WakeCounter, path, remote::RemoteClient};
 use crate::{
     client::{Client, notify::unless},
     op::{Filter, Op},
-    service::Service,
+    service::{Schedule, Service, Term, inner::Latch},
 };
 
 /// Everything that a call could leave behind on its host or in the cluster.
@@ -31,6 +33,9 @@ struct Harness {
     world: RemoteClient,
     service: Service,
     wakes: Arc<WakeCounter>,
+    /// The number of steps at which each call is cancelled, and the number of times.
+    cancelled_steps: usize,
+    rounds: usize,
 }
 
 impl Harness {
@@ -44,7 +49,7 @@ impl Harness {
         for parent in ["/values", "/workers"] {
             world.wait(service.put(parent, "")).unwrap();
         }
-        Self { world, service, wakes: Arc::default() }
+        Self { world, service, wakes: Arc::default(), cancelled_steps: 12, rounds: ROUNDS }
     }
 
     fn counts(&mut self) -> Counts {
@@ -63,6 +68,13 @@ impl Harness {
         }
     }
 
+    /// Checks that only the timer that all observers of the session share was added since `start`.
+    fn check_back_at(&mut self, start: Counts) {
+        let end = self.counts();
+        assert!(end.timers <= 1, "{end:?}");
+        assert_eq!(Counts { timers: start.timers, ..end }, start);
+    }
+
     /// Polls `call` until it completes or `steps` have passed. Returns whether it completed.
     fn drive(&mut self, mut call: Pin<Box<impl Future>>, steps: usize) -> bool {
         // Each call has a waker of its own, as if it ran in a task of its own.
@@ -79,8 +91,8 @@ impl Harness {
     /// Runs `call` to completion, and cancels it at each of its first steps.
     fn check<F: Future>(&mut self, name: &str, call: impl Fn(Service) -> F) {
         let mut before = None;
-        for _ in 0..ROUNDS {
-            for steps in 0..CANCELLED_STEPS {
+        for _ in 0..self.rounds {
+            for steps in 0..self.cancelled_steps {
                 self.drive(Box::pin(call(self.service.clone())), steps);
             }
             assert!(self.drive(Box::pin(call(self.service.clone())), 500), "{name} hangs");
@@ -132,7 +144,7 @@ fn check_all_calls(client: fn(&RemoteClient) -> Client) {
         unless(service.client().sleep(SHORT), registration.states().lost()).await.unwrap_err();
     });
     harness.check("with_lock", async |service| {
-        let work = async |term: crate::service::Term| {
+        let work = async |term: Term| {
             term.put("/values", "").await.unwrap();
             term.txn(Op::Exists { path: path("/values") }.into()).await.unwrap();
         };
@@ -162,9 +174,74 @@ fn check_all_calls(client: fn(&RemoteClient) -> Client) {
         let waits = unless(lease.states().lost(), watcher.next_async());
         unless(client.sleep(SHORT), waits).await.unwrap_err();
     });
-    let end = harness.counts();
-    assert!(end.timers <= 1, "{end:?}");
-    assert_eq!(Counts { timers: start.timers, ..end }, start);
+    harness.check_back_at(start);
+}
+
+fn check_all_recipes(client: fn(&RemoteClient) -> Client) {
+    let mut harness =
+        Harness { cancelled_steps: 48, rounds: ROUNDS.min(8) / 2, ..Harness::new(client) };
+    let start = harness.counts();
+    harness.check("update, create, counters and ids", async |service| {
+        service.ready().await.unwrap();
+        service.update("/kept/value", |_| "1").await.unwrap();
+        service.create("/kept/value", "2").await.unwrap();
+        service.counter("/kept/counter").add(1).await.unwrap();
+        service.ids("/kept/ids", 1).next().await.unwrap();
+    });
+    #[cfg(feature = "serde")]
+    harness.check("follow_json", async |service| {
+        service.follow_json::<u8>("/kept/value").await.unwrap().changed().await.unwrap();
+    });
+    harness.check("lead_with and follow_leader", async |service| {
+        let job = |_| service.follow_leader("/leader");
+        service.lead_with("/leader", "me", job).await.unwrap().unwrap();
+    });
+    harness.check("a reader, and a writer that gives up", async |service| {
+        let writer = service.write_lock("/locks/rw").timeout(SHORT);
+        let job = |_| writer.run(async |_| ());
+        service.read_lock("/locks/rw").run(job).await.unwrap().unwrap_err();
+    });
+    harness.check("permits, and a waiter that gives up", async |service| {
+        let waiter = service.semaphore("/limits/a", 2).timeout(3 * SHORT);
+        let job = |_| waiter.run(async |_| ());
+        service.permits("/limits/a", 2, 2).run(job).await.unwrap().unwrap_err();
+    });
+    harness.check("a barrier", async |service| {
+        let wait = || service.barrier("/kept/barrier", 2);
+        try_join(wait(), wait()).await.unwrap();
+    });
+    harness.check("a schedule", async |service| {
+        let runs = Latch::new();
+        let job = async |_, _| {
+            runs.set(());
+        };
+        let schedule = Schedule::every(SHORT).max_delay(SHORT);
+        unless(runs.wait(), service.schedule("/kept/schedule", schedule, job)).await.unwrap_err();
+    });
+    harness.check("partitions", async |service| {
+        let _routes = service.follow_partitions("/kept/partitions").await.unwrap();
+        let job = async |partition, term: Term| {
+            if partition > 0 {
+                term.stopping().await;
+            }
+        };
+        service.partitions("/kept/partitions", 3, job).await.unwrap();
+    });
+    // Only values, and the definitions of recipes, remain: none of them is ephemeral.
+    harness.counts();
+    assert_eq!(harness.world.wait(harness.world.client.status()).unwrap().ephemerals, 0);
+    harness.world.wait(harness.service.txn(Op::DeleteTree { path: path("/kept") }.into())).unwrap();
+    harness.check_back_at(start);
+}
+
+#[test]
+fn recipes_on_a_member_leave_nothing_behind() {
+    check_all_recipes(|world| world.trio.client(2));
+}
+
+#[test]
+fn recipes_on_a_remote_client_leave_nothing_behind() {
+    check_all_recipes(|world| world.client.clone());
 }
 
 #[test]
@@ -178,5 +255,4 @@ fn calls_on_a_remote_client_leave_nothing_behind() {
 }
 
 const ROUNDS: usize = if cfg!(debug_assertions) { 4 } else { 40 };
-const CANCELLED_STEPS: usize = 12;
 const SHORT: Duration = Duration::from_millis(40);

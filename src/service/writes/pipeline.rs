@@ -97,10 +97,12 @@ impl Pipeline {
                 }
                 Entry::Write(write) => {
                     match write.origin {
-                        Origin::Term(_) => drop(self.fenced.insert(position)),
+                        Origin::Term(_) => {
+                            self.fenced.insert(position);
+                        }
                         Origin::Claim(_) => {}
                         Origin::Service | Origin::Session(_) => {
-                            drop(self.deadlines.insert(position, deadline))
+                            self.deadlines.insert(position, deadline);
                         }
                     }
                     self.writes.insert(position, write);

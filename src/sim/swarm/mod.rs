@@ -101,6 +101,8 @@ pub struct Report {
     pub service_calls: u64,
     /// Jobs that ran under a lock or leadership of a `Service`.
     pub service_jobs: u64,
+    /// The number of results and jobs of recipes that were checked.
+    pub recipe_results: u64,
     /// Faults by kind.
     pub faults: BTreeMap<FaultKind, u64>,
     /// Members that were killed permanently, after all other faults.
@@ -154,6 +156,7 @@ impl Swarm {
             undecided: undecided + u64::from(!summary.is_decided),
             service_calls: summary.answered,
             service_jobs: summary.jobs,
+            recipe_results: summary.recipes,
             ..report(&cluster, &records, recovery)
         })
     }
@@ -165,6 +168,7 @@ impl Swarm {
             is_reliable: false,
             is_remote: self.outside.unwrap_or(is_remote),
             has_old_rules: Rng::stream(plan.seed(), OLD_RULES).chance(125_000),
+            recipes: services::Recipes::random(&mut Rng::stream(plan.seed(), RECIPES)),
         }
     }
 
@@ -313,6 +317,7 @@ fn report(cluster: &Cluster, records: &Records, recovery: Option<(Duration, Dura
         shown: records.leaks.seen(),
         service_calls: 0,
         service_jobs: 0,
+        recipe_results: 0,
         faults: cluster.fault_counts().clone(),
         killed: by_hand(|it| it == DeedKind::Kill),
         cut: by_hand(|it| matches!(it, DeedKind::Cut(_))),
@@ -435,6 +440,7 @@ const RUN: u64 = 5 << 32;
 const DISK_THREAD: u64 = 6 << 32;
 const OUTSIDE: u64 = 7 << 32;
 const OLD_RULES: u64 = 8 << 32;
+const RECIPES: u64 = 0x52 << 32;
 const SMALL_MESSAGES: u64 = 0x51 << 32;
 /// The number of founders, indexed by the seed.
 const NODES: [u64; 8] = [3, 5, 1, 3, 7, 3, 5, 3];

@@ -8,7 +8,7 @@ use crate::{
     id::NodeId,
     sim::{
         Cluster, Plan, Rng, Violation, search,
-        swarm::services::{Options, Workload},
+        swarm::services::{Options, Recipes, Workload},
     },
 };
 
@@ -89,6 +89,7 @@ fn check_seeds(options: Options, scenario: fn(&mut Cluster, &mut Rng) -> Result<
         let summary =
             workload.check(&nodes).map_err(|it| cluster.violation(it.check, it.message))?;
         assert!(summary.is_decided && summary.answered > 300 && summary.jobs > 5, "{summary:?}");
+        assert!(summary.recipes > 300, "{summary:?}");
         Ok(())
     };
     search(0..SEEDS, run).unwrap_or_else(|violation| panic!("{violation}"));
@@ -114,6 +115,7 @@ const OPTIONS: Options = Options {
     is_reliable: true,
     is_remote: false,
     has_old_rules: false,
+    recipes: Recipes::ALL,
 };
 const SEEDS: u64 = if cfg!(debug_assertions) { 1 } else { 50 };
 const DURATION: Duration = Duration::from_secs(16);

@@ -15,6 +15,7 @@ mod fixture;
 mod followers;
 mod locks;
 mod memory;
+mod recipes;
 mod remote;
 mod shutdown;
 mod writes;

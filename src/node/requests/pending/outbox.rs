@@ -252,7 +252,7 @@ mod tests {
         assert_eq!(sent(&mut pending), [1, 2, 3, 4, 5, 6]);
         // The others that were behind the gap: the repeat is on its way.
         pending.gap(session);
-        assert_eq!(sent(&mut pending), []);
+        assert!(sent(&mut pending).is_empty());
         answer(&mut pending, session, 1);
         pending.gap(session);
         assert_eq!(sent(&mut pending), [2, 3, 4, 5, 6]);

@@ -51,8 +51,8 @@ impl Assignment {
         counts.map_or(0, |counts| counts.current)
     }
 
-    /// Returns the [address](super::Partitioning::address) of a partition's owner, or `None` while it
-    /// has no owner.
+    /// Returns the [address](super::Partitioning::address) of a partition's owner, or `None` while
+    /// it has no owner.
     pub fn owner(&self, partition: u32) -> Option<&Bytes> {
         let (parent, _) = self.0.first_key_value()?;
         self.0.get(format!("{parent}/{partition}").as_str())

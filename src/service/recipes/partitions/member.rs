@@ -78,8 +78,8 @@ impl GroupMember {
         }
     }
 
-    /// Joins the group, and follows the plan. Returns a job's output, or `None` if the membership is
-    /// lost.
+    /// Joins the group, and follows the plan. Returns a job's output, or `None` if the membership
+    /// is lost.
     async fn take_part<T, F>(
         &self,
         tasks: &mut Tasks<F>,
@@ -120,7 +120,8 @@ impl GroupMember {
         }
     }
 
-    /// Revises the plan while this is the oldest member. Returns if the group's znodes were deleted.
+    /// Revises the plan while this is the oldest member. Returns if the group's znodes were
+    /// deleted.
     async fn maintain_plan(&self, term: &Term, plan: Followed<Option<Bytes>>) -> Result<(), Error> {
         let client = self.service.client();
         let own = term.fence().path;

@@ -35,10 +35,10 @@ impl Service {
     /// Shares numbered partitions among the instances that make this call, and runs `job` for each
     /// partition that this instance owns.
     ///
-    /// `partitioning` is the number of partitions, or a [`Partitioning`]. Each partition has at most
-    /// one owner, whose [token](Term::token) is greater than that of all earlier ones. At rest, all
-    /// partitions are owned and the shares differ by at most one. When an instance joins or leaves,
-    /// as few partitions as possible move, and the jobs of the others keep running.
+    /// `partitioning` is the number of partitions, or a [`Partitioning`]. Each partition has at
+    /// most one owner, whose [token](Term::token) is greater than that of all earlier ones. At
+    /// rest, all partitions are owned and the shares differ by at most one. When an instance joins
+    /// or leaves, as few partitions as possible move, and the jobs of the others keep running.
     ///
     /// Before a partition moves, and when the service is [closed](Self::close),
     /// [`Term::stopping`] completes. The job can then save its progress through the term, and
@@ -46,8 +46,8 @@ impl Service {
     /// if the lease runs out, or if the returned future is dropped.
     ///
     /// `job` is cloned for each partition. All jobs run in the returned future, so they must not
-    /// block. If one returns without having been asked to stop, the others get notice, this instance
-    /// leaves, and the call returns that job's output.
+    /// block. If one returns without having been asked to stop, the others get notice, this
+    /// instance leaves, and the call returns that job's output.
     ///
     /// # Errors
     ///
@@ -137,9 +137,9 @@ impl Service {
     ///
     /// # Errors
     ///
-    /// Fails with [`Error::InvalidArgument`] if `count` is below the current number or above 65,536,
-    /// and with [`Error::Conflict`] if there are no partitions at `path`. Otherwise fails as
-    /// [`update`](Self::update) does.
+    /// Fails with [`Error::InvalidArgument`] if `count` is below the current number or above
+    /// 65,536, and with [`Error::Conflict`] if there are no partitions at `path`. Otherwise fails
+    /// as [`update`](Self::update) does.
     pub fn grow_partitions(&self, path: impl AsRef<str>, count: u32) -> Operation<'static, ()> {
         let (service, paths) = (Arc::clone(&self.inner), Paths::new(path));
         Operation::new(self.client(), async move {
@@ -199,8 +199,8 @@ impl Partitioning {
     /// Replaces [`Group::balance`] as the function that assigns the partitions.
     ///
     /// It must return, for each partition, an index into [`Group::members`]. It runs on one
-    /// instance, whenever the members or the number of partitions change, so give every instance the
-    /// same one.
+    /// instance, whenever the members or the number of partitions change, so give every instance
+    /// the same one.
     pub fn strategy(self, strategy: impl Fn(&Group) -> Vec<usize> + Send + Sync + 'static) -> Self {
         Self { strategy: Arc::new(strategy), ..self }
     }

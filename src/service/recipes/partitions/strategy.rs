@@ -8,7 +8,9 @@ use bytes::Bytes;
 ///
 /// ```
 /// use quorate::service::{Group, Partitioning};
-/// let round_robin = |group: &Group| (0..group.owners.len()).map(|it| it % group.members.len()).collect();
+/// let round_robin = |group: &Group| {
+///     (0..group.owners.len()).map(|partition| partition % group.members.len()).collect()
+/// };
 /// let shards = Partitioning::new(32).strategy(round_robin);
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -28,8 +30,8 @@ impl Group {
         Self { members, owners }
     }
 
-    /// Assigns the partitions so that the shares differ by at most one, and as few as possible move.
-    /// This is the default strategy. The result is empty if there are no members.
+    /// Assigns the partitions so that the shares differ by at most one, and as few as possible
+    /// move. This is the default strategy. The result is empty if there are no members.
     pub fn balance(&self) -> Vec<usize> {
         let members = self.members.len();
         let Some(share) = self.owners.len().checked_div(members) else { return Vec::new() };

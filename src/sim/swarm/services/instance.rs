@@ -4,6 +4,7 @@ use std::{
     cell::{Cell, RefCell},
     future::pending,
     rc::{Rc, Weak},
+    sync::Arc,
     time::Duration,
 };
 
@@ -15,6 +16,7 @@ use super::{
     followers::{Reader, Target},
     jobs::{Job, Plan},
     log::{CallId, Expect, Log, ProcessId, Request, ServiceId},
+    recipes::RecipeUser,
     tasks::{Schedule, Tasks},
 };
 use crate::{
@@ -30,6 +32,7 @@ pub(super) struct ServiceUser {
     process: ProcessId,
     /// `None` before the first poll.
     caller: Option<Caller>,
+    recipes: Option<RecipeUser>,
 }
 
 struct Caller {
@@ -58,7 +61,7 @@ struct KeptTerm {
 impl ServiceUser {
     pub(super) fn new(node: NodeId, log: Rc<RefCell<Log>>) -> Self {
         let process = log.borrow_mut().add_process(node);
-        Self { log, process, caller: None }
+        Self { log, process, caller: None, recipes: None }
     }
 
     pub(super) fn process(&self) -> ProcessId {
@@ -67,6 +70,9 @@ impl ServiceUser {
 
     pub(super) fn poll(&mut self, at: &mut Instance<'_>) {
         self.caller.get_or_insert_with(|| Caller::new(&self.log, self.process, at)).poll();
+        let log = self.log.borrow();
+        let start = || RecipeUser::new(at, log.options, Arc::clone(&log.recipes));
+        self.recipes.get_or_insert_with(start).poll(log.is_stopping);
     }
 
     /// Describes a call without a result, or a follower or registration that is not up to date.
@@ -77,6 +83,9 @@ impl ServiceUser {
         let mut calls = tasks.into_iter().flat_map(Tasks::calls).map(|id| &log.calls[id.0]);
         if let Some(call) = calls.find(|call| call.answer.is_none()) {
             return Some(format!("{call} has no result"));
+        }
+        if let Some(unsettled) = self.recipes.as_ref().and_then(RecipeUser::unsettled) {
+            return Some(unsettled);
         }
         if !log.history.is_complete() {
             return None;

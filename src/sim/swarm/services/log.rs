@@ -1,14 +1,16 @@
 //! The record of all calls and their results, which outlives the processes that made them.
 
-use std::fmt;
+use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::{
     Failure, Options,
     followers::Follower,
     history::{History, Moment},
     jobs::Jobs,
+    recipes::Model,
 };
 use crate::{
     client::Error,
@@ -27,6 +29,8 @@ pub(super) struct Log {
     pub(super) calls: Vec<Call>,
     pub(super) followers: Vec<Follower>,
     pub(super) jobs: Jobs,
+    /// Behind a mutex, because the jobs of recipes must be `Send`.
+    pub(super) recipes: Arc<Mutex<Model>>,
     pub(super) is_stopping: bool,
     /// The first violation that a process has found.
     pub(super) failure: Option<Failure>,
@@ -113,6 +117,7 @@ impl Log {
             calls: Vec::new(),
             followers: Vec::new(),
             jobs: Jobs::default(),
+            recipes: Arc::default(),
             is_stopping: false,
             failure: None,
         }

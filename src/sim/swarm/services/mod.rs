@@ -9,6 +9,7 @@ mod history;
 mod instance;
 mod jobs;
 mod log;
+mod recipes;
 mod tasks;
 
 use std::{
@@ -18,6 +19,7 @@ use std::{
     time::Duration,
 };
 
+pub(in crate::sim) use self::recipes::Recipes;
 use self::{instance::ServiceUser, log::Log};
 use crate::{
     id::NodeId,
@@ -44,6 +46,7 @@ pub(in crate::sim) struct Options {
     pub(in crate::sim) is_remote: bool,
     /// Whether the cluster stays on the 0.2 rules, under which a value on a container is reaped.
     pub(in crate::sim) has_old_rules: bool,
+    pub(in crate::sim) recipes: Recipes,
 }
 
 /// A violated guarantee.
@@ -60,6 +63,8 @@ pub(in crate::sim) struct Summary {
     pub(in crate::sim) answered: u64,
     /// The jobs that ran under a lock or leadership.
     pub(in crate::sim) jobs: u64,
+    /// The results and jobs of recipes that were checked.
+    pub(in crate::sim) recipes: u64,
     /// Whether the history had no gap, so that results could be compared with it.
     pub(in crate::sim) is_decided: bool,
 }
@@ -84,7 +89,8 @@ impl Workload {
     pub(in crate::sim) fn observe(&self, cluster: &Cluster) -> Result<(), Failure> {
         let mut log = self.log.borrow_mut();
         log.history.record(cluster);
-        log.failure.take().map_or(Ok(()), Err)
+        let of_recipes = log.recipes.lock().failure.take();
+        log.failure.take().or(of_recipes).map_or(Ok(()), Err)
     }
 
     /// Stops making calls, and lets all jobs return.
@@ -111,7 +117,8 @@ impl Workload {
             followers::check(&log, &positions)?;
         }
         let answered = log.calls.iter().filter(|call| call.answer.is_some()).count() as u64;
-        Ok(Summary { answered, jobs: log.jobs.started(), is_decided })
+        let recipes = log.recipes.lock().checked;
+        Ok(Summary { answered, jobs: log.jobs.started(), recipes, is_decided })
     }
 }
 

@@ -16,12 +16,12 @@ use std::{
 
 use super::log::CallId;
 
-#[derive(Default)]
-pub(super) struct Tasks(Vec<Task>);
+/// Futures, each with a label of type `C` for its call.
+pub(super) struct Tasks<C = CallId>(Vec<Task<C>>);
 
 /// The future that consumes the result of one call.
-struct Task {
-    call: CallId,
+struct Task<C> {
+    call: C,
     future: Pin<Box<dyn Future<Output = ()>>>,
     schedule: Schedule,
     woken: Arc<Flag>,
@@ -37,10 +37,16 @@ pub(super) struct Schedule {
 
 struct Flag(AtomicBool);
 
-impl Tasks {
+impl<C> Default for Tasks<C> {
+    fn default() -> Self {
+        Self(Vec::new())
+    }
+}
+
+impl<C: Copy> Tasks<C> {
     pub(super) fn spawn(
         &mut self,
-        call: CallId,
+        call: C,
         schedule: Schedule,
         future: impl Future<Output = ()> + 'static,
     ) {
@@ -66,11 +72,16 @@ impl Tasks {
         });
     }
 
+    /// Drops the tasks for which `keep` is false.
+    pub(super) fn retain(&mut self, keep: impl Fn(C) -> bool) {
+        self.0.retain(|task| keep(task.call));
+    }
+
     pub(super) fn wake_all(&self) {
         self.0.iter().for_each(|task| task.woken.wake_by_ref());
     }
 
-    pub(super) fn calls(&self) -> impl Iterator<Item = CallId> {
+    pub(super) fn calls(&self) -> impl Iterator<Item = C> {
         self.0.iter().map(|task| task.call)
     }
 

@@ -1,0 +1,190 @@
+//! One call of each recipe. They use only the public API of [`Service`].
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::try_join;
+use parking_lot::Mutex;
+
+use super::{
+    Recipe,
+    model::{BARRIER_SIZE, Holder, Model, PARTITIONS, Resource},
+};
+use crate::{
+    client::Error,
+    id::NodeId,
+    recipes::Layout,
+    service::{Ids, Lock, Partitioning, Schedule, Service, Term},
+    sim::Rng,
+};
+
+#[derive(Clone)]
+pub(super) struct Call {
+    pub(super) node: NodeId,
+    pub(super) service: Service,
+    pub(super) ids: Ids,
+    pub(super) model: Arc<Mutex<Model>>,
+    pub(super) rng: Arc<Mutex<Rng>>,
+    /// The time until which a job blocks its thread, so that the call is not polled.
+    pub(super) blocked_until: Arc<Mutex<Duration>>,
+}
+
+impl Call {
+    pub(super) async fn run(self, recipe: Recipe) -> Result<(), Error> {
+        match recipe {
+            Recipe::Semaphore => self.semaphore().await,
+            Recipe::ReadWrite => self.read_write().await,
+            Recipe::Leader => self.lead().await,
+            Recipe::Barrier => self.barrier().await,
+            // Two at once, so that they conflict.
+            Recipe::Counter => try_join(self.count(), self.count()).await.map(drop),
+            Recipe::Ids => try_join(self.id(), self.id()).await.map(drop),
+            Recipe::Create => self.create().await,
+            Recipe::Schedule => self.schedule().await,
+            Recipe::Partitions => self.partitions().await,
+        }
+    }
+
+    async fn semaphore(&self) -> Result<(), Error> {
+        let layout = if self.below(4) == 0 { Layout::Kazoo } else { Layout::Curator };
+        let (resource, count) = (Resource::Semaphore(layout), 1 + self.below(2) as u32);
+        let path = format!("/recipes/semaphore/{layout:?}");
+        let lock = self.service.with_layout(layout).permits(path, resource.capacity(), count);
+        self.hold(lock, resource, count).await
+    }
+
+    async fn read_write(&self) -> Result<(), Error> {
+        let layout = if self.below(4) == 0 { Layout::Kazoo } else { Layout::Curator };
+        let (service, path) = (self.service.with_layout(layout), "/recipes/read-write");
+        let all = Resource::ReadWrite.capacity();
+        let (lock, weight) = match self.below(6) {
+            0 => (service.lock(path), all),
+            1 | 2 => (service.write_lock(path), all),
+            _ => (service.read_lock(path), 1),
+        };
+        self.hold(lock, Resource::ReadWrite, weight).await
+    }
+
+    async fn hold(&self, lock: Lock, resource: Resource, weight: u32) -> Result<(), Error> {
+        let timeout = match self.below(4) {
+            0 => Some(Duration::ZERO),
+            1 => Some(self.up_to(WORK_MAX)),
+            _ => None,
+        };
+        let lock = timeout.into_iter().fold(lock, Lock::timeout);
+        let job = async |term| {
+            let _holder = self.begin(resource, weight, term);
+            self.work().await;
+        };
+        match lock.run(job).await {
+            Err(Error::NotAcquired { .. }) if timeout.is_some() => Ok(()),
+            result => result,
+        }
+    }
+
+    async fn lead(&self) -> Result<(), Error> {
+        let (path, value) = ("/recipes/leader", self.below(u64::MAX).to_string());
+        let job = |term: Term| async {
+            let holder = self.begin(Resource::Leader, 1, term);
+            let shown = self.service.follow_leader(path).await?.latest();
+            if shown.as_deref() != Some(value.as_bytes()) && holder.term.is_held() {
+                self.model
+                    .lock()
+                    .fail("recipe leader", format!("{value} leads, and sees {shown:?}"));
+            }
+            self.work().await;
+            Ok(())
+        };
+        self.service.lead_with(path, value.clone(), job).await?
+    }
+
+    async fn barrier(&self) -> Result<(), Error> {
+        let barrier = self.model.lock().arrive();
+        let round =
+            self.service.barrier(format!("/recipes/barrier/{barrier}"), BARRIER_SIZE).await?;
+        self.model.lock().pass(barrier, round);
+        Ok(())
+    }
+
+    async fn count(&self) -> Result<(), Error> {
+        let path = "/recipes/counter";
+        let floor = self.model.lock().begin_count();
+        let value = match self.below(2) {
+            #[cfg(feature = "serde")]
+            0 => self.service.update_json(path, |old| old.unwrap_or(0) + 1).await?,
+            _ => self.service.counter(path).add(1).await?,
+        };
+        self.model.lock().counted(floor, value);
+        Ok(())
+    }
+
+    async fn id(&self) -> Result<(), Error> {
+        let id = self.ids.next().await?;
+        self.model.lock().take_once(format!("id {id}"));
+        Ok(())
+    }
+
+    async fn create(&self) -> Result<(), Error> {
+        let path = format!("/recipes/created/{}", self.below(8));
+        if self.service.create(&path, "").await? {
+            self.model.lock().take_once(format!("the creation of {path}"));
+        }
+        Ok(())
+    }
+
+    async fn schedule(&self) -> Result<(), Error> {
+        let (is_at_most_once, every) = (self.below(2) == 0, Schedule::every(INTERVAL));
+        let schedule = if is_at_most_once { every.at_most_once() } else { every.at_least_once() };
+        let job = |due, term| async move {
+            let _holder = self.begin(Resource::Schedule { is_at_most_once }, 1, term);
+            if is_at_most_once {
+                self.model.lock().take_once(format!("the run at {due:?}"));
+                self.work().await;
+            } else {
+                self.model.lock().begin_run(due);
+                self.work().await;
+                self.model.lock().end_run(due + INTERVAL);
+            }
+        };
+        self.service.schedule(format!("/recipes/schedule/{is_at_most_once}"), schedule, job).await
+    }
+
+    async fn partitions(&self) -> Result<(), Error> {
+        let job = |partition, term| async move {
+            let holder = self.begin(Resource::Partition(partition), 1, term);
+            holder.term.stopping().await;
+            self.work().await;
+        };
+        let partitioning = Partitioning::new(PARTITIONS).notice(WORK_MAX / 2);
+        let ended = self.service.partitions("/recipes/partitions", partitioning, job).await;
+        if ended.is_ok() {
+            self.model.lock().fail("recipe partitions", "the call ended after a notice".into());
+        }
+        ended
+    }
+
+    fn begin(&self, resource: Resource, weight: u32, term: Term) -> Arc<Holder> {
+        let holder = Holder::new(self.node, resource, weight, term, self.service.client().clone());
+        self.model.lock().acquire(holder)
+    }
+
+    /// Takes some time, and sometimes blocks the thread meanwhile.
+    async fn work(&self) {
+        let time = self.up_to(WORK_MAX);
+        if self.below(4) == 0 {
+            *self.blocked_until.lock() = self.service.now() + time;
+        }
+        // This fails only if the process is about to end.
+        let _ = self.service.sleep(time).await;
+    }
+
+    fn below(&self, bound: u64) -> u64 {
+        self.rng.lock().below(bound)
+    }
+
+    fn up_to(&self, longest: Duration) -> Duration {
+        self.rng.lock().between(Duration::ZERO, longest)
+    }
+}
+
+const WORK_MAX: Duration = Duration::from_millis(500);
+const INTERVAL: Duration = Duration::from_secs(1);

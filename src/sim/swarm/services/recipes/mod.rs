@@ -1,0 +1,202 @@
+//! Random calls of the recipes, and their checks (docs/design/testing.md, "The recipe workload").
+
+mod calls;
+mod model;
+
+use std::{future::poll_fn, pin::pin, sync::Arc, task::Poll, time::Duration};
+
+use parking_lot::Mutex;
+
+use self::calls::Call;
+pub(super) use self::model::Model;
+use super::{
+    Options,
+    tasks::{Schedule, Tasks},
+};
+use crate::{
+    client::{Client, Error},
+    id::NodeId,
+    service::{Ids, Service},
+    sim::{Instance, Rng},
+};
+
+/// One kind of call.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Recipe {
+    Semaphore,
+    ReadWrite,
+    Leader,
+    Barrier,
+    Counter,
+    Ids,
+    Create,
+    Schedule,
+    Partitions,
+}
+
+/// The recipes that a run uses.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::sim) struct Recipes(u64);
+
+impl Recipes {
+    #[cfg(test)]
+    pub(in crate::sim) const ALL: Self = Self(u64::MAX);
+
+    /// Includes each recipe with a probability of one half.
+    pub(in crate::sim) fn random(rng: &mut Rng) -> Self {
+        Self(rng.next())
+    }
+
+    fn contains(self, recipe: Recipe) -> bool {
+        self.0 >> recipe as u32 & 1 == 1
+    }
+}
+
+/// The recipe calls of one process.
+pub(super) struct RecipeUser {
+    node: NodeId,
+    options: Options,
+    model: Arc<Mutex<Model>>,
+    rng: Rng,
+    user: User,
+    next_action: Duration,
+    tasks: Tasks<Recipe>,
+    /// The membership that stays after the workload has stopped.
+    last_membership: Tasks<Recipe>,
+}
+
+/// A service, with the state that lasts as long as it does.
+#[derive(Clone)]
+struct User {
+    service: Service,
+    ids: Ids,
+    is_closed: Arc<Mutex<bool>>,
+}
+
+impl RecipeUser {
+    pub(super) fn new(at: &mut Instance<'_>, options: Options, model: Arc<Mutex<Model>>) -> Self {
+        Self {
+            node: at.node,
+            options,
+            model,
+            rng: Rng::new(at.rng.next()),
+            user: User::new(at.client),
+            next_action: Duration::ZERO,
+            tasks: Tasks::default(),
+            last_membership: Tasks::default(),
+        }
+    }
+
+    pub(super) fn poll(&mut self, is_stopping: bool) {
+        let now = self.user.service.now();
+        self.tasks.run(now, is_stopping);
+        self.last_membership.run(now, is_stopping);
+        if is_stopping {
+            self.tasks.retain(|recipe| !recipe.may_never_return());
+            if self.options.recipes.contains(Recipe::Partitions) && self.last_membership.len() == 0
+            {
+                let call = self.call(Recipe::Partitions);
+                self.last_membership.spawn(Recipe::Partitions, Schedule::default(), call);
+            }
+        } else if now >= self.next_action {
+            self.act(now);
+            self.next_action = now + self.rng.exponential(self.options.pace);
+        }
+    }
+
+    /// Describes a call without a result, or partitions that are not at rest.
+    pub(super) fn unsettled(&self) -> Option<String> {
+        if let Some(recipe) = self.tasks.calls().next() {
+            return Some(format!("a call of {recipe:?} on member {} has no result", self.node));
+        }
+        let has_partitions = self.options.recipes.contains(Recipe::Partitions);
+        has_partitions.then(|| self.model.lock().unbalanced(self.node)).flatten()
+    }
+
+    fn act(&mut self, now: Duration) {
+        if self.rng.chance(15_000) {
+            *self.user.is_closed.lock() = true;
+            drop(self.user.service.close());
+            self.user = User::new(self.user.service.client());
+            return;
+        }
+        let recipe = self.rng.pick(&WEIGHTED).expect("not empty");
+        let running = self.tasks.calls().filter(|it| *it == recipe).count();
+        if !self.options.recipes.contains(recipe) || running >= recipe.calls_max() {
+            return;
+        }
+        let longest = match self.rng.below(10) {
+            0 => Some(Duration::from_millis(10)),
+            1 | 2 => Some(Duration::from_millis(300)),
+            _ => recipe.may_never_return().then_some(Duration::from_secs(12)),
+        };
+        let cancel_at = longest.map(|longest| now + self.rng.between(Duration::ZERO, longest));
+        let call = self.call(recipe);
+        self.tasks.spawn(recipe, Schedule { cancel_at, ..Schedule::default() }, call);
+    }
+
+    /// Returns a future that makes one call, and checks that its error is one that it may have.
+    fn call(&mut self, recipe: Recipe) -> impl Future<Output = ()> + use<> {
+        let call = Call {
+            node: self.node,
+            service: self.user.service.clone(),
+            ids: self.user.ids.clone(),
+            model: Arc::clone(&self.model),
+            rng: Arc::new(Mutex::new(Rng::new(self.rng.next()))),
+            blocked_until: Arc::default(),
+        };
+        let (is_reliable, is_closed) = (self.options.is_reliable, Arc::clone(&self.user.is_closed));
+        async move {
+            let mut run = pin!(call.clone().run(recipe));
+            let result = poll_fn(|cx| {
+                if call.service.now() >= *call.blocked_until.lock() {
+                    return run.as_mut().poll(cx);
+                }
+                cx.waker().wake_by_ref();
+                Poll::Pending
+            });
+            let Err(error) = result.await else { return };
+            let is_allowed = match &error {
+                Error::ServiceClosed | Error::LockLost if *is_closed.lock() => true,
+                // The wall clock has jumped.
+                Error::Conflict { path, .. } => !is_reliable && path.name() == "last",
+                error => !is_reliable && error.is_transient(),
+            };
+            if !is_allowed {
+                call.model.lock().fail("recipe results", format!("{recipe:?} returned {error:?}"));
+            }
+        }
+    }
+}
+
+impl User {
+    fn new(client: &Client) -> Self {
+        let service = Service::with_ttl(client.clone(), Duration::from_secs(2));
+        Self { ids: service.ids("/recipes/ids", 2), service, is_closed: Arc::default() }
+    }
+}
+
+impl Recipe {
+    fn may_never_return(self) -> bool {
+        matches!(self, Self::Barrier | Self::Schedule | Self::Partitions)
+    }
+
+    fn calls_max(self) -> usize {
+        if matches!(self, Self::Partitions | Self::Leader) { 1 } else { 2 }
+    }
+}
+
+const WEIGHTED: [Recipe; 12] = [
+    Recipe::Semaphore,
+    Recipe::Semaphore,
+    Recipe::ReadWrite,
+    Recipe::ReadWrite,
+    Recipe::Leader,
+    Recipe::Barrier,
+    Recipe::Counter,
+    Recipe::Counter,
+    Recipe::Ids,
+    Recipe::Create,
+    Recipe::Schedule,
+    Recipe::Partitions,
+];

@@ -1,0 +1,206 @@
+//! The observations of all processes, and the guarantees that they must meet.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Weak},
+    time::{Duration, SystemTime},
+};
+
+use crate::{
+    client::{Client, LeaseState},
+    id::{NodeId, Zxid},
+    recipes::Layout,
+    service::Term,
+    sim::swarm::services::Failure,
+};
+
+#[derive(Default)]
+pub(in crate::sim::swarm::services) struct Model {
+    /// The first violation.
+    pub(in crate::sim::swarm::services) failure: Option<Failure>,
+    /// The number of results and jobs that were checked.
+    pub(in crate::sim::swarm::services) checked: u64,
+    holders: Vec<Weak<Holder>>,
+    /// The newest token of each resource, among its exclusive holders.
+    tokens: Vec<(Resource, Zxid)>,
+    /// The events that may happen only once.
+    taken: BTreeSet<String>,
+    /// The number of additions to the counter that have begun, and the highest result.
+    additions: i64,
+    counter: i64,
+    barriers: Vec<Barrier>,
+    /// The earliest due time of the at-least-once schedule that has not been run to its end.
+    next_due: Option<SystemTime>,
+}
+
+/// Something that only a limited number of jobs may hold.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Resource {
+    Semaphore(Layout),
+    ReadWrite,
+    Leader,
+    Schedule { is_at_most_once: bool },
+    Partition(u32),
+}
+
+/// A running job.
+pub(super) struct Holder {
+    pub(super) term: Term,
+    node: NodeId,
+    resource: Resource,
+    weight: u32,
+    client: Client,
+    /// The deadline that the term reported at the start, on the clock of `client`.
+    deadline: Duration,
+}
+
+#[derive(Default)]
+struct Barrier {
+    arrivals: u32,
+    rounds: BTreeSet<u64>,
+}
+
+impl Model {
+    pub(super) fn fail(&mut self, check: &'static str, message: String) {
+        self.failure.get_or_insert(Failure::new(check, message));
+    }
+
+    /// Records a job, which runs until the result is dropped.
+    pub(super) fn acquire(&mut self, holder: Holder) -> Arc<Holder> {
+        self.checked += 1;
+        let (resource, token) = (holder.resource, holder.term.token());
+        let rivals: Vec<_> =
+            self.running().filter(|it| it.resource == resource && it.may_work()).collect();
+        if rivals.iter().map(|it| it.weight).sum::<u32>() + holder.weight > resource.capacity() {
+            let rivals: Vec<_> = rivals.iter().map(|it| (it.node, it.weight, &it.term)).collect();
+            let message = format!(
+                "{:?} got {} of {resource:?} beside {rivals:?}",
+                holder.term, holder.weight
+            );
+            self.fail("recipe holders", message);
+        }
+        if self.tokens.iter().any(|(other, newest)| *other == resource && *newest > token) {
+            self.fail("recipe holders", format!("the token of {resource:?} fell to {token}"));
+        }
+        if holder.weight == resource.capacity() {
+            self.tokens.retain(|(other, _)| *other != resource);
+            self.tokens.push((resource, token));
+        }
+        let holder = Arc::new(holder);
+        self.holders.retain(|holder| holder.strong_count() > 0);
+        self.holders.push(Arc::downgrade(&holder));
+        holder
+    }
+
+    /// Describes a partition without an owner, or the share of `node` if that is too small.
+    pub(super) fn unbalanced(&self, node: NodeId) -> Option<String> {
+        let mut shares = BTreeMap::from([(node, 0)]);
+        for partition in 0..PARTITIONS {
+            let is_owner = |it: &Arc<Holder>| {
+                it.resource == Resource::Partition(partition) && it.term.is_held()
+            };
+            let Some(owner) = self.running().find(is_owner) else {
+                return Some(format!("partition {partition} has no owner"));
+            };
+            *shares.entry(owner.node).or_default() += 1;
+        }
+        shares
+            .values()
+            .any(|share| *share > shares[&node] + 1)
+            .then(|| format!("the shares are {shares:?}"))
+    }
+
+    pub(super) fn take_once(&mut self, event: String) {
+        self.checked += 1;
+        if let Some(event) = self.taken.replace(event) {
+            self.fail("recipe uniqueness", format!("{event} occurred twice"));
+        }
+    }
+
+    /// Records the start of an addition of 1. Returns the value that its result must exceed.
+    pub(super) fn begin_count(&mut self) -> i64 {
+        self.additions += 1;
+        self.counter
+    }
+
+    pub(super) fn counted(&mut self, floor: i64, value: i64) {
+        self.take_once(format!("count {value}"));
+        self.counter = self.counter.max(value);
+        if !(floor + 1..=self.additions).contains(&value) {
+            let message = format!("counted {value} after {floor}, in {} additions", self.additions);
+            self.fail("recipe updates", message);
+        }
+    }
+
+    /// Records the start of a wait, and returns its barrier. Each is used for only a few waits,
+    /// because a cancelled one may or may not count.
+    pub(super) fn arrive(&mut self) -> usize {
+        if self.barriers.last().is_none_or(|it| it.arrivals > 2 * BARRIER_SIZE) {
+            self.barriers.push(Barrier::default());
+        }
+        let newest = self.barriers.len() - 1;
+        self.barriers[newest].arrivals += 1;
+        newest
+    }
+
+    pub(super) fn pass(&mut self, barrier: usize, round: u64) {
+        self.checked += 1;
+        let Barrier { arrivals, rounds } = &mut self.barriers[barrier];
+        rounds.insert(round);
+        if rounds.len() as u32 * BARRIER_SIZE > *arrivals {
+            let message =
+                format!("barrier {barrier} opened in rounds {rounds:?} for {arrivals} calls");
+            self.fail("recipe barriers", message);
+        }
+    }
+
+    pub(super) fn begin_run(&mut self, due: SystemTime) {
+        let next = *self.next_due.get_or_insert(due);
+        if due > next {
+            self.fail("recipe schedules", format!("{due:?} is run before {next:?} is done"));
+        }
+    }
+
+    /// Records that the run before `next` has returned.
+    pub(super) fn end_run(&mut self, next: SystemTime) {
+        self.next_due = self.next_due.max(Some(next));
+    }
+
+    fn running(&self) -> impl Iterator<Item = Arc<Holder>> {
+        self.holders.iter().filter_map(Weak::upgrade)
+    }
+}
+
+impl Resource {
+    pub(super) fn capacity(self) -> u32 {
+        match self {
+            Self::Semaphore(_) => 2,
+            Self::ReadWrite => 1_000,
+            Self::Leader | Self::Schedule { .. } | Self::Partition(_) => 1,
+        }
+    }
+}
+
+impl Holder {
+    pub(super) fn new(
+        node: NodeId,
+        resource: Resource,
+        weight: u32,
+        term: Term,
+        client: Client,
+    ) -> Self {
+        let deadline = match term.state() {
+            LeaseState::Held { until } => until,
+            _ => Duration::ZERO,
+        };
+        Self { term, node, resource, weight, client, deadline }
+    }
+
+    /// Returns whether the job is entitled to assume that it holds its resource.
+    fn may_work(&self) -> bool {
+        self.client.now() < self.deadline || self.term.is_held()
+    }
+}
+
+pub(super) const BARRIER_SIZE: u32 = 3;
+pub(super) const PARTITIONS: u32 = 5;

@@ -1,0 +1,68 @@
+//! Tests of the recipes. The model test and the swarm check their safety under random schedules.
+
+mod conflicts;
+mod fleet;
+mod locks;
+mod partitions;
+mod values;
+
+use std::{
+    future::pending,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use quorate::{Error, service::Lock};
+
+use super::fixture::{SECOND, Sim, Task};
+
+/// A list that jobs append to. Clones refer to the same list.
+#[derive(Debug)]
+struct Log<T>(Arc<Mutex<Vec<T>>>);
+
+impl<T: Clone> Log<T> {
+    fn new() -> Self {
+        Self(Arc::default())
+    }
+
+    fn push(&self, entry: T) {
+        self.0.lock().unwrap().push(entry);
+    }
+
+    fn entries(&self) -> Vec<T> {
+        self.0.lock().unwrap().clone()
+    }
+
+    fn take(&self) -> Vec<T> {
+        std::mem::take(&mut self.0.lock().unwrap())
+    }
+}
+
+impl<T> Clone for Log<T> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+/// Joins the queue of `lock`. Once it is acquired, logs `name` and holds it until the task is
+/// dropped.
+fn contend(sim: &mut Sim, lock: Lock, name: char, log: &Log<char>) -> Task<Result<(), Error>> {
+    let log = log.clone();
+    let task = sim.spawn(lock.run(move |_| {
+        log.push(name);
+        pending()
+    }));
+    sim.run_for(SETTLE);
+    task
+}
+
+/// Lets the cluster settle, and returns the names that were logged since the last call.
+fn granted(sim: &mut Sim, log: &Log<char>) -> String {
+    sim.run_for(SETTLE);
+    let mut names = log.take();
+    names.sort_unstable();
+    names.into_iter().collect()
+}
+
+/// Long enough for a few round trips, and shorter than any timeout or retry by polling.
+const SETTLE: Duration = SECOND.checked_div(2).unwrap();

@@ -1,0 +1,149 @@
+//! Partition assignment.
+
+use std::{
+    future::pending,
+    sync::atomic::{AtomicU32, Ordering},
+    thread,
+    time::Duration,
+};
+
+use quorate::{
+    Error, Op, Service,
+    service::{Assignment, Group, Partitioning, Term},
+};
+
+use super::{Log, SETTLE};
+use crate::service::fixture::{
+    Members, SECOND, Sim, Task, on_member_and_remote, path, value, wait_until,
+};
+
+/// Joins the group as `name`. Each job logs its start, and writes `name` as a checkpoint on notice.
+fn join(
+    sim: &mut Sim,
+    service: &Service,
+    name: &'static str,
+    starts: &Log<u32>,
+) -> Task<Result<(), Error>> {
+    let starts = starts.clone();
+    let job = move |partition, term: Term| async move {
+        starts.push(partition);
+        term.stopping().await;
+        let _ = term.put(format!("/checkpoints/{partition}"), name).await;
+    };
+    sim.spawn(service.partitions("/ingest", Partitioning::new(12).address(name), job))
+}
+
+fn shares(assignment: &Assignment) -> [usize; 3] {
+    ["a", "b", "c"].map(|name| assignment.iter().filter(|(_, owner)| *owner == name).count())
+}
+
+#[test]
+fn joins_leaves_and_growth_move_the_minimum_after_a_checkpoint() {
+    on_member_and_remote(|mut sim| {
+        let (a, b) = (sim.service(sim.peer), sim.service(sim.peer));
+        let c = sim.service_with_ttl(sim.local, 2 * SECOND);
+        let routes = sim.wait(b.follow_partitions("/ingest")).unwrap();
+        let checkpoints = sim.wait(b.follow_tree("/checkpoints")).unwrap();
+        let by_a = || checkpoints.latest().values().filter(|name| *name == "a").count();
+        let starts = Log::new();
+        let expect = |sim: &mut Sim, expected: [usize; 3], moves: usize| {
+            sim.run_until(|| shares(&routes.latest()) == expected);
+            sim.run_for(SETTLE);
+            assert_eq!((shares(&routes.latest()), starts.take().len()), (expected, moves));
+        };
+        assert_eq!(routes.latest().count(), 0);
+        let of_a = join(&mut sim, &a, "a", &starts);
+        expect(&mut sim, [12, 0, 0], 12);
+        let _of_b = join(&mut sim, &b, "b", &starts);
+        expect(&mut sim, [6, 6, 0], 6);
+        assert_eq!(by_a(), 6);
+        let _of_c = join(&mut sim, &c, "c", &starts);
+        expect(&mut sim, [4, 4, 4], 4);
+
+        // The oldest member, which writes the plan, shuts down.
+        sim.wait(a.close()).unwrap();
+        assert_eq!(sim.join(of_a), Err(Error::ServiceClosed));
+        expect(&mut sim, [0, 6, 6], 4);
+        assert!(by_a() >= 10);
+
+        sim.wait(b.grow_partitions("/ingest", 16)).unwrap();
+        expect(&mut sim, [0, 8, 8], 4);
+        assert!(matches!(
+            sim.wait(b.grow_partitions("/ingest", 12)),
+            Err(Error::InvalidArgument { .. })
+        ));
+
+        sim.isolate(sim.local);
+        expect(&mut sim, [0, 16, 0], 8);
+        sim.cluster.nodes().into_iter().for_each(|node| sim.cluster.mend(sim.local, node));
+        expect(&mut sim, [0, 8, 8], 8);
+    });
+}
+
+#[test]
+fn a_job_that_ignores_its_notice_is_dropped_and_a_strategy_decides() {
+    on_member_and_remote(|mut sim| {
+        let (service, terms) = (sim.service(sim.local), Log::new());
+        let newest = |group: &Group| vec![group.members.len() - 1];
+        let options = Partitioning::new(1).notice(2 * SECOND).strategy(newest);
+        let log = terms.clone();
+        let job = move |_, term| {
+            log.push(term);
+            pending::<()>()
+        };
+        let _first = sim.spawn(service.partitions("/ingest", options.clone(), job.clone()));
+        sim.run_until(|| terms.entries().len() == 1);
+        let _second = sim.spawn(service.partitions("/ingest", options, job));
+        sim.run_for(SECOND);
+        let [old] = &terms.entries()[..] else { panic!("it moved during the notice") };
+        assert!(old.is_stopping() && old.is_held());
+        sim.run_for(SECOND + SETTLE);
+        assert!(terms.entries()[1].token() > old.token() && !old.is_held());
+        assert!(matches!(sim.wait(old.put("/late", "")), Err(Error::TermLost { .. })));
+    });
+}
+
+#[test]
+fn a_group_whose_znodes_are_deleted_starts_again() {
+    on_member_and_remote(|mut sim| {
+        let (service, starts) = (sim.service(sim.local), Log::new());
+        let _member = join(&mut sim, &service, "a", &starts);
+        for deleted in ["/ingest", "/ingest/owners", "/ingest/plan", "/ingest/members"] {
+            sim.run_for(SETTLE);
+            sim.wait(service.txn(Op::DeleteTree { path: path(deleted) }.into())).unwrap();
+            starts.take();
+            sim.run_for(2 * SECOND);
+            let routes = sim.wait(service.follow_partitions("/ingest")).unwrap();
+            assert!(
+                shares(&routes.latest()) == [12, 0, 0] && starts.take().len() >= 12,
+                "{deleted}"
+            );
+        }
+    });
+}
+
+#[test]
+fn a_blocking_job_keeps_its_partition_until_it_returns() {
+    let (_cluster, member) = Members::single();
+    let (running, other) = (AtomicU32::new(0), Service::new(member.client().clone()));
+    let options = Partitioning::new(2).notice(Duration::ZERO);
+    thread::scope(|scope| {
+        let first = scope.spawn(|| {
+            member.partitions_blocking("/ingest", options.clone(), |_, term| {
+                running.fetch_add(1, Ordering::SeqCst);
+                wait_until(|| !term.is_held());
+                thread::sleep(Duration::from_millis(100));
+                running.fetch_sub(1, Ordering::SeqCst);
+            })
+        });
+        wait_until(|| running.load(Ordering::SeqCst) == 2);
+        let second = other.partitions_blocking("/ingest", 2, |_, term| {
+            term.put("/done", "yes").wait().unwrap();
+            running.load(Ordering::SeqCst)
+        });
+        assert_eq!(second, Ok(1));
+        member.close().wait().unwrap();
+        assert_eq!(first.join().unwrap(), Err(Error::ServiceClosed));
+    });
+    assert_eq!(other.get("/done").wait(), Ok(value("yes")));
+}
