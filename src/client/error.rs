@@ -72,7 +72,8 @@ pub enum Error {
     /// The job has finished, but the cluster refused to release its lock or leadership. That stays
     /// taken until the permission is granted or the session ends; the release is retried every 5 s.
     #[error(
-        "the job finished, but its lock stays taken until a retry of the release succeeds: {0}"
+        "the job finished, but the cluster refused to release its lock, which is retried \
+         automatically: {0}"
     )]
     NotReleased(OpError),
     /// The [`Service`](crate::service::Service) was closed.

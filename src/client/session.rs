@@ -211,7 +211,8 @@ impl Session {
         States::new(self.client(), Arc::clone(self.cell()))
     }
 
-    /// Returns the reason why the session ended, or `None` if it is not known to have ended.
+    /// Returns the reason why this handle can no longer use the session, if one is known. After
+    /// [`Detach::Moved`] or [`Detach::NodeEnded`], the session and its znodes may still exist.
     #[doc(alias = "expired")]
     pub fn over(&self) -> Option<Detach> {
         self.handle.cell.over()

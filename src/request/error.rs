@@ -126,7 +126,10 @@ pub enum SubmitError {
     },
     /// The watch starts before the retained history, or in a different [`Lineage`](crate::Lineage).
     /// Read the tree again and watch from there.
-    #[error("events after {from} were compacted; the oldest zxid to resume from is {resume_at}")]
+    #[error(
+        "cannot watch from {from}: those events were compacted or belong to another lineage, and \
+         the history starts at {resume_at}; read the tree again and watch from there"
+    )]
     Compacted {
         /// The requested start of the watch.
         from: Zxid,

@@ -37,7 +37,7 @@ pub enum PlanError {
     /// The text does not start with a number.
     #[error("invalid plan {0:?}: must start with a numeric seed")]
     Seed(String),
-    /// A fault id is invalid.
+    /// A [`FaultId`] is not a kind and a number, such as `crash:0`.
     #[error(transparent)]
     Fault(#[from] FaultIdError),
 }

@@ -322,9 +322,9 @@ pub enum Ended {
     /// The store lacks a term, vote or entry that it has confirmed to a peer: it was rolled back to
     /// a copy taken after its previous boot.
     #[error(
-        "store {store} has lost a vote or acknowledged entry {index} of term {term}: it was rolled \
-         back to an older copy; the member must rejoin with an empty data directory (unless you \
-         use `Member`, remove member {id} and add a new id as a learner)"
+        "store {store} was rolled back to an older copy: it lacks a vote or log entry that it had \
+         confirmed (term {term}, index {index}); a `Member` repairs itself, otherwise remove \
+         member {id} and add a learner with a new id and an empty data directory"
     )]
     Forgot {
         /// The id of this member.

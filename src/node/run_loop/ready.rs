@@ -149,7 +149,7 @@ pub enum SnapshotWrite {
         /// The term of that entry.
         term: u64,
     },
-    /// Appends bytes to the staged snapshot.
+    /// Appends bytes to the snapshot that `Begin` started, which is not installed yet.
     Chunk {
         /// The offset of the bytes, which always equals the length staged so far.
         offset: u64,

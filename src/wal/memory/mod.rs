@@ -32,7 +32,7 @@ pub struct MemoryFs {
 
 /// A fault to inject.
 ///
-/// The number `n` in each variant counts operations from 1, starting when the fault is armed.
+/// The number `n` in each variant counts operations from 1, starting at [`MemoryFs::arm`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Fault {
