@@ -208,9 +208,10 @@ impl Recipe for Queue {
     fn acquire<'a>(&'a self, attempt: &'a Attempt) -> BoxFuture<'a, Result<Claim, Error>> {
         Box::pin(async move {
             let mut place = attempt.join(self.role, &self.path);
+            // A stale read can only miss a recipe that has just been created, and does it no harm.
+            let stored = attempt.inner().client.get(&self.path, Consistency::Local);
             let held = unless(place.blocked(), &mut place).await.ok().transpose()?;
-            // The member has applied the contender's znode, so a local read is recent enough.
-            match attempt.inner().client.get(&self.path, Consistency::Local).await {
+            match stored.await {
                 Ok((data, _)) if is_marker(&data) => {
                     return Err(conflict(&self.path, &data, "a lock or an election"));
                 }
