@@ -29,14 +29,17 @@ use crate::{
     tcp::{
         ClusterSecret, DiscoveryHandler, Streams, TcpHandle, TcpOptions, TcpTransport, is_address,
     },
-    wal::OsFs,
+    wal::{Fs, MemoryFs, OsFs},
 };
 
 /// The options of a [`Member`]. Use the same ones on every instance, and for every start.
 #[must_use = "nothing runs until `start` is called"]
 pub struct Builder {
     cluster: String,
+    fs: Arc<dyn Fs>,
     data: PathBuf,
+    /// Replaces the addresses below, which must then be unset.
+    in_process: Option<InProcess>,
     listen: String,
     advertise: Option<String>,
     founders: BTreeSet<String>,
@@ -50,11 +53,21 @@ pub struct Builder {
     logger: Logger,
 }
 
+/// The addresses and connections of a member that only this process can reach.
+#[derive(Clone, Debug)]
+pub(super) struct InProcess {
+    pub(super) address: String,
+    pub(super) founders: Vec<String>,
+    pub(super) streams: Streams,
+}
+
 impl Builder {
     pub(super) fn new(cluster: String) -> Self {
         Self {
             cluster,
+            fs: Arc::new(OsFs),
             data: PathBuf::new(),
+            in_process: None,
             listen: String::new(),
             advertise: None,
             founders: BTreeSet::new(),
@@ -68,9 +81,28 @@ impl Builder {
         }
     }
 
+    pub(super) fn standalone() -> Self {
+        let address = "standalone:1".to_owned();
+        let founders = vec![address.clone()];
+        let streams = Streams::in_process(&founders).remove(0);
+        Self::in_process("standalone", InProcess { address, founders, streams }, MemoryFs::new())
+    }
+
+    /// Returns the builder of a founder that stores its data on `disk`.
+    pub(super) fn in_process(cluster: &str, network: InProcess, disk: MemoryFs) -> Self {
+        Self {
+            fs: Arc::new(disk),
+            data: "/memory".into(),
+            in_process: Some(network),
+            found_at_once: true,
+            ..Self::new(cluster.to_owned())
+        }
+    }
+
     /// Sets the data directory, which is created if necessary. An instance that has lost its
     /// directory rejoins the cluster.
     pub fn data(mut self, dir: impl Into<PathBuf>) -> Self {
+        self.fs = Arc::new(OsFs);
         self.data = dir.into();
         self
     }
@@ -234,6 +266,10 @@ impl Builder {
     /// Fails if an option is invalid, or the port or the data directory cannot be used. A damaged
     /// store is an error only if there is no other member to replace it from.
     pub fn start(mut self) -> Result<Member, MemberError> {
+        if let Some(InProcess { address, founders, streams }) = self.in_process.take() {
+            self.check_no_address()?;
+            self = self.advertise(address).founders(founders).streams(streams);
+        }
         if self.transport.streams.is_some() && self.advertise.is_some() && self.listen.is_empty() {
             self.listen = "0.0.0.0:0".to_owned();
         }
@@ -280,7 +316,7 @@ impl Builder {
             signals,
             leaves: self.leaves,
             is_back: AtomicBool::new(false),
-            running: Mutex::new(Some(Running { thread, driver, socket })),
+            running: Arc::new(Mutex::new(Some(Running { thread, driver, socket }))),
         };
         member.wake();
         Ok(member)
@@ -303,7 +339,7 @@ impl Builder {
             nonce,
         };
         let dir = DataDir {
-            fs: Arc::new(OsFs),
+            fs: Arc::clone(&self.fs),
             path: self.data.clone(),
             cluster: ClusterId::named(&self.cluster),
             random: Box::new(|| random().map_err(|error| error.to_string())),
@@ -325,6 +361,18 @@ impl Builder {
             make_host,
             self.logger.clone(),
         )
+    }
+
+    fn check_no_address(&self) -> Result<(), MemberError> {
+        let options = [
+            ("listen", !self.listen.is_empty()),
+            ("advertise", self.advertise.is_some()),
+            ("founders", !self.founders.is_empty()),
+            ("seeds", !self.seeds.is_empty()),
+            ("streams", self.transport.streams.is_some()),
+        ];
+        let given = options.into_iter().find(|(_, is_set)| *is_set);
+        given.map_or(Ok(()), |(option, _)| Err(MemberError::InProcess { option }))
     }
 
     fn check(&self) -> Result<(), MemberError> {
@@ -396,4 +444,4 @@ fn random() -> Result<[u8; 16], MemberError> {
 }
 
 /// More voters slow down every write, and add little safety.
-const FOUNDERS_MAX: usize = 7;
+pub(super) const FOUNDERS_MAX: usize = 7;

@@ -1,9 +1,10 @@
 //! The errors of starting and running a [`Member`](super::Member).
 
-use std::{io, path::PathBuf};
+use std::{io, path::PathBuf, time::Duration};
 
 use thiserror::Error;
 
+use super::Unhealthy;
 use crate::{config::ConfigError, driver::HostError, node::Ended, tcp::TcpError, wal::WalError};
 
 /// The reason why an instance failed to start, or has stopped.
@@ -83,4 +84,29 @@ pub enum MemberError {
          It remains a member that is down: start it again, or start another instance at its address"
     )]
     StillNeeded,
+    /// An address was given for a standalone member, or for a member of a test cluster.
+    #[error(
+        "`{option}` cannot be set on a standalone member or in a test cluster, which use no \
+         network: remove it, or use `Member::builder`"
+    )]
+    InProcess {
+        /// The method of the builder that was called.
+        option: &'static str,
+    },
+    /// A test cluster would have no members, or too many.
+    #[error("invalid cluster size {actual}: must be from 1 to {max}")]
+    ClusterSize {
+        /// The requested number of members.
+        actual: usize,
+        /// The maximum.
+        max: usize,
+    },
+    /// A member of a test cluster did not become ready.
+    #[error("a member was not ready after {timeout:?}: {cause}")]
+    NotReady {
+        /// The time that it was given.
+        timeout: Duration,
+        /// Its last state.
+        cause: Box<Unhealthy>,
+    },
 }

@@ -42,8 +42,10 @@ mod runtime;
 mod service;
 mod settings;
 mod succession;
+mod test_cluster;
 #[cfg(test)]
 mod tests;
+mod transition;
 
 use std::{
     sync::{Arc, atomic::AtomicBool},
@@ -61,6 +63,8 @@ pub use self::{
     error::MemberError,
     health::{Health, Unhealthy},
     rescue::RescueError,
+    test_cluster::TestCluster,
+    transition::Transition,
 };
 #[cfg(feature = "sim")]
 pub(crate) use self::{
@@ -106,7 +110,7 @@ pub struct Member {
     /// Whether a permission to stop from before this start no longer needs to be released.
     is_back: AtomicBool,
     /// `None` once the instance has been stopped.
-    running: Mutex<Option<Running>>,
+    running: Arc<Mutex<Option<Running>>>,
 }
 
 /// The threads and sockets of an instance.
@@ -121,6 +125,22 @@ impl Member {
     /// Returns a builder for an instance of the cluster with this name.
     pub fn builder(cluster: impl Into<String>) -> Builder {
         Builder::new(cluster.into())
+    }
+
+    /// Returns a builder for a cluster of one that opens no port. For development and tests.
+    ///
+    /// The member is ready within milliseconds. It keeps its data in memory, unless you set a
+    /// directory with [`data`](Builder::data). No other member or remote client can connect to it,
+    /// and setting an address is an error. [`TestCluster`] has several members.
+    ///
+    /// ```
+    /// let member = quorate::Member::standalone().start()?;
+    /// member.put("/config/price", "12").wait()?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[doc(alias = "dev", alias = "in_memory", alias = "TestingServer")]
+    pub fn standalone() -> Builder {
+        Builder::standalone()
     }
 
     /// Returns the low-level client. A call that is made before the instance has joined its cluster
@@ -148,7 +168,7 @@ impl Member {
     ///
     /// It usually blocks for milliseconds, and for up to 7 s with a slow job and no quorum. It
     /// blocks longer if the disk hangs, or for up to the request timeout while queued writes keep
-    /// completing. In async code use `spawn_blocking`, so that jobs are still polled.
+    /// completing. In async code use [`shutdown`](Self::shutdown), so that jobs are still polled.
     ///
     /// # Errors
     ///
@@ -161,6 +181,26 @@ impl Member {
             Some(patience) => self.leave(patience),
             None => self.end(),
         }
+    }
+
+    /// Stops this instance as [`stop`](Self::stop) does, without blocking the caller.
+    ///
+    /// The shutdown begins with this call, and dropping the result does not cancel it. The runtime
+    /// keeps polling jobs in the meantime, so they end and hand over at once, even on one thread.
+    ///
+    /// ```no_run
+    /// # async fn example(member: quorate::Member) -> Result<(), quorate::member::MemberError> {
+    /// member.shutdown().await
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`stop`](Self::stop) does, or if no thread can be created.
+    pub fn shutdown(&self) -> Transition {
+        drop(self.service.close());
+        let member = self.duplicate();
+        Transition::spawn(move || member.stop())
     }
 
     /// Stops this instance as [`stop`](Self::stop) does, and removes it from the cluster.
@@ -214,6 +254,21 @@ impl Member {
         self.controller.lock().request_rescue(lost, requester, self.clock.now().mono);
         self.wake();
         outcome.recv().unwrap_or_else(|_| Err(RescueError::Ended { why: STOPPED.to_owned() }))
+    }
+
+    /// Returns a second owner of this instance. Dropping either one stops it.
+    fn duplicate(&self) -> Self {
+        Self {
+            client: self.client.clone(),
+            service: self.service.clone(),
+            clock: self.clock,
+            controller: Arc::clone(&self.controller),
+            transport: self.transport.clone(),
+            signals: self.signals.clone(),
+            leaves: self.leaves,
+            is_back: AtomicBool::new(true),
+            running: Arc::clone(&self.running),
+        }
     }
 
     fn wake(&self) {

@@ -64,10 +64,16 @@ impl Stream {
     #[cfg(feature = "tcp")]
     pub(crate) fn pair() -> io::Result<(Self, std::os::unix::net::UnixStream)> {
         let (own, other) = std::os::unix::net::UnixStream::pair()?;
-        own.set_nonblocking(true)?;
-        let mut stream = Self::new(TcpStream::from_std(std::os::fd::OwnedFd::from(own).into()));
+        Ok((Self::paired(own)?, other))
+    }
+
+    /// Wraps one of a pair of Unix sockets.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn paired(socket: std::os::unix::net::UnixStream) -> io::Result<Self> {
+        socket.set_nonblocking(true)?;
+        let mut stream = Self::new(TcpStream::from_std(std::os::fd::OwnedFd::from(socket).into()));
         stream.socket.is_paired = true;
-        Ok((stream, other))
+        Ok(stream)
     }
 
     /// Registers the socket with the event loop, which reports its events under `number`.

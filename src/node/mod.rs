@@ -189,7 +189,10 @@ impl Node {
             leadership.tick(passed_us, committed);
         }
         if self.identity.takes_part() && !self.is_out() {
-            self.consensus.tick();
+            let has_campaigned = self.elects_itself() && self.consensus.campaign().is_ok();
+            if !has_campaigned {
+                self.consensus.tick();
+            }
         }
         self.tick_waiting();
         self.tick_leaderless();

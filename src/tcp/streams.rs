@@ -4,7 +4,7 @@
 //! application copies between the other and its own stream.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque},
     fmt, io,
     net::{Ipv4Addr, SocketAddr},
     os::unix::net::UnixStream,
@@ -93,18 +93,21 @@ impl Streams {
     pub fn accept(&self, peer: impl Into<Option<SocketAddr>>) -> io::Result<UnixStream> {
         let peer = peer.into().unwrap_or(UNKNOWN_ADDRESS);
         let (own, theirs) = Stream::pair()?;
-        let mut backlog = self.backlog.lock();
-        let Some(Backlog { connections, waker }) = backlog.as_mut() else {
-            let message = "no running member uses these streams";
-            return Err(io::Error::new(io::ErrorKind::NotConnected, message));
-        };
-        if connections.len() >= BACKLOG_MAX {
-            let message = format!("{BACKLOG_MAX} connections are already waiting for the member");
-            return Err(io::Error::new(io::ErrorKind::ConnectionRefused, message));
-        }
-        connections.push_back((own, peer));
-        waker.iter().for_each(ServiceWaker::wake);
+        enqueue(&self.backlog, own, peer)?;
         Ok(theirs)
+    }
+
+    /// Returns one source for each address. They dial each other directly, without forwarding.
+    pub(crate) fn in_process(addresses: &[String]) -> Vec<Self> {
+        let backlogs: Vec<Arc<Mutex<_>>> = addresses.iter().map(|_| Arc::default()).collect();
+        let routes: BTreeMap<_, _> = addresses.iter().cloned().zip(backlogs.clone()).collect();
+        let dial: Arc<Dial> = Arc::new(move |address, socket| {
+            if let Some((backlog, stream)) = routes.get(&address).zip(Stream::paired(socket).ok()) {
+                // The dialer sees a failure as a closed connection.
+                let _ = enqueue(backlog, stream, UNKNOWN_ADDRESS);
+            }
+        });
+        backlogs.into_iter().map(|backlog| Self { dial: Arc::clone(&dial), backlog }).collect()
     }
 
     /// Asks the application for a connection to `address`.
@@ -154,6 +157,21 @@ impl fmt::Debug for Streams {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Streams").finish_non_exhaustive()
     }
+}
+
+fn enqueue(backlog: &Mutex<Option<Backlog>>, stream: Stream, peer: SocketAddr) -> io::Result<()> {
+    let mut backlog = backlog.lock();
+    let Some(Backlog { connections, waker }) = backlog.as_mut() else {
+        let message = "no running member uses these streams";
+        return Err(io::Error::new(io::ErrorKind::NotConnected, message));
+    };
+    if connections.len() >= BACKLOG_MAX {
+        let message = format!("{BACKLOG_MAX} connections are already waiting for the member");
+        return Err(io::Error::new(io::ErrorKind::ConnectionRefused, message));
+    }
+    connections.push_back((stream, peer));
+    waker.iter().for_each(ServiceWaker::wake);
+    Ok(())
 }
 
 /// The stand-in for an address that the application has not given.

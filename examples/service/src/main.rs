@@ -30,7 +30,7 @@ use quorate::{
 use tokio::{
     select,
     signal::unix::{SignalKind, signal},
-    task::{spawn, spawn_blocking},
+    task::spawn,
     time::sleep,
 };
 
@@ -65,7 +65,7 @@ async fn run() -> Result<(), Box<dyn Error>> {
         println!("{why}");
         select! {
             () = sleep(Duration::from_secs(1)) => {}
-            _ = terminated.recv() => return stop(member).await,
+            _ = terminated.recv() => return Ok(member.shutdown().await?),
         }
     }
     let _here = member.register("/instances", listen.clone()).await?;
@@ -82,12 +82,7 @@ async fn run() -> Result<(), Box<dyn Error>> {
         }
     }
     job.abort();
-    stop(member).await
-}
-
-/// Hands over to the other instances and stops. This blocks, so it runs on a separate thread.
-async fn stop(member: Arc<Member>) -> Result<(), Box<dyn Error>> {
-    Ok(spawn_blocking(move || member.stop()).await??)
+    Ok(member.shutdown().await?)
 }
 
 /// Increments a counter. The future is dropped as soon as this instance loses leadership.

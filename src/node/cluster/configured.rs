@@ -215,6 +215,17 @@ impl Node {
             && !self.membership.removed.contains(&id)
     }
 
+    /// Returns whether this member campaigns without waiting for its election timeout.
+    ///
+    /// A sole voter with configured peers outside its cluster waits, so that they can report a
+    /// conflict before it accepts a write.
+    pub(in crate::node) fn elects_itself(&self) -> bool {
+        !self.is_leader()
+            && self.is_sole_voter()
+            && self.config.configured_voters <= 1
+            && !self.configured_members().into_iter().any(|id| self.is_outsider(id))
+    }
+
     fn is_sole_voter(&self) -> bool {
         let voters = self.membership.members.iter().filter(|(_, member)| member.voter);
         voters.map(|(id, _)| id).eq([&self.config.id])

@@ -53,6 +53,22 @@ fn rule_1_a_sole_founder_listens_first() {
 }
 
 #[test]
+fn a_sole_voter_elects_itself_in_its_first_tick_unless_it_expects_others() {
+    let mut cluster = Cluster::new(1);
+    cluster.run(1);
+    assert_eq!(cluster.leader(), Some(id(1)));
+    cluster.restart(id(1));
+    cluster.run(1);
+    assert_eq!(cluster.leader(), Some(id(1)));
+
+    cluster.configure = |_, config| config.configured_members((1..=3).map(id));
+    cluster.restart(id(1));
+    cluster.run(5);
+    assert_eq!(cluster.leader(), None);
+    cluster.elect();
+}
+
+#[test]
 fn rule_1_a_founder_that_lost_its_disk_founds_no_second_cluster() {
     // Its messages may be lost, because it knows no addresses.
     for is_heard in [true, false] {

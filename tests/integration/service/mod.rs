@@ -13,6 +13,7 @@
 mod embedding;
 mod fixture;
 mod followers;
+mod in_process;
 mod locks;
 mod memory;
 mod remote;

@@ -1,0 +1,65 @@
+//! Starting and stopping members without blocking the caller.
+
+use std::{
+    fmt,
+    future::Future,
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    pin::Pin,
+    task::{Context, Poll},
+    thread,
+};
+
+use super::MemberError;
+use crate::client::{Completion, Error};
+
+/// A start or stop of members that is in progress. Await it on any runtime, or call
+/// [`wait`](Self::wait).
+///
+/// The work runs on a thread of its own. Dropping this does not cancel it.
+#[must_use = "the work continues in the background, and may fail"]
+pub struct Transition<T = ()>(Completion<Outcome<T>>);
+
+/// The result of the work, or its panic.
+type Outcome<T> = thread::Result<Result<T, MemberError>>;
+
+impl<T> Transition<T> {
+    pub(super) fn spawn(work: impl FnOnce() -> Result<T, MemberError> + Send + 'static) -> Self
+    where
+        T: Send + 'static,
+    {
+        let (completion, promise) = Completion::pair();
+        let thread = thread::Builder::new().name("quorate-transition".to_owned());
+        match thread.spawn(move || promise.fill(Ok(catch_unwind(AssertUnwindSafe(work))))) {
+            Ok(_) => Self(completion),
+            Err(error) => Self(Completion::ready(Ok(Ok(Err(MemberError::Thread(error)))))),
+        }
+    }
+
+    /// Blocks until the work has finished.
+    ///
+    /// # Errors
+    ///
+    /// Fails as the call that returned this describes.
+    pub fn wait(self) -> Result<T, MemberError> {
+        finish(self.0.wait())
+    }
+}
+
+impl<T> Future for Transition<T> {
+    type Output = Result<T, MemberError>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        Pin::new(&mut self.0).poll(cx).map(finish)
+    }
+}
+
+impl<T> fmt::Debug for Transition<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Transition").field("done", &self.0.is_done()).finish()
+    }
+}
+
+fn finish<T>(outcome: Result<Outcome<T>, Error>) -> Result<T, MemberError> {
+    let outcome = outcome.expect("a `Transition` must not be used after it has completed");
+    outcome.unwrap_or_else(|panic| resume_unwind(panic))
+}

@@ -1,0 +1,142 @@
+//! Standalone members, test clusters, and stopping a member from async code.
+
+use std::{
+    future::pending,
+    time::{Duration, Instant},
+};
+
+use quorate::{
+    Member,
+    client::Error,
+    member::{MemberError, TestCluster},
+    service::Service,
+};
+use tokio::{sync::oneshot, task::JoinHandle, time::timeout};
+
+use super::fixture::{DEADLINE, LONG_TTL, Members};
+
+/// Spawns a job that holds `/lock` until it is dropped, and waits until it runs.
+async fn hold_lock(service: &Service) -> JoinHandle<Result<(), Error>> {
+    let (started, has_started) = oneshot::channel();
+    let job = tokio::spawn(service.with_lock("/lock", move |_| {
+        started.send(()).unwrap();
+        pending()
+    }));
+    has_started.await.unwrap();
+    job
+}
+
+#[tokio::test]
+async fn shutdown_lets_jobs_on_the_same_thread_end_and_hands_over() {
+    let cluster = TestCluster::start_with(3, |_, it| it.session_ttl(LONG_TTL)).await.unwrap();
+    let member = cluster.member(0);
+    let job = hold_lock(member.service()).await;
+    let shutdown = member.shutdown();
+    assert_eq!(member.put("/late", "").await, Err(Error::ServiceClosed));
+    shutdown.await.unwrap();
+    assert!(job.is_finished());
+    // If the job had not been polled, the session would be left to expire.
+    timeout(DEADLINE, hold_lock(cluster.member(1).service())).await.unwrap();
+    member.shutdown().await.unwrap();
+}
+
+#[test]
+fn shutdown_can_be_waited_for_and_is_not_cancelled_by_a_drop() {
+    let member = Member::standalone().start().unwrap();
+    member.shutdown().wait().unwrap();
+    assert!(member.health().alive.is_err());
+
+    let member = Member::standalone().start().unwrap();
+    drop(member.shutdown());
+    testkit::wait::until("the stop", || member.health().alive.is_err());
+}
+
+#[test]
+fn a_standalone_member_keeps_its_data_only_in_a_directory() {
+    let data = tempfile::tempdir().unwrap();
+    for (directory, expected) in [(None, None), (Some(data.path()), Some("12".into()))] {
+        let start = || {
+            let since = Instant::now();
+            // A member that waited for an election timeout would fail its requests.
+            let builder = Member::standalone().configure(|config| config.election_ticks(10_000));
+            let builder = directory.into_iter().fold(builder, |builder, it| builder.data(it));
+            let member = builder.start().unwrap();
+            let value = member.get("/price").wait().unwrap();
+            println!("first read after {:?}, in {directory:?}", since.elapsed());
+            (member, value)
+        };
+        let (member, value) = start();
+        assert_eq!(value, None);
+        member.put("/price", "12").wait().unwrap();
+        assert_eq!(member.transport().local_addr().port(), 0);
+        drop(member);
+        assert_eq!(start().1, expected);
+    }
+}
+
+#[test]
+fn a_standalone_member_refuses_addresses_and_the_data_of_a_cluster() {
+    let refused = [
+        ("listen", Member::standalone().listen("127.0.0.1:0")),
+        ("advertise", Member::standalone().advertise("a:1")),
+        ("founders", Member::standalone().founders(["a:1"])),
+        ("seeds", Member::standalone().seeds(["a:1"])),
+    ];
+    for (name, builder) in refused {
+        let error = builder.start().unwrap_err();
+        assert!(matches!(error, MemberError::InProcess { option } if option == name), "{error}");
+    }
+    assert!(matches!(Member::standalone().data("").start(), Err(MemberError::NoDirectory)));
+
+    let (cluster, _founder) = Members::single();
+    let data = tempfile::tempdir().unwrap();
+    let learner = cluster.builder("").data(data.path()).start().unwrap();
+    learner.put("/price", "12").wait().unwrap();
+    drop(learner);
+    let error = Member::standalone().data(data.path()).start().unwrap_err();
+    assert!(matches!(error, MemberError::Store(_)), "{error}");
+}
+
+#[tokio::test]
+async fn a_test_cluster_keeps_its_data_across_restarts() {
+    let cluster = TestCluster::start(3).await.unwrap();
+    let remote = Service::new(cluster.connect().start().unwrap());
+    remote.put("/price", "12").await.unwrap();
+    for index in 0..3 {
+        cluster.stop(index).await.unwrap();
+    }
+    assert!(cluster.member(0).get("/price").await.is_err());
+    for index in 0..2 {
+        cluster.restart(index).await.unwrap();
+    }
+    assert_eq!(cluster.member(1).get("/price").await.unwrap(), Some("12".into()));
+
+    let running = cluster.member(0);
+    let job = hold_lock(running.service()).await;
+    let restarted = cluster.restart(0).await.unwrap();
+    assert!(job.await.unwrap().is_err() && running.health().alive.is_err());
+    restarted.put("/price", "13").await.unwrap();
+    assert_eq!(remote.get("/price").await.unwrap(), Some("13".into()));
+}
+
+#[tokio::test]
+async fn dropping_a_test_cluster_stops_its_members_without_blocking() {
+    let cluster = TestCluster::start(1).await.unwrap();
+    let member = cluster.member(0);
+    let job = hold_lock(member.service()).await;
+    drop(cluster);
+    // The member waits for the job, which this thread has not polled yet.
+    assert!(member.health().alive.is_ok());
+    assert!(job.await.unwrap().is_err());
+    while member.health().alive.is_ok() {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+#[test]
+fn the_size_of_a_test_cluster_is_checked() {
+    for count in [0, 8, usize::MAX] {
+        let error = TestCluster::start(count).wait().unwrap_err();
+        assert!(matches!(error, MemberError::ClusterSize { actual, max: 7 } if actual == count));
+    }
+}
