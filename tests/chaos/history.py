@@ -7,6 +7,8 @@ operation is recorded after its response has arrived.
     held COUNTER TOKEN BEFORE   the counter's lock was held at some moment between BEFORE and TIME
     lead TOKEN VALUE            the elected leader has incremented the counter `lead`
     lock TOKEN VALUE            the holder of the mutex has incremented the counter `lock`
+    partN TOKEN VALUE           the owner of partition N has incremented the counter `partN`
+    owners ID...                a follower shows these owners of the partitions; `-` is none
     read BEGAN VALUE            a linearizable read of the counter `lead`
     follow VALUE                a follower of the counter `lead` shows this value
     append BEGAN VALUE          an append was acknowledged
@@ -24,6 +26,11 @@ Each check takes the events of all machines, sorted by time, and yields a messag
 import bisect
 import itertools
 from typing import NamedTuple
+
+# The same number as in worker.rs.
+PARTITIONS = [f"part{number}" for number in range(8)]
+# Each is written only under its own leadership, lock or partition.
+COUNTERS = ["lead", "lock", *PARTITIONS]
 
 
 class Event(NamedTuple):
@@ -47,9 +54,15 @@ def of_kind(events, kind):
     return [event for event in events if event.kind == kind]
 
 
+def is_balanced(owners, processes):
+    """Returns whether all partitions belong to `processes`, in shares that differ by at most 1."""
+    shares = [owners.count(process) for process in processes]
+    return sum(shares) == len(owners) == len(PARTITIONS) and max(shares) - min(shares) <= 1
+
+
 def check_mutual_exclusion(events):
     """A token has one holder, and its holder is done before that of a higher token begins."""
-    spans = {"lead": {}, "lock": {}}
+    spans = {counter: {} for counter in COUNTERS}
     for event in of_kind(events, "held"):
         counter, token, before = event.words
         # The lock was certainly held from the first TIME to the last BEFORE.
@@ -71,7 +84,7 @@ def check_mutual_exclusion(events):
 
 def check_counters(events):
     """No increment is lost, and tokens do not decrease as a counter grows."""
-    for counter in "lead", "lock":
+    for counter in COUNTERS:
         writes = sorted((int(it.words[1]), int(it.words[0])) for it in of_kind(events, counter))
         for (value, token), (next_value, next_token) in itertools.pairwise(writes):
             if value == next_value:

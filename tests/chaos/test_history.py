@@ -2,7 +2,7 @@
 
 import unittest
 
-from history import Event, violations
+from history import Event, is_balanced, violations
 
 VALID = """
 a 1.0 start a.1
@@ -21,6 +21,11 @@ b 7.0 append 6.9 y
 b 7.1 refused r denied
 b 7.2 unknown u timeout
 b 7.3 unknown v timeout
+a 7.4 held part0 20 7.3
+b 7.4 held part1 20 7.3
+a 7.5 part0 20 1
+b 7.6 held part0 22 7.5
+b 7.7 part0 22 2
 - 8.0 final_read
 b 8.1 append 8.0 z
 a 8.2 values x y u
@@ -58,6 +63,21 @@ class HistoryTest(unittest.TestCase):
 
     def test_write_with_an_old_token(self):
         self.assert_rejected(VALID + "a 9.0 lead 7 3", "token 7 wrote 3 after token 9")
+
+    def test_two_owners_of_a_partition(self):
+        self.assert_rejected(VALID + "a 7.9 held part0 20 7.8", "part0: (20, 'a') still held")
+
+    def test_owner_with_an_older_token(self):
+        text = VALID + "b 7.9 held part1 20 7.8\nc 9.0 held part1 19 8.9"
+        self.assert_rejected(text, "part1: (19, 'c') still held")
+
+    def test_lost_checkpoint(self):
+        self.assert_rejected(VALID + "b 9.0 part0 22 1", "part0: the value 1")
+
+    def test_balance(self):
+        self.assertTrue(is_balanced(list("aaabbbcc"), "abc"))
+        for owners in "aaaabbcc", "aaabbcc-", "aaabbccd", "aabbcc", "":
+            self.assertFalse(is_balanced(list(owners), "abc"), owners)
 
     def test_stale_read(self):
         self.assert_rejected(VALID + "c 9.0 read 4.6 1", "stale read")

@@ -34,7 +34,7 @@ use quorate::{
     CreateMode, List, Member, Path,
     client::{Client, Error},
     node::Consistency,
-    service::{Service, Term},
+    service::{Assignment, Partitioning, Service, Term},
     tcp::ClusterSecret,
 };
 use rustix::time::{ClockId, clock_gettime};
@@ -42,7 +42,7 @@ use slog::{KV as _, Logger};
 use tokio::{
     select,
     signal::unix::{SignalKind, signal},
-    task::{spawn, spawn_blocking},
+    task::spawn,
     time::sleep,
 };
 
@@ -53,6 +53,10 @@ macro_rules! record {
 
 /// Set by SIGUSR2, so that all readers of a counter converge on its last value.
 static COUNTERS_STOPPED: AtomicBool = AtomicBool::new(false);
+
+/// The same as in `history.py`.
+const PARTITIONS: u32 = 8;
+const HELD_INTERVAL: Duration = Duration::from_millis(50);
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
@@ -82,7 +86,7 @@ async fn run() -> Result<(), Box<dyn StdError>> {
         (None, Service::new(Client::connect(founders.split(',')).logger(logger).start()?))
     };
     let worker = Worker { service: service.clone(), id, pace };
-    for workload in ["lead", "lock", "append", "put", "read", "follow"] {
+    for workload in ["lead", "lock", "append", "put", "read", "follow", "own", "route"] {
         spawn(worker.clone().run(workload));
     }
 
@@ -98,7 +102,7 @@ async fn run() -> Result<(), Box<dyn StdError>> {
     }
     record!("stopping");
     match member {
-        Some(member) => spawn_blocking(move || member.stop()).await??,
+        Some(member) => member.shutdown().await?,
         None => service.close().await?,
     }
     record!("stopped");
@@ -182,6 +186,8 @@ impl Worker {
                 "append" => self.append().await,
                 "put" => self.put().await,
                 "read" => self.read().await,
+                "own" => self.own().await,
+                "route" => self.route().await,
                 _ => self.follow().await,
             };
             if let Err(error) = result {
@@ -203,7 +209,7 @@ impl Worker {
                         sleep(worker.pace).await;
                     }
                 };
-                select! { biased; () = record_held("lead", &term) => {}, () = count => {} }
+                select! { biased; () = record_held("lead", &term, HELD_INTERVAL) => {}, () = count => {} }
             }
         };
         self.service.lead("/leader", job).await
@@ -214,11 +220,41 @@ impl Worker {
         let worker = self.clone();
         let job = |term: Term| async move {
             let count = worker.increment("lock", &term);
-            select! { biased; () = record_held("lock", &term) => {}, () = count => {} }
+            select! { biased; () = record_held("lock", &term, HELD_INTERVAL) => {}, () = count => {} }
         };
         self.service.with_lock("/mutex", job).await?;
         sleep(self.pace * 2).await;
         Ok(())
+    }
+
+    /// Increments the counter `/partN` of each partition that this process owns.
+    async fn own(&self) -> Result<(), Error> {
+        let worker = self.clone();
+        let job = move |partition: u32, term: Term| async move {
+            let counter = format!("part{partition}");
+            let count = async {
+                while !term.is_stopping() {
+                    worker.increment(&counter, &term).await;
+                    select! { () = sleep(worker.pace * 4) => {}, () = term.stopping() => {} }
+                }
+                // The checkpoint, which the next owner must see.
+                worker.increment(&counter, &term).await;
+            };
+            let held = record_held(&counter, &term, HELD_INTERVAL * 2);
+            select! { biased; () = held => {}, () = count => {} }
+        };
+        let partitioning = Partitioning::new(PARTITIONS).address(self.id.clone());
+        self.service.partitions("/partitions", partitioning, job).await
+    }
+
+    /// Follows the owners of the partitions.
+    async fn route(&self) -> Result<(), Error> {
+        let assignment = self.service.follow_partitions("/partitions").await?;
+        record!("owners {}", owners(&assignment.get()));
+        loop {
+            let changed = assignment.changed().await?;
+            record!("owners {}", owners(&changed));
+        }
     }
 
     /// Reads a counter and writes the next value. Only mutual exclusion makes this atomic.
@@ -293,14 +329,20 @@ impl Worker {
 }
 
 /// Records repeatedly that the term was held at some moment between two times.
-async fn record_held(counter: &str, term: &Term) {
+async fn record_held(counter: &str, term: &Term, interval: Duration) {
     loop {
         let before = now();
         if term.is_held() {
             record!("held {counter} {} {before:.6}", term.token().as_u64());
         }
-        sleep(Duration::from_millis(50)).await;
+        sleep(interval).await;
     }
+}
+
+/// Lists the owner of each partition, or `-` if it has none.
+fn owners(assignment: &Assignment) -> String {
+    let owner = |partition| assignment.owner(partition).map_or("-".into(), |it| text(it.address()));
+    (0..assignment.count()).map(owner).collect::<Vec<_>>().join(" ")
 }
 
 async fn appended_values(client: &Client) -> Result<Vec<String>, Error> {

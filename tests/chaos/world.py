@@ -199,6 +199,16 @@ class World:
         failing["living"] = [
             it for it in self.active if sorted(it.latest("living").words) != registry
         ]
+        failing["owners"] = [
+            it for it in self.active if not history.is_balanced(it.latest("owners").words, registry)
+        ]
+        # A partition counts as owned once the machine that the assignment names has written to it.
+        owners = dict(zip(history.PARTITIONS, self.active[0].latest("owners").words))
+        failing["partitions"] = [
+            it for it in self.active
+            if any(owner == f"{it.name}.{it.process.pid}" and it.latest(partition).time <= since
+                   for partition, owner in owners.items())
+        ]
         failing["membership"] = [
             it for it in self.founders if not membership.items() <= it.status().items()
         ]
@@ -253,6 +263,8 @@ class World:
         """Returns the violations in the history so far."""
         events = self.events()
         counts = collections.Counter(event.kind for event in events)
-        kinds = ("lead", "lock", "read", "follow", "append", "refused", "unknown", "values")
+        counts["partition"] = sum(counts[partition] for partition in history.PARTITIONS)
+        kinds = ("lead", "lock", "partition", "read", "follow", "append", "refused", "unknown",
+                 "values")
         self.log("history: " + ", ".join(f"{counts[kind]} {kind}" for kind in kinds))
         return history.violations(events)

@@ -1,12 +1,37 @@
-"""kazoo's side of a lock and an election that handles of this crate want, too: see contention.rs.
+"""kazoo's side of the tests in tests/zookeeper/interop.rs.
 
 contend.py HOSTS lock PATH COUNT ROUNDS   adds 1 to the node COUNT, ROUNDS times, under the lock PATH
 contend.py HOSTS elect PATH UNTIL         stands for election once, and leads until UNTIL is there
+contend.py HOSTS commands LIMIT           runs the commands on its input, and prints true or false
+
+The commands are `acquire CLAIM PATH MILLISECONDS` and `release CLAIM PATH`. A claim is `Read`,
+`Write`, or a `Permit` of a semaphore with LIMIT permits.
 """
 import sys
 import threading
 
 from kazoo.client import KazooClient
+from kazoo.exceptions import LockTimeout
+
+
+def run_commands(zk, limit):
+    recipes = {
+        "Read": zk.ReadLock,
+        "Write": zk.WriteLock,
+        "Permit": lambda path: zk.Semaphore(path, max_leases=limit),
+    }
+    held = {}
+    for line in sys.stdin:
+        command, claim, path, *milliseconds = line.split()
+        if command == "acquire":
+            held[claim, path] = recipes[claim](path)
+            try:
+                result = held[claim, path].acquire(timeout=int(milliseconds[0]) / 1000)
+            except LockTimeout:
+                result = False
+        else:
+            result = held.pop((claim, path)).release()
+        print("true" if result else "false", flush=True)
 
 
 def main():
@@ -20,6 +45,8 @@ def main():
                 zk.sync(count)
                 data, stat = zk.get(count)
                 zk.set(count, b"%d" % (int(data) + 1), version=stat.version)
+    elif what == "commands":
+        run_commands(zk, int(sys.argv[3]))
     else:
         until = sys.argv[4]
 

@@ -58,7 +58,7 @@ noted() {
     done || echo "$members FAILED ${*##*/} does not end well" >>"$results"
 }
 
-# A lock and an election of both worlds.
+# Locks, elections and semaphores that those clients share with handles of this crate.
 mixed() {
     local client said
     export QUORATE_KAZOO=$INTEROP_PYTHON QUORATE_CURATOR=$classes

@@ -1,4 +1,4 @@
-//! kazoo and Curator contend with handles of this crate for a lock and an election.
+//! kazoo and Curator contend with handles of this crate for locks, elections and semaphores.
 //!
 //! `tests/interop/run.sh` provides the clients and runs these tests. A plain `cargo test` does not.
 #![allow(clippy::disallowed_methods)] // real clocks
@@ -6,6 +6,7 @@
 #[expect(dead_code, reason = "`clients.rs` uses the rest")]
 mod cluster;
 mod contenders;
+mod shared_holders;
 
 use std::{env, process::Command, sync::Arc};
 
@@ -17,27 +18,33 @@ use crate::{
     contenders::{Protected, ROUNDS, lock_as_handle, session},
 };
 
-/// `QUORATE_KAZOO` must name a Python interpreter that has kazoo.
 #[test]
 fn kazoo_and_handles_serve_in_turn() {
-    let python = required_variable("QUORATE_KAZOO");
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../interop/contend.py");
-    let layouts = [Layout::Kazoo, Layout::Curator, Layout::Kazoo];
-    serve_in_turn("kazoo", layouts, &[&python, script]);
+    serve_in_turn("kazoo", [Layout::Kazoo, Layout::Curator, Layout::Kazoo], &kazoo());
 }
 
-/// `QUORATE_CURATOR` must be a class path with Apache Curator and `tests/interop/curator`.
 #[test]
 fn curator_and_handles_serve_in_turn() {
-    let classes = required_variable("QUORATE_CURATOR");
-    serve_in_turn("curator", [Layout::Curator; MEMBERS], &["java", "-cp", &classes, "Contend"]);
+    serve_in_turn("curator", [Layout::Curator; MEMBERS], &curator());
+}
+
+/// Returns the command for kazoo. `QUORATE_KAZOO` must name a Python interpreter that has it.
+fn kazoo() -> Vec<String> {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../interop/contend.py");
+    vec![required_variable("QUORATE_KAZOO"), script.into()]
+}
+
+/// Returns the command for Curator. `QUORATE_CURATOR` must be a class path that has it and
+/// `tests/interop/curator`.
+fn curator() -> Vec<String> {
+    vec!["java".into(), "-cp".into(), required_variable("QUORATE_CURATOR"), "Contend".into()]
 }
 
 /// A program, whose proposal is `name`, and handles of these layouts want a lock and an election.
-fn serve_in_turn(name: &str, layouts: [Layout; MEMBERS], program: &[&str]) {
+fn serve_in_turn(name: &str, layouts: [Layout; MEMBERS], program: &[String]) {
     let cluster = Cluster::start();
     let spawn = |arguments: &[&str]| {
-        let mut command = Command::new(program[0]);
+        let mut command = Command::new(&program[0]);
         command.args(&program[1..]).arg(cluster.all()).args(arguments);
         command.spawn().expect("it starts")
     };

@@ -1,19 +1,27 @@
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import java.io.BufferedReader;
+import java.io.InputStreamReader;
+import java.util.HashMap;
+import java.util.Map;
 import java.util.concurrent.TimeUnit;
 import org.apache.curator.framework.CuratorFramework;
 import org.apache.curator.framework.CuratorFrameworkFactory;
 import org.apache.curator.framework.recipes.leader.LeaderLatch;
 import org.apache.curator.framework.recipes.locks.InterProcessMutex;
+import org.apache.curator.framework.recipes.locks.InterProcessReadWriteLock;
+import org.apache.curator.framework.recipes.locks.InterProcessSemaphoreV2;
+import org.apache.curator.framework.recipes.locks.Lease;
 import org.apache.curator.retry.RetryNTimes;
 import org.apache.zookeeper.data.Stat;
 
 /**
- * Curator's side of a lock and an election that handles of this crate want, too: see contention.rs.
+ * Curator's side of the tests in tests/zookeeper/interop.rs.
  *
  * <pre>
  * Contend HOSTS lock PATH COUNT ROUNDS   adds 1 to COUNT, ROUNDS times, under the lock PATH
  * Contend HOSTS elect PATH UNTIL         stands for election, and leads until UNTIL is there
+ * Contend HOSTS commands LIMIT           runs the commands that contend.py describes
  * </pre>
  */
 final class Contend {
@@ -23,6 +31,8 @@ final class Contend {
             client.start();
             if (arguments[1].equals("lock")) {
                 lock(client, arguments[2], arguments[3], Integer.parseInt(arguments[4]));
+            } else if (arguments[1].equals("commands")) {
+                runCommands(client, Integer.parseInt(arguments[2]));
             } else {
                 elect(client, arguments[2], arguments[3]);
             }
@@ -40,6 +50,37 @@ final class Contend {
             String next = String.valueOf(Integer.parseInt(new String(data, UTF_8)) + 1);
             client.setData().withVersion(stat.getVersion()).forPath(count, next.getBytes(UTF_8));
             lock.release();
+        }
+    }
+
+    /** A writer that acquires the read lock of the same path, and then releases, downgrades. */
+    private static void runCommands(CuratorFramework client, int limit) throws Exception {
+        Map<String, InterProcessReadWriteLock> locks = new HashMap<>();
+        Map<String, Lease> leases = new HashMap<>();
+        BufferedReader input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
+        for (String line = input.readLine(); line != null; line = input.readLine()) {
+            String[] words = line.split(" ");
+            boolean acquires = words[0].equals("acquire");
+            String path = words[2];
+            long milliseconds = acquires ? Long.parseLong(words[3]) : 0;
+            boolean result = true;
+            if (!words[1].equals("Permit")) {
+                InterProcessReadWriteLock both =
+                        locks.computeIfAbsent(path, it -> new InterProcessReadWriteLock(client, it));
+                InterProcessMutex lock = words[1].equals("Read") ? both.readLock() : both.writeLock();
+                if (acquires) {
+                    result = lock.acquire(milliseconds, TimeUnit.MILLISECONDS);
+                } else {
+                    lock.release();
+                }
+            } else if (acquires) {
+                InterProcessSemaphoreV2 semaphore = new InterProcessSemaphoreV2(client, path, limit);
+                leases.put(path, semaphore.acquire(milliseconds, TimeUnit.MILLISECONDS));
+                result = leases.get(path) != null;
+            } else {
+                leases.remove(path).close();
+            }
+            System.out.println(result);
         }
     }
 

@@ -1,0 +1,255 @@
+//! kazoo and Curator contend with services of this crate for a semaphore and a read-write lock.
+
+use std::{
+    io::{BufRead as _, BufReader, Write as _},
+    process::{Child, ChildStdout, Command, Stdio},
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
+    time::Duration,
+};
+
+use quorate::{Consistency, Error, Service, recipes::Layout};
+use testkit::wait::{self, DEADLINE};
+
+use crate::{
+    cluster::{Cluster, MEMBERS, path},
+    contenders::ROUNDS,
+    curator, kazoo,
+};
+
+#[test]
+fn kazoo_shares_a_semaphore_and_a_read_write_lock() {
+    Contenders::start(Layout::Kazoo, &kazoo()).check_all();
+}
+
+#[test]
+fn curator_shares_a_semaphore_and_a_read_write_lock() {
+    let contenders = Contenders::start(Layout::Curator, &curator());
+    contenders.check_all();
+    contenders.check_downgrade();
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Claim {
+    Permit,
+    Read,
+    Write,
+}
+
+/// Two processes of the other library, and a service on each member.
+struct Contenders {
+    foreign: [Program; 2],
+    own: [Service; MEMBERS],
+    cluster: Cluster,
+}
+
+impl Contenders {
+    fn start(layout: Layout, program: &[String]) -> Self {
+        let cluster = Cluster::start();
+        let service = |at| Service::new(cluster.handle(at).clone()).with_layout(layout);
+        let foreign = [(); 2].map(|()| Program::start(program, &cluster.all()));
+        Self { foreign, own: std::array::from_fn(service), cluster }
+    }
+
+    fn check_all(&self) {
+        self.check_limit();
+        self.check_exclusion();
+        self.check_order();
+        self.contend("/busy/permits", &[Claim::Permit]);
+        self.contend("/busy/shared", &[Claim::Read, Claim::Write, Claim::Read]);
+    }
+
+    /// Each library counts the permits of the other, whichever has created the semaphore.
+    fn check_limit(&self) {
+        let ([foreign, foreign_too], [own, own_too, _]) = (&self.foreign, &self.own);
+        let orders: [[&dyn Contender; LIMIT + 1]; 4] = [
+            [foreign, foreign_too, own],
+            [own, own_too, foreign],
+            [foreign, own, foreign_too],
+            [own, foreign, own_too],
+        ];
+        for (number, [first, second, third]) in orders.into_iter().enumerate() {
+            let at = &format!("/limit/{number}");
+            first.hold(Claim::Permit, at, &|| {
+                second.hold(Claim::Permit, at, &|| third.is_refused(Claim::Permit, at));
+                third.hold(Claim::Permit, at, &|| {});
+            });
+        }
+    }
+
+    fn check_exclusion(&self) {
+        let (foreign, own): (&dyn Contender, &dyn Contender) = (&self.foreign[0], &self.own[0]);
+        let at = "/exclusion";
+        for (first, second) in [(foreign, own), (own, foreign)] {
+            first.hold(Claim::Read, at, &|| {
+                second.hold(Claim::Read, at, &|| {});
+                second.is_refused(Claim::Write, at);
+            });
+            first.hold(Claim::Write, at, &|| {
+                second.is_refused(Claim::Read, at);
+                second.is_refused(Claim::Write, at);
+            });
+        }
+    }
+
+    /// A reader does not overtake a waiting writer of the other library.
+    fn check_order(&self) {
+        let (foreign, own): (&dyn Contender, &dyn Contender) = (&self.foreign[0], &self.own[0]);
+        for (at, writer, reader) in [("/order/0", foreign, own), ("/order/1", own, foreign)] {
+            thread::scope(|scope| {
+                self.own[1].hold(Claim::Read, at, &|| {
+                    scope.spawn(move || writer.hold(Claim::Write, at, &|| {}));
+                    self.wait_for_queue(at, 2);
+                    reader.is_refused(Claim::Read, at);
+                });
+            });
+        }
+    }
+
+    /// Curator's writer becomes a reader. That admits a waiting reader, but not the writer behind.
+    fn check_downgrade(&self) {
+        let (curator, at) = (&self.foreign[0], "/downgrade");
+        let has_written = AtomicBool::new(false);
+        assert!(curator.acquire(Claim::Write, at, DEADLINE));
+        thread::scope(|scope| {
+            let reader = scope.spawn(|| self.own[0].hold(Claim::Read, at, &|| {}));
+            self.wait_for_queue(at, 2);
+            scope.spawn(|| {
+                self.own[1].hold(Claim::Write, at, &|| has_written.store(true, Ordering::SeqCst));
+            });
+            self.wait_for_queue(at, 3);
+            assert!(curator.acquire(Claim::Read, at, DEADLINE));
+            curator.release(Claim::Write, at);
+            reader.join().expect("the reader holds beside Curator");
+            thread::sleep(REFUSAL_TIME);
+            assert!(!has_written.load(Ordering::SeqCst), "a writer held beside Curator's reader");
+            curator.release(Claim::Read, at);
+        });
+        assert!(has_written.load(Ordering::SeqCst));
+    }
+
+    /// All contenders cycle through `claims`, and each checks which others hold with it.
+    fn contend(&self, at: &str, claims: &[Claim]) {
+        let holders = Mutex::new(Vec::new());
+        let work = |claim| {
+            let mut current = holders.lock().expect("no check has failed");
+            current.push(claim);
+            let max = match claim {
+                Claim::Permit => LIMIT,
+                _ if current.contains(&Claim::Write) => 1,
+                _ => usize::MAX,
+            };
+            assert!(current.len() <= max, "{at} is held by {current:?}");
+            drop(current);
+            thread::sleep(HOLD_TIME);
+            let mut current = holders.lock().expect("no check has failed");
+            let own = current.iter().position(|it| *it == claim).expect("it was added");
+            current.remove(own);
+        };
+        let foreign = self.foreign.iter().map(|it| it as &dyn Contender);
+        let all = foreign.chain(self.own.iter().map(|it| it as &dyn Contender));
+        thread::scope(|scope| {
+            for (number, contender) in all.enumerate() {
+                scope.spawn(move || {
+                    for &claim in claims.iter().cycle().skip(number).take(2 * ROUNDS) {
+                        contender.hold(claim, at, &|| work(claim));
+                    }
+                });
+            }
+        });
+    }
+
+    fn wait_for_queue(&self, at: &str, length: u64) {
+        wait::until("the queue", || {
+            let stat = self.cluster.handle(0).exists(&path(at), Consistency::Linearizable);
+            stat.wait().expect("read").is_some_and(|it| it.children == length)
+        });
+    }
+}
+
+trait Contender: Sync {
+    /// Runs `work` while it holds the claim. Returns `false` if it was not granted in time.
+    fn try_hold(&self, claim: Claim, at: &str, timeout: Duration, work: &dyn Fn()) -> bool;
+
+    #[track_caller]
+    fn hold(&self, claim: Claim, at: &str, work: &dyn Fn()) {
+        assert!(self.try_hold(claim, at, DEADLINE, work), "{claim:?} at {at} was not granted");
+    }
+
+    #[track_caller]
+    fn is_refused(&self, claim: Claim, at: &str) {
+        assert!(!self.try_hold(claim, at, REFUSAL_TIME, &|| {}), "{claim:?} at {at} was granted");
+    }
+}
+
+impl Contender for Service {
+    fn try_hold(&self, claim: Claim, at: &str, timeout: Duration, work: &dyn Fn()) -> bool {
+        let lock = match claim {
+            Claim::Permit => self.semaphore(at, LIMIT as u32),
+            Claim::Read => self.read_lock(at),
+            Claim::Write => self.write_lock(at),
+        };
+        match lock.timeout(timeout).run_blocking(|_| work()) {
+            Ok(()) => true,
+            Err(Error::NotAcquired { .. }) => false,
+            Err(error) => panic!("{claim:?} at {at}: {error}"),
+        }
+    }
+}
+
+/// A process that acquires and releases on command; see `tests/interop/contend.py`.
+struct Program(Mutex<(Child, BufReader<ChildStdout>)>);
+
+impl Program {
+    fn start(program: &[String], hosts: &str) -> Self {
+        let mut command = Command::new(&program[0]);
+        command.args(&program[1..]).args([hosts, "commands", &LIMIT.to_string()]);
+        let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+        let mut child = child.expect("it starts");
+        let output = BufReader::new(child.stdout.take().expect("piped"));
+        Self(Mutex::new((child, output)))
+    }
+
+    fn acquire(&self, claim: Claim, at: &str, timeout: Duration) -> bool {
+        self.request(&format!("acquire {claim:?} {at} {}", timeout.as_millis()))
+    }
+
+    fn release(&self, claim: Claim, at: &str) {
+        assert!(self.request(&format!("release {claim:?} {at}")));
+    }
+
+    fn request(&self, command: &str) -> bool {
+        let (child, output) = &mut *self.0.lock().expect("no request has failed");
+        writeln!(child.stdin.as_ref().expect("piped"), "{command}").expect("it runs");
+        let mut response = String::new();
+        output.read_line(&mut response).expect("it runs");
+        response.trim().parse().unwrap_or_else(|_| panic!("{command}: response {response:?}"))
+    }
+}
+
+impl Contender for Program {
+    fn try_hold(&self, claim: Claim, at: &str, timeout: Duration, work: &dyn Fn()) -> bool {
+        let is_granted = self.acquire(claim, at, timeout);
+        if is_granted {
+            work();
+            self.release(claim, at);
+        }
+        is_granted
+    }
+}
+
+impl Drop for Program {
+    fn drop(&mut self) {
+        let (child, _) = self.0.get_mut().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let _ = child.kill();
+        let _ = child.wait();
+    }
+}
+
+const LIMIT: usize = 2;
+/// The time for which a claim that must not be granted is waited for.
+const REFUSAL_TIME: Duration = Duration::from_millis(500);
+const HOLD_TIME: Duration = Duration::from_millis(20);
