@@ -1,14 +1,18 @@
-//! Checks that the cost of `Service` calls does not grow with size or history.
+//! Checks that the cost of `Service` calls does not grow with size or history, and that the
+//! recipes meet their targets.
 //!
-//! `cargo bench --bench service -- [--quick] [--only SCENARIO,..] [--dir DIR]`
+//! `cargo bench --features metrics --bench service -- [--quick] [--only SCENARIO,..] [--dir DIR]`
 //!
 //! Each scenario runs on three members over loopback TCP, once through a Raft follower and once
-//! through a remote client of that follower. All figures are CPU time of the whole process, which
-//! includes the three members. The exit code is 1 if a target is missed.
+//! through a remote client of that follower. CPU time is that of the whole process, which includes
+//! the three members. The exit code is 1 if a target is missed.
 
+mod claims;
 mod load;
+mod partitions;
 mod scenarios;
 mod table;
+mod watch_events;
 
 use std::{error::Error, path::PathBuf, process::ExitCode, time::Duration};
 
@@ -50,9 +54,12 @@ fn benchmark() -> Outcome {
     let arguments = Arguments::parse()?;
     println!("{}", disk::machine(&arguments.dir)?);
     table::print_header();
+    watch_events::install()?;
+    let mut rows = 0;
     let mut missed = 0;
     for &scenario in &arguments.scenarios {
-        for access in [Access::Member, Access::Remote] {
+        for &access in scenario.accesses() {
+            rows += 1;
             let result = run(&arguments, scenario, access);
             missed += usize::from(!result.as_ref().is_ok_and(Row::meets_target));
             table::print_row(scenario, access, &result);
@@ -61,7 +68,7 @@ fn benchmark() -> Outcome {
     table::print_legend(&arguments.scenarios, arguments.scale);
     match missed {
         0 => Ok(()),
-        _ => Err(format!("{missed} of {} targets missed", 2 * arguments.scenarios.len()).into()),
+        _ => Err(format!("{missed} of {rows} targets missed").into()),
     }
 }
 
@@ -74,9 +81,11 @@ fn run(arguments: &Arguments, scenario: Scenario, access: Access) -> Outcome<Row
         Access::Member => follower.client().clone(),
         Access::Remote => Client::connect([follower.transport().local_addr()]).start()?,
     };
+    let addresses: Vec<_> = members.iter().map(|it| it.transport().local_addr()).collect();
     let runtime = runtime::Builder::new_current_thread().enable_time().build()?;
     LocalSet::new().block_on(&runtime, async {
-        let row = tokio::time::timeout(ROW_TIMEOUT, scenario.measure(&client, arguments.scale));
+        let row = scenario.measure(&client, &addresses, arguments.scale);
+        let row = tokio::time::timeout(ROW_TIMEOUT, row);
         row.await.map_err(|_| format!("not finished after {ROW_TIMEOUT:?}"))?
     })
 }

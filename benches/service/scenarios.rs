@@ -3,6 +3,7 @@
 use std::{
     future::{pending, ready},
     hint::black_box,
+    net::SocketAddr,
     rc::Rc,
     str::FromStr,
     time::Duration,
@@ -12,8 +13,10 @@ use quorate::{client::Client, node::Consistency, service::Service};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    Outcome,
+    Access, Outcome,
+    claims::{self, Claim, WAITERS},
     load::{Tasks, WINDOW, cpu_time, pipeline},
+    partitions::{self, CLIENTS, PARTITIONS},
     table::Row,
 };
 
@@ -27,6 +30,9 @@ pub(crate) enum Scenario {
     Tree,
     History,
     IdleLocks,
+    Acquire(Claim),
+    Wake(Claim),
+    Partitions,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -46,7 +52,7 @@ impl Scale {
 }
 
 impl Scenario {
-    pub(crate) const ALL: [Self; 8] = [
+    pub(crate) const ALL: [Self; 16] = [
         Self::Puts,
         Self::Locks,
         Self::LockWaiters,
@@ -55,6 +61,14 @@ impl Scenario {
         Self::Tree,
         Self::History,
         Self::IdleLocks,
+        Self::Acquire(Claim::Lock),
+        Self::Acquire(Claim::Read),
+        Self::Acquire(Claim::Write),
+        Self::Acquire(Claim::Permit),
+        Self::Wake(Claim::Lock),
+        Self::Wake(Claim::Write),
+        Self::Wake(Claim::Permit),
+        Self::Partitions,
     ];
 
     pub(crate) fn name(self) -> &'static str {
@@ -67,6 +81,22 @@ impl Scenario {
             Self::Tree => "tree",
             Self::History => "history",
             Self::IdleLocks => "idle_locks",
+            Self::Acquire(Claim::Lock) => "acquire_lock",
+            Self::Acquire(Claim::Read) => "acquire_read",
+            Self::Acquire(Claim::Write) => "acquire_write",
+            Self::Acquire(Claim::Permit) => "acquire_permit",
+            Self::Wake(Claim::Lock) => "wake_lock",
+            Self::Wake(Claim::Read) => "wake_read",
+            Self::Wake(Claim::Write) => "wake_write",
+            Self::Wake(Claim::Permit) => "wake_permit",
+            Self::Partitions => "partitions",
+        }
+    }
+
+    pub(crate) fn accesses(self) -> &'static [Access] {
+        match self {
+            Self::Partitions => &[Access::Remote],
+            _ => &[Access::Member, Access::Remote],
         }
     }
 
@@ -84,10 +114,29 @@ impl Scenario {
                 format!("a put among the first and the last {} of {puts}", puts / 10)
             }
             Self::IdleLocks => "the share of a core with no lock, and with the larger N".into(),
+            Self::Acquire(claim) => {
+                format!("latency of a put, and of acquiring and releasing {}", claim.describe())
+            }
+            Self::Wake(claim) => {
+                let [few, many] = WAITERS.map(|count| scale.of(count));
+                let claim = claim.describe();
+                format!("watch events per release of {claim}, with {few} and {many} waiters")
+            }
+            Self::Partitions => format!(
+                "the fewest and the actual moves, and the time to settle, when a client joins {} \
+                 that own {} partitions",
+                scale.of(CLIENTS),
+                scale.of(PARTITIONS)
+            ),
         }
     }
 
-    pub(crate) async fn measure(self, client: &Client, scale: Scale) -> Outcome<Row> {
+    pub(crate) async fn measure(
+        self,
+        client: &Client,
+        members: &[SocketAddr],
+        scale: Scale,
+    ) -> Outcome<Row> {
         match self {
             Self::Puts => compare(client, scale, 50_000, puts).await,
             Self::Locks => compare(client, scale, 5_000, locks).await,
@@ -97,6 +146,9 @@ impl Scenario {
             Self::Tree => compare(client, scale, 500, tree).await,
             Self::History => history(&Service::new(client.clone()), scale).await,
             Self::IdleLocks => idle_locks(&Service::new(client.clone()), scale).await,
+            Self::Acquire(claim) => claims::uncontended(client, scale, claim).await,
+            Self::Wake(claim) => claims::wakeups(client, scale, claim).await,
+            Self::Partitions => partitions::join(members, scale).await,
         }
     }
 }

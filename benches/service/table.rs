@@ -1,5 +1,7 @@
 //! The results and their targets.
 
+use std::time::Duration;
+
 use crate::{
     Access, Outcome,
     scenarios::{SIZES, Scale, Scenario},
@@ -11,6 +13,12 @@ pub(crate) enum Row {
     Growth { base_us: f64, scaled_us: f64 },
     /// Shares of one core, without and with the idle locks.
     Idle { baseline: f64, loaded: f64 },
+    /// The latency of one write, and of an acquisition with its release, in microseconds.
+    Writes { write_us: f64, claim_us: f64 },
+    /// Watch events per release, at 1x and at 10x the waiters.
+    Wakeups { base: f64, scaled: f64 },
+    /// The effect of one more client on the partitions.
+    Join { time: Duration, moves: usize, minimum: usize },
 }
 
 impl Row {
@@ -18,6 +26,11 @@ impl Row {
         match *self {
             Self::Growth { base_us, scaled_us } => scaled_us / base_us <= RATIO_MAX,
             Self::Idle { loaded, .. } => loaded < IDLE_SHARE_MAX,
+            Self::Writes { write_us, claim_us } => claim_us / write_us <= WRITES_MAX,
+            Self::Wakeups { base, scaled } => scaled / base <= RATIO_MAX,
+            Self::Join { time, moves, minimum } => {
+                time <= SETTLE_TIME_MAX && moves as f64 / minimum as f64 <= MOVES_MAX
+            }
         }
     }
 }
@@ -44,13 +57,34 @@ pub(crate) fn print_row(scenario: Scenario, access: Access, result: &Outcome<Row
             String::new(),
             format!("< {} %", 100.0 * IDLE_SHARE_MAX),
         ],
+        Ok(Row::Writes { write_us, claim_us }) => [
+            format!("{write_us:.0} us"),
+            format!("{claim_us:.0} us"),
+            format!("{:.2}", claim_us / write_us),
+            format!("<= {WRITES_MAX}"),
+        ],
+        Ok(Row::Wakeups { base, scaled }) => [
+            format!("{base:.2}"),
+            format!("{scaled:.2}"),
+            format!("{:.2}", scaled / base),
+            format!("<= {RATIO_MAX}"),
+        ],
+        Ok(Row::Join { moves, minimum, .. }) => [
+            format!("{minimum} moves"),
+            format!("{moves} moves"),
+            format!("{:.2}", moves as f64 / minimum as f64),
+            format!("<= {MOVES_MAX}"),
+        ],
         Err(_) => Default::default(),
     };
-    let verdict = match result {
+    let mut verdict = match result {
         Ok(row) if row.meets_target() => "ok".to_owned(),
         Ok(_) => "MISSED".to_owned(),
         Err(error) => format!("FAILED: {error}"),
     };
+    if let Ok(Row::Join { time, .. }) = result {
+        verdict += &format!(", settled in {time:.2?} (<= {SETTLE_TIME_MAX:?})");
+    }
     print_line(scenario.name(), access, cells, &verdict);
 }
 
@@ -64,7 +98,9 @@ fn print_line(scenario: &str, access: &str, cells: [String; 4], verdict: &str) {
 
 pub(crate) fn print_legend(scenarios: &[Scenario], scale: Scale) {
     let [base, scaled] = SIZES.map(|size| scale.of(size));
-    println!("\nCPU time of the process, with N = {base} (base) and N = {scaled} (scaled):");
+    println!(
+        "\nUnless noted, CPU time of the process, with N = {base} (base) and N = {scaled} (scaled):"
+    );
     for scenario in scenarios {
         println!("{:<15} {}", scenario.name(), scenario.describe(scale));
     }
@@ -72,3 +108,6 @@ pub(crate) fn print_legend(scenarios: &[Scenario], scale: Scale) {
 
 const RATIO_MAX: f64 = 1.5;
 const IDLE_SHARE_MAX: f64 = 0.02;
+const WRITES_MAX: f64 = 2.5;
+const MOVES_MAX: f64 = 1.1;
+const SETTLE_TIME_MAX: Duration = Duration::from_secs(5);

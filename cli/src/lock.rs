@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use clap::{Args, ValueHint};
+use clap::{Args, ValueHint, value_parser};
 use quorate::{
     Path, Zxid,
     client::{Acquire, Client, Session},
@@ -32,6 +32,12 @@ pub(crate) struct Lock {
     /// taken [default: no limit]
     #[arg(long, value_name = "TIME", value_parser = time)]
     wait: Option<Duration>,
+    /// Let up to N commands hold the lock at the same time; all must give the same N
+    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
+    permits: Option<u32>,
+    /// Hold the lock together with other --shared commands, but not with one that lacks this option
+    #[arg(long, conflicts_with = "permits")]
+    shared: bool,
     #[command(flatten)]
     run: Run,
 }
@@ -64,7 +70,12 @@ impl Lock {
         let mut signals = Signals::install().map_err(Failure::failed)?;
         let mut waiter = Waiter::new(&self.path, self.wait, &mut signals);
         let session = waiter.open_session(&client, self.run.ttl)?;
-        let exit = waiter.acquire(session.lock(&self.path)).and_then(|guard| {
+        let acquire = match self.permits {
+            Some(limit) => session.semaphore(&self.path, limit),
+            None if self.shared => session.read_lock(&self.path),
+            None => session.lock(&self.path),
+        };
+        let exit = waiter.acquire(acquire).and_then(|guard| {
             self.run.hold(&session, guard.token(), || guard.state(), &mut waiter)
         });
         if let Ok(Exit::Lost) = exit {

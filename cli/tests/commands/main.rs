@@ -8,6 +8,7 @@ mod membership;
 mod monitoring;
 mod options;
 mod processes;
+mod shared_locks;
 
 use std::{
     fs,

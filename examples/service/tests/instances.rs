@@ -1,6 +1,8 @@
 //! Runs three instances with the same options under faults. Only one may count at a time, and no
 //! count may be lost.
 
+mod ingest;
+
 use std::{
     collections::BTreeMap,
     io::{BufRead as _, BufReader},
@@ -13,6 +15,7 @@ use std::{
 
 /// The instances and their output.
 struct World {
+    program: &'static str,
     data: tempfile::TempDir,
     founders: String,
     environment: Vec<(&'static str, PathBuf)>,
@@ -28,6 +31,7 @@ impl World {
     fn new(founders: &[String]) -> Self {
         let (sender, lines) = channel();
         Self {
+            program: env!("CARGO_BIN_EXE_service"),
             data: tempfile::tempdir().expect("a directory"),
             founders: founders.join(","),
             environment: Vec::new(),
@@ -40,7 +44,7 @@ impl World {
     }
 
     fn start(&mut self, instance: usize, dir: &str, listen: &str, leaves: bool) {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_service"));
+        let mut command = Command::new(self.program);
         command.args([listen, &self.dir(dir).display().to_string(), &self.founders]);
         command.args(leaves.then_some("leave")).stdout(Stdio::piped());
         command.envs(self.environment.iter().cloned());

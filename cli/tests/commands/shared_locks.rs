@@ -1,0 +1,111 @@
+//! `lock --permits` and `lock --shared`.
+
+use std::{io::BufRead as _, process::Output};
+
+use rustix::process::Signal;
+use testkit::wait;
+
+use crate::{
+    Server,
+    processes::{Background, assert_exit},
+};
+
+/// Starts a job that prints its token, and runs until it is signalled.
+fn start(server: &Server, name: &str, options: &[&str]) -> Background {
+    let mut command = server.command(&["lock", "/job"]);
+    command.args(options).args(["--", "sh", "-c", "echo token $QUORATE_TOKEN; exec sleep 600"]);
+    Background::start(&mut command, server.path(name))
+}
+
+fn hold(server: &Server, name: &str, options: &[&str]) -> Background {
+    let holder = start(server, name, options);
+    holder.wait_for("token");
+    holder
+}
+
+fn release(mut holder: Background) {
+    holder.signal(Signal::TERM);
+    assert_eq!(holder.wait().code(), Some(128 + 15), "{}", holder.output());
+}
+
+/// Makes one attempt to run a command that exits with 42.
+fn attempt(server: &Server, options: &[&str]) -> Output {
+    server.run(&[&["lock", "/job", "--wait=0"], options, &["--", "sh", "-c", "exit 42"]].concat())
+}
+
+fn wait_for_children(server: &Server, path: &str, count: usize) {
+    wait::until("the queue", || server.run(&["ls", path]).stdout.lines().count() == count);
+}
+
+const TIMED_OUT: &str = "timed out waiting for lock /job";
+
+#[test]
+fn permits_limit_the_number_of_jobs() {
+    let server = Server::start();
+    server.say(&["ls"]);
+    let two = &["--permits=2"];
+    let first = hold(&server, "first", two);
+    assert_exit(&attempt(&server, two), 42, "");
+    let second = hold(&server, "second", two);
+    assert_ne!(first.output(), second.output());
+    assert_exit(&attempt(&server, two), 124, TIMED_OUT);
+    assert_exit(&attempt(&server, &["--permits=3"]), 1, "limit");
+    assert_exit(&attempt(&server, &[]), 1, "/job");
+
+    let mut interrupted = start(&server, "interrupted", two);
+    wait_for_children(&server, "/job/locks", 1);
+    let third = start(&server, "third", two);
+    wait_for_children(&server, "/job/locks", 2);
+    assert_exit(&attempt(&server, two), 124, TIMED_OUT);
+    interrupted.signal(Signal::TERM);
+    assert_eq!(interrupted.wait().code(), Some(124));
+    assert_eq!(third.output(), "");
+    release(first);
+    third.wait_for("token");
+    [second, third].into_iter().for_each(release);
+    assert_eq!(server.say(&["ls", "/job/leases"]), "");
+}
+
+#[test]
+fn shared_jobs_overlap_each_other_but_no_plain_job() {
+    let server = Server::start();
+    server.say(&["ls"]);
+    let shared = &["--shared"];
+    let reader = hold(&server, "reader", shared);
+    assert_exit(&attempt(&server, shared), 42, "");
+    assert_exit(&attempt(&server, &[]), 124, TIMED_OUT);
+
+    let writer = start(&server, "writer", &[]);
+    wait_for_children(&server, "/job", 2);
+    // A later reader does not overtake the writer.
+    assert_exit(&attempt(&server, shared), 124, TIMED_OUT);
+    assert_eq!(writer.output(), "");
+    release(reader);
+    writer.wait_for("token");
+    assert_exit(&attempt(&server, shared), 124, TIMED_OUT);
+    release(writer);
+    assert_exit(&attempt(&server, shared), 42, "");
+}
+
+#[test]
+fn a_job_is_killed_when_its_permit_or_shared_lock_is_lost() {
+    for (option, parent) in [("--permits=2", "/job/leases"), ("--shared", "/job")] {
+        let mut server = Server::start();
+        let mut holder = hold(&server, "holder", &[option]);
+        server.say(&["rm", &format!("{parent}/{}", server.say(&["ls", parent]).trim())]);
+        assert_eq!(holder.wait().code(), Some(124), "{}", holder.output());
+        assert!(holder.output().contains("lost lock /job"), "{}", holder.output());
+
+        server.process.kill().expect("it runs");
+        assert_exit(&attempt(&server, &[option]), 5, TIMED_OUT);
+    }
+}
+
+#[test]
+fn invalid_permits_are_usage_errors() {
+    for options in [&["--permits=0"][..], &["--permits=-1"], &["--permits=2", "--shared"]] {
+        let output =
+            crate::quorate().args(["lock", "/job"]).args(options).args(["--", "true"]).output();
+        assert_exit(&output.expect("it runs"), 2, "--permits");
+    }
+}

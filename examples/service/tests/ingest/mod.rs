@@ -1,0 +1,89 @@
+//! Runs three instances of `ingest`, and kills one.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Instant,
+};
+
+use quorate::{Client, Service};
+use testkit::wait::DEADLINE;
+
+use crate::World;
+
+const PARTITIONS: usize = 6;
+
+/// A line of output, such as `report due=1 records=2`.
+#[derive(Debug)]
+struct Event {
+    instance: usize,
+    kind: String,
+    fields: BTreeMap<String, u64>,
+}
+
+impl Event {
+    fn parse((instance, line): (usize, String)) -> Self {
+        let mut words = line.split(' ');
+        let kind = words.next().unwrap_or_default().to_owned();
+        let fields = words.filter_map(|word| word.split_once('='));
+        let fields = fields.map(|(name, value)| (name.into(), value.parse().expect("a number")));
+        Self { instance, kind, fields: fields.collect() }
+    }
+}
+
+fn of_kind<'a>(events: &'a [Event], kind: &'a str) -> impl Iterator<Item = &'a Event> {
+    events.iter().filter(move |it| it.kind == kind)
+}
+
+/// Reads the output until the new events show a report, and even shares of the running instances,
+/// with batches of `size` records. Returns those events.
+fn until_balanced(world: &World, size: u64) -> Vec<Event> {
+    let since = Instant::now();
+    let mut events = Vec::new();
+    loop {
+        let line = world.lines.recv_timeout(DEADLINE.saturating_sub(since.elapsed()));
+        let line = line.unwrap_or_else(|_| panic!("the partitions are not balanced: {events:?}"));
+        events.push(Event::parse(line));
+        let batches = of_kind(&events, "batch");
+        let batches = batches.filter(|it| it.fields["end"] - it.fields["start"] == size);
+        let owners: BTreeMap<_, _> =
+            batches.map(|it| (it.fields["partition"], it.instance)).collect();
+        let has_share = |instance| {
+            owners.values().filter(|it| *it == instance).count() == PARTITIONS / world.running.len()
+        };
+        let has_report =
+            of_kind(&events, "report").any(|it| world.running.contains_key(&it.instance));
+        if has_report && world.running.keys().all(has_share) {
+            return events;
+        }
+    }
+}
+
+#[test]
+fn the_survivors_take_over_the_partitions_and_the_schedule() {
+    let at = testkit::ports::addresses::<3>();
+    let mut world = World::new(&at);
+    world.program = env!("CARGO_BIN_EXE_ingest");
+    (0..3).for_each(|it| world.start(it, &it.to_string(), &at[it], false));
+    let mut events = until_balanced(&world, 100);
+
+    let operator = Service::new(Client::connect(&at).start().unwrap());
+    operator.put("/ingest/settings", r#"{"batch_size": 7}"#).wait().unwrap();
+    let reporter = of_kind(&events, "report").last().unwrap().instance;
+    world.end(reporter, "-KILL");
+    events.extend(until_balanced(&world, 7));
+    world.end((reporter + 1) % 3, "-TERM");
+
+    for (kind, field) in [("batch", "id"), ("report", "due")] {
+        let mut seen = BTreeSet::new();
+        for event in of_kind(&events, kind) {
+            assert!(seen.insert(event.fields[field]), "{field} is repeated: {event:?}");
+        }
+    }
+    let mut batches: Vec<_> = of_kind(&events, "batch").map(|it| &it.fields).collect();
+    batches.sort_by_key(|it| (it["partition"], it["start"]));
+    for pair in batches.windows(2).filter(|it| it[0]["partition"] == it[1]["partition"]) {
+        // There may be a gap, if an instance was killed between a checkpoint and its output.
+        assert!(pair[0]["end"] <= pair[1]["start"], "records were committed twice: {pair:?}");
+        assert!(pair[0]["token"] <= pair[1]["token"], "the token went back: {pair:?}");
+    }
+}
