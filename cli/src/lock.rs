@@ -2,17 +2,23 @@
 //! language.
 
 use std::{
+    cell::Cell,
+    convert::Infallible,
     ffi::OsString,
+    future::pending,
     os::unix::process::ExitStatusExt as _,
+    pin::pin,
     process::{ExitCode, ExitStatus},
-    thread,
+    sync::Arc,
+    task::{Context, Poll, Wake, Waker},
+    thread::{self, Thread},
     time::{Duration, Instant},
 };
 
 use clap::{Args, ValueHint, value_parser};
 use quorate::{
-    Path, Zxid,
-    client::{Acquire, Client, Session},
+    Consistency, Error, Path, Service, Zxid,
+    client::{Client, Completion, LeaseState},
     recipes::State,
 };
 
@@ -69,20 +75,15 @@ impl Lock {
         let client = cluster.client()?;
         let mut signals = Signals::install().map_err(Failure::failed)?;
         let mut waiter = Waiter::new(&self.path, self.wait, &mut signals);
-        let session = waiter.open_session(&client, self.run.ttl)?;
-        let acquire = match self.permits {
-            Some(limit) => session.semaphore(&self.path, limit),
-            None if self.shared => session.read_lock(&self.path),
-            None => session.lock(&self.path),
-        };
-        let exit = waiter.acquire(acquire).and_then(|guard| {
-            self.run.hold(&session, guard.token(), || guard.state(), &mut waiter)
-        });
+        // A service retries for ever, so report a cluster that is down before using one.
+        waiter.complete(client.exists(&Path::root(), Consistency::Linearizable))?;
+        let service = Service::with_ttl(client, self.run.ttl);
+        let exit = self.run_in(&service, &mut waiter);
         if let Ok(Exit::Lost) = exit {
             // The cluster is probably unreachable. If it is not, the exit waits for the close.
-            drop(session.close());
+            drop(service.close());
         } else {
-            close(session);
+            wait_for_close(service.close());
         }
         match exit? {
             Exit::Exited(status) => Ok(exit_code(status)),
@@ -91,6 +92,37 @@ impl Lock {
                 self.path
             ))),
         }
+    }
+
+    /// Acquires the lock, runs the command, and releases the lock.
+    fn run_in(&self, service: &Service, waiter: &mut Waiter<'_>) -> Result<Exit, Failure> {
+        let mut lock = match self.permits {
+            Some(limit) => service.semaphore(&self.path, limit),
+            None if self.shared => service.read_lock(&self.path),
+            None => service.lock(&self.path),
+        };
+        let time_left = waiter.time_left();
+        if let Some(left) = time_left {
+            lock = lock.timeout(left);
+        }
+        let granted = Cell::new(None);
+        // It holds the lock until it is dropped.
+        let mut holder = pin!(lock.run(|term| {
+            granted.set(Some(term));
+            pending::<Infallible>()
+        }));
+        let waker = Waker::from(Arc::new(Unpark(thread::current())));
+        let term = waiter.poll_for(time_left, || {
+            match holder.as_mut().poll(&mut Context::from_waker(&waker)) {
+                Poll::Pending => granted.take().map(Ok),
+                Poll::Ready(Err(Error::NotAcquired { .. })) => Some(Err(Failure::not_held(
+                    format!("timed out waiting for lock {}", self.path),
+                ))),
+                Poll::Ready(Err(Error::LockLost)) => Some(Err(Failure::not_held(LOST_EARLY))),
+                Poll::Ready(Err(error)) => Some(Err(error.into())),
+            }
+        })?;
+        self.run.hold(service.client(), term.ttl(), term.token(), || term.state(), waiter)
     }
 }
 
@@ -121,34 +153,43 @@ impl Lead {
 
     fn term(&self, client: &Client, signals: &mut Signals) -> Result<Exit, Failure> {
         let mut waiter = Waiter::new(&self.path, None, signals);
-        let session = waiter.open_session(client, self.run.ttl)?;
+        let session = waiter.complete(client.open_session(self.run.ttl))?;
         let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
-        let exit = waiter.acquire(session.campaign(&self.path, name)).and_then(|guard| {
+        let mut campaign = session.campaign(&self.path, name);
+        let elected = waiter.poll(move || Some(campaign.try_take()?.map_err(Failure::from)));
+        let exit = elected.and_then(|guard| {
             print::note(format_args!("elected leader with fencing token {}", guard.token()));
-            self.run.hold(&session, guard.token(), || guard.state(), &mut waiter)
+            let state = || match guard.state() {
+                State::Held { until, .. } => LeaseState::Held { until },
+                State::Suspended { .. } => LeaseState::Suspended,
+                _ => LeaseState::Lost,
+            };
+            self.run.hold(client, session.ttl(), guard.token(), state, &mut waiter)
         });
-        close(session);
+        wait_for_close(session.close());
         exit
     }
 }
 
 impl Run {
     /// Runs the command while the lock is held. Returns when none of its processes is left.
+    ///
+    /// `ttl` is the timeout that the cluster has granted, which may differ from `--ttl`.
     fn hold(
         &self,
-        session: &Session,
+        client: &Client,
+        ttl: Duration,
         token: Zxid,
-        state: impl Fn() -> State,
+        state: impl Fn() -> LeaseState,
         waiter: &mut Waiter<'_>,
     ) -> Result<Exit, Failure> {
-        // The cluster may have granted another timeout than `--ttl`.
-        let lease = || Lease::of(&state(), session.ttl(), session.client());
+        let lease = || Lease::of(&state(), ttl, client);
         // The lock may arrive just after an outage, before the session has been renewed.
         waiter.poll(|| match state() {
-            State::Held { .. } | State::Suspended { .. } => {
+            LeaseState::Held { .. } | LeaseState::Suspended => {
                 (!lease().must_terminate()).then_some(Ok(()))
             }
-            _ => Some(Err(Failure::not_held("lost the lock before the command was started"))),
+            _ => Some(Err(Failure::not_held(LOST_EARLY))),
         })?;
         let job = Job::start(&self.command, token.as_u64(), lease(), self.grace)
             .map_err(|error| Failure::not_run(125, format!("cannot start the command: {error}")))?;
@@ -170,34 +211,31 @@ impl<'a> Waiter<'a> {
         Self { path, start: Instant::now(), limit, signals }
     }
 
-    fn open_session(&mut self, client: &Client, ttl: Duration) -> Result<Session, Failure> {
-        let mut opening = client.open_session(ttl);
-        self.poll(|| Some(opening.try_take()?.map_err(Failure::from)))
+    fn time_left(&self) -> Option<Duration> {
+        self.limit.map(|limit| limit.saturating_sub(self.start.elapsed()))
     }
 
-    fn acquire<T>(&mut self, mut acquire: Acquire<T>) -> Result<T, Failure> {
-        let (path, start, limit) = (self.path, self.start, self.limit);
-        self.poll(|| {
-            if let Some(result) = acquire.try_take() {
-                return Some(result.map_err(Failure::from));
-            }
-            let is_taken = acquire.ahead().is_some_and(|ahead| ahead > 0);
-            (is_taken && limit.is_some_and(|limit| start.elapsed() >= limit))
-                .then(|| Err(Failure::not_held(format!("timed out waiting for lock {path}"))))
-        })
+    fn complete<T>(&mut self, mut request: Completion<T>) -> Result<T, Failure> {
+        self.poll(|| Some(request.try_take()?.map_err(Failure::from)))
     }
 
-    /// Repeats `step` until it has a result. However short the limit is, the cluster gets
+    fn poll<T>(&mut self, step: impl FnMut() -> Option<Result<T, Failure>>) -> Result<T, Failure> {
+        self.poll_for(self.time_left(), step)
+    }
+
+    /// Repeats `step` until it has a result. However short the `allowed` time is, the cluster gets
     /// [`RESPONSE_TIME_MIN`] to respond.
-    fn poll<T>(
+    fn poll_for<T>(
         &mut self,
+        allowed: Option<Duration>,
         mut step: impl FnMut() -> Option<Result<T, Failure>>,
     ) -> Result<T, Failure> {
-        let step_start = Instant::now();
+        let mut step_start: Option<Instant> = None;
         loop {
             // Read the clock first, so that `step` is the first to see an expired limit.
-            let is_late = self.limit.is_some_and(|limit| self.start.elapsed() >= limit)
-                && step_start.elapsed() >= RESPONSE_TIME_MIN;
+            let is_late = allowed
+                .zip(step_start)
+                .is_some_and(|(allowed, start)| start.elapsed() >= allowed.max(RESPONSE_TIME_MIN));
             if self.signals.is_stopping() {
                 let path = self.path;
                 return Err(Failure::not_held(format!("interrupted waiting for lock {path}")));
@@ -212,14 +250,25 @@ impl<'a> Waiter<'a> {
                     self.path
                 )));
             }
-            thread::sleep(POLL_INTERVAL);
+            // The first call of `step` starts its own timeout, so this one starts after that.
+            step_start.get_or_insert_with(Instant::now);
+            thread::park_timeout(POLL_INTERVAL);
         }
     }
 }
 
-/// Closes the session if the cluster is reachable, so that waiters need not wait for its expiry.
-fn close(session: Session) {
-    let _ = session.close().wait_timeout(CLOSE_TIMEOUT);
+/// A waker that ends the pause between two steps of a [`Waiter`].
+struct Unpark(Thread);
+
+impl Wake for Unpark {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}
+
+/// Waits briefly for a session to close, so that waiters need not wait for its expiry.
+fn wait_for_close(mut closing: Completion<()>) {
+    let _ = closing.wait_timeout(CLOSE_TIMEOUT);
 }
 
 /// Returns the child's exit code, or 128 plus the number of the signal that killed it.
@@ -228,6 +277,7 @@ fn exit_code(status: ExitStatus) -> ExitCode {
     ExitCode::from(u8::try_from(code).unwrap_or(1))
 }
 
+const LOST_EARLY: &str = "lost the lock before the command was started";
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// This allows for one address that does not respond, which the client gives up after 2 s.
 const RESPONSE_TIME_MIN: Duration = Duration::from_millis(2_500);

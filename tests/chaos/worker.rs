@@ -341,7 +341,7 @@ async fn record_held(counter: &str, term: &Term, interval: Duration) {
 
 /// Lists the owner of each partition, or `-` if it has none.
 fn owners(assignment: &Assignment) -> String {
-    let owner = |partition| assignment.owner(partition).map_or("-".into(), |it| text(it.address()));
+    let owner = |partition| assignment.owner(partition).map_or("-".into(), text);
     (0..assignment.count()).map(owner).collect::<Vec<_>>().join(" ")
 }
 

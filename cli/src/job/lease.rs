@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::{client::Client, recipes::State};
+use quorate::client::{Client, LeaseState};
 use rustix::time::{ClockId, clock_gettime};
 
 /// The times at which a job must be signalled unless its session is renewed.
@@ -18,8 +18,8 @@ impl Lease {
     pub(super) const LOST: Self = Self { terminate_at: Duration::ZERO, kill_at: Duration::ZERO };
 
     /// Returns the deadlines for a lock in `state`, whose session has the timeout `ttl`.
-    pub(crate) fn of(state: &State, ttl: Duration, client: &Client) -> Self {
-        let State::Held { until, .. } = state else { return Self::LOST };
+    pub(crate) fn of(state: &LeaseState, ttl: Duration, client: &Client) -> Self {
+        let LeaseState::Held { until } = state else { return Self::LOST };
         // In this order, a delay between the two readings can only shorten the lease.
         let start = now();
         let end = start + until.saturating_sub(client.now());

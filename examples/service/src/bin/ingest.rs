@@ -18,17 +18,20 @@ use std::{
     error::Error as StdError,
     ops::Range,
     process::ExitCode,
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
 use quorate::{
     Error, Member, Service,
-    service::{Followed, Ids, Schedule, Term},
+    service::{FollowedJson, Ids, Schedule, Term},
 };
 use serde::Deserialize;
 use tokio::{
     select,
     signal::unix::{SignalKind, signal},
+    spawn,
+    time::sleep,
 };
 
 const PARTITIONS: u32 = 6;
@@ -57,43 +60,45 @@ async fn run() -> Result<(), Box<dyn StdError>> {
         _ => return Err("usage: ingest [HOST:PORT DIRECTORY FOUNDER,FOUNDER,..]".into()),
     };
     let member = builder.session_ttl(Duration::from_secs(4)).start()?;
+    let ingest = select! {
+        ingest = Ingest::new(member.service().clone()) => Arc::new(ingest?),
+        _ = terminated.recv() => return Ok(member.shutdown().await?),
+    };
+
+    let (consumer, reporter) = (Arc::clone(&ingest), ingest);
+    let consume = move |partition, term| async move { consumer.consume(partition, term).await };
+    let report = move |due, _| async move { reporter.report(due).await };
+    let every_second = Schedule::every(Duration::from_secs(1)).at_most_once();
+    // As tasks, the jobs keep running during the shutdown, and so can end in order.
     select! {
-        result = serve(&member) => result?,
+        ended = spawn(member.partitions("/ingest/partitions", PARTITIONS, consume)) => ended??,
+        ended = spawn(member.schedule("/ingest/report", every_second, report)) => ended??,
         _ = terminated.recv() => {}
     }
     Ok(member.shutdown().await?)
 }
 
-async fn serve(service: &Service) -> Result<(), Error> {
-    service.ready().await?;
-    let settings = service.follow_json("/ingest/settings").await?;
-    let ids = service.ids("/ingest/batch-ids", 100);
-    let ingest = &Ingest { service, settings, ids };
-    let every_second = Schedule::every(Duration::from_secs(1)).at_most_once();
-    select! {
-        result = service.partitions("/ingest/partitions", PARTITIONS, |partition, term| {
-            ingest.consume(partition, term)
-        }) => result,
-        result = service.schedule("/ingest/report", every_second, |due, _| ingest.report(due)) => {
-            result
-        }
-    }
-}
-
-struct Ingest<'a> {
-    service: &'a Service,
-    settings: Followed<Option<Settings>>,
+struct Ingest {
+    service: Service,
+    settings: FollowedJson<Settings>,
     ids: Ids,
 }
 
-impl Ingest<'_> {
+impl Ingest {
+    async fn new(service: Service) -> Result<Self, Error> {
+        service.ready().await?;
+        let settings = service.follow_json("/ingest/settings").await?;
+        let ids = service.ids("/ingest/batch-ids", 100);
+        Ok(Self { service, settings, ids })
+    }
+
     /// Runs while this instance owns the partition. Before a move, it finishes its batch.
     async fn consume(&self, partition: u32, term: Term) {
         while !term.is_stopping() {
             if let Err(error) = self.ingest_batch(partition, &term).await {
                 eprintln!("partition {partition}: {error}");
             }
-            self.service.sleep(PAUSE).await;
+            sleep(PAUSE).await;
         }
     }
 
@@ -131,5 +136,5 @@ impl Ingest<'_> {
 /// Stands for the real work. An instance can fail between an upload and its checkpoint, so the
 /// destination must tolerate records that are uploaded twice.
 async fn upload(_id: u64, _partition: u32, _records: Range<u64>) {
-    tokio::time::sleep(Duration::from_millis(20)).await;
+    sleep(Duration::from_millis(20)).await;
 }
