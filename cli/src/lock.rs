@@ -17,7 +17,7 @@ use std::{
 
 use clap::{Args, ValueHint, value_parser};
 use quorate::{
-    Consistency, Error, Path, Service, Zxid,
+    Error, Path, Service, Zxid,
     client::{Client, Completion, LeaseState},
     recipes::State,
 };
@@ -75,10 +75,10 @@ impl Lock {
         let client = cluster.client()?;
         let mut signals = Signals::install().map_err(Failure::failed)?;
         let mut waiter = Waiter::new(&self.path, self.wait, &mut signals);
-        // A service retries for ever, so report a cluster that is down before using one.
-        waiter.complete(client.exists(&Path::root(), Consistency::Linearizable))?;
-        let service = Service::with_ttl(client, self.run.ttl);
-        let exit = self.run_in(&service, &mut waiter);
+        // A service retries for ever, and does not tell which timeout the cluster has granted.
+        let ttl = waiter.complete(client.open_session(self.run.ttl))?.ttl();
+        let service = Service::with_ttl(client, ttl);
+        let exit = self.run_in(&service, ttl, &mut waiter);
         if let Ok(Exit::Lost) = exit {
             // The cluster is probably unreachable. If it is not, the exit waits for the close.
             drop(service.close());
@@ -95,7 +95,12 @@ impl Lock {
     }
 
     /// Acquires the lock, runs the command, and releases the lock.
-    fn run_in(&self, service: &Service, waiter: &mut Waiter<'_>) -> Result<Exit, Failure> {
+    fn run_in(
+        &self,
+        service: &Service,
+        ttl: Duration,
+        waiter: &mut Waiter<'_>,
+    ) -> Result<Exit, Failure> {
         let mut lock = match self.permits {
             Some(limit) => service.semaphore(&self.path, limit),
             None if self.shared => service.read_lock(&self.path),
@@ -122,7 +127,7 @@ impl Lock {
                 Poll::Ready(Err(error)) => Some(Err(error.into())),
             }
         })?;
-        self.run.hold(service.client(), term.ttl(), term.token(), || term.state(), waiter)
+        self.run.hold(service.client(), ttl, term.token(), || term.state(), waiter)
     }
 }
 
