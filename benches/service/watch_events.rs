@@ -42,7 +42,7 @@ impl Recorder for EventRecorder {
 
     fn register_counter(&self, key: &Key, _: &Metadata<'_>) -> Counter {
         match key.name() {
-            "quorate_watch_events_total" => Counter::from_arc(Arc::clone(&*EVENTS)),
+            "quorate_watch_events_total" => Counter::from_arc(Arc::<AtomicU64>::clone(&EVENTS)),
             _ => Counter::noop(),
         }
     }

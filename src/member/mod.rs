@@ -129,7 +129,7 @@ impl Member {
 
     /// Returns a builder for a cluster of one that opens no port. For development and tests.
     ///
-    /// The member is ready within milliseconds. It keeps its data in memory, unless you set a
+    /// The member elects itself at once. It keeps its data in memory, unless you set a
     /// directory with [`data`](Builder::data). No other member or remote client can connect to it,
     /// and setting an address is an error. [`TestCluster`] has several members.
     ///

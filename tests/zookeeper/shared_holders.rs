@@ -30,6 +30,7 @@ fn curator_shares_a_semaphore_and_a_read_write_lock() {
     let contenders = Contenders::start(Layout::Curator, &curator());
     contenders.check_all();
     contenders.check_downgrade();
+    contenders.check_downgrade_with_waiters();
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,6 +38,8 @@ enum Claim {
     Permit,
     Read,
     Write,
+    /// A reader with the number of its own writer; see `Contend.java`.
+    Downgraded,
 }
 
 /// Two processes of the other library, and a service on each member.
@@ -109,9 +112,22 @@ impl Contenders {
         }
     }
 
-    /// Curator's writer becomes a reader. That admits a waiting reader, but not the writer behind.
+    /// Curator's writer becomes a reader, which admits other readers but no writer.
     fn check_downgrade(&self) {
-        let (curator, at) = (&self.foreign[0], "/downgrade");
+        let (curator, own, at) = (&self.foreign[0], &self.own[0], "/downgrade/alone");
+        assert!(curator.acquire(Claim::Write, at, DEADLINE));
+        curator.hold(Claim::Read, at, &|| {
+            own.is_refused(Claim::Read, at);
+            curator.release(Claim::Write, at);
+            own.hold(Claim::Read, at, &|| {});
+            own.is_refused(Claim::Write, at);
+        });
+        own.hold(Claim::Write, at, &|| {});
+    }
+
+    /// The same holds for contenders that already wait, if the reader keeps the writer's number.
+    fn check_downgrade_with_waiters(&self) {
+        let (curator, at) = (&self.foreign[0], "/downgrade/waiters");
         let has_written = AtomicBool::new(false);
         assert!(curator.acquire(Claim::Write, at, DEADLINE));
         thread::scope(|scope| {
@@ -121,12 +137,12 @@ impl Contenders {
                 self.own[1].hold(Claim::Write, at, &|| has_written.store(true, Ordering::SeqCst));
             });
             self.wait_for_queue(at, 3);
-            assert!(curator.acquire(Claim::Read, at, DEADLINE));
+            assert!(curator.acquire(Claim::Downgraded, at, DEADLINE));
             curator.release(Claim::Write, at);
             reader.join().expect("the reader holds beside Curator");
             thread::sleep(REFUSAL_TIME);
             assert!(!has_written.load(Ordering::SeqCst), "a writer held beside Curator's reader");
-            curator.release(Claim::Read, at);
+            curator.release(Claim::Downgraded, at);
         });
         assert!(has_written.load(Ordering::SeqCst));
     }
@@ -191,6 +207,7 @@ impl Contender for Service {
             Claim::Permit => self.semaphore(at, LIMIT as u32),
             Claim::Read => self.read_lock(at),
             Claim::Write => self.write_lock(at),
+            Claim::Downgraded => unreachable!("only Curator downgrades"),
         };
         match lock.timeout(timeout).run_blocking(|_| work()) {
             Ok(()) => true,

@@ -49,7 +49,7 @@ fn permits_limit_the_number_of_jobs() {
     let second = hold(&server, "second", two);
     assert_ne!(first.output(), second.output());
     assert_exit(&attempt(&server, two), 124, TIMED_OUT);
-    assert_exit(&attempt(&server, &["--permits=3"]), 1, "limit");
+    assert_exit(&attempt(&server, &["--permits=3"]), 1, "semaphore 2");
     assert_exit(&attempt(&server, &[]), 1, "/job");
 
     let mut interrupted = start(&server, "interrupted", two);

@@ -13,6 +13,7 @@ import org.apache.curator.framework.recipes.locks.InterProcessReadWriteLock;
 import org.apache.curator.framework.recipes.locks.InterProcessSemaphoreV2;
 import org.apache.curator.framework.recipes.locks.Lease;
 import org.apache.curator.retry.RetryNTimes;
+import org.apache.zookeeper.CreateMode;
 import org.apache.zookeeper.data.Stat;
 
 /**
@@ -53,10 +54,14 @@ final class Contend {
         }
     }
 
-    /** A writer that acquires the read lock of the same path, and then releases, downgrades. */
+    /**
+     * The further claim `Downgraded` is a reader with the number of this client's write lock. Curator
+     * creates that in a downgrade since the fix of CURATOR-621, which 5.4 does not have.
+     */
     private static void runCommands(CuratorFramework client, int limit) throws Exception {
         Map<String, InterProcessReadWriteLock> locks = new HashMap<>();
         Map<String, Lease> leases = new HashMap<>();
+        String downgraded = null;
         BufferedReader input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
         for (String line = input.readLine(); line != null; line = input.readLine()) {
             String[] words = line.split(" ");
@@ -64,7 +69,14 @@ final class Contend {
             String path = words[2];
             long milliseconds = acquires ? Long.parseLong(words[3]) : 0;
             boolean result = true;
-            if (!words[1].equals("Permit")) {
+            if (words[1].equals("Downgraded") && acquires) {
+                String writer = locks.get(path).writeLock().getLockPath();
+                String reader = path + "/__READ__" + writer.substring(writer.length() - 10);
+                downgraded =
+                        client.create().withProtection().withMode(CreateMode.EPHEMERAL).forPath(reader);
+            } else if (words[1].equals("Downgraded")) {
+                client.delete().forPath(downgraded);
+            } else if (!words[1].equals("Permit")) {
                 InterProcessReadWriteLock both =
                         locks.computeIfAbsent(path, it -> new InterProcessReadWriteLock(client, it));
                 InterProcessMutex lock = words[1].equals("Read") ? both.readLock() : both.writeLock();
