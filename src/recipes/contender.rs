@@ -41,6 +41,9 @@ pub(crate) struct Contender {
     recheck_own: bool,
     /// Whether the session moved while the outcome of creating the znode was unknown.
     orphan: bool,
+    /// Whether a container may have been created that has not had a child yet. The cluster would
+    /// never delete it, so the znode is created even if the contender has left meanwhile.
+    owes_child: bool,
     /// Whether to delete the contender's znode without a guard on its czxid, which needs `READ`.
     /// The random id in its name also identifies it.
     deletes_unguarded: bool,
@@ -100,6 +103,7 @@ impl Contender {
             timed_out: false,
             recheck_own: false,
             orphan: false,
+            owes_child: false,
             deletes_unguarded: false,
             failure: None,
             until: Duration::ZERO,
@@ -301,7 +305,8 @@ impl Contender {
 
     /// Advances towards the requested state. Deferred while a response is outstanding.
     fn settle(&mut self) {
-        if self.awaits_response || (self.wanted && self.next.is_none()) {
+        self.owes_child &= matches!(self.phase, Phase::Parents(_) | Phase::Creating);
+        if self.awaits_response || self.owes_child || (self.wanted && self.next.is_none()) {
             return;
         }
         self.unwatch_all();
@@ -343,6 +348,7 @@ impl Contender {
             }
             (Phase::Parents(_), Err(Failure::Unknown)) => {}
             (Phase::Parents(levels), Ok(_) | Err(Failure::Op(OpError::NodeExists { .. }))) => {
+                self.owes_child = true;
                 self.phase = levels.checked_sub(1).map_or(Phase::Creating, Phase::Parents);
             }
             (Phase::Parents(levels), Err(Failure::Op(OpError::NoNode { .. }))) => {
@@ -574,6 +580,7 @@ impl Contender {
         self.orphan = moved && (unsure || self.orphan);
         self.awaits_response = false;
         self.timed_out = false;
+        self.owes_child = false;
         self.actions.retain(|action| !action.has_answer());
         self.lost();
         // A moved session keeps its znodes, so ours must be deleted before the next attempt.

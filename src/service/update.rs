@@ -127,7 +127,7 @@ impl Inner {
     }
 
     /// Like [`compare_and_put`](Self::compare_and_put), but a container stays a container.
-    pub(super) async fn compare_and_set(
+    async fn compare_and_set(
         self: &Arc<Self>,
         path: Path,
         seen: Stat,

@@ -31,6 +31,8 @@ impl Service {
     /// it arrives again by itself; if the round was completed meanwhile, it returns with the
     /// others.
     ///
+    /// To restrict access, set an ACL on `path`. Each round creates the znodes below it anew.
+    ///
     /// # Errors
     ///
     /// Fails with [`Error::Conflict`] if the barrier has another size or the path has another use.

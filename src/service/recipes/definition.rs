@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::{
     client::{Completion, Error},
-    op::{CreateMode, List, Op, OpError, Txn},
+    op::{CreateMode, List, Op, OpError, Stat, Txn},
     path::Path,
     recipes::layout::sequence,
     request::Consistency,
@@ -50,7 +50,7 @@ impl Definition {
         format!("{}{size}", self.marker).into()
     }
 
-    /// Returns `None` if a concurrent change got in the way.
+    /// Takes one step. Returns `None` if the znodes must be read again.
     async fn try_ensure(&self, service: &Arc<Inner>) -> Result<Option<Bytes>, Error> {
         // The marker is written before the parts, so it must be read after them.
         let (mut present, mut missing) = (Vec::new(), Vec::new());
@@ -61,57 +61,58 @@ impl Definition {
             }
         }
         let (stored, stat) = service.read(self.path.clone()).await?.unzip();
-        let data = match stored.filter(|data| !data.is_empty()) {
-            Some(data) if self.accepts(&data) => data,
-            Some(data) => return Err(conflict(&self.path, &data, describe(&self.data()))),
+        let (data, txn) = match stored.filter(|data| !data.is_empty()) {
+            Some(data) if !self.accepts(&data) => {
+                return Err(conflict(&self.path, &data, describe(&self.data())));
+            }
+            Some(data) if missing.is_empty() => return Ok(Some(data)),
+            Some(data) => (data, Txn::all([])),
             None => {
                 if let Some(part) = present.first().filter(|_| !self.is_shared) {
                     return Err(foreign(part, &self.data()));
                 }
-                if let Some(stat) = stat {
-                    if stat.owner.is_some() {
-                        return Err(foreign(&self.path, &self.data()));
-                    }
-                    check_no_contenders(service, &self.path, &self.data()).await?;
+                if let Some(stat) = &stat {
+                    check_unused(service, &self.path, stat, &self.data()).await?;
                 }
                 let (path, data) = (self.path.clone(), self.data());
-                let is_written = match (self.is_container, stat) {
-                    (true, None) => service.create_all(path, data, CreateMode::Container).await?,
-                    (true, Some(stat)) => service.compare_and_set(path, stat, data).await?,
-                    (false, stat) => service.compare_and_put(path, stat, data).await?,
+                let mark = match (self.is_container, stat) {
+                    (false, _) => {
+                        return service.compare_and_put(path, stat, data).await.map(|_| None);
+                    }
+                    (true, None) => create(&path, data, CreateMode::Container),
+                    (true, Some(stat)) => Op::Set { path, data, version: Some(stat.version) },
                 };
-                if !is_written {
-                    return Ok(None);
-                }
-                self.data()
+                (self.data(), Txn::all([mark]))
             }
         };
-        if missing.is_empty() {
-            return Ok(Some(data));
-        }
-        match service.txn(Origin::Service, self.create_parts(&missing)?).await {
-            Ok(_) => Ok(Some(data)),
-            Err(error) => match error.op_cause() {
-                Some(OpError::NodeExists { .. } | OpError::NoNode { .. }) => Ok(None),
-                _ => Err(error),
-            },
+        let txn = self.create_parts(&missing)?.into_iter().fold(txn, Txn::then);
+        let Err(error) = service.txn(Origin::Service, txn).await else { return Ok(Some(data)) };
+        match (error.op_cause(), self.path.parent()) {
+            (Some(OpError::NoNode { .. }), Some(parent)) if stat.is_none() => {
+                service.create_all(parent, Bytes::new(), CreateMode::Container).await.map(|_| None)
+            }
+            (
+                Some(
+                    OpError::NodeExists { .. }
+                    | OpError::NoNode { .. }
+                    | OpError::BadVersion { .. },
+                ),
+                _,
+            ) => Ok(None),
+            _ => Err(error),
         }
     }
 
     fn accepts(&self, data: &[u8]) -> bool {
         match self.size {
-            Some(size) => Sizes::parse(self.marker, data).is_some_and(|sizes| sizes.contains(size)),
+            Some(size) => {
+                Size::parse(self.marker, data).is_some_and(|it| it.is_set || it.value == size)
+            }
             None => data == self.marker.as_bytes(),
         }
     }
 
-    fn create_parts(&self, parts: &[&(Path, Bytes)]) -> Result<Txn, Error> {
-        let create = |path: &Path, data, mode| Op::Create {
-            path: path.clone().into(),
-            data,
-            mode,
-            acl: None,
-        };
+    fn create_parts(&self, parts: &[&(Path, Bytes)]) -> Result<Vec<Op>, Error> {
         let mut ops = Vec::new();
         for (path, data) in parts {
             if self.is_container {
@@ -123,59 +124,48 @@ impl Definition {
                 ops.push(create(path, data.clone(), CreateMode::Persistent));
             }
         }
-        Ok(Txn::all(ops))
+        Ok(ops)
     }
 }
 
-/// The sizes that a recipe has had. A caller may name any of them, so that a change of the size and
-/// a rolling deployment can come in either order.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Sizes {
-    /// Oldest first.
-    earlier: Vec<u32>,
-    pub(super) current: u32,
+/// The stored limit of a semaphore, or number of partitions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Size {
+    pub(super) value: u32,
+    /// Whether it was set explicitly, and so overrides the number in the source of each program.
+    pub(super) is_set: bool,
 }
 
-impl Sizes {
-    pub(super) fn new(current: u32) -> Self {
-        Self { earlier: Vec::new(), current }
-    }
-
-    /// Parses the decimal numbers that follow `marker`.
+impl Size {
+    /// Parses the text that follows `marker`.
     pub(super) fn parse(marker: &str, data: &[u8]) -> Option<Self> {
-        let numbers = str::from_utf8(data).ok()?.strip_prefix(marker)?.split(' ');
-        let mut earlier = numbers.map(|it| it.parse().ok()).collect::<Option<Vec<u32>>>()?;
-        earlier.pop().map(|current| Self { earlier, current })
-    }
-
-    pub(super) fn contains(&self, size: u32) -> bool {
-        self.current == size || self.earlier.contains(&size)
-    }
-
-    pub(super) fn set(&mut self, size: u32) {
-        self.earlier.push(self.current);
-        self.earlier.retain(|earlier| *earlier != size);
-        if self.earlier.len() > EARLIER_MAX {
-            // The first is the likeliest to be in a program's source.
-            self.earlier.remove(1);
-        }
-        self.current = size;
+        let text = str::from_utf8(data).ok()?.strip_prefix(marker)?;
+        let explicit = text.strip_suffix(" set");
+        Some(Self { value: explicit.unwrap_or(text).parse().ok()?, is_set: explicit.is_some() })
     }
 }
 
-impl fmt::Display for Sizes {
+impl fmt::Display for Size {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.earlier.iter().try_for_each(|size| write!(f, "{size} "))?;
-        write!(f, "{}", self.current)
+        write!(f, "{}{}", self.value, if self.is_set { " set" } else { "" })
     }
 }
 
-/// Fails if a lock or an election is in use at `path`, where the caller wants to write `wanted`.
-pub(super) async fn check_no_contenders(
+fn create(path: &Path, data: Bytes, mode: CreateMode) -> Op {
+    Op::Create { path: path.clone().into(), data, mode, acl: None }
+}
+
+/// Fails if the empty znode at `path`, where the caller wants to write `wanted`, is ephemeral or is
+/// in use by a lock or an election.
+pub(super) async fn check_unused(
     service: &Inner,
     path: &Path,
+    stat: &Stat,
     wanted: &[u8],
 ) -> Result<(), Error> {
+    if stat.owner.is_some() {
+        return Err(foreign(path, wanted));
+    }
     let page = match service.client.list(List::of(path.clone()), Consistency::Linearizable).await {
         Err(error) if error.is_no_node() => return Ok(()),
         page => page?,
@@ -216,5 +206,3 @@ fn describe(data: &[u8]) -> String {
         _ => format!("a value of {} bytes", data.len()),
     }
 }
-
-const EARLIER_MAX: usize = 15;

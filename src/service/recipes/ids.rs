@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 use super::{
     check_range,
-    definition::{check_no_contenders, conflict},
+    definition::{check_unused, conflict},
 };
 use crate::{
     client::{Error, notify::unless},
@@ -106,13 +106,9 @@ impl Ids {
 
     async fn reserve(&self) -> Result<Range<u64>, Error> {
         let path = self.path.clone()?;
-        let client = &self.service.client;
-        if client
-            .exists(&path, Consistency::Linearizable)
-            .await?
-            .is_some_and(|it| it.data_length == 0)
-        {
-            check_no_contenders(&self.service, &path, MARKER.trim_end().as_bytes()).await?;
+        let stat = self.service.client.exists(&path, Consistency::Linearizable).await?;
+        if let Some(stat) = stat.filter(|stat| stat.data_length == 0) {
+            check_unused(&self.service, &path, &stat, MARKER.trim_end().as_bytes()).await?;
         }
         let change = |old: Option<Bytes>| {
             let start = match old.filter(|old| !old.is_empty()) {

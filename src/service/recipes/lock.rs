@@ -11,8 +11,9 @@ use super::{
 };
 use crate::{
     client::{Error, notify::unless},
+    op::List,
     path::Path,
-    recipes::layout::Role,
+    recipes::layout::{Role, is_reader, sequence},
     request::Consistency,
     service::{
         Service, Term, WhileHeld,
@@ -200,6 +201,21 @@ struct Queue {
     role: Role,
 }
 
+impl Queue {
+    /// Returns whether a contender that joined now would have to wait.
+    async fn is_taken(&self, attempt: &Attempt) -> Result<bool, Error> {
+        let list =
+            attempt.inner().client.list(List::of(self.path.clone()), Consistency::Linearizable);
+        let blocks = |name: &str| {
+            sequence(name).is_some() && !(self.role == Role::Reader && is_reader(name))
+        };
+        match list.await {
+            Err(error) if error.is_no_node() => Ok(false),
+            page => Ok(page?.children.iter().any(|child| blocks(&child.name))),
+        }
+    }
+}
+
 impl Recipe for Queue {
     fn path(&self) -> &Path {
         &self.path
@@ -207,6 +223,10 @@ impl Recipe for Queue {
 
     fn acquire<'a>(&'a self, attempt: &'a Attempt) -> BoxFuture<'a, Result<Claim, Error>> {
         Box::pin(async move {
+            // Callers that give up at once must not queue, or their znodes would refuse each other.
+            if attempt.timeout.is_some_and(|it| it < BRIEF) && self.is_taken(attempt).await? {
+                attempt.report_blocked().await;
+            }
             let mut place = attempt.join(self.role, &self.path);
             // A stale read can only miss a recipe that has just been created, and does it no harm.
             let stored = attempt.inner().client.get(&self.path, Consistency::Local);
@@ -225,3 +245,6 @@ impl Recipe for Queue {
         })
     }
 }
+
+/// A timeout below this may be over before a contender has joined the queue.
+const BRIEF: Duration = Duration::from_millis(100);

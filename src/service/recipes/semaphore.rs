@@ -7,10 +7,11 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 
 use super::{
     Attempt, Claim, Lock, RECHECK_INTERVAL, Recipe, Request, check_range,
-    definition::{Definition, Sizes, conflict, foreign},
+    definition::{Definition, Size, conflict, foreign},
 };
 use crate::{
     client::{Error, notify::unless, recipe::Held, state::followed::Scope},
@@ -53,8 +54,8 @@ impl Service {
     /// Sets the limit of the semaphore at `path`, for current waiters and all later callers.
     /// Holders keep their permits.
     ///
-    /// Callers that still name an earlier limit get the new one. In kazoo's layout they fail
-    /// instead, as kazoo's own clients do.
+    /// From then on, this limit applies whichever one a caller names. In kazoo's layout a caller
+    /// with another limit fails instead, as kazoo's own clients do.
     ///
     /// # Errors
     ///
@@ -70,12 +71,9 @@ impl Service {
                 definition.ensure(&service).await?;
             }
             let change = |old: Option<Bytes>| {
-                let mut limits = old.map_or(Ok(Sizes::new(limit)), |old| semaphore.limits(&old))?;
-                match layout {
-                    Layout::Curator => limits.set(limit),
-                    Layout::Kazoo => limits = Sizes::new(limit),
-                }
-                Ok((format!("{}{limits}", definition.marker).into(), ()))
+                old.map(|old| semaphore.limit(&old)).transpose()?;
+                let limit = Size { value: limit, is_set: layout == Layout::Curator };
+                Ok((format!("{}{limit}", definition.marker).into(), ()))
             };
             service.modify(&definition.path, change).await?
         })
@@ -89,6 +87,8 @@ struct Semaphore {
     /// The parent of the permits.
     permits: Path,
     count: u32,
+    /// The data of the semaphore's znode when permits were last taken.
+    last_stored: Mutex<Bytes>,
 }
 
 /// The guards of the transaction that takes permits, by index.
@@ -112,26 +112,30 @@ impl Semaphore {
         let is_container = layout == Layout::Curator;
         let definition =
             Definition { path, marker, size: Some(limit), is_container, is_shared: true, parts };
-        Ok(Self { layout, definition, mutex, permits, count })
+        let last_stored = Mutex::new(definition.data());
+        Ok(Self { layout, definition, mutex, permits, count, last_stored })
     }
 
-    fn limits(&self, data: &[u8]) -> Result<Sizes, Error> {
+    fn limit(&self, data: &[u8]) -> Result<Size, Error> {
         let unexpected =
             || conflict(self.path(), data, format!("a semaphore in the {:?} layout", self.layout));
-        Sizes::parse(self.definition.marker, data).ok_or_else(unexpected)
+        Size::parse(self.definition.marker, data).ok_or_else(unexpected)
     }
 
     async fn take(&self, attempt: &Attempt) -> Result<Claim, Error> {
-        let mut stored = self.definition.data();
+        let mut stored = self.last_stored.lock().clone();
         let mut mutex = None;
         let mut delay = Duration::ZERO;
         loop {
-            let limit = self.limits(&stored)?.current;
+            let limit = self.limit(&stored)?.value;
             // The permits fit if fewer than this many are taken.
             let bound = limit - check_range("number of permits", self.count, limit)? + 1;
             let txn = self.transaction(attempt, &stored, bound, mutex.as_ref())?;
             let error = match attempt.claim(txn).await {
-                Ok((_, claim)) => return claim.ok_or(Error::PlaceLost),
+                Ok((_, claim)) => {
+                    *self.last_stored.lock() = stored;
+                    return claim.ok_or(Error::PlaceLost);
+                }
                 Err(error) => error,
             };
             match (error.failed_guard(), &mutex) {

@@ -79,7 +79,9 @@ impl Pipeline {
                 break;
             }
         }
-        let oldest = self.writes.keys().next().copied().unwrap_or(u64::MAX);
+        // Callbacks do not wait for claims, which have no timeout.
+        let bounded = self.deadlines.keys().next().into_iter().chain(self.fenced.first());
+        let oldest = bounded.min().copied().unwrap_or(u64::MAX);
         while let Some(first) = self.callbacks.first_entry().filter(|first| *first.key() < oldest) {
             first.remove()();
         }

@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
 
-use super::{Paths, parse_counts};
+use super::{Paths, parse_count};
 use crate::{
     client::{Completion, state::followed::Scope},
     service::{Followed, Service, snapshots::Znodes},
@@ -46,9 +46,8 @@ pub struct Assignment(
 impl Assignment {
     /// Returns the number of partitions, or 0 before the first instance has joined.
     pub fn count(&self) -> u32 {
-        let counts =
-            self.0.first_key_value().and_then(|(path, data)| parse_counts(path, data).ok());
-        counts.map_or(0, |counts| counts.current)
+        let count = self.0.first_key_value().and_then(|(path, data)| parse_count(path, data).ok());
+        count.map_or(0, |count| count.value)
     }
 
     /// Returns the [address](super::Partitioning::address) of a partition's owner, or `None` while

@@ -18,17 +18,18 @@ use std::{
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use self::member::GroupMember;
 pub use self::{assignment::Assignment, strategy::Group};
 use super::{
     check_range,
-    definition::{Sizes, conflict},
+    definition::{Size, conflict},
 };
 use crate::{
-    client::Error,
+    client::{Error, notify::unless},
     path::Path,
-    service::{Operation, Service, Term, job::JobGuard, parse_path},
+    service::{Operation, Service, Term, inner::Latch, job::JobGuard, parse_path},
 };
 
 impl Service {
@@ -44,6 +45,8 @@ impl Service {
     /// [`Term::stopping`] completes. The job can then save its progress through the term, and
     /// return. After the [notice](Partitioning::notice) it is dropped. It is dropped without notice
     /// if the lease runs out, or if the returned future is dropped.
+    ///
+    /// The output of a job that was asked to stop is discarded, so it must log its own errors.
     ///
     /// `job` is cloned for each partition. All jobs run in the returned future, so they must not
     /// block. If one returns without having been asked to stop, the others get notice, this
@@ -113,27 +116,38 @@ impl Service {
     ) -> Result<T, Error> {
         let member = GroupMember::new(self, path, partitioning.into())?;
         let (client, job) = (self.client(), &job);
-        thread::scope(|scope| {
+        let (payload, panicked) = (&Mutex::new(None), &Latch::new());
+        let result = thread::scope(|scope| {
             let start = move |partition, guard: Arc<JobGuard>| {
                 let (returned, promise) = client.promise();
                 let thread = thread::Builder::new().name(format!("partition-{partition}"));
                 let spawned = thread.spawn_scoped(scope, move || {
                     let run = || job(partition, guard.term().clone());
-                    promise.fill(Ok(panic::catch_unwind(AssertUnwindSafe(run))));
+                    match panic::catch_unwind(AssertUnwindSafe(run)) {
+                        Ok(output) => promise.fill(Ok(output)),
+                        Err(caught) => {
+                            payload.lock().get_or_insert(caught);
+                            panicked.set(());
+                        }
+                    }
                 });
                 let spawned =
                     spawned.map(drop).map_err(|error| Error::NoThread { why: error.to_string() });
                 async move {
                     spawned?;
-                    Ok(returned.await?.unwrap_or_else(|payload| panic::resume_unwind(payload)))
+                    returned.await
                 }
             };
-            client.block_on(None, member.run(start)).unwrap_or(Err(Error::Taken))
-        })
+            client.block_on(None, unless(panicked.wait(), member.run(start)))
+        });
+        if let Some(payload) = payload.lock().take() {
+            panic::resume_unwind(payload);
+        }
+        result.and_then(Result::ok).unwrap_or(Err(Error::Taken))
     }
 
     /// Raises the number of partitions at `path` to `count`. The running instances take on the new
-    /// ones, and instances that still name an earlier number can join.
+    /// ones, and instances that name a smaller number can join.
     ///
     /// # Errors
     ///
@@ -146,13 +160,12 @@ impl Service {
             let owners = paths?.owners;
             check_range("number of partitions", count, COUNT_MAX)?;
             let change = |old: Option<Bytes>| {
-                let mut counts = parse_counts(&owners, &old.unwrap_or_default())?;
-                if count < counts.current {
-                    let allowed = format!("at least the current {}", counts.current);
+                let current = parse_count(&owners, &old.unwrap_or_default())?.value;
+                if count < current {
+                    let allowed = format!("at least the current {current}");
                     return Err(Error::invalid("number of partitions", count, allowed));
                 }
-                counts.set(count);
-                Ok((format!("{COUNT_MARKER}{counts}").into(), ()))
+                Ok((format!("{COUNT_MARKER}{}", Size { value: count, is_set: true }).into(), ()))
             };
             service.modify(&owners, change).await?
         })
@@ -241,9 +254,9 @@ impl Paths {
     }
 }
 
-fn parse_counts(owners: &Path, data: &[u8]) -> Result<Sizes, Error> {
-    let counts = Sizes::parse(COUNT_MARKER, data).filter(|counts| counts.current <= COUNT_MAX);
-    counts.ok_or_else(|| conflict(owners, data, "a number of partitions"))
+fn parse_count(owners: &Path, data: &[u8]) -> Result<Size, Error> {
+    let count = Size::parse(COUNT_MARKER, data).filter(|count| count.value <= COUNT_MAX);
+    count.ok_or_else(|| conflict(owners, data, "a number of partitions"))
 }
 
 const COUNT_MARKER: &str = "quorate:count ";

@@ -13,7 +13,7 @@ use crate::{
     service::{
         Followed, Term,
         inner::Latch,
-        job::{JobGuard, run_while_held},
+        job::{JobGuard, check_released, run_while_held},
         recipes::{Attempt, Claim, RECHECK_INTERVAL, Recipe, Request, definition::foreign},
         registration::deleted,
     },
@@ -78,7 +78,9 @@ pub(super) async fn own<T, J: Future<Output = Result<T, Error>>>(
     let client = &service.client;
     while revoked.get().is_none() {
         let Ok(guard) = unless(revoked.wait(), request.clone().acquire()).await else { break };
-        let guard = Arc::new(guard?);
+        let mut guard = guard?;
+        let released = guard.released();
+        let guard = Arc::new(guard);
         if revoked.get().is_some() {
             break;
         }
@@ -106,6 +108,8 @@ pub(super) async fn own<T, J: Future<Output = Result<T, Error>>>(
                 return Ok(Some(output));
             }
         }
+        drop((term, guard));
+        check_released(released.await)?;
     }
     Ok(None)
 }

@@ -131,3 +131,69 @@ fn anyone_can_follow_the_leader() {
         sim.run_until(|| leader.latest().is_none());
     });
 }
+
+#[test]
+fn callers_that_keep_trying_do_not_lock_each_other_out() {
+    on_member_and_remote(|mut sim| {
+        let log = Log::new();
+        let mut tasks = Vec::new();
+        for caller in 0..10 {
+            let (service, log) = (sim.service([sim.local, sim.peer][caller % 2]), log.clone());
+            tasks.push(sim.spawn(async move {
+                while service.sleep(Duration::from_millis(caller as u64)).await.is_ok() {
+                    let _ = service.try_lock("/a").run(async |_| log.push(())).await;
+                }
+            }));
+        }
+        sim.run_for(SECOND);
+        assert!(log.entries().len() > 10, "{log:?}");
+    });
+}
+
+#[test]
+fn a_pending_claim_does_not_hold_up_a_release_during_an_outage() {
+    on_member_and_remote(|mut sim| {
+        let service = sim.service(sim.local);
+        let holder = sim.spawn(service.with_lock("/a", {
+            let service = service.clone();
+            move |_| service.sleep(SECOND)
+        }));
+        sim.run_for(SETTLE);
+        sim.lose_quorum();
+        let _waiter = sim.spawn(service.semaphore("/limit", 1).run(async |_| ()));
+        assert_eq!(sim.join(holder), Ok(Ok(())));
+    });
+}
+
+#[test]
+fn a_limit_that_was_set_overrides_that_of_any_caller() {
+    on_member_and_remote(|mut sim| {
+        let (service, log) = (sim.service(sim.local), Log::new());
+        sim.wait(service.set_semaphore_limit("/limit", 1)).unwrap();
+        let _tasks =
+            ['a', 'b'].map(|name| contend(&mut sim, service.semaphore("/limit", 8), name, &log));
+        assert_eq!(granted(&mut sim, &log), "a");
+    });
+}
+
+#[test]
+fn a_first_acquisition_that_is_cancelled_leaves_no_container() {
+    on_member_and_remote(|mut sim| {
+        let service = sim.service(sim.local);
+        sim.wait(service.put("/all", "")).unwrap();
+        for step in 0..40 {
+            let closed = sim.service(sim.local);
+            sim.wait(closed.ready()).unwrap();
+            let locks = [
+                service.lock(format!("/all/{step}/a")),
+                closed.semaphore(format!("/all/s{step}"), 3),
+            ];
+            let tasks = locks.map(|lock| sim.spawn(lock.run(|_| pending::<()>())));
+            sim.run_for(Duration::from_micros(500 * step));
+            drop((tasks, closed.close()));
+        }
+        let tree = sim.wait(service.follow_tree("/all")).unwrap();
+        sim.run_for(8 * SECOND);
+        assert_eq!(tree.latest().len(), 1, "{:?}", tree.latest());
+    });
+}

@@ -8,13 +8,13 @@ use std::{
 };
 
 use quorate::{
-    Error, Op, Service,
+    Error, Op, Rights, Service,
     service::{Assignment, Group, Partitioning, Term},
 };
 
 use super::{Log, SETTLE};
 use crate::service::fixture::{
-    Members, SECOND, Sim, Task, on_member_and_remote, path, value, wait_until,
+    Access, Members, SECOND, Sim, Task, acl_without, on_member_and_remote, path, value, wait_until,
 };
 
 /// Joins the group as `name`. Each job logs its start, and writes `name` as a checkpoint on notice.
@@ -146,4 +146,53 @@ fn a_blocking_job_keeps_its_partition_until_it_returns() {
         assert_eq!(first.join().unwrap(), Err(Error::ServiceClosed));
     });
     assert_eq!(other.get("/done").wait(), Ok(value("yes")));
+}
+
+#[test]
+fn a_stalled_planner_does_not_stop_the_others_from_taking_over() {
+    on_member_and_remote(|mut sim| {
+        let (service, starts) = (sim.service(sim.local), Log::new());
+        let routes = sim.wait(service.follow_partitions("/ingest")).unwrap();
+        let mut stalled = service.partitions("/ingest", 12, |_, _| pending::<()>());
+        sim.wait(async {
+            tokio::select! {
+                biased;
+                _ = &mut stalled => unreachable!(),
+                _ = service.sleep(SETTLE) => {}
+            }
+        });
+        let _other = join(&mut sim, &service, "b", &starts);
+        let plan = sim.wait(service.follow("/ingest/plan")).unwrap();
+        sim.run_until(|| plan.latest().unwrap().contains(&b'\n'));
+        assert_eq!(shares(&routes.latest()), [0; 3], "it keeps what it has claimed");
+    });
+}
+
+#[test]
+fn a_missing_permission_ends_the_call() {
+    for (znode, right) in [("/ingest/plan", Rights::READ), ("/ingest/owners", Rights::DELETE)] {
+        let mut sim = Sim::new(Access::Member);
+        let (service, starts) = (sim.service(sim.local), Log::new());
+        let first = join(&mut sim, &service, "a", &starts);
+        sim.run_for(SETTLE);
+        sim.wait(service.client().set_acl(&path(znode), acl_without(right), None)).unwrap();
+        sim.wait(service.grow_partitions("/ingest", 13)).unwrap();
+        let _second = join(&mut sim, &service, "b", &starts);
+        assert!(sim.join(first).unwrap_err().to_string().contains("permission denied"));
+    }
+}
+
+#[test]
+#[should_panic = "after the notice"]
+fn a_late_panic_of_a_blocking_job_reaches_the_caller() {
+    let (_cluster, member) = Members::single();
+    let _ = member.partitions_blocking(
+        "/ingest",
+        Partitioning::new(1).notice(Duration::ZERO),
+        |_, _| {
+            drop(member.close());
+            thread::sleep(Duration::from_millis(200));
+            panic!("after the notice");
+        },
+    );
 }
