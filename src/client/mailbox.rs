@@ -24,6 +24,7 @@ use crate::{
         completion::Adopt,
         local::LocalCall,
     },
+    config::MEMBERS_MAX,
     id::{NodeId, SessionId},
     net::LoopHandle,
     time::as_micros,
@@ -67,6 +68,8 @@ struct State {
 #[derive(Debug, Default)]
 pub(crate) struct Arrivals {
     pub(crate) frames: VecDeque<(NodeId, Bytes)>,
+    /// The peers whose connections have closed after their last frame.
+    pub(crate) disconnected: Vec<NodeId>,
     /// Each call with its arrival time, as of the host's last clock reading.
     pub(crate) calls: VecDeque<(Duration, Call)>,
 }
@@ -131,9 +134,20 @@ impl Mailbox {
             taken += 1;
         }
         if taken > 0 {
+            state.arrivals.disconnected.retain(|peer| *peer != from);
             self.wake(state);
         }
         taken
+    }
+
+    /// Records that the connection from `peer` has closed, until a later frame of it is queued.
+    pub(crate) fn disconnected(&self, peer: NodeId) {
+        let mut state = self.state.lock();
+        let peers = &state.arrivals.disconnected;
+        if state.closed.is_none() && peers.len() < MEMBERS_MAX && !peers.contains(&peer) {
+            state.arrivals.disconnected.push(peer);
+            self.wake(state);
+        }
     }
 
     /// Queues a call, or fails it with the reason for the rejection.
@@ -249,17 +263,21 @@ impl Mailbox {
         }
     }
 
-    /// Blocks for at most `timeout` until something arrives.
+    /// Blocks for at most `timeout` until a frame or a call arrives.
     pub(crate) fn wait(&self, timeout: Duration) {
-        self.wait_for_work(false, timeout);
+        self.wait_until(State::has_input, timeout);
     }
 
     /// Blocks for at most `timeout` until the host [has work](Self::has_work).
     pub(crate) fn wait_for_work(&self, takes_nothing: bool, timeout: Duration) {
+        self.wait_until(|state| state.has_work(takes_nothing), timeout);
+    }
+
+    fn wait_until(&self, is_over: impl Fn(&State) -> bool, timeout: Duration) {
         let mut state = self.state.lock();
         if !timeout.is_zero() {
             // Wait in a loop, because a wake-up may be for arrivals that were already taken.
-            self.arrived.wait_while_for(&mut state, |it| !it.has_work(takes_nothing), timeout);
+            self.arrived.wait_while_for(&mut state, |it| !is_over(it), timeout);
         }
         state.turn_requested = false;
     }
@@ -321,8 +339,11 @@ impl State {
     }
 
     fn is_quiet(&self) -> bool {
-        let empty = self.arrivals.frames.is_empty() && self.arrivals.calls.is_empty();
-        empty && !self.turn_requested
+        !self.has_input() && self.arrivals.disconnected.is_empty()
+    }
+
+    fn has_input(&self) -> bool {
+        !self.arrivals.frames.is_empty() || !self.arrivals.calls.is_empty() || self.turn_requested
     }
 }
 
@@ -413,6 +434,20 @@ mod tests {
         assert!(!mailbox.poll_stopped() && !mailbox.has_work(true));
         mailbox.stop();
         assert!(mailbox.has_work(true) && mailbox.poll_stopped());
+    }
+
+    #[test]
+    fn a_closed_connection_is_reported_until_the_peer_sends_again() {
+        let mailbox = Mailbox::new(1, 10, 1);
+        let [one, other] = [1, 2].map(|id| NodeId::new(id).expect("not 0"));
+        mailbox.disconnected(one);
+        assert!(mailbox.has_work(false) && !mailbox.has_work(true));
+        assert_eq!(mailbox.deliver(one, ["x".into()]), 1);
+        // The queue of frames is full.
+        mailbox.disconnected(other);
+        let mut arrivals = Arrivals::default();
+        mailbox.take(&mut arrivals);
+        assert_eq!(arrivals.disconnected, [other]);
     }
 
     #[test]

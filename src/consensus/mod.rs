@@ -28,6 +28,7 @@ mod membership;
 mod open;
 mod status;
 mod storage;
+mod suspicion;
 #[cfg(test)]
 mod tests;
 mod timeout;
@@ -54,6 +55,7 @@ use crate::{
 use self::{
     membership::Members,
     storage::TailStore,
+    suspicion::Suspicion,
     validate::{Ignored, Verdict},
 };
 
@@ -85,6 +87,9 @@ pub(crate) struct Consensus {
     staged: Option<(u64, u64)>,
     /// The latest term with a known leader, and that leader.
     term_leader: Option<(u64, NodeId)>,
+    suspicion: Option<Suspicion>,
+    /// The last pre-vote request of this tick that was ignored because a leader was known.
+    early_pre_vote: Option<(NodeId, RaftMessage)>,
     may_vote: bool,
     /// The leader's commit progress, tracked while the node may not vote.
     announced: Announced,
@@ -181,6 +186,8 @@ impl Consensus {
             members_floor,
             staged: None,
             term_leader: None,
+            suspicion: None,
+            early_pre_vote: None,
             may_vote,
             announced: Announced { term: 0, commit: hard_state.commit },
             acknowledged: None,
@@ -203,6 +210,7 @@ impl Consensus {
         if self.is_blocked() || (undrained && self.role() != Role::Leader) {
             return;
         }
+        self.tick_suspicion();
         if self.may_vote {
             self.call("tick", |raw| raw.tick());
             let (raft, patience) = (&mut self.raw.raft, self.options.election_ticks as usize * 2);
@@ -254,6 +262,7 @@ impl Consensus {
         if self.is_blocked() {
             return None;
         }
+        self.act_on_suspicion();
         let mut batch = Batch::default();
         while batch.is_empty() {
             let pending = mem::take(&mut self.pending);
@@ -337,6 +346,7 @@ impl Consensus {
             }
             _ => {}
         }
+        self.note_pre_vote(kind, from, &message);
         let only_commits = message.entries.is_empty();
         let message = convert::incoming(kind, from, self.id, message);
         let waiting = self.raw.raft.msgs.len();
@@ -555,7 +565,7 @@ impl Consensus {
         }
     }
 
-    /// Updates the election timeout, the known leader and `may_vote` after a call into raft.
+    /// Updates the election timeout, the known leader and related state after a call into raft.
     fn settle(&mut self) {
         let raft = &mut self.raw.raft;
         let (id, term, role) = (raft.id, raft.term, raft.state as u64);
@@ -571,6 +581,7 @@ impl Consensus {
         if !self.may_vote {
             self.may_vote = self.has_caught_up() && term > self.opened.0;
         }
+        self.settle_suspicion();
     }
 
     /// Returns `true` if all entries committed by the current leader are durable locally.

@@ -468,6 +468,9 @@ impl Host {
             // The node counts and logs the frames that it rejects.
             let _ = self.node.step(from, bytes);
         }
+        if self.arrivals.frames.is_empty() {
+            self.arrivals.disconnected.drain(..).for_each(|peer| self.node.disconnected(peer));
+        }
         let calls = self.arrivals.calls.len().min(CALLS_PER_TURN);
         self.told |= calls > 0;
         if calls > 0 {

@@ -206,6 +206,15 @@ impl Inbox {
         self.mailbox.deliver(from, frames)
     }
 
+    /// Reports that the connection on which `peer` sends to this member has closed. Call this after
+    /// delivering the last frame of that connection.
+    ///
+    /// This is optional, and speeds up the election after a leader's process has died. See
+    /// [`Node::disconnected`](crate::node::Node::disconnected).
+    pub fn disconnected(&self, peer: NodeId) {
+        self.mailbox.disconnected(peer);
+    }
+
     /// Delivers events from the connections of remote clients.
     #[cfg(feature = "tcp")]
     pub(crate) fn connection_events(
@@ -220,13 +229,21 @@ impl Inbox {
     /// Takes the received frames, each with its sender, for a loop around a bare
     /// [`Node`](crate::node::Node). Waits up to `timeout` for the first one.
     ///
-    /// This discards the calls of handles. A loop around a host uses
-    /// [`Host::wait`](crate::driver::Host::wait) instead.
+    /// This discards the calls of handles and the reports of closed connections. A loop around a
+    /// host uses [`Host::wait`](crate::driver::Host::wait) instead.
     pub fn take_frames(&self, timeout: Duration) -> Vec<(NodeId, Bytes)> {
         self.mailbox.wait(timeout);
         let mut arrivals = Arrivals::default();
         self.mailbox.take(&mut arrivals);
         arrivals.frames.into()
+    }
+
+    /// Takes the reports of closed connections, and discards all other input.
+    #[cfg(all(test, feature = "tcp"))]
+    pub(crate) fn take_disconnected(&self) -> Vec<NodeId> {
+        let mut arrivals = Arrivals::default();
+        self.mailbox.take(&mut arrivals);
+        arrivals.disconnected
     }
 }
 

@@ -118,7 +118,7 @@ use crate::{
 
 /// The sans-IO state machine of one cluster member.
 ///
-/// Its methods fall into four groups: inputs (`tick`, `step`, `unreachable`), requests (`submit`,
+/// Its methods fall into four groups: inputs (`tick`, `step`, `disconnected`), requests (`submit`,
 /// `read`, `watch` and others), outputs (`ready`, `confirm`, `failed`), and getters that take
 /// `&self`. The [module documentation](crate::node) shows the run loop.
 #[derive(Debug)]
@@ -211,6 +211,20 @@ impl Node {
         if self.check_no_write().is_ok() && !self.is_out() {
             self.drain.is_due = true;
             self.consensus.unreachable(peer);
+        }
+    }
+
+    /// Reports that the connection on which `peer` sends to this member has closed. Call this after
+    /// stepping the last frame of that connection. The node may be [blocked](Self::is_blocked).
+    ///
+    /// If `peer` is the leader, and a quorum of the voters gets this hint, they elect another one
+    /// without waiting for the election timeout. A false or missing hint is safe, and a false hint
+    /// on a minority does not depose the leader.
+    #[doc(alias("ForgetLeader", "forget_leader"))]
+    pub fn disconnected(&mut self, peer: NodeId) {
+        if !self.is_out() {
+            self.drain.is_due = true;
+            self.consensus.suspect(peer);
         }
     }
 

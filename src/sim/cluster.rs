@@ -226,10 +226,18 @@ impl Cluster {
 
     /// Notifies the network of the processes that have stopped or started.
     fn connect(&mut self) {
-        for member in &mut self.members {
+        for at in 0..self.members.len() {
+            let member = &mut self.members[at];
             let life = if member.process().is_some() { member.lives } else { 0 };
-            if std::mem::replace(&mut member.connected, life) != life {
-                self.network.restarted(self.now, member.id, life > 0);
+            if std::mem::replace(&mut member.connected, life) == life {
+                continue;
+            }
+            let (id, lost_power) = (member.id, std::mem::take(&mut member.lost_power));
+            self.network.restarted(self.now, id, life > 0);
+            if life == 0 && !lost_power {
+                for peer in self.members.iter().filter(|it| it.id != id) {
+                    self.network.notify_closed(self.now, (id, peer.id));
+                }
             }
         }
     }

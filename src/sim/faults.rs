@@ -18,7 +18,8 @@ use crate::sim::{Rng, Strengths};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 #[non_exhaustive]
 pub enum FaultKind {
-    /// Each frame is lost with a probability of 1 to 30 %. Lasting.
+    /// Each frame is lost with a probability of 1 to 30 %. For one loss in ten, the receiver sees
+    /// the connection close although the sender is running. Lasting.
     Loss,
     /// Each frame arrives twice with a probability of 1 to 50 %. Lasting.
     Duplication,
@@ -47,7 +48,8 @@ pub enum FaultKind {
     ClockJump,
     /// A member's wall clock jumps by up to an hour, either way.
     WallJump,
-    /// A process crashes and restarts. Its writes survive in the page cache. Lasting.
+    /// A process crashes and restarts. Its writes survive in the page cache, and its peers see its
+    /// connections close. Lasting.
     Crash,
     /// A machine loses power during a disk operation, and restarts. It keeps all unsynced data,
     /// none of it, or a random subset of the 512-byte sectors, file lengths and directory entries.

@@ -350,6 +350,7 @@ impl Cluster {
             _ => Keep::Random { seed: rng.next() },
         };
         member.state = State::Down(now + event.lasts);
+        member.lost_power = true;
         member.disk.crash(Some(keep));
     }
 

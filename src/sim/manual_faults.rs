@@ -63,6 +63,7 @@ impl Cluster {
         let until = self.now + down;
         if let Some(member) = self.member_mut(node).filter(|it| it.process().is_some()) {
             member.state = State::Down(until);
+            member.lost_power = power.is_some();
             member.disk.crash(power);
         }
     }

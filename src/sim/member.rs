@@ -35,6 +35,8 @@ pub(super) struct Member {
     pub(super) lives: u64,
     /// The start count that peers are connected to, or 0 while the process is down.
     pub(super) connected: u64,
+    /// Whether the process has just ended without closing its connections.
+    pub(super) lost_power: bool,
     /// A copy of the disk from the end of an earlier boot.
     pub(super) image: Option<MemoryFs>,
     /// Whether a destructive fault has affected the member, so that it need not survive.
@@ -101,6 +103,7 @@ impl Member {
             paused_until: Duration::ZERO,
             lives: 0,
             connected: 0,
+            lost_power: false,
             image: None,
             destroyed: false,
             wiped: false,
@@ -281,9 +284,14 @@ impl Process {
         &self.client
     }
 
-    /// Delivers a frame.
+    /// Delivers a frame. An empty one stands for the close of the connection.
     pub(super) fn deliver(&mut self, now: Duration, from: NodeId, bytes: bytes::Bytes) {
-        if self.inbox.deliver(from, bytes) && self.has_mail() {
+        if bytes.is_empty() {
+            self.inbox.disconnected(from);
+        } else {
+            self.inbox.deliver(from, bytes);
+        }
+        if self.has_mail() {
             self.turn_at = self.turn_at.min(now);
         }
     }

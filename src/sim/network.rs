@@ -107,6 +107,7 @@ pub(super) struct Frame {
     number: u64,
     pub(super) from: NodeId,
     pub(super) to: NodeId,
+    /// Empty for the notice that the sender's connection has closed.
     pub(super) bytes: Bytes,
 }
 
@@ -135,13 +136,29 @@ impl Network {
     pub(super) fn disconnect(&mut self, now: Duration, link: (NodeId, NodeId)) {
         self.connections.broke(now, link);
         self.flying.retain(|Reverse(frame)| (frame.from, frame.to) != link);
+        self.notify_closed(now, link);
+    }
+
+    /// Tells the receiver of a link that its connection has closed, after the frames in flight.
+    pub(super) fn notify_closed(&mut self, now: Duration, link: (NodeId, NodeId)) {
+        let at = now + DELAY_MIN + self.rng.exponential(DELAY);
+        let at = self.last.get(&link).map_or(at, |last| at.max(*last));
+        self.number += 1;
+        let (from, to) = link;
+        self.flying.push(Reverse(Frame { at, number: self.number, from, to, bytes: Bytes::new() }));
     }
 
     /// Sends a frame at `now`.
     pub(super) fn send(&mut self, now: Duration, from: NodeId, message: Message) {
         let Message { to, bytes, .. } = message;
         let link = (from, to);
-        if self.cut.contains_key(&link) || self.rng.chance(self.conditions.loss_ppm) {
+        if self.cut.contains_key(&link) {
+            return;
+        }
+        if self.rng.chance(self.conditions.loss_ppm) {
+            if self.rng.chance(RESET_PPM) {
+                self.notify_closed(now, link);
+            }
             return;
         }
         let Some(greeting) = self.connections.carries(now, link) else {
@@ -241,6 +258,8 @@ impl Network {
     }
 }
 
+/// The probability that the receiver of a lost frame sees its connection close.
+const RESET_PPM: u32 = 100_000;
 /// The minimum latency of a frame.
 const DELAY_MIN: Duration = Duration::from_micros(100);
 /// The mean additional latency.

@@ -229,6 +229,7 @@ impl Inbound {
             return;
         };
         self.members.remove(&peer_connection.from);
+        local.inbox.disconnected(peer_connection.from);
         info!(local.options.logger, "the connection of a peer has ended";
             "peer" => peer_connection.from.as_u64(), "address" => %address, "why" => %end);
     }

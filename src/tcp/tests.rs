@@ -120,6 +120,16 @@ impl Member {
     }
 }
 
+#[test]
+fn the_close_of_a_connection_is_reported_to_the_inbox() {
+    let (mut a, b) = (member(1, TcpOptions::default()), member(2, TcpOptions::default()));
+    a.dial(&b);
+    a.send(2, "frame");
+    b.next();
+    drop(a);
+    until("the close is reported", || b.arrived.inbox.take_disconnected() == [node(1)]);
+}
+
 /// The initiator of a handshake, driven step by step by the test.
 struct Initiator {
     stream: TcpStream,

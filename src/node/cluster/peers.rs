@@ -156,6 +156,8 @@ impl Node {
         if newer {
             // Messages sent to its previous boot may have been lost.
             self.consensus.unreachable(from);
+            // A leader that restarts comes back as a follower.
+            self.consensus.suspect(from);
             self.integrity.digests.forget(from);
         }
         match frame.body {

@@ -8,6 +8,7 @@ mod changes;
 mod configured_peers;
 mod cut_tail;
 mod divergence;
+mod elections;
 mod entries;
 mod founding;
 mod full_disks;

@@ -1,0 +1,148 @@
+//! Tests of early elections (docs/design/elections.md, "A closed connection").
+
+use super::*;
+use crate::wire::Body;
+
+/// Returns a cluster, its leader, and the other voters in the order in which they campaign.
+fn elected(voters: u64) -> (Cluster, NodeId, Vec<NodeId>) {
+    let mut cluster = Cluster::elected(voters);
+    cluster.run(4);
+    let leader = cluster.leader().expect("elected");
+    (cluster, leader, (1..=voters).map(id).filter(|it| *it != leader).collect())
+}
+
+fn disconnect(cluster: &mut Cluster, peer: NodeId, at: &[NodeId]) {
+    for member in at {
+        cluster.node(*member).disconnected(peer);
+    }
+    cluster.settle();
+}
+
+#[test]
+fn closed_connections_elect_a_leader_without_a_tick() {
+    for voters in [3, 5] {
+        let (mut cluster, leader, others) = elected(voters);
+        let term = cluster.node(leader).status().term;
+        cluster.kill(leader);
+        disconnect(&mut cluster, leader, &others);
+        assert_eq!(cluster.leader(), Some(others[0]));
+        assert_eq!(cluster.node(others[0]).status().term, term + 1);
+    }
+}
+
+#[test]
+fn a_pre_vote_that_arrives_before_the_close_is_answered_after_it() {
+    let (mut cluster, leader, others) = elected(3);
+    cluster.kill(leader);
+    disconnect(&mut cluster, leader, &others[..1]);
+    assert_eq!(cluster.leader(), None);
+    disconnect(&mut cluster, leader, &others[1..]);
+    assert_eq!(cluster.leader(), Some(others[0]));
+}
+
+#[test]
+fn the_next_successor_campaigns_at_once_if_the_first_is_behind() {
+    let (mut cluster, leader, others) = elected(3);
+    let first = others[0];
+    cluster.lose = Box::new(move |frame| (frame.from, frame.to) == (leader, first));
+    cluster.write(leader, create("/a")).expect("a quorum is left");
+    cluster.kill(leader);
+    disconnect(&mut cluster, leader, &others);
+    assert_eq!(cluster.leader(), Some(others[1]));
+    assert!(cluster.exists(first, "/a"));
+}
+
+#[test]
+fn the_next_successor_campaigns_in_its_turn_if_the_first_is_down() {
+    let (mut cluster, leader, others) = elected(5);
+    cluster.kill(leader);
+    cluster.kill(others[0]);
+    disconnect(&mut cluster, leader, &others[1..]);
+    cluster.run(2);
+    assert_eq!(cluster.leader(), Some(others[1]));
+}
+
+#[test]
+fn a_hint_is_kept_while_a_write_is_in_flight() {
+    let (mut cluster, leader, others) = elected(3);
+    cluster.submit(leader, plain(create("/a")));
+    cluster.drain(leader);
+    let first = others[0];
+    for (from, to, bytes) in std::mem::take(&mut cluster.network) {
+        cluster.node(to).step(from, bytes).expect("a valid frame");
+    }
+    cluster.kill(leader);
+    let (write, token) = cluster.node(first).ready().and_then(|it| it.write).expect("the entry");
+    disconnect(&mut cluster, leader, &others);
+    assert_eq!(cluster.leader(), None);
+    cluster.disks.get_mut(&first).expect("a disk").persist(&write);
+    cluster.node(first).confirm(token).expect("its own token");
+    cluster.settle();
+    assert_eq!(cluster.leader(), Some(first));
+}
+
+#[test]
+fn false_hints_on_a_minority_do_not_depose_the_leader() {
+    for voters in [2, 3, 5] {
+        let (mut cluster, leader, others) = elected(voters);
+        let term = cluster.node(leader).status().term;
+        // Each hint ends with the next heartbeat, so those of different rounds do not add up.
+        for minority in others.chunks(voters as usize / 2).cycle().take(6) {
+            disconnect(&mut cluster, leader, minority);
+            let ticket = cluster.submit(minority[0], plain(Op::Get { path: path("/") }.into()));
+            cluster.run(3);
+            assert!(cluster.reply(minority[0], ticket).is_ok());
+            for node in cluster.nodes.values().map(Node::status) {
+                assert_eq!((node.leader, node.term), (Some(leader), term));
+            }
+        }
+    }
+}
+
+#[test]
+fn a_hint_about_a_follower_has_no_effect() {
+    let (mut cluster, leader, others) = elected(3);
+    disconnect(&mut cluster, others[0], &[leader, others[1]]);
+    assert!(cluster.nodes.values().all(|it| it.status().leader == Some(leader)));
+}
+
+/// Members of releases before 0.3 get no hints.
+#[test]
+fn a_voter_without_hints_takes_part_after_its_election_timeout() {
+    for hinted in 0..2 {
+        let (mut cluster, leader, others) = elected(3);
+        cluster.kill(leader);
+        disconnect(&mut cluster, leader, &others[hinted..=hinted]);
+        cluster.run(12);
+        assert!(cluster.leader().is_some());
+    }
+}
+
+#[test]
+fn a_leader_that_restarts_is_replaced_without_a_hint() {
+    let (mut cluster, leader, _) = elected(3);
+    cluster.restart(leader);
+    cluster.run(3);
+    assert!(cluster.leader().is_some());
+}
+
+/// Reads do not rely on followers refusing to vote within the election timeout.
+#[test]
+fn a_leader_that_false_hints_have_deposed_serves_no_stale_read() {
+    let (mut cluster, leader, others) = elected(3);
+    cluster.lose = Box::new(move |frame| {
+        [frame.from, frame.to].contains(&leader) && matches!(frame.body, Body::Raft(_))
+    });
+    disconnect(&mut cluster, leader, &others);
+    cluster.write(others[0], create("/a")).expect("there is a new leader");
+    assert!(cluster.node(leader).is_leader());
+    let op = ReadOp::Exists(path("/a"));
+    let read = Read { caller: Caller::world(), op, consistency: Consistency::Linearizable };
+    let ticket = cluster.node(leader).read(read).expect("there is room");
+    cluster.run(5);
+    assert_eq!(cluster.answer(leader, ticket), None);
+}
+
+fn path(text: &str) -> crate::Path {
+    text.parse().expect("a valid path")
+}

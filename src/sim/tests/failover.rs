@@ -1,0 +1,53 @@
+//! Tests of the pause that a failure causes, in virtual time.
+
+use std::time::Duration;
+
+use super::manual_faults::path;
+use crate::{
+    client::Completion,
+    id::NodeId,
+    op::CreateMode,
+    sim::{Builder, Cluster},
+    wal::Keep,
+};
+
+const SECOND: Duration = Duration::from_secs(1);
+const MILLISECOND: Duration = Duration::from_millis(1);
+const LONG: Duration = Duration::from_secs(60);
+
+/// Returns a cluster that has elected a leader, that leader, and a follower.
+fn elected(builder: Builder) -> (Cluster, NodeId, NodeId) {
+    let mut cluster = builder.build().expect("a valid configuration");
+    cluster.run_until(LONG, |it| it.leader()).expect("an election");
+    cluster.run_for(SECOND).expect("nothing breaks");
+    let leader = cluster.leader().expect("it still leads");
+    let follower = cluster.nodes().into_iter().find(|it| *it != leader).expect("a follower");
+    (cluster, leader, follower)
+}
+
+fn finish<T>(cluster: &mut Cluster, mut call: Completion<T>) -> T {
+    cluster.run_until(LONG, |_| call.try_take()).expect("a response").expect("it succeeds")
+}
+
+/// Returns the duration of a write at `node`.
+fn write_time(cluster: &mut Cluster, node: NodeId) -> Duration {
+    let began = cluster.now();
+    let client = cluster.client(node).expect("it runs");
+    finish(cluster, client.create(&path("/written"), "", CreateMode::Persistent));
+    cluster.now() - began
+}
+
+#[test]
+fn a_dead_process_is_replaced_within_a_tick_and_a_dead_machine_after_the_timeout() {
+    for seed in 0..4 {
+        let (mut cluster, leader, follower) = elected(Cluster::builder().seed(seed));
+        cluster.kill(leader);
+        let pause = write_time(&mut cluster, follower);
+        assert!(pause < 60 * MILLISECOND, "seed {seed}: {pause:?}");
+
+        let (mut cluster, leader, follower) = elected(Cluster::builder().seed(seed));
+        cluster.crash(leader, Some(Keep::Everything), LONG);
+        let pause = write_time(&mut cluster, follower);
+        assert!(pause > 300 * MILLISECOND, "seed {seed}: {pause:?}");
+    }
+}
