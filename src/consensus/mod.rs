@@ -20,6 +20,7 @@
 //! - A fault in the local state stops consensus permanently, with a typed reason. So does any
 //!   remaining panic in raft, which is caught.
 
+mod backoff;
 mod codec;
 mod command;
 mod convert;
@@ -53,6 +54,7 @@ use crate::{
 };
 
 use self::{
+    backoff::Backoff,
     membership::Members,
     storage::TailStore,
     suspicion::Suspicion,
@@ -87,6 +89,7 @@ pub(crate) struct Consensus {
     staged: Option<(u64, u64)>,
     /// The latest term with a known leader, and that leader.
     term_leader: Option<(u64, NodeId)>,
+    backoff: Backoff,
     suspicion: Option<Suspicion>,
     /// The last pre-vote request of this tick that was ignored because a leader was known.
     early_pre_vote: Option<(NodeId, RaftMessage)>,
@@ -177,6 +180,7 @@ impl Consensus {
             .map_err(|error| OpenError::Raft(error.to_string()))?;
         let mut consensus = Self {
             id: options.id,
+            backoff: Backoff::new(options.election_ticks),
             options,
             raw,
             durable,
@@ -211,6 +215,9 @@ impl Consensus {
             return;
         }
         self.tick_suspicion();
+        if self.backoff.skips_tick(self.term()) {
+            return;
+        }
         if self.may_vote {
             self.call("tick", |raw| raw.tick());
             let (raft, patience) = (&mut self.raw.raft, self.options.election_ticks as usize * 2);
@@ -220,6 +227,13 @@ impl Consensus {
             }
         } else if !undrained {
             self.leave_opening_term();
+        }
+    }
+
+    /// Reports that the node has missed this many ticks since the last one.
+    pub(crate) fn missed_ticks(&mut self, ticks: u64) {
+        if self.role() == Role::Candidate {
+            self.backoff.held_up(self.term(), ticks);
         }
     }
 
@@ -347,6 +361,7 @@ impl Consensus {
             _ => {}
         }
         self.note_pre_vote(kind, from, &message);
+        self.note_late_vote(kind, &message);
         let only_commits = message.entries.is_empty();
         let message = convert::incoming(kind, from, self.id, message);
         let waiting = self.raw.raft.msgs.len();
@@ -393,6 +408,16 @@ impl Consensus {
         }
         if kind == MsgHeartbeat {
             message.commit = message.commit.min(self.last_index());
+        }
+    }
+
+    /// Backs off if `message` is a vote for a candidacy that has ended without a leader.
+    fn note_late_vote(&mut self, kind: MessageType, message: &RaftMessage) {
+        let is_vote = kind == MessageType::MsgRequestVoteResponse && !message.reject;
+        let is_awaited = self.role() == Role::Candidate && message.term == self.term();
+        let is_undecided = self.term_leader.is_none_or(|(term, _)| term < message.term);
+        if is_vote && !is_awaited && is_undecided && message.term <= self.term() {
+            self.backoff.late_vote(message.term);
         }
     }
 
@@ -574,6 +599,7 @@ impl Consensus {
         raft.set_randomized_election_timeout(ticks as usize);
         if let Some(leader) = NodeId::new(raft.leader_id) {
             self.term_leader = Some((term, leader));
+            self.backoff = Backoff::new(election_ticks);
         }
         if term == self.opened.0 && self.opened.1.is_none() {
             self.opened.1 = NodeId::new(raft.leader_id);

@@ -178,6 +178,7 @@ impl Node {
         if self.ended.is_some() {
             return Ok(());
         }
+        self.consensus.missed_ticks(self.clock.missed_ticks(now, self.config.tick_interval));
         let passed_us = self.clock.advance(now, self.config.tick_interval);
         self.clock.last_index = self.consensus.last_index();
         self.drain.is_due = true;

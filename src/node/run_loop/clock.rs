@@ -15,6 +15,12 @@ pub(in crate::node) struct Clock {
 }
 
 impl Clock {
+    /// Returns the number of ticks that were due between the last one and the one at `now`.
+    pub(in crate::node) fn missed_ticks(&self, now: Now, tick_interval: Duration) -> u64 {
+        let passed = now.mono.saturating_sub(self.now.mono);
+        (as_micros(passed) / as_micros(tick_interval)).saturating_sub(1)
+    }
+
     /// Advances by one tick, and returns the elapsed microseconds. The result is capped at one tick
     /// interval, because missed ticks are not replayed.
     pub(in crate::node) fn advance(&mut self, now: Now, tick_interval: Duration) -> u64 {

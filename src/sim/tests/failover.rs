@@ -51,3 +51,21 @@ fn a_dead_process_is_replaced_within_a_tick_and_a_dead_machine_after_the_timeout
         assert!(pause > 300 * MILLISECOND, "seed {seed}: {pause:?}");
     }
 }
+
+#[test]
+fn voters_whose_syncs_outlast_the_election_timeout_elect_a_leader() {
+    for (sync_ms, is_candidate_slow, elections) in
+        [(1_200, true, 1), (3_000, true, 1), (1_200, false, 2), (3_000, false, 3)]
+    {
+        let (mut cluster, leader, candidate) = elected(Cluster::builder());
+        let term = |it: &Cluster| it.status(candidate).expect("it runs").term;
+        let (term_before, sync) = (term(&cluster), sync_ms * MILLISECOND);
+        for member in cluster.members.iter().filter(|it| is_candidate_slow || it.id != candidate) {
+            member.disk.slow_down(Duration::ZERO, sync);
+        }
+        cluster.kill(leader);
+        cluster.run_until(LONG, |it| it.leader()).expect("an election");
+        let terms = term(&cluster) - term_before;
+        assert!(terms <= elections, "{terms} terms with {sync:?}, {is_candidate_slow}");
+    }
+}

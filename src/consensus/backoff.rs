@@ -1,0 +1,88 @@
+//! Longer election timeouts while votes take long (docs/design/elections.md, "Slow voters").
+
+/// The additional time that a node without a leader waits in a term.
+#[derive(Debug)]
+pub(super) struct Backoff {
+    election_ticks: u64,
+    /// The number of elections since the last known leader in which a vote arrived too late.
+    failures: u32,
+    /// The term of the last of them.
+    failed_term: u64,
+    /// The current term, and the ticks that are left to skip in it.
+    term: u64,
+    ticks_left: u64,
+}
+
+impl Backoff {
+    pub(super) fn new(election_ticks: u32) -> Self {
+        let election_ticks = election_ticks.into();
+        Self { election_ticks, failures: 0, failed_term: 0, term: 0, ticks_left: 0 }
+    }
+
+    /// Records a vote for a candidacy in `term` that this node has already given up.
+    pub(super) fn late_vote(&mut self, term: u64) {
+        if term > self.failed_term {
+            self.failed_term = term;
+            self.failures = FAILURES_MAX.min(self.failures + 1);
+        }
+    }
+
+    /// Records that a candidate of `term` was held up for `ticks`, usually by writing its own vote.
+    /// The voters may need as long.
+    pub(super) fn held_up(&mut self, term: u64, ticks: u64) {
+        if ticks > self.election_ticks / 2 {
+            self.enter(term);
+            self.ticks_left = self.ticks_left.max(ticks.min(HELD_UP_MAX * self.election_ticks));
+        }
+    }
+
+    /// Returns whether a tick in `term` must not count towards the election timeout.
+    pub(super) fn skips_tick(&mut self, term: u64) -> bool {
+        self.enter(term);
+        let skips = self.ticks_left > 0;
+        self.ticks_left = self.ticks_left.saturating_sub(1);
+        skips
+    }
+
+    fn enter(&mut self, term: u64) {
+        if term != self.term {
+            self.term = term;
+            // This doubles the longest election timeout for each failure.
+            self.ticks_left = ((2 << self.failures) - 2) * self.election_ticks;
+        }
+    }
+}
+
+/// The limit of the backoff, which adds 30 election timeouts.
+const FAILURES_MAX: u32 = 4;
+/// The most election timeouts that a delay adds. The process may merely have been paused.
+const HELD_UP_MAX: u64 = 6;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn skipped(backoff: &mut Backoff, term: u64) -> usize {
+        (0..1_000).filter(|_| backoff.skips_tick(term)).count()
+    }
+
+    #[test]
+    fn each_election_with_late_votes_lengthens_the_next_up_to_a_limit() {
+        let mut backoff = Backoff::new(10);
+        for (term, expected) in (1..).zip([0, 20, 60, 140, 300, 300]) {
+            assert_eq!(skipped(&mut backoff, term), expected);
+            backoff.late_vote(term);
+            backoff.late_vote(term);
+            assert_eq!(skipped(&mut backoff, term), 0, "the next pre-vote is not delayed");
+        }
+    }
+
+    #[test]
+    fn a_long_delay_lengthens_its_own_election_up_to_a_limit() {
+        let mut backoff = Backoff::new(10);
+        for (term, (ticks, expected)) in (1..).zip([(24, 24), (1, 0), (1_000, 60), (5, 0)]) {
+            backoff.held_up(term, ticks);
+            assert_eq!(skipped(&mut backoff, term), expected);
+        }
+    }
+}
