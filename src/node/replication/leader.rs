@@ -34,6 +34,8 @@ pub(crate) struct Leadership {
     /// The newest keep-alive of each session and lease since the last renewal.
     held: BTreeMap<(SessionId, Option<LeaseId>), KeepAlive>,
     pub(in crate::node) since_renewal_us: u64,
+    /// Whether keep-alives may arrive that have already waited for the previous leader.
+    expects_resent: bool,
     pub(in crate::node) reaper: Reaper,
     /// The release to which this leader has proposed to upgrade the cluster.
     raised: Option<Release>,
@@ -49,8 +51,8 @@ pub(crate) struct Leadership {
 }
 
 impl Leadership {
-    pub(in crate::node) fn begin(tick: u64) -> Self {
-        Self { since_tick: tick, ..Self::default() }
+    pub(in crate::node) fn begin(tick: u64, has_deadlines: bool) -> Self {
+        Self { since_tick: tick, expects_resent: has_deadlines, ..Self::default() }
     }
 
     /// Advances time by `delta_us`, as measured by the local clock.
@@ -133,6 +135,19 @@ impl Leadership {
     /// entry. Call this when [`Leadership::renewal_due`] returns `true`.
     pub(crate) fn renew(&mut self, due: Vec<LeaseId>) {
         self.since_renewal_us = 0;
+        self.queue_held(due);
+    }
+
+    /// Queues the keep-alives that were resent to this new leader, without waiting for its first
+    /// renewal. It does so once, after a whole tick in which the members could resend them.
+    fn renew_resent(&mut self) {
+        if self.expects_resent && self.since_renewal_us > 0 && !self.held.is_empty() {
+            self.queue_held(Vec::new());
+        }
+    }
+
+    fn queue_held(&mut self, due: Vec<LeaseId>) {
+        self.expects_resent = false;
         let mut commands = Vec::new();
         if !self.held.is_empty() {
             let held: Vec<KeepAlive> = std::mem::take(&mut self.held).into_values().collect();
@@ -227,6 +242,7 @@ impl Node {
             }
             leadership.renew(due);
         }
+        leadership.renew_resent();
         // Removals queue behind the client commands that already wait.
         for command in leadership.reaper.next_batch(&self.namespace, clock_us, &self.config.limits)
         {

@@ -44,7 +44,8 @@ impl Node {
         self.reads.abandon_round();
         self.leadership = None;
         if leader == Some(self.config.id) {
-            self.leadership = Some(Leadership::begin(self.clock.tick));
+            let has_deadlines = self.namespace.has_deadlines();
+            self.leadership = Some(Leadership::begin(self.clock.tick, has_deadlines));
             self.tick_releases();
             // Store ids must be proposed before any other command.
             self.pin_members();

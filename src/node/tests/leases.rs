@@ -376,3 +376,15 @@ fn rule_4_a_leader_with_a_full_disk_makes_no_entries_and_loses_no_ticks() {
     assert!(cluster.exists(leader, "/a-name-of-some-length-99"), "they were only held back");
     cluster.assert_agreement();
 }
+
+#[test]
+fn a_new_leader_renews_resent_keep_alives_at_its_second_tick() {
+    let mut cluster = Cluster::elected(3);
+    let (leader, at) = (cluster.leader().expect("elected"), follower(&cluster));
+    let session = cluster.open_session(at, 1, TTL).session;
+    keep_alive(&mut cluster, at, session);
+    cluster.settle();
+    cluster.node(leader).transfer_leader(at).expect("a voter");
+    cluster.run(2);
+    assert_eq!(renewals(&cluster, at).len(), 1);
+}

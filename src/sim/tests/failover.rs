@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::manual_faults::path;
 use crate::{
-    client::Completion,
+    client::{Completion, LeaseState},
     id::NodeId,
     op::CreateMode,
     sim::{Builder, Cluster},
@@ -67,5 +67,49 @@ fn voters_whose_syncs_outlast_the_election_timeout_elect_a_leader() {
         cluster.run_until(LONG, |it| it.leader()).expect("an election");
         let terms = term(&cluster) - term_before;
         assert!(terms <= elections, "{terms} terms with {sync:?}, {is_candidate_slow}");
+    }
+}
+
+/// Applies `fault` to the leader at a time that depends on the seed, and checks that the sessions
+/// on the other members are held throughout.
+fn assert_sessions_held(seed: u64, ttl: Duration, fault: impl Fn(&mut Cluster, NodeId)) {
+    let (mut cluster, leader, _) = elected(Cluster::builder().seed(seed));
+    let mut sessions = Vec::new();
+    // The keep-alives of these sessions are spread over their interval.
+    for node in cluster.nodes().into_iter().filter(|it| *it != leader).cycle().take(8) {
+        let opening = cluster.client(node).expect("it runs").open_session(ttl);
+        sessions.push(finish(&mut cluster, opening));
+        cluster.run_for(ttl / 24).expect("nothing breaks");
+    }
+    cluster.run_for(SECOND + 110 * seed as u32 * MILLISECOND).expect("nothing breaks");
+    fault(&mut cluster, leader);
+    let end = cluster.now() + ttl;
+    let is_held = |state| matches!(state, LeaseState::Held { .. });
+    let checked = cluster.run_until(LONG, |it| {
+        assert!(sessions.iter().all(|session| is_held(session.state())), "seed {seed}");
+        (it.now() >= end).then_some(())
+    });
+    checked.expect("nothing breaks");
+}
+
+const SEEDS: u64 = if cfg!(debug_assertions) { 5 } else { 50 };
+
+#[test]
+fn sessions_of_two_seconds_are_held_while_a_dead_leader_is_replaced() {
+    for seed in 0..SEEDS {
+        assert_sessions_held(seed, 2 * SECOND, Cluster::kill);
+    }
+}
+
+#[test]
+fn sessions_of_three_seconds_are_held_while_a_partitioned_leader_is_replaced() {
+    for seed in 0..5 {
+        assert_sessions_held(seed, 3 * SECOND, isolate);
+    }
+}
+
+fn isolate(cluster: &mut Cluster, node: NodeId) {
+    for other in cluster.nodes().into_iter().filter(|it| *it != node) {
+        cluster.cut(node, other);
     }
 }
