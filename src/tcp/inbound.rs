@@ -38,6 +38,8 @@ pub(super) struct Inbound {
     members: BTreeMap<NodeId, usize>,
     /// The remote clients that have just completed their handshake.
     clients: Vec<AcceptedClient>,
+    /// The members that have just completed theirs.
+    contacts: Vec<Contact>,
     status: InboundStatus,
 }
 
@@ -67,6 +69,14 @@ struct PeerConnection {
     out: Vec<u8>,
 }
 
+/// A new connection from a member.
+#[derive(Debug)]
+pub(super) struct Contact {
+    pub(super) peer: NodeId,
+    /// Whether it replaces an open connection from another IP address.
+    pub(super) has_moved: bool,
+}
+
 /// The result of a turn.
 pub(super) struct Turn {
     /// There is more to read.
@@ -82,6 +92,7 @@ impl Inbound {
             connections: BTreeMap::new(),
             members: BTreeMap::new(),
             clients: Vec::new(),
+            contacts: Vec::new(),
             status: InboundStatus::default(),
         }
     }
@@ -100,6 +111,11 @@ impl Inbound {
     /// Takes the remote clients that have completed their handshake since the last call.
     pub(super) fn take_clients(&mut self) -> Vec<AcceptedClient> {
         std::mem::take(&mut self.clients)
+    }
+
+    /// Takes the members that have completed their handshake since the last call.
+    pub(super) fn take_contacts(&mut self) -> Vec<Contact> {
+        std::mem::take(&mut self.contacts)
     }
 
     /// Handles a readiness event for a socket.
@@ -188,9 +204,10 @@ impl Inbound {
             let until = now.saturating_add(options.handshake_timeout);
             Phase::Discovery(Box::new(InboundProbe::new(address.ip(), welcome, until)))
         } else {
-            if let Some(older) = self.members.insert(from, number) {
-                self.connections.remove(&older);
-            }
+            let older = self.members.insert(from, number);
+            let older = older.and_then(|number| self.connections.remove(&number));
+            let has_moved = older.is_some_and(|it| it.address.ip() != address.ip());
+            self.contacts.push(Contact { peer: from, has_moved });
             info!(options.logger, "a peer has connected"; "peer" => from.as_u64(),
                 "address" => %address);
             Phase::PeerConnection(Box::new(PeerConnection {

@@ -255,6 +255,11 @@ impl Network {
         for accepted_client in inbound.take_clients() {
             self.clients.admit(accepted_client, &self.local, now);
         }
+        for contact in inbound.take_contacts() {
+            if let Some(peer) = self.peers.get_mut(&contact.peer) {
+                peer.contacted(contact.has_moved, &self.local, now);
+            }
+        }
         let addresses = || self.peers.values().map(|it| it.status().address.clone()).collect();
         let (more, look_at) = self.clients.turn(&self.local, addresses, now);
         let peers = self.peers.values_mut().map(|peer| peer.turn(&self.local, now));

@@ -166,6 +166,23 @@ impl Peer {
         self.status.address = address;
     }
 
+    /// Handles a new connection from the peer, which proves that it is running. `has_moved` is
+    /// whether it has left a connection from another IP address open.
+    pub(super) fn contacted(&mut self, has_moved: bool, local: &LocalContext, now: Duration) {
+        match self.state {
+            // The backoff is kept, so that a peer that cannot be dialed does not speed it up.
+            State::Pausing { .. } => self.state = State::Due,
+            State::Connected(_) if has_moved => self.restart(local, now),
+            // The attempt is probably waiting for an address that the peer has left.
+            State::Connecting(ref connecting)
+                if connecting.stream.is_some() && now >= self.began + STALE_ATTEMPT =>
+            {
+                self.restart(local, now);
+            }
+            _ => {}
+        }
+    }
+
     /// Abandons the connection or attempt, and starts the next attempt without a pause.
     fn restart(&mut self, local: &LocalContext, now: Duration) {
         self.fail(&DialFault::Closed, local, now);
@@ -459,6 +476,8 @@ fn backoff(options: &TcpOptions, id: NodeId, peer: NodeId, attempt: u32) -> Dura
 
 /// The time after which an unreachable peer is logged as a warning. A restart takes less.
 const UNREACHABLE_WARNING_DELAY: Duration = Duration::from_secs(30);
+/// The age at which an unanswered connection attempt is repeated if the peer makes contact.
+const STALE_ATTEMPT: Duration = Duration::from_millis(250);
 /// Enough reads for the largest response.
 const READS_PER_TURN: usize = 1 + PROBE_BYTES_MAX / ANSWER_BYTES_MAX;
 /// The timeout of a discovery request whose connection is established.

@@ -74,3 +74,44 @@ fn relocating_gives_up_a_dead_connection_before_the_silence_limit() {
     a.transport.handle().relocate(node(2), moved.transport.local_addr()).unwrap();
     wait_for_delivery(&mut a, &moved);
 }
+
+#[test]
+fn a_peer_that_makes_contact_is_dialed_without_waiting_for_the_backoff() {
+    let backoff = Duration::from_secs(3_600);
+    let options = TcpOptions { backoff_min: backoff, backoff_max: backoff, ..patient() };
+    let (mut a, b) = (member(1, options), member(2, patient()));
+    a.dial(&b);
+    wait_for_delivery(&mut a, &b);
+    let address = b.transport.local_addr();
+    drop(b);
+    until("the close is noticed", || !a.peer(2).connected);
+    let b = member_at(2, address, patient());
+    b.dial(&a);
+    wait_for_delivery(&mut a, &b);
+}
+
+#[test]
+fn only_contact_from_another_ip_address_closes_an_open_connection() {
+    let (mut a, b) = (member(1, patient()), member(2, patient()));
+    a.dial(&b);
+    wait_for_delivery(&mut a, &b);
+    let (cluster, from, to) = (cluster(), node(2), node(1));
+    let hello = hello::Hello { cluster, from, to, hears: false, proves: false, serves: true };
+    let connect_from = |ip: [u8; 4]| {
+        use rustix::net::{AddressFamily, SocketType, bind, connect, socket};
+        let socket = socket(AddressFamily::INET, SocketType::STREAM, None).unwrap();
+        bind(&socket, &SocketAddr::from((ip, 0))).unwrap();
+        connect(&socket, &a.transport.local_addr()).unwrap();
+        let mut stream = TcpStream::from(socket);
+        stream.write_all(&hello.encode()).unwrap();
+        stream.read_exact(&mut [0; hello::WELCOME_BYTES]).unwrap();
+        stream
+    };
+    let _open = [connect_from([127, 0, 0, 1]), connect_from([127, 0, 0, 1])];
+    assert_eq!(a.peer(2).failures, 0);
+    // Other systems have only one loopback address.
+    if cfg!(target_os = "linux") {
+        let _moved = connect_from([127, 0, 0, 2]);
+        until("the peer is dialed again", || a.peer(2).connections == 2);
+    }
+}
