@@ -291,6 +291,13 @@ impl Dispatcher {
         self.recipes.gives_back() || self.routes.closes()
     }
 
+    /// Tells remote clients to move to another member. Returns `true` while they are doing so.
+    pub(super) fn dismiss_clients(&mut self, endpoint: &dyn Endpoint) -> bool {
+        let is_waiting = self.remote_server.dismiss_clients(endpoint, self.now);
+        self.remote_server.hand_over();
+        is_waiting
+    }
+
     /// Fails all pending calls, because the endpoint has stopped.
     pub(crate) fn end(&mut self, gone: &NodeGone) {
         self.routes.end(gone);

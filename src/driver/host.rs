@@ -386,8 +386,9 @@ impl Host {
         }
     }
 
-    /// Starts a transfer of the Raft leadership, if this member has it. Returns `true` while that
-    /// transfer, or the release of a dropped guard or session, is in progress.
+    /// Starts a transfer of the Raft leadership, if this member has it, and then tells remote
+    /// clients to move to another member. Returns `true` while that, or the release of a dropped
+    /// guard or session, is in progress.
     ///
     /// For a graceful shutdown, [close](crate::service::Service::close) the services first. Then
     /// keep turning the host while this returns `true`, for at most about a second, and drop it.
@@ -398,7 +399,8 @@ impl Host {
             && (self.shared.mailbox.gives_back()
                 || calls.iter().any(|(_, call)| call.gives_back())
                 || self.dispatcher.gives_back()
-                || self.node.hand_over())
+                || self.node.hand_over()
+                || self.dispatcher.dismiss_clients(&self.node))
     }
 
     /// Moves the transport's sockets, if any, to the given event loop.

@@ -19,7 +19,7 @@ use crate::{
     driver::HostContext,
     id::ClusterId,
     net::{EventLoop, NextTurn, Registration, Service, Stream},
-    remote_client::{LinkOptions, RemoteHost},
+    remote_client::{LinkOptions, RemoteHost, candidates::Candidates},
     tcp::{
         ClusterSecret, Streams, TcpError, TcpOptions,
         dialing::{Connecting, DialFault, Next, OutboundHandshake},
@@ -199,9 +199,11 @@ fn run(mut host: RemoteHost, host_context: &HostContext, mut sockets: EventLoop,
         let next = next.min(connector.renew(clock.now()));
         let turn = host.turn(now);
         connector.send(&mut host, now);
+        let next = next.min(connector.reconnect_at(&mut host));
         drop(connector);
         let next = next.min(turn.next);
-        let left = if turn.more { Duration::ZERO } else { next.saturating_sub(clock.now().mono) };
+        let more = turn.more || host.leaves().is_some();
+        let left = if more { Duration::ZERO } else { next.saturating_sub(clock.now().mono) };
         let noticed = || shared.noticed.swap(false, Ordering::AcqRel);
         sockets.serve_until(left, || noticed() || mailbox.has_work(false));
     }
@@ -243,12 +245,8 @@ impl Service for LoopService {
 struct Connector {
     options: TcpOptions,
     registration: Registration,
-    given: Vec<String>,
-    /// The addresses to try next, in reverse order.
-    left: Vec<String>,
+    candidates: Candidates,
     state: State,
-    /// The address of the current or last connection attempt.
-    address: String,
     /// The addresses that were tried since the last connection, each with its error.
     faults: Vec<(String, String)>,
     rounds: u32,
@@ -258,6 +256,11 @@ struct Connector {
 }
 
 enum State {
+    /// Waiting, since a connection ended, for this share of the link's longest reconnect delay.
+    Disconnected {
+        since: Duration,
+        share: f64,
+    },
     Pausing(Duration),
     Connecting(Connecting),
     OutboundHandshake(Box<OutboundHandshake>),
@@ -282,10 +285,8 @@ impl Connector {
             renewal,
             options,
             registration,
-            given,
-            left: Vec::new(),
+            candidates: Candidates::new(given),
             state: State::Pausing(Duration::ZERO),
-            address: String::new(),
             faults: Vec::new(),
             rounds: 0,
         }
@@ -314,14 +315,19 @@ impl Connector {
 
     fn step(&mut self, host: &mut RemoteHost, now: Duration) -> Result<Next, DialFault> {
         match &mut self.state {
+            State::Disconnected { .. } => match self.reconnect_at(host) {
+                at if now < at => return Ok(Next::At(at)),
+                _ => self.state = State::Pausing(now),
+            },
             State::Pausing(until) if now < *until => return Ok(Next::At(*until)),
             State::Pausing(_) => {
-                if self.left.is_empty() {
-                    self.left = shuffled(&self.given, host.addresses());
-                }
-                self.address = self.left.pop().ok_or(DialFault::NoAddress)?;
+                self.candidates.advance(host.addresses(), now, random_part);
+                let is_brief = self.rounds == 0 && !self.candidates.is_round_over();
+                self.options.connect_timeout =
+                    if is_brief { FIRST_CONNECT_TIMEOUT } else { CONNECT_TIMEOUT };
+                let address = self.candidates.current();
                 let connecting =
-                    Connecting::to(&self.address, SOCKET, &self.options, &self.registration)?;
+                    Connecting::to(address, SOCKET, &self.options, &self.registration)?;
                 self.state = State::Connecting(connecting);
             }
             State::Connecting(connecting) => {
@@ -349,16 +355,26 @@ impl Connector {
             }
             State::Connected(connected) => {
                 connected.read(host)?;
+                let has_choice = self.candidates.has_choice(host.addresses());
+                host.link().set_has_choice(has_choice);
                 return Ok(Next::At(Duration::MAX));
             }
         }
         Ok(Next::Step)
     }
 
+    /// Returns the time of the first attempt after a connection has ended. A new request can bring
+    /// it forward.
+    fn reconnect_at(&self, host: &mut RemoteHost) -> Duration {
+        let State::Disconnected { since, share } = self.state else { return Duration::MAX };
+        since.saturating_add(host.link().reconnect_delay_max().mul_f64(share))
+    }
+
     fn welcomed(&mut self, host: &mut RemoteHost) {
         let state = std::mem::replace(&mut self.state, State::Pausing(Duration::ZERO));
         if let State::OutboundHandshake(handshake) = state {
-            info!(self.options.logger, "connected to a member"; "address" => &self.address);
+            info!(self.options.logger, "connected to a member";
+                "address" => self.candidates.current());
             self.faults.clear();
             self.rounds = 0;
             let reader = FrameReader::new(self.options.frame_bytes_max);
@@ -382,17 +398,22 @@ impl Connector {
     /// Abandons the current member and moves on to the next.
     fn fail(&mut self, why: &dyn fmt::Display, host: &mut RemoteHost, now: Duration) {
         let was_connected = matches!(self.state, State::Connected(_));
-        debug!(self.options.logger, "no connection to a member"; "address" => &self.address,
+        let current = self.candidates.current();
+        debug!(self.options.logger, "no connection to a member"; "address" => current,
             "why" => %why);
-        self.faults.retain(|(address, _)| *address != self.address);
-        self.faults.push((self.address.clone(), why.to_string()));
+        self.faults.retain(|(address, _)| address != current);
+        self.faults.push((current.to_owned(), why.to_string()));
+        if !host.link().was_turned_away() {
+            self.candidates.fail(now);
+        }
         let transcript = |(address, why): &(String, String)| format!("{address}: {why}");
         let tried = self.faults.iter().map(transcript).collect::<Vec<_>>().join("; ");
-        let pause = if was_connected {
-            // When a member stops, all its clients reconnect at the same time.
-            self.left.clear();
-            SPREAD
-        } else if self.left.is_empty() {
+        if was_connected {
+            self.candidates.end_round();
+            self.state = State::Disconnected { since: now, share: random_part() };
+            return host.disconnected(Some(tried));
+        }
+        let pause = if self.candidates.is_round_over() {
             self.rounds = self.rounds.saturating_add(1);
             if self.rounds.is_power_of_two() {
                 warn!(self.options.logger, "no member is reachable; start one or check addresses";
@@ -411,7 +432,7 @@ impl Connector {
 impl State {
     fn stream(&mut self) -> Option<&mut Stream> {
         match self {
-            Self::Pausing(_) => None,
+            Self::Disconnected { .. } | Self::Pausing(_) => None,
             Self::Connecting(connecting) => connecting.stream.as_mut(),
             Self::OutboundHandshake(handshake) => Some(&mut handshake.stream),
             Self::Connected(connected) => Some(&mut connected.stream),
@@ -424,7 +445,7 @@ impl Connected {
         while self.stream.is_readable() {
             match self.reader.fill(&mut self.stream) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok(_) => {}
+                Ok(_) => host.link().heard(),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(error),
             }
@@ -452,16 +473,6 @@ impl Connected {
     }
 }
 
-/// Returns all known addresses in random order, to spread the load over the members.
-fn shuffled(given: &[String], learned: &[String]) -> Vec<String> {
-    let mut all: Vec<String> = given.to_vec();
-    all.extend(learned.iter().filter(|it| !given.contains(it)).cloned());
-    for at in (1..all.len()).rev() {
-        all.swap(at, (random_part() * (at + 1) as f64) as usize % (at + 1));
-    }
-    all
-}
-
 /// Returns a random number from 0 to 1.
 fn random_part() -> f64 {
     let drawn =
@@ -482,5 +493,6 @@ const FRAME_BYTES: usize = 64 << 10;
 /// The same as the members' default.
 const MAX_DRIFT_PPM: u32 = 10_000;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum random delay before a client reconnects after losing its member.
-const SPREAD: Duration = Duration::from_millis(300);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout in the first round, while other addresses are left to try.
+const FIRST_CONNECT_TIMEOUT: Duration = Duration::from_millis(500);

@@ -118,6 +118,12 @@ impl RemoteHost {
         self.link.addresses()
     }
 
+    /// Returns the link, for the owner of the socket to exchange signs of life with.
+    #[cfg(feature = "tcp")]
+    pub(super) fn link(&mut self) -> &mut Link {
+        &mut self.link
+    }
+
     /// Sets the current time for the input that follows.
     pub(crate) fn begin_turn(&mut self, now: Duration) {
         self.shared.mailbox.begin_turn(now);

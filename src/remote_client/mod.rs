@@ -6,6 +6,8 @@
 //! - `connect` has `Client::connect`, the client's thread and its socket.
 
 #[cfg(feature = "tcp")]
+mod candidates;
+#[cfg(feature = "tcp")]
 mod connect;
 #[cfg(any(feature = "sim", feature = "tcp"))]
 mod host;

@@ -82,6 +82,11 @@ pub(crate) trait Endpoint {
     /// takes effect without a leader.
     fn has_leader(&self) -> bool;
 
+    /// Returns whether this member has resigned as the leader, and knows of no election since.
+    fn has_lost_quorum(&self) -> bool {
+        false
+    }
+
     /// Returns whether another member may have free disk space.
     fn others_have_room(&self) -> bool;
 

@@ -42,6 +42,10 @@ pub(super) struct RemoteServer {
     clients: HashMap<RemoteId, RemoteClient, FixedState>,
     /// The last time at which there was a leader, or at which clients were notified of its absence.
     led_at: Duration,
+    /// Whether the clients have been told that this member has lost its quorum.
+    told_of_isolation: bool,
+    /// The time at which the clients were told that this member is stopping.
+    stopping_since: Option<Duration>,
 }
 
 #[derive(Debug)]
@@ -97,7 +101,7 @@ impl RemoteServer {
                     let (sessions, watches, contents, chunks) = Default::default();
                     let client = RemoteClient { who, sessions, watches, contents, chunks };
                     self.clients.insert(id, client);
-                    self.send(id, 0, state(endpoint));
+                    self.send(id, 0, self.state(endpoint));
                 }
                 ConnectionEvent::Authenticated(who) => {
                     if let Some(client) = self.clients.get_mut(&id) {
@@ -113,16 +117,43 @@ impl RemoteServer {
         }
     }
 
-    /// Notifies the clients if this member has had no leader for a while, so that they try another.
+    /// Notifies the clients if this member has lost its quorum or has had no leader for a while, so
+    /// that they try another.
     pub(super) fn tick(&mut self, endpoint: &dyn Endpoint, now: Duration) {
+        let is_isolated = endpoint.has_lost_quorum();
+        let was_isolated = mem::replace(&mut self.told_of_isolation, is_isolated);
         if endpoint.has_leader() && endpoint.refusal().is_none() {
             self.led_at = now;
-        } else if now.saturating_sub(self.led_at) >= LEADERLESS_MAX {
+        } else if now.saturating_sub(self.led_at) >= LEADERLESS_MAX || is_isolated && !was_isolated
+        {
             self.led_at = now;
-            for id in self.clients.keys().copied().collect::<Vec<_>>() {
-                self.send(id, 0, state(endpoint));
-            }
+            self.send_state_to_all(endpoint);
         }
+    }
+
+    /// Tells the clients, once, that this member is stopping. Returns `true` while some of them
+    /// may still be waiting for responses before they move.
+    pub(super) fn dismiss_clients(&mut self, endpoint: &dyn Endpoint, now: Duration) -> bool {
+        if self.clients.is_empty() {
+            return false;
+        }
+        let is_first = self.stopping_since.is_none();
+        let since = *self.stopping_since.get_or_insert(now);
+        if is_first {
+            self.send_state_to_all(endpoint);
+        }
+        now.saturating_sub(since) < DISMISSAL_MAX
+    }
+
+    fn send_state_to_all(&mut self, endpoint: &dyn Endpoint) {
+        for id in self.clients.keys().copied().collect::<Vec<_>>() {
+            self.send(id, 0, self.state(endpoint));
+        }
+    }
+
+    fn state(&self, endpoint: &dyn Endpoint) -> ServerPayload {
+        let stopping = self.stopping_since.map(|_| "it is stopping".to_owned());
+        state(endpoint, stopping.or_else(|| endpoint.refusal()))
     }
 
     /// Passes the outgoing messages to the transport.
@@ -437,8 +468,7 @@ fn found_at(zxid: Zxid, found: ReadOutcome) -> ServerPayload {
     ServerPayload::Reply { zxid, result: Ok(Some(outcome)) }
 }
 
-fn state(endpoint: &dyn Endpoint) -> ServerPayload {
-    let refusal = endpoint.refusal();
+fn state(endpoint: &dyn Endpoint, refusal: Option<String>) -> ServerPayload {
     ServerPayload::State(MemberState {
         zxid: endpoint.zxid(),
         lineage: endpoint.lineage(),
@@ -467,6 +497,8 @@ impl Owner {
 
 /// The time without a leader after which clients are notified.
 const LEADERLESS_MAX: Duration = Duration::from_secs(2);
+/// The time for which a member that is stopping waits for its clients to move.
+const DISMISSAL_MAX: Duration = Duration::from_millis(300);
 /// The maximum number of uncommitted keep-alives tracked per session.
 const RENEWALS_MAX: usize = 64;
 /// The size limits of one chunk of initial content.

@@ -378,3 +378,22 @@ fn followed_values_watches_and_states_are_streams() -> Result<(), crate::Error> 
     assert_eq!(next(&member, &mut value), None);
     Ok(())
 }
+
+#[test]
+fn a_member_that_stops_lets_its_remote_clients_finish_their_writes_and_move() {
+    let at: [String; 3] = addresses();
+    let world = World::new(&at);
+    let all = at.each_ref().map(|it| world.start(it, it));
+    ready(&all.each_ref());
+    let remote = Client::connect([&at[0]]).start().expect("a valid address");
+    let path = "/a".parse().expect("a path");
+    remote.create(&path, "", CreateMode::Persistent).wait().expect("all is well");
+    thread::scope(|scope| {
+        let stopping = scope.spawn(|| all[0].stop());
+        while !stopping.is_finished() {
+            // Without a session, this fails if the connection closes before the response.
+            remote.set(&path, "", None).wait().expect("the outcome is known");
+        }
+    });
+    remote.set(&path, "", None).wait().expect("the client has moved");
+}

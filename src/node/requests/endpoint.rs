@@ -92,6 +92,10 @@ impl Endpoint for Node {
         alone || self.following.leader.is_some()
     }
 
+    fn has_lost_quorum(&self) -> bool {
+        self.following.has_resigned
+    }
+
     fn others_have_room(&self) -> bool {
         let full = self.full_disks();
         self.others().iter().any(|member| !full.contains(member))

@@ -18,6 +18,8 @@ pub(in crate::node) struct Following {
     /// The current leader, which may be this member.
     pub(in crate::node) leader: Option<NodeId>,
     pub(in crate::node) term: u64,
+    /// Whether this member was the leader of `term`, and has stepped down.
+    pub(in crate::node) has_resigned: bool,
     /// The last tick at which a leader was known.
     pub(in crate::node) led_tick: u64,
     /// The number of the last frame that is subject to deduplication by the leader.
@@ -40,6 +42,7 @@ impl Node {
         if (leader, term) == (self.following.leader, self.following.term) {
             return;
         }
+        self.following.has_resigned = self.leadership.is_some() && term == self.following.term;
         (self.following.leader, self.following.term) = (leader, term);
         self.reads.abandon_round();
         self.leadership = None;

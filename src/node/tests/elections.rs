@@ -146,3 +146,20 @@ fn a_leader_that_false_hints_have_deposed_serves_no_stale_read() {
 fn path(text: &str) -> crate::Path {
     text.parse().expect("a valid path")
 }
+
+#[test]
+fn only_a_leader_that_steps_down_by_itself_reports_a_lost_quorum() {
+    use crate::request::Endpoint as _;
+    let (mut cluster, leader, _) = elected(3);
+    cluster.lose = Box::new(move |frame| [frame.from, frame.to].contains(&leader));
+    for _ in 0..40 {
+        cluster.run(1);
+        for (id, node) in &cluster.nodes {
+            assert_eq!(node.has_lost_quorum(), *id == leader && !node.is_leader());
+        }
+    }
+    assert!(cluster.node(leader).has_lost_quorum());
+    cluster.lose = Box::new(|_| false);
+    cluster.run(5);
+    assert!(!cluster.node(leader).has_lost_quorum());
+}

@@ -8,6 +8,7 @@
 
 mod admin;
 mod affinity;
+mod liveness;
 mod requests;
 mod sessions;
 #[cfg(test)]
@@ -25,6 +26,7 @@ use bytes::{Bytes, BytesMut};
 use self::{
     admin::PendingAdminRequest,
     affinity::Affinity,
+    liveness::Liveness,
     requests::Pending,
     sessions::{Attempt, LinkSession, Renewal},
     watches::LinkWatch,
@@ -62,6 +64,7 @@ pub(crate) struct Link {
     /// The last number that was assigned to a request, a watch or a keep-alive.
     last: u64,
     connection: ConnectionState,
+    liveness: Liveness,
     pending: BTreeMap<u64, Pending>,
     pending_bytes: usize,
     sessions: BTreeMap<SessionId, LinkSession>,
@@ -123,6 +126,9 @@ enum ConnectionState {
         /// The number and send time of the unanswered probe, if any.
         probe: Option<(u64, Duration)>,
     },
+    /// The member refuses new requests, and has until this time to answer those that cannot be
+    /// repeated on another one.
+    Draining { until: Duration },
     /// The member was abandoned for this reason.
     Left(&'static str),
 }
@@ -160,6 +166,7 @@ impl Link {
             now,
             last: 0,
             connection: ConnectionState::Down,
+            liveness: Liveness::default(),
             pending: BTreeMap::new(),
             pending_bytes: 0,
             sessions: BTreeMap::new(),
@@ -205,6 +212,7 @@ impl Link {
     pub(crate) fn connected(&mut self) {
         self.disconnected();
         self.connection = ConnectionState::New { since: self.now };
+        self.liveness.unusable = self.liveness.unusable.saturating_add(1);
     }
 
     /// Reports that the connection was lost or closed.
@@ -242,6 +250,11 @@ impl Link {
         }
     }
 
+    /// Returns whether the member has said that it cannot serve, as opposed to failing to respond.
+    pub(crate) fn was_turned_away(&self) -> bool {
+        self.connection == ConnectionState::Left(LEADERLESS)
+    }
+
     /// Returns the addresses that a member has reported.
     pub(crate) fn addresses(&self) -> &[String] {
         &self.addresses
@@ -249,9 +262,11 @@ impl Link {
 
     /// Processes a frame from the member.
     pub(crate) fn receive(&mut self, frame: Bytes) -> Result<(), ProtocolError> {
+        self.heard();
         for tell in ServerMessage::all(frame) {
             self.handle_message(tell?);
         }
+        self.finish_draining();
         Ok(())
     }
 
@@ -299,7 +314,10 @@ impl Link {
             {
                 self.connection = ConnectionState::Left(LEADERLESS);
             }
-            ConnectionState::New { since } if now.saturating_sub(*since) >= SILENCE_MAX => {
+            ConnectionState::New { since }
+                if now.saturating_sub(*since) >= self.liveness.state_timeout() =>
+            {
+                self.liveness.timed_out(now);
                 self.connection = ConnectionState::Left("it did not report its state");
             }
             ConnectionState::Up { probe: Some((_, requested_at)), .. }
@@ -312,6 +330,8 @@ impl Link {
             }
             _ => {}
         }
+        self.check_liveness();
+        self.finish_draining();
         self.arm_early();
         self.maintain_sessions();
     }
@@ -320,6 +340,7 @@ impl Link {
     pub(crate) fn rest(&self) -> Duration {
         let is_idle = self.is_up()
             && self.pending.is_empty()
+            && !self.liveness.is_pinging()
             && self.early.is_empty()
             && self.arming.is_empty();
         if is_idle { (self.ttl_min / 16).min(REST_MAX) } else { REST_MIN }
@@ -329,7 +350,7 @@ impl Link {
         // After a rejection, a session's later requests are resent in order to the next member.
         // Events must still precede the responses that reflect them.
         let is_event = matches!(what, ServerPayload::Events { .. } | ServerPayload::Progress(_));
-        if matches!(self.connection, ConnectionState::Left(_))
+        if matches!(self.connection, ConnectionState::Left(_) | ConnectionState::Draining { .. })
             && !is_event
             && !self.is_plain(number)
         {
@@ -395,6 +416,7 @@ impl Link {
             ConnectionState::New { .. } | ConnectionState::Leaderless { .. }
         ) {
             self.connection = ConnectionState::Up { led: self.now, probe: None };
+            self.liveness.unusable = 0;
             self.tried_members = None;
             self.resume();
         }
@@ -412,7 +434,19 @@ impl Link {
             }
             // The member repeats its state while an image is being transferred.
             ConnectionState::Leaderless { images: true, .. } if images => {}
+            ConnectionState::Up { .. } if self.rejection.is_some() => {
+                self.connection = ConnectionState::Draining { until: self.now + DRAIN_MAX };
+            }
             _ => self.connection = ConnectionState::Left(LEADERLESS),
+        }
+    }
+
+    /// Leaves a member that refuses new requests, once no outcome depends on staying.
+    fn finish_draining(&mut self) {
+        if let ConnectionState::Draining { until } = self.connection {
+            if self.now >= until || !self.has_unrepeatable() {
+                self.connection = ConnectionState::Left(LEADERLESS);
+            }
         }
     }
 
@@ -616,6 +650,8 @@ const PENDING_BYTES_MAX: usize = 64 << 20;
 const QUIET_MAX: Duration = Duration::from_secs(3);
 const UNUSED_QUIET_MAX: Duration = Duration::from_secs(10);
 const SILENCE_MAX: Duration = Duration::from_secs(3);
+/// The time for which a member that is stopping may still answer requests in flight.
+const DRAIN_MAX: Duration = Duration::from_millis(300);
 const LEADERLESS: &str = "it has no leader";
 /// The error for a remote client that requests a view.
 pub(crate) const NO_VIEW: SubmitError = SubmitError::NotHere {

@@ -39,6 +39,18 @@ pub(super) struct Pending {
     refusals: u32,
 }
 
+impl Pending {
+    /// Returns whether the request may be sent to another member after it has reached one.
+    fn is_repeatable(&self) -> bool {
+        match &self.what {
+            // A retry with the same secret could move the session that it has opened.
+            Operation::Request(Request::OpenSession { .. }) => self.draws_again,
+            Operation::Request(Request::Attach { .. }) | Operation::Read(_) => true,
+            Operation::Request(_) => self.what.place().is_some(),
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(super) enum Operation {
     Request(Request),
@@ -224,17 +236,15 @@ impl Link {
     /// Handles a lost connection by failing the sent requests that are unsafe to retry.
     pub(super) fn mark_in_doubt(&mut self) {
         self.pending.values_mut().for_each(|it| it.in_flight = false);
-        let plain = |it: &Pending| match &it.what {
-            // A retry with the same secret could move the session that it has opened.
-            Operation::Request(Request::OpenSession { .. }) => !it.draws_again,
-            Operation::Request(Request::Attach { .. }) => false,
-            Operation::Request(_) => it.what.place().is_none(),
-            Operation::Read(_) => false,
-        };
-        let lost = self.pending.iter().filter(|(_, it)| it.sent && plain(it));
+        let lost = self.pending.iter().filter(|(_, it)| it.sent && !it.is_repeatable());
         for number in lost.map(|(&number, _)| number).collect::<Vec<_>>() {
             self.fail(number, RequestError::Unknown(Unknown::ConnectionLost));
         }
+    }
+
+    /// Returns whether a request is in flight that a failover would leave with an unknown outcome.
+    pub(super) fn has_unrepeatable(&self) -> bool {
+        self.pending.values().any(|it| it.in_flight && !it.is_repeatable())
     }
 
     /// Fails the requests that have timed out.

@@ -174,3 +174,86 @@ fn a_leadership_transfer_is_not_sent_to_a_member_that_cannot_decode_it() {
     let event = link.next_event();
     assert!(matches!(event, Some(LinkEvent::Refused(_, SubmitError::NeedsRelease { .. }))));
 }
+
+/// Connects to a serving member, and submits a read or a write without a session.
+fn waiting(link: &mut Link, is_write: bool) -> Ticket {
+    link.connected();
+    tell(link, 0, ServerPayload::State(member("orders", 1, &[])));
+    let ticket = if is_write {
+        let txn = Op::Get { path: path("/a") }.into();
+        link.submit(Request::Txn { identities: Identities::none(), txn })
+    } else {
+        let op = ReadOp::Exists(path("/a"));
+        link.read(Read { caller: Caller::world(), op, consistency: Consistency::Linearizable })
+    };
+    link.send(1 << 20).expect("it is sent");
+    ticket.expect("there is room")
+}
+
+/// Returns the milliseconds until the link leaves a member that answers no request. The member
+/// answers pings if it `is_alive`.
+fn time_to_leave(link: &mut Link, is_alive: bool) -> u128 {
+    let began = link.now();
+    while link.leaves().is_none() {
+        link.begin_turn(link.now() + Duration::from_millis(100));
+        link.tick();
+        for message in ClientMessage::all(link.send(1 << 20).unwrap_or_default()).flatten() {
+            let is_ping = matches!(
+                message.what,
+                ClientPayload::Read(Read { consistency: Consistency::Local, .. })
+            );
+            if is_ping && is_alive {
+                let outcome = crate::request::ReadOutcome::Barrier;
+                tell(link, message.number, ServerPayload::Found { zxid: Zxid::ZERO, outcome });
+            }
+        }
+    }
+    (link.now() - began).as_millis()
+}
+
+#[test]
+fn a_silent_member_is_left_early_and_the_next_ones_get_more_time() {
+    let mut link = link();
+    for expected in [700, 1_200, 2_200, 3_200] {
+        waiting(&mut link, false);
+        assert_eq!(time_to_leave(&mut link, false), expected);
+    }
+}
+
+#[test]
+fn a_member_is_not_left_early_if_that_gains_nothing() {
+    for (is_alive, is_write, has_choice) in
+        [(true, false, true), (false, true, true), (false, false, false)]
+    {
+        let mut link = link();
+        link.set_has_choice(has_choice);
+        waiting(&mut link, is_write);
+        assert_eq!(time_to_leave(&mut link, is_alive), 6_000, "the quorum probe times out");
+    }
+}
+
+#[test]
+fn a_member_that_does_not_report_its_state_is_left_after_a_second() {
+    let mut link = link();
+    link.connected();
+    assert_eq!(time_to_leave(&mut link, false), 1_000);
+}
+
+#[test]
+fn a_stopping_member_is_left_once_it_has_answered_the_writes_without_a_session() {
+    let refusal = Some("it is stopping".to_owned());
+    let stopping = MemberState { led: false, refusal, ..member("orders", 1, &[]) };
+    for is_answered in [true, false] {
+        let mut link = link();
+        let Ticket(number) = waiting(&mut link, true);
+        tell(&mut link, 0, ServerPayload::State(stopping.clone()));
+        assert_eq!(link.leaves(), None);
+        if is_answered {
+            let result = Ok(Some(Outcome::Exists(None)));
+            tell(&mut link, number, ServerPayload::Reply { zxid: Zxid::ZERO, result });
+            assert!(link.next_event().is_some());
+        }
+        assert_eq!(time_to_leave(&mut link, false), if is_answered { 0 } else { 300 });
+        assert_eq!(link.leaves(), Some("it is stopping"));
+    }
+}

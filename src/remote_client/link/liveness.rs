@@ -1,0 +1,117 @@
+//! Detection of a member that has stopped responding (docs/design/remote.md, "Choosing a member").
+
+use std::time::Duration;
+
+use super::{ConnectionState, Link, SILENCE_MAX};
+use crate::{
+    remote::{ClientMessage, ClientPayload},
+    request::{Caller, Consistency, Read, ReadOp},
+};
+
+/// The signs of life of the connected member, and the time that it gets to give one.
+#[derive(Debug, Default)]
+pub(super) struct Liveness {
+    /// The last time at which data arrived, or none was expected.
+    quiet_since: Duration,
+    /// The send time of a ping after which nothing has arrived.
+    pinged_at: Option<Duration>,
+    /// The number of recent timeouts, each of which doubles the next.
+    timeouts: u32,
+    timed_out_at: Duration,
+    /// The number of connections since the last one to a usable member.
+    pub(super) unusable: u32,
+    /// Whether the client knows of no other member.
+    has_no_choice: bool,
+}
+
+impl Liveness {
+    /// Returns the time that a member gets to answer a ping.
+    fn timeout(&self) -> Duration {
+        (PING_TIMEOUT * (1 << self.timeouts)).min(SILENCE_MAX)
+    }
+
+    /// Returns the time that a member gets to report its state on a new connection.
+    pub(super) fn state_timeout(&self) -> Duration {
+        if self.has_no_choice { SILENCE_MAX } else { (2 * self.timeout()).min(SILENCE_MAX) }
+    }
+
+    pub(super) fn timed_out(&mut self, now: Duration) {
+        self.timeouts = DOUBLINGS_MAX.min(self.timeouts + 1);
+        self.timed_out_at = now;
+    }
+
+    pub(super) fn is_pinging(&self) -> bool {
+        self.pinged_at.is_some()
+    }
+}
+
+impl Link {
+    /// Records that data has arrived from the member, even if it is not a whole frame.
+    pub(crate) fn heard(&mut self) {
+        self.liveness.quiet_since = self.now;
+        self.liveness.pinged_at = None;
+    }
+
+    /// Sets whether the client knows of several members. If not, leaving one early gains nothing.
+    pub(crate) fn set_has_choice(&mut self, has_choice: bool) {
+        self.liveness.has_no_choice = !has_choice;
+    }
+
+    /// Returns the longest random delay before the client reconnects. The delay spreads the load
+    /// when all clients of a member move at once.
+    pub(crate) fn reconnect_delay_max(&self) -> Duration {
+        let delay = if self.pending.is_empty() { self.ttl_min / 32 } else { RECONNECT_DELAY_MIN };
+        delay
+            .saturating_mul(1 << self.liveness.unusable.min(DOUBLINGS_MAX))
+            .min(RECONNECT_DELAY_MAX)
+    }
+
+    /// Pings a member that owes a response, and leaves it if it stays silent.
+    pub(super) fn check_liveness(&mut self) {
+        let now = self.now;
+        if now.saturating_sub(self.liveness.timed_out_at) >= TIMEOUTS_KEPT {
+            self.liveness.timeouts = 0;
+        }
+        if !self.expects_prompt_response() {
+            return self.heard();
+        }
+        match self.liveness.pinged_at {
+            Some(at) if now.saturating_sub(at) >= self.liveness.timeout() => {
+                self.liveness.timed_out(now);
+                self.leave("it does not respond");
+            }
+            None if now.saturating_sub(self.liveness.quiet_since) >= PING_AFTER => self.ping(),
+            _ => {}
+        }
+    }
+
+    fn expects_prompt_response(&self) -> bool {
+        let ConnectionState::Up { probe, .. } = self.connection else { return false };
+        let is_waiting = probe.is_some() || !self.pending.is_empty() || !self.attempts.is_empty();
+        // The ping would queue behind the requests.
+        let has_backlog =
+            self.pending.len() > BACKLOG_MAX || self.pending_bytes > BACKLOG_BYTES_MAX;
+        is_waiting && !has_backlog && !self.liveness.has_no_choice && !self.has_unrepeatable()
+    }
+
+    /// Sends a read that the member answers by itself, even during an election.
+    fn ping(&mut self) {
+        self.liveness.pinged_at = Some(self.now);
+        let read =
+            Read { caller: Caller::world(), op: ReadOp::Barrier, consistency: Consistency::Local };
+        let number = self.next_number();
+        self.out.push_back(ClientMessage { number, what: ClientPayload::Read(read) });
+    }
+}
+
+/// The time without data after which a member that owes a response is pinged.
+const PING_AFTER: Duration = Duration::from_millis(200);
+const PING_TIMEOUT: Duration = Duration::from_millis(500);
+const DOUBLINGS_MAX: u32 = 3;
+/// The time without a timeout after which the doubling is undone.
+const TIMEOUTS_KEPT: Duration = Duration::from_secs(30);
+/// Below the number of unanswered requests at which a member stops reading.
+const BACKLOG_MAX: usize = 1_000;
+const BACKLOG_BYTES_MAX: usize = 256 << 10;
+const RECONNECT_DELAY_MIN: Duration = Duration::from_millis(50);
+const RECONNECT_DELAY_MAX: Duration = Duration::from_millis(300);
