@@ -19,6 +19,7 @@ use super::{
     data_dir::DataDir,
     instance::Instance,
     runtime::{Runtime, Signal},
+    session_file,
     settings::{Settings, node_id},
 };
 use crate::{
@@ -43,6 +44,7 @@ pub struct Builder {
     seeds: BTreeSet<String>,
     found_at_once: bool,
     session_ttl: Duration,
+    reclaims_session: bool,
     leaves: Option<Duration>,
     transport: TcpOptions,
     /// Changes the configuration of the node from its defaults.
@@ -61,6 +63,7 @@ impl Builder {
             seeds: BTreeSet::new(),
             found_at_once: false,
             session_ttl: Service::TTL,
+            reclaims_session: false,
             leaves: None,
             transport: TcpOptions::default(),
             configure: Arc::new(|config| config),
@@ -121,6 +124,21 @@ impl Builder {
     /// [`Service::with_ttl`].
     pub fn session_ttl(mut self, ttl: Duration) -> Self {
         self.session_ttl = ttl;
+        self
+    }
+
+    /// Makes a restarted instance close the session of its crashed predecessor, which releases its
+    /// locks, leaderships and registrations without waiting for the TTL. Default: false.
+    ///
+    /// This happens only if the predecessor is provably dead: it also used this option, and ran on
+    /// the same boot of the same Linux kernel with the same data directory, not a copy. It covers
+    /// only the session of [`Member::service`].
+    ///
+    /// **This ends a lease early.** Do not use it if work that a job has started can outlive the
+    /// process without being fenced, or if running machines are cloned. See the
+    /// [manual](crate::manual::service#restart-without-waiting).
+    pub fn reclaim_session(mut self, reclaims: bool) -> Self {
+        self.reclaims_session = reclaims;
         self
     }
 
@@ -282,6 +300,9 @@ impl Builder {
             is_back: AtomicBool::new(false),
             running: Mutex::new(Some(Running { thread, driver, socket })),
         };
+        if self.reclaims_session {
+            session_file::reclaim(&self.data, &member.service, &self.logger);
+        }
         member.wake();
         Ok(member)
     }

@@ -40,6 +40,7 @@ mod rescue_file;
 mod reserved;
 mod runtime;
 mod service;
+mod session_file;
 mod settings;
 mod succession;
 #[cfg(test)]

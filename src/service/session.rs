@@ -3,19 +3,31 @@
 use std::{
     fmt,
     pin::Pin,
+    sync::OnceLock,
     task::{Context, Poll},
     time::Duration,
 };
 
 use parking_lot::Mutex;
 
-use crate::client::{Client, Completion, Error, Session, notify::Notify};
+use crate::client::{Client, Completion, Error, Session, SessionKey, notify::Notify};
 
 pub(super) struct SessionSlot {
     ttl: Duration,
     state: Mutex<State>,
     /// Notified when [`try_get`](Self::try_get) may have a result.
     pub(super) changed: Notify,
+    /// Called with each new session, before it is used.
+    observer: OnceLock<Box<dyn Fn(SessionKey) + Send + Sync>>,
+}
+
+#[cfg(feature = "tcp")]
+impl super::Service {
+    /// Calls `observer` with each session that is opened from now on, before it is used. It is
+    /// dropped after the last job and clone of the service. Only the first call has an effect.
+    pub(crate) fn on_session(&self, observer: impl Fn(SessionKey) + Send + Sync + 'static) {
+        let _ = self.inner.session.observer.set(Box::new(observer));
+    }
 }
 
 enum State {
@@ -32,7 +44,12 @@ enum State {
 
 impl SessionSlot {
     pub(super) fn new(ttl: Duration) -> Self {
-        Self { ttl, state: Mutex::new(State::Empty), changed: Notify::default() }
+        Self {
+            ttl,
+            state: Mutex::new(State::Empty),
+            changed: Notify::default(),
+            observer: OnceLock::new(),
+        }
     }
 
     /// Returns the session, or `None` while one is being opened.
@@ -53,7 +70,10 @@ impl SessionSlot {
                     let waker = self.changed.waker();
                     match Pin::new(opening).poll(&mut Context::from_waker(&waker)) {
                         Poll::Pending => return None,
-                        Poll::Ready(Ok(session)) => State::Open(session),
+                        Poll::Ready(Ok(session)) => {
+                            self.observer.get().into_iter().for_each(|it| it(session.key()));
+                            State::Open(session)
+                        }
                         Poll::Ready(Err(error)) => {
                             let retry_at = client.now().saturating_add(super::RETRY_DELAY);
                             *state = State::Failed { error: error.clone(), retry_at };

@@ -1,0 +1,145 @@
+//! The `SESSION` file, with which a restarted instance closes the session of its predecessor
+//! (docs/design/instances.md, "Reclaiming a session").
+//!
+//! Invariant: a record is written only under the file's lock, and that lock is held for as long as
+//! a job can run in the recorded session.
+#![expect(clippy::disallowed_methods, reason = "the proof needs the identity of a real file")]
+
+use std::{
+    fs::{self, File, OpenOptions},
+    io::{self, Read as _},
+    os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _},
+    path::Path,
+    time::Duration,
+};
+
+use rustix::fs::{FlockOperation, flock};
+use slog::{Logger, info, warn};
+
+use crate::{
+    client::{Client, SessionKey},
+    id::{Secret, SessionId},
+    service::Service,
+};
+
+/// Closes the session of a dead predecessor in the background, and records the sessions of
+/// `service` for the next start. If that is not possible, sessions expire as usual.
+pub(super) fn reclaim(dir: &Path, service: &Service, logger: &Logger) {
+    let opened = fs::read(BOOT_ID).and_then(|boot_id| SessionFile::open(dir, &boot_id));
+    let (file, predecessor) = match opened {
+        Ok(opened) => opened,
+        Err(error) => {
+            return warn!(logger, "cannot reclaim sessions, so they expire after a crash";
+                "why" => %error);
+        }
+    };
+    if let Some(key) = predecessor {
+        service.client().spawn(close(service.client().clone(), key, logger.clone()));
+    }
+    let logger = logger.clone();
+    // The closure owns the lock. Every job keeps it alive through its service.
+    service.on_session(move |key| {
+        if let Err(error) = file.record(key) {
+            warn!(logger, "cannot record the session, so it expires after a crash";
+                "why" => %error);
+        }
+    });
+}
+
+async fn close(client: Client, mut key: SessionKey, logger: Logger) {
+    while !client.is_stopped() {
+        // An attempt that has timed out may have used its epoch.
+        key.epoch = key.epoch.saturating_add(1);
+        let closing = async { client.attach(key).await?.close().await };
+        match closing.await {
+            Ok(()) => {
+                return info!(logger, "closed the session of the previous process";
+                    "session" => %key.session);
+            }
+            Err(error) if error.is_transient() && !error.is_session_lost() => {
+                client.sleep(RETRY_DELAY).await;
+            }
+            // Usually the session has been closed or has expired.
+            Err(_) => return,
+        }
+    }
+}
+
+/// The locked file.
+#[derive(Debug)]
+pub(super) struct SessionFile {
+    file: File,
+    /// The kernel's boot id, and the device and inode of the file. Together they identify the lock.
+    lock_id: Vec<u8>,
+}
+
+impl SessionFile {
+    /// Locks the file. Also returns the recorded session, if its owner held the same lock.
+    pub(super) fn open(dir: &Path, boot_id: &[u8]) -> io::Result<(Self, Option<SessionKey>)> {
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).create(true).truncate(false).mode(0o600);
+        let file = options.open(dir.join(NAME))?;
+        flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(|error| {
+            let message =
+                format!("cannot lock {NAME}, which an earlier instance may hold: {error}");
+            io::Error::new(error.kind(), message)
+        })?;
+        if boot_id.is_empty() {
+            return Err(io::Error::other(format!("{BOOT_ID} is empty")));
+        }
+        let metadata = file.metadata()?;
+        let lock_id =
+            [boot_id, &metadata.dev().to_le_bytes(), &metadata.ino().to_le_bytes()].concat();
+        let mut record = Vec::new();
+        (&file).take(RECORD_BYTES_MAX).read_to_end(&mut record)?;
+        let key = record.strip_prefix(&lock_id[..]).and_then(decode);
+        Ok((Self { file, lock_id }, key))
+    }
+
+    /// Replaces the record. It is not synced, because it is void after a reboot.
+    pub(super) fn record(&self, key: SessionKey) -> io::Result<()> {
+        let (session, epoch) = (key.session.as_u64().to_le_bytes(), key.epoch.to_le_bytes());
+        let record = [&self.lock_id[..], &session, &epoch, &key.secret.to_bytes()].concat();
+        self.file.write_all_at(&record, 0)
+    }
+}
+
+/// Decodes a key. It needs no checksum, because the cluster checks the secret.
+fn decode(bytes: &[u8]) -> Option<SessionKey> {
+    let (session, bytes) = bytes.split_first_chunk()?;
+    let (epoch, bytes) = bytes.split_first_chunk()?;
+    let session = SessionId::new(u64::from_le_bytes(*session))?;
+    let secret = Secret::from_bytes(*bytes.first_chunk()?);
+    Some(SessionKey::new(session, secret, u64::from_le_bytes(*epoch)))
+}
+
+const NAME: &str = "SESSION";
+/// Only Linux has this file.
+pub(super) const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+const RECORD_BYTES_MAX: u64 = 1 << 10;
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+#[cfg(test)]
+mod tests {
+    use tempfile::TempDir;
+
+    use super::*;
+
+    #[test]
+    fn a_session_is_returned_only_under_the_lock_that_its_owner_held() {
+        let (dir, copy) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+        let key = SessionKey::new(SessionId::new(7).unwrap(), Secret::from_bytes([9; 16]), 1);
+        let open = |dir: &TempDir, boot_id| SessionFile::open(dir.path(), boot_id);
+        let (file, recorded) = open(&dir, b"boot 1").unwrap();
+        assert_eq!(recorded, None);
+        file.record(key).unwrap();
+        assert_eq!(file.file.metadata().unwrap().mode() & 0o077, 0, "it contains a secret");
+
+        assert_eq!(open(&dir, b"boot 1").unwrap_err().kind(), io::ErrorKind::WouldBlock);
+        fs::copy(dir.path().join(NAME), copy.path().join(NAME)).unwrap();
+        assert_eq!(open(&copy, b"boot 1").unwrap().1, None, "a copy has its own lock");
+        drop(file);
+        assert_eq!(open(&dir, b"boot 2").unwrap().1, None, "the owner may run on another machine");
+        assert_eq!(open(&dir, b"boot 1").unwrap().1, Some(key));
+    }
+}
