@@ -115,13 +115,18 @@ def selected_runs(arguments):
     return names
 
 
-def run_all(arguments):
-    """Starts each run in its own namespaces, and returns whether all have passed."""
+def require_tools():
+    """Exits unless this process can create a `World`."""
     if os.geteuid() != 0:
         sys.exit("creating network namespaces requires root")
     for tool, package in TOOLS.items():
         if not shutil.which(tool):
             sys.exit(f"missing: {tool}\ninstall: apt-get install {package}")
+
+
+def run_all(arguments):
+    """Starts each run in its own namespaces, and returns whether all have passed."""
+    require_tools()
 
     def run_isolated(name):
         directory = tempfile.mkdtemp(prefix=f"quorate-chaos-{name}-")

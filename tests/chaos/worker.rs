@@ -7,6 +7,8 @@
 //! | variable | effect |
 //! |---|---|
 //! | `PACE_MS` | the pause between two writes of a workload; 500 by default |
+//! | `WORKLOADS` | the workloads to run, separated by commas; all by default |
+//! | `TTL_MS`, `RECLAIM` | for a member, `session_ttl` and `reclaim_session` |
 //! | `LEAVE` | if set, a member leaves the cluster when it stops |
 //! | `SECRET_FILE`, `PROBES` | for a member, as in `examples/service` |
 //!
@@ -83,7 +85,9 @@ async fn run() -> Result<(), Box<dyn StdError>> {
     };
     let worker = Worker { service: service.clone(), id, pace };
     for workload in ["lead", "lock", "append", "put", "read", "follow"] {
-        spawn(worker.clone().run(workload));
+        if env::var("WORKLOADS").ok().is_none_or(|all| all.split(',').any(|it| it == workload)) {
+            spawn(worker.clone().run(workload));
+        }
     }
 
     loop {
@@ -112,6 +116,10 @@ fn start_member(
     logger: Logger,
 ) -> Result<Arc<Member>, Box<dyn StdError>> {
     let mut builder = Member::builder("chaos").data(data).listen(listen).logger(logger);
+    builder = builder.reclaim_session(env::var_os("RECLAIM").is_some());
+    if let Ok(ttl_ms) = env::var("TTL_MS") {
+        builder = builder.session_ttl(Duration::from_millis(ttl_ms.parse()?));
+    }
     if env::var_os("LEAVE").is_some() {
         builder = builder.leave_on_stop(Duration::from_secs(30));
     }
