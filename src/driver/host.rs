@@ -386,8 +386,9 @@ impl Host {
         }
     }
 
-    /// Starts a transfer of the Raft leadership, if this member has it. Returns `true` while that
-    /// transfer, or the release of a dropped guard or session, is in progress.
+    /// Starts a transfer of the Raft leadership, if this member has it, and then tells remote
+    /// clients to move to another member. Returns `true` while that, or the release of a dropped
+    /// guard or session, is in progress.
     ///
     /// For a graceful shutdown, [close](crate::service::Service::close) the services first. Then
     /// keep turning the host while this returns `true`, for at most about a second, and drop it.
@@ -398,7 +399,8 @@ impl Host {
             && (self.shared.mailbox.gives_back()
                 || calls.iter().any(|(_, call)| call.gives_back())
                 || self.dispatcher.gives_back()
-                || self.node.hand_over())
+                || self.node.hand_over()
+                || self.dispatcher.dismiss_clients(&self.node))
     }
 
     /// Moves the transport's sockets, if any, to the given event loop.
@@ -467,6 +469,9 @@ impl Host {
         for (from, bytes) in self.arrivals.frames.drain(..frames) {
             // The node counts and logs the frames that it rejects.
             let _ = self.node.step(from, bytes);
+        }
+        if self.arrivals.frames.is_empty() {
+            self.arrivals.disconnected.drain(..).for_each(|peer| self.node.disconnected(peer));
         }
         let calls = self.arrivals.calls.len().min(CALLS_PER_TURN);
         self.told |= calls > 0;

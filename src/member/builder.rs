@@ -19,6 +19,7 @@ use super::{
     data_dir::DataDir,
     instance::Instance,
     runtime::{Runtime, Signal},
+    session_file,
     settings::{Settings, node_id},
 };
 use crate::{
@@ -37,6 +38,8 @@ use crate::{
 pub struct Builder {
     cluster: String,
     fs: Arc<dyn Fs>,
+    /// Whether `fs` is the real file system.
+    is_on_disk: bool,
     data: PathBuf,
     /// Replaces the addresses below, which must then be unset.
     in_process: Option<InProcess>,
@@ -46,6 +49,7 @@ pub struct Builder {
     seeds: BTreeSet<String>,
     found_at_once: bool,
     session_ttl: Duration,
+    reclaims_session: bool,
     leaves: Option<Duration>,
     transport: TcpOptions,
     /// Changes the configuration of the node from its defaults.
@@ -66,6 +70,7 @@ impl Builder {
         Self {
             cluster,
             fs: Arc::new(OsFs),
+            is_on_disk: true,
             data: PathBuf::new(),
             in_process: None,
             listen: String::new(),
@@ -74,6 +79,7 @@ impl Builder {
             seeds: BTreeSet::new(),
             found_at_once: false,
             session_ttl: Service::TTL,
+            reclaims_session: false,
             leaves: None,
             transport: TcpOptions::default(),
             configure: Arc::new(|config| config),
@@ -85,13 +91,16 @@ impl Builder {
         let address = "standalone:1".to_owned();
         let founders = vec![address.clone()];
         let streams = Streams::in_process(&founders).remove(0);
-        Self::in_process("standalone", InProcess { address, founders, streams }, MemoryFs::new())
+        let network = InProcess { address, founders, streams };
+        Self::in_process("standalone", network, MemoryFs::new())
+            .reclaim_session(cfg!(target_os = "linux"))
     }
 
     /// Returns the builder of a founder that stores its data on `disk`.
     pub(super) fn in_process(cluster: &str, network: InProcess, disk: MemoryFs) -> Self {
         Self {
             fs: Arc::new(disk),
+            is_on_disk: false,
             data: "/memory".into(),
             in_process: Some(network),
             found_at_once: true,
@@ -103,6 +112,7 @@ impl Builder {
     /// directory rejoins the cluster.
     pub fn data(mut self, dir: impl Into<PathBuf>) -> Self {
         self.fs = Arc::new(OsFs);
+        self.is_on_disk = true;
         self.data = dir.into();
         self
     }
@@ -153,6 +163,22 @@ impl Builder {
     /// [`Service::with_ttl`].
     pub fn session_ttl(mut self, ttl: Duration) -> Self {
         self.session_ttl = ttl;
+        self
+    }
+
+    /// Makes a restarted instance close the session of its crashed predecessor, which releases its
+    /// locks, leaderships and registrations without waiting for the TTL. Default: false, except
+    /// for a [standalone](Member::standalone) member on Linux.
+    ///
+    /// This happens only if the predecessor is provably dead: it also used this option, and ran on
+    /// the same boot of the same Linux kernel with the same data directory, not a copy. It covers
+    /// only the session of [`Member::service`].
+    ///
+    /// **This ends a lease early.** Do not use it if work that a job has started can outlive the
+    /// process without being fenced, or if running machines are cloned. See the
+    /// [manual](crate::manual::service#restart-without-waiting).
+    pub fn reclaim_session(mut self, reclaims: bool) -> Self {
+        self.reclaims_session = reclaims;
         self
     }
 
@@ -318,6 +344,9 @@ impl Builder {
             is_back: AtomicBool::new(false),
             running: Arc::new(Mutex::new(Some(Running { thread, driver, socket }))),
         };
+        if self.reclaims_session && self.is_on_disk {
+            session_file::reclaim(&self.data, &member.service, &self.logger);
+        }
         member.wake();
         Ok(member)
     }

@@ -1,0 +1,115 @@
+//! Tests of the pause that a failure causes, in virtual time.
+
+use std::time::Duration;
+
+use super::manual_faults::path;
+use crate::{
+    client::{Completion, LeaseState},
+    id::NodeId,
+    op::CreateMode,
+    sim::{Builder, Cluster},
+    wal::Keep,
+};
+
+const SECOND: Duration = Duration::from_secs(1);
+const MILLISECOND: Duration = Duration::from_millis(1);
+const LONG: Duration = Duration::from_secs(60);
+
+/// Returns a cluster that has elected a leader, that leader, and a follower.
+fn elected(builder: Builder) -> (Cluster, NodeId, NodeId) {
+    let mut cluster = builder.build().expect("a valid configuration");
+    cluster.run_until(LONG, |it| it.leader()).expect("an election");
+    cluster.run_for(SECOND).expect("nothing breaks");
+    let leader = cluster.leader().expect("it still leads");
+    let follower = cluster.nodes().into_iter().find(|it| *it != leader).expect("a follower");
+    (cluster, leader, follower)
+}
+
+fn finish<T>(cluster: &mut Cluster, mut call: Completion<T>) -> T {
+    cluster.run_until(LONG, |_| call.try_take()).expect("a response").expect("it succeeds")
+}
+
+/// Returns the duration of a write at `node`.
+fn write_time(cluster: &mut Cluster, node: NodeId) -> Duration {
+    let began = cluster.now();
+    let client = cluster.client(node).expect("it runs");
+    finish(cluster, client.create(&path("/written"), "", CreateMode::Persistent));
+    cluster.now() - began
+}
+
+#[test]
+fn a_dead_process_is_replaced_within_a_tick_and_a_dead_machine_after_the_timeout() {
+    for seed in 0..4 {
+        let (mut cluster, leader, follower) = elected(Cluster::builder().seed(seed));
+        cluster.kill(leader);
+        let pause = write_time(&mut cluster, follower);
+        assert!(pause < 60 * MILLISECOND, "seed {seed}: {pause:?}");
+
+        let (mut cluster, leader, follower) = elected(Cluster::builder().seed(seed));
+        cluster.crash(leader, Some(Keep::Everything), LONG);
+        let pause = write_time(&mut cluster, follower);
+        assert!(pause > 300 * MILLISECOND, "seed {seed}: {pause:?}");
+    }
+}
+
+#[test]
+fn voters_whose_syncs_outlast_the_election_timeout_elect_a_leader() {
+    for (sync_ms, is_candidate_slow, elections) in
+        [(1_200, true, 1), (3_000, true, 1), (1_200, false, 2), (3_000, false, 3)]
+    {
+        let (mut cluster, leader, candidate) = elected(Cluster::builder());
+        let term = |it: &Cluster| it.status(candidate).expect("it runs").term;
+        let (term_before, sync) = (term(&cluster), sync_ms * MILLISECOND);
+        for member in cluster.members.iter().filter(|it| is_candidate_slow || it.id != candidate) {
+            member.disk.slow_down(Duration::ZERO, sync);
+        }
+        cluster.kill(leader);
+        cluster.run_until(LONG, |it| it.leader()).expect("an election");
+        let terms = term(&cluster) - term_before;
+        assert!(terms <= elections, "{terms} terms with {sync:?}, {is_candidate_slow}");
+    }
+}
+
+/// Applies `fault` to the leader at a time that depends on the seed, and checks that the sessions
+/// on the other members are held throughout.
+fn assert_sessions_held(seed: u64, ttl: Duration, fault: impl Fn(&mut Cluster, NodeId)) {
+    let (mut cluster, leader, _) = elected(Cluster::builder().seed(seed));
+    let mut sessions = Vec::new();
+    // The keep-alives of these sessions are spread over their interval.
+    for node in cluster.nodes().into_iter().filter(|it| *it != leader).cycle().take(8) {
+        let opening = cluster.client(node).expect("it runs").open_session(ttl);
+        sessions.push(finish(&mut cluster, opening));
+        cluster.run_for(ttl / 24).expect("nothing breaks");
+    }
+    cluster.run_for(SECOND + 110 * seed as u32 * MILLISECOND).expect("nothing breaks");
+    fault(&mut cluster, leader);
+    let end = cluster.now() + ttl;
+    let is_held = |state| matches!(state, LeaseState::Held { .. });
+    let checked = cluster.run_until(LONG, |it| {
+        assert!(sessions.iter().all(|session| is_held(session.state())), "seed {seed}");
+        (it.now() >= end).then_some(())
+    });
+    checked.expect("nothing breaks");
+}
+
+const SEEDS: u64 = if cfg!(debug_assertions) { 5 } else { 50 };
+
+#[test]
+fn sessions_of_two_seconds_are_held_while_a_dead_leader_is_replaced() {
+    for seed in 0..SEEDS {
+        assert_sessions_held(seed, 2 * SECOND, Cluster::kill);
+    }
+}
+
+#[test]
+fn sessions_of_three_seconds_are_held_while_a_partitioned_leader_is_replaced() {
+    for seed in 0..5 {
+        assert_sessions_held(seed, 3 * SECOND, isolate);
+    }
+}
+
+fn isolate(cluster: &mut Cluster, node: NodeId) {
+    for other in cluster.nodes().into_iter().filter(|it| *it != node) {
+        cluster.cut(node, other);
+    }
+}
