@@ -15,7 +15,7 @@ use crate::client::{
     parker::Parker,
     state::{
         expiry::Expiry,
-        services::{CLOSE_WAIT, JOB_GRACE, Shutdown},
+        services::{CLOSE_WAIT, Shutdown},
         tasks::Tasks,
         timers::{HOST_SLEEP_MAX, Timer},
     },
@@ -107,8 +107,8 @@ impl Client {
 
     /// Closes every service of this host. Must not be called on the host's thread.
     ///
-    /// Blocks for at most [`JOB_GRACE`], and then until the sessions are closed or no write has
-    /// completed for [`CLOSE_WAIT`].
+    /// Blocks for the time that jobs get to end, and then until the sessions are closed or no write
+    /// has completed for [`CLOSE_WAIT`].
     pub(crate) fn close_services(&self) {
         let _closing = self.shared.services.closing.lock();
         let services = std::mem::take(&mut *self.shared.services.open.lock());
@@ -116,7 +116,8 @@ impl Client {
         let shut_down = |service| Shutdown::shut_down(Arc::clone(service), Error::stopped(false));
         let mut closing: Vec<_> = services.iter().map(shut_down).collect();
         // The results do not matter: a session that could not be closed expires.
-        self.block_on(Some(JOB_GRACE), async {
+        let timeout = closing.iter().map(|service| service.jobs_timeout).max();
+        self.block_on(timeout, async {
             for service in &mut closing {
                 let _ = (&mut service.jobs).await;
             }

@@ -23,7 +23,11 @@ pub(super) struct Inner {
     pub(super) client: Client,
     pub(super) session: SessionSlot,
     pub(super) writes: WriteQueue,
-    /// The error for new calls, set when the shutdown begins.
+    /// Set when the shutdown begins. Partitions are then handed over, before `closing` is set.
+    pub(super) draining: Latch<Error>,
+    /// The number of running calls of `partitions`.
+    groups: Mutex<usize>,
+    /// The error for new calls, set when the shutdown ends all jobs.
     pub(super) closing: Latch<Error>,
     /// The number of jobs that run under a lock or leadership.
     jobs: Mutex<usize>,
@@ -40,6 +44,8 @@ impl Inner {
             client,
             session: SessionSlot::new(ttl),
             writes: WriteQueue::default(),
+            draining: Latch::new(),
+            groups: Mutex::new(0),
             closing: Latch::new(),
             jobs: Mutex::new(0),
             job_ended: Notify::default(),
@@ -85,6 +91,16 @@ impl Inner {
         self.job_ended.notify_all();
     }
 
+    /// Counts a call of `partitions` as running until the result is dropped.
+    pub(super) fn begin_group(&self) -> GroupGuard<'_> {
+        *self.groups.lock() += 1;
+        GroupGuard(self)
+    }
+
+    fn is_drained(&self) -> bool {
+        *self.groups.lock() == 0
+    }
+
     fn is_idle(&self) -> bool {
         *self.jobs.lock() == 0 || Mutant::ClosesUnderJob.active()
     }
@@ -107,12 +123,19 @@ impl Inner {
 
 impl Shutdown for Inner {
     fn shut_down(self: Arc<Self>, reason: Error) -> Closing {
-        if self.closing.set(reason) {
+        if self.draining.set(reason.clone()) {
+            if self.is_drained() {
+                self.closing.set(reason.clone());
+            }
             let inner = Arc::clone(&self);
             self.client.spawn(async move {
+                let drained = inner.job_ended.wait_for(|| inner.is_drained().then_some(()));
+                let _ = unless(inner.client.sleep(JOB_GRACE), drained).await;
+                inner.closing.set(reason);
                 inner.closed.set(inner.close().await);
             });
         }
+        let jobs_timeout = if self.closing.get().is_some() { JOB_GRACE } else { 2 * JOB_GRACE };
         let inner = Arc::clone(&self);
         let jobs = self.client.run_cancellable(async move {
             inner.jobs_awaited.wait().await;
@@ -123,7 +146,7 @@ impl Shutdown for Inner {
             Some(result) => Completion::ready(result),
             None => self.client.run_cancellable(async move { inner.closed.wait().await }),
         };
-        Closing { jobs, session }
+        Closing { jobs, jobs_timeout, session }
     }
 
     fn queued_writes(&self) -> usize {
@@ -134,6 +157,16 @@ impl Shutdown for Inner {
 impl Drop for Inner {
     fn drop(&mut self) {
         self.client.shared().services.remove(self.id);
+    }
+}
+
+/// Delays the end of all jobs in a shutdown, so that those of partitions get their notice.
+pub(super) struct GroupGuard<'a>(&'a Inner);
+
+impl Drop for GroupGuard<'_> {
+    fn drop(&mut self) {
+        *self.0.groups.lock() -= 1;
+        self.0.job_ended.notify_all();
     }
 }
 

@@ -180,6 +180,9 @@ impl Service {
 
     /// Shuts down this service and its clones, so that other instances take over.
     ///
+    /// If [`partitions`](Self::partitions) is running, its jobs first get notice and up to 5 s to
+    /// return. Until then the service and its other jobs work as usual. After that:
+    ///
     /// 1. At once, [`Term::is_held`] becomes false. New writes, registrations and waits for a lock
     ///    fail with [`Error::ServiceClosed`]. Reads and followed values keep working.
     /// 2. Running jobs get 5 s to end. A blocking job ends when it returns, and an async job when

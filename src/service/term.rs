@@ -182,11 +182,6 @@ impl Term {
         self.0.stopping.get().is_some()
     }
 
-    /// Returns the states of the lease, which outlast the start of a shutdown.
-    pub(super) fn lease_states(&self) -> States {
-        self.0.ownership.states()
-    }
-
     /// Records that the job has ended.
     pub(super) fn end(&self) {
         self.0.ended.set(());

@@ -22,8 +22,9 @@ pub(crate) trait Shutdown: Send + Sync {
 /// The two stages of closing a service.
 #[derive(Debug)]
 pub(crate) struct Closing {
-    /// Completes when all jobs have ended, or after [`JOB_GRACE`].
+    /// Completes when all jobs have ended, or after `jobs_timeout`.
     pub(crate) jobs: Completion<()>,
+    pub(crate) jobs_timeout: Duration,
     /// Completes when the session has been closed, or left to expire.
     pub(crate) session: Completion<()>,
 }

@@ -69,8 +69,12 @@ impl GroupMember {
         let mut task = move |request, partition, revoked| {
             own(request, partition, revoked, notice, start.clone())
         };
+        let service = &self.service.inner;
+        let _running = service.begin_group();
+        service.draining.get().map_or(Ok(()), Err)?;
         loop {
-            let ended = self.take_part(&mut tasks, &mut task).await;
+            let ended = unless(service.draining.wait(), self.take_part(&mut tasks, &mut task));
+            let ended = ended.await.unwrap_or_else(Err);
             tasks.revoke(|_| true);
             if let Some(result) = ended.transpose() {
                 while tasks.running.next().await.is_some() {}

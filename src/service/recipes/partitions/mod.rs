@@ -54,6 +54,7 @@ impl Service {
     ///
     /// # Errors
     ///
+    /// Ends with [`Error::ServiceClosed`] after a shutdown.
     /// Fails with [`Error::Conflict`] if the path has another use or another number of partitions,
     /// and with [`Error::InvalidArgument`] if the number is not from 1 to 65,536 or the strategy's
     /// result is invalid. Otherwise fails as [`lead`](Self::lead) does.
@@ -64,6 +65,7 @@ impl Service {
     /// service
     ///     .partitions("/ingest", 32, |partition, term| async move {
     ///         while !term.is_stopping() {
+    ///             // Resumes from the offset that the previous owner has saved.
     ///             let offset = consume_batch(partition).await;
     ///             let _ = term.put(format!("/offsets/{partition}"), offset).await;
     ///         }
@@ -204,7 +206,7 @@ impl Partitioning {
     }
 
     /// Sets the time that a job has to save its progress before its partition moves. The default is
-    /// 5 s. When the service is closed, a job gets at most 4 s.
+    /// 5 s. When the service is closed, a job gets at most 5 s.
     pub fn notice(self, notice: Duration) -> Self {
         Self { notice, ..self }
     }

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use futures_util::future::BoxFuture;
 
 use crate::{
-    client::{Error, notify::unless, state::services::JOB_GRACE},
+    client::{Error, notify::unless},
     mutant::Mutant,
     op::{CreateMode, Guard, Op, OpError, Txn},
     path::Path,
@@ -74,8 +74,7 @@ pub(super) async fn own<T, J: Future<Output = Result<T, Error>>>(
     notice: Duration,
     start: impl FnOnce(u32, Arc<JobGuard>) -> J + Clone,
 ) -> Result<Option<T>, Error> {
-    let service = Arc::clone(&request.service.inner);
-    let client = &service.client;
+    let client = request.service.client();
     while revoked.get().is_none() {
         let Ok(guard) = unless(revoked.wait(), request.clone().acquire()).await else { break };
         let mut guard = guard?;
@@ -93,16 +92,9 @@ pub(super) async fn own<T, J: Future<Output = Result<T, Error>>>(
                 let delete = Op::Delete { path: term.0.fence().path, version: None };
                 drop(term.0.txn(delete.into()));
             }
-            // The service must be able to close its session within its own grace period.
-            let shutdown_over = async {
-                service.closing.wait().await;
-                client.sleep(JOB_GRACE * 4 / 5).await;
-            };
-            let _ = unless(shutdown_over, client.sleep(notice)).await;
+            client.sleep(notice).await;
         };
-        if let Ok(Some(output)) =
-            unless(notice_over, run_while_held(term.0.lease_states(), job)).await
-        {
+        if let Ok(Some(output)) = unless(notice_over, run_while_held(term.0.states(), job)).await {
             let output = output?;
             if !term.0.was_interrupted() && term.0.is_held() {
                 return Ok(Some(output));

@@ -196,3 +196,22 @@ fn a_late_panic_of_a_blocking_job_reaches_the_caller() {
         },
     );
 }
+
+#[test]
+fn a_shutdown_lets_a_job_finish_its_work_under_a_permit() {
+    on_member_and_remote(|mut sim| {
+        let (service, results) = (sim.service(sim.local), Log::new());
+        let (jobs, log) = (service.clone(), results.clone());
+        let job = move |_, term: Term| async move {
+            while !term.is_stopping() {
+                let result = jobs.semaphore("/limit", 1).run(|_| jobs.sleep(2 * SECOND)).await;
+                log.push((result, term.is_held()));
+            }
+        };
+        let member = sim.spawn(service.partitions("/ingest", 1, job));
+        sim.run_for(SECOND);
+        sim.wait(service.close()).unwrap();
+        assert_eq!(sim.join(member), Err(Error::ServiceClosed));
+        assert_eq!(results.entries(), [(Ok(Ok(())), true)]);
+    });
+}
