@@ -155,6 +155,9 @@ impl Session {
     }
 
     /// Closes the session after all earlier requests, and deletes its ephemeral znodes.
+    ///
+    /// Closing discards the retained replies. If the member is partitioned meanwhile, the outcome
+    /// of an earlier write can therefore be unknown; await the write first to rule that out.
     pub fn close(self) -> Completion<()> {
         let session = Arc::clone(&self.handle.cell);
         session.begin_closing();

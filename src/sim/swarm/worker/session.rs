@@ -36,7 +36,9 @@ impl Worker {
         let Some(result) = last.try_take() else { return };
         let ended = Error::Request(RequestError::Unknown(Unknown::SessionEnded));
         let lived = now < session.until() && session.over() != Some(Detach::Moved);
-        if lived && result.is_err_and(|it| it == ended) {
+        // A member that skips both requests with a snapshot finds the session and its replies gone.
+        let was_skipped = !session.client().is_remote() && session.over() == Some(Detach::Expired);
+        if lived && !was_skipped && result.is_err_and(|it| it == ended) {
             let id = session.id();
             records.broken("answers", format!("session {id} was closed before its last response"));
         }
