@@ -70,7 +70,7 @@ final class Contend {
             long milliseconds = acquires ? Long.parseLong(words[3]) : 0;
             boolean result = true;
             if (words[1].equals("Downgraded") && acquires) {
-                String writer = locks.get(path).writeLock().getLockPath();
+                String writer = locks.get(path).writeLock().getParticipantNodes().iterator().next();
                 String reader = path + "/__READ__" + writer.substring(writer.length() - 10);
                 downgraded =
                         client.create().withProtection().withMode(CreateMode.EPHEMERAL).forPath(reader);
