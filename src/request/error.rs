@@ -126,7 +126,10 @@ pub enum SubmitError {
     },
     /// The watch starts before the retained history, or in a different [`Lineage`](crate::Lineage).
     /// Read the tree again and watch from there.
-    #[error("events after {from} were compacted; the oldest zxid to resume from is {resume_at}")]
+    #[error(
+        "cannot watch from {from}: those events were compacted or belong to another lineage, and \
+         the history starts at {resume_at}; read the tree again and watch from there"
+    )]
     Compacted {
         /// The requested start of the watch.
         from: Zxid,
@@ -418,13 +421,10 @@ pub enum Misuse {
     /// The session's reply window is full of replies that the node has delivered, because
     /// [`Seq::acked`](crate::node::Seq::acked) does not advance.
     #[error(
-        "the last {replies} replies of the session are unacknowledged: set `Seq::acked` to the \
+        "the session has too many unacknowledged replies: set `Seq::acked` to the \
          sequence number of the last reply that was received"
     )]
-    NotAcknowledged {
-        /// The size of the window, [`Limits::window_count_max`](crate::Limits::window_count_max).
-        replies: u64,
-    },
+    NotAcknowledged,
 }
 
 impl From<SubmitError> for Failure {

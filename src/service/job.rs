@@ -57,9 +57,14 @@ impl JobGuard {
         if gave_up || !self.term.is_held() {
             return None;
         }
+        Some(self.released())
+    }
+
+    /// Returns the result of the release, which follows the drop of this guard.
+    pub(super) fn released(&mut self) -> Completion<()> {
         let (released, promise) = self.service.client.promise();
         self.released = Some(promise);
-        Some(released)
+        released
     }
 }
 

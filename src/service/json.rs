@@ -1,6 +1,6 @@
 //! Typed values, stored as JSON.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{collections::VecDeque, fmt, mem, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -87,15 +87,15 @@ impl Service {
     ///
     /// Fails with [`Error::Decode`] if the first value does not decode, or as
     /// [`follow`](Self::follow) does.
-    pub fn follow_json<T>(&self, path: impl AsRef<str>) -> Completion<FollowedJson<T>>
+    pub fn follow_json<T>(&self, path: impl AsRef<str>) -> Operation<'static, FollowedJson<T>>
     where
         T: DeserializeOwned + Clone + Send + 'static,
     {
-        with_path(path, |path| {
-            let client = self.client().clone();
-            let followed = self.follow(&path);
-            self.client()
-                .run_cancellable(async move { FollowedJson::new(client, path, followed.await?) })
+        let (client, path) = (self.client().clone(), parse_path(path));
+        Operation::new(self.client(), async move {
+            let path = path?;
+            let followed = Followed::value(&client, path.clone()).loaded().await?;
+            FollowedJson::new(client, path, followed)
         })
     }
 
@@ -162,7 +162,8 @@ impl Registration {
 ///
 /// If a new value does not decode, [`latest`](Self::latest) keeps the last one that did, and
 /// [`changed`](Self::changed) and [`error`](Self::error) report the error. A value that is replaced
-/// before it has reached this follower is skipped.
+/// before it has reached this follower is skipped, and so is one that eight newer values follow
+/// before the next read. Values are decoded by the reader.
 ///
 /// ```no_run
 /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
@@ -180,47 +181,55 @@ impl Registration {
 pub struct FollowedJson<T> {
     client: Client,
     followed: Followed<Option<Bytes>>,
-    decoder: Arc<Decoder<T>>,
-    /// Decodes each new value, so that a good one is kept even if it is never read.
+    path: Path,
+    unread: Arc<Unread>,
+    decoded: Arc<Mutex<Decoded<T>>>,
+    /// Records each new value, so that a good one is kept even if a bad one follows.
     _task: Arc<Mutex<Completion<()>>>,
 }
 
-struct Decoder<T> {
-    path: Path,
+/// The values that have arrived since the last read.
+struct Unread {
     followed: Followed<Option<Bytes>>,
-    decoded: Mutex<Decoded<T>>,
+    state: Mutex<UnreadState>,
+}
+
+struct UnreadState {
+    version: u64,
+    /// Oldest first.
+    values: VecDeque<Option<Bytes>>,
 }
 
 struct Decoded<T> {
-    version: u64,
     good: Option<T>,
     error: Option<Error>,
 }
 
-impl<T: DeserializeOwned + Clone + Send + 'static> FollowedJson<T> {
+impl<T: DeserializeOwned + Clone> FollowedJson<T> {
     fn new(client: Client, path: Path, followed: Followed<Option<Bytes>>) -> Result<Self, Error> {
         let (data, version) = followed.read();
         let decoded =
-            Mutex::new(Decoded { version, good: decode_optional(&path, data)?, error: None });
-        let decoder = Arc::new(Decoder { path, followed: followed.clone(), decoded });
-        let shared = Arc::clone(&decoder);
+            Arc::new(Mutex::new(Decoded { good: decode_optional(&path, data)?, error: None }));
+        let state = Mutex::new(UnreadState { version, values: VecDeque::new() });
+        let unread = Arc::new(Unread { followed: followed.clone(), state });
+        let shared = Arc::clone(&unread);
         let task = client.run_cancellable(async move {
             loop {
                 shared.followed.changed().await?;
-                shared.read(|_| ());
+                shared.record();
             }
         });
-        Ok(Self { client, followed, decoder, _task: Arc::new(Mutex::new(task)) })
+        Ok(Self { client, followed, path, unread, decoded, _task: Arc::new(Mutex::new(task)) })
     }
 
     /// Returns the newest value that decoded, without waiting.
     pub fn latest(&self) -> Option<T> {
-        self.decoder.read(|decoded| decoded.good.clone())
+        self.read(|decoded| decoded.good.clone())
     }
 
     /// Returns the error if the newest value does not decode.
     pub fn error(&self) -> Option<Error> {
-        self.decoder.read(|decoded| decoded.error.clone())
+        self.read(|decoded| decoded.error.clone())
     }
 
     /// Waits for a value that this handle has not seen, as [`Followed::changed`] does.
@@ -231,7 +240,7 @@ impl<T: DeserializeOwned + Clone + Send + 'static> FollowedJson<T> {
     /// one. Fails with [`Error::Closed`] once the member has stopped.
     pub async fn changed(&self) -> Result<Option<T>, Error> {
         self.followed.changed().await?;
-        self.decoder.read(|it| it.error.clone().map_or_else(|| Ok(it.good.clone()), Err))
+        self.read(|it| it.error.clone().map_or_else(|| Ok(it.good.clone()), Err))
     }
 
     /// Blocks for at most `timeout` until [`changed`](Self::changed) completes. Returns `None` on
@@ -243,27 +252,43 @@ impl<T: DeserializeOwned + Clone + Send + 'static> FollowedJson<T> {
     pub fn next_timeout(&self, timeout: Duration) -> Option<Result<Option<T>, Error>> {
         self.client.block_on(Some(timeout), self.changed())
     }
-}
 
-impl<T: DeserializeOwned> Decoder<T> {
-    /// Decodes the newest value if that has not been done, and passes the result to `read`.
+    /// Decodes the unread values, from the newest back to a good one, and calls `read`.
     fn read<R>(&self, read: impl FnOnce(&Decoded<T>) -> R) -> R {
         let mut decoded = self.decoded.lock();
-        if self.followed.version() > decoded.version {
-            let (data, version) = self.followed.read();
-            decoded.version = version;
-            match decode_optional(&self.path, data) {
-                Ok(value) => (decoded.good, decoded.error) = (value, None),
-                Err(error) => decoded.error = Some(error),
+        self.unread.record();
+        let values = mem::take(&mut self.unread.state.lock().values);
+        for (age, data) in values.into_iter().rev().enumerate() {
+            let result = decode_optional(&self.path, data);
+            if age == 0 {
+                decoded.error = result.as_ref().err().cloned();
+            }
+            if let Ok(value) = result {
+                decoded.good = value;
+                break;
             }
         }
         read(&decoded)
     }
 }
 
+impl Unread {
+    fn record(&self) {
+        let mut state = self.state.lock();
+        if self.followed.version() > state.version {
+            let (data, version) = self.followed.read();
+            state.version = version;
+            if state.values.len() == UNREAD_MAX {
+                state.values.pop_front();
+            }
+            state.values.push_back(data);
+        }
+    }
+}
+
 impl<T> fmt::Debug for FollowedJson<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "FollowedJson({})", self.decoder.path)
+        write!(f, "FollowedJson({})", self.path)
     }
 }
 
@@ -293,3 +318,5 @@ fn decode_optional<T: DeserializeOwned>(
 ) -> Result<Option<T>, Error> {
     data.filter(|data| !data.is_empty()).map(|data| decode(path, &data)).transpose()
 }
+
+const UNREAD_MAX: usize = 8;

@@ -5,11 +5,15 @@ use std::{fmt, ops::Range, str, sync::Arc, time::Duration};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{check_range, definition::conflict};
+use super::{
+    check_range,
+    definition::{check_unused, conflict},
+};
 use crate::{
     client::{Error, notify::unless},
     mutant::Mutant,
     path::Path,
+    request::Consistency,
     service::{
         Operation, Service,
         inner::{Inner, Latch},
@@ -86,7 +90,8 @@ impl Ids {
         })
     }
 
-    /// Reserves a block on the host, so that a caller that is cancelled does not hold up the others.
+    /// Reserves a block on the host, so that a caller that is cancelled does not hold up the
+    /// others.
     fn start_reserving(&self) -> Latch<Result<(), Error>> {
         let (ids, done) = (self.clone(), Latch::new());
         let result = done.clone();
@@ -101,6 +106,10 @@ impl Ids {
 
     async fn reserve(&self) -> Result<Range<u64>, Error> {
         let path = self.path.clone()?;
+        let stat = self.service.client.exists(&path, Consistency::Linearizable).await?;
+        if let Some(stat) = stat.filter(|stat| stat.data_length == 0) {
+            check_unused(&self.service, &path, &stat, MARKER.trim_end().as_bytes()).await?;
+        }
         let change = |old: Option<Bytes>| {
             let start = match old.filter(|old| !old.is_empty()) {
                 Some(old) => parse(&old).ok_or_else(|| conflict(&path, &old, "a source of ids"))?,

@@ -11,8 +11,9 @@ use super::{
 };
 use crate::{
     client::{Error, notify::unless},
+    op::List,
     path::Path,
-    recipes::layout::Role,
+    recipes::layout::{Role, is_reader, sequence},
     request::Consistency,
     service::{
         Service, Term, WhileHeld,
@@ -146,9 +147,9 @@ pub struct Lock(pub(super) Request);
 impl Lock {
     /// Limits the wait for other holders. It does not limit the job.
     ///
-    /// A free lock is acquired however short the timeout is. If the cluster has not reported whether
-    /// it is free, the call goes on for up to the request timeout longer, and then fails with
-    /// [`RequestError::TimedOut`](crate::node::RequestError::TimedOut).
+    /// A free lock is acquired however short the timeout is. If the cluster has not reported
+    /// whether it is free, the call goes on for up to the request timeout longer, and then fails
+    /// with [`RequestError::TimedOut`](crate::node::RequestError::TimedOut).
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.0.timeout = Some(timeout);
         self
@@ -200,6 +201,21 @@ struct Queue {
     role: Role,
 }
 
+impl Queue {
+    /// Returns whether a contender that joined now would have to wait.
+    async fn is_taken(&self, attempt: &Attempt) -> Result<bool, Error> {
+        let list =
+            attempt.inner().client.list(List::of(self.path.clone()), Consistency::Linearizable);
+        let blocks = |name: &str| {
+            sequence(name).is_some() && !(self.role == Role::Reader && is_reader(name))
+        };
+        match list.await {
+            Err(error) if error.is_no_node() => Ok(false),
+            page => Ok(page?.children.iter().any(|child| blocks(&child.name))),
+        }
+    }
+}
+
 impl Recipe for Queue {
     fn path(&self) -> &Path {
         &self.path
@@ -207,10 +223,15 @@ impl Recipe for Queue {
 
     fn acquire<'a>(&'a self, attempt: &'a Attempt) -> BoxFuture<'a, Result<Claim, Error>> {
         Box::pin(async move {
+            // Callers that give up at once must not queue, or their znodes would refuse each other.
+            if attempt.timeout.is_some_and(|it| it < BRIEF) && self.is_taken(attempt).await? {
+                attempt.report_blocked().await;
+            }
             let mut place = attempt.join(self.role, &self.path);
+            // A stale read can only miss a recipe that has just been created, and does it no harm.
+            let stored = attempt.inner().client.get(&self.path, Consistency::Local);
             let held = unless(place.blocked(), &mut place).await.ok().transpose()?;
-            // The member has applied the contender's znode, so a local read is recent enough.
-            match attempt.inner().client.get(&self.path, Consistency::Local).await {
+            match stored.await {
                 Ok((data, _)) if is_marker(&data) => {
                     return Err(conflict(&self.path, &data, "a lock or an election"));
                 }
@@ -224,3 +245,6 @@ impl Recipe for Queue {
         })
     }
 }
+
+/// A timeout below this may be over before a contender has joined the queue.
+const BRIEF: Duration = Duration::from_millis(100);

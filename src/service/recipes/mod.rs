@@ -81,7 +81,7 @@ impl Request {
             loop {
                 let attempt = async {
                     let attempt = Attempt::new(&self.service, self.data.clone(), &blocked).await?;
-                    recipe.acquire(&attempt).await
+                    recipe.acquire(&Attempt { timeout: self.timeout, ..attempt }).await
                 };
                 match unless(service.closing.wait(), attempt).await? {
                     Ok(claim) => {
@@ -143,12 +143,19 @@ pub(super) struct Attempt {
     /// The data for the claim's znodes.
     data: Bytes,
     blocked: Latch<()>,
+    timeout: Option<Duration>,
 }
 
 impl Attempt {
     async fn new(service: &Service, data: Bytes, blocked: &Latch<()>) -> Result<Self, Error> {
         let session = service.inner.session().await?;
-        Ok(Self { service: service.clone(), session, data, blocked: blocked.clone() })
+        Ok(Self {
+            service: service.clone(),
+            session,
+            data,
+            blocked: blocked.clone(),
+            timeout: None,
+        })
     }
 
     fn inner(&self) -> &Arc<Inner> {

@@ -26,12 +26,12 @@ impl Service {
     /// Runs `job` at each time of `schedule`, on one of the instances that make this call.
     ///
     /// Runs never overlap, and follow the order of their due times. A time that passes during an
-    /// election, an outage or a long run is run late. The schedule starts with the first call in the
-    /// cluster.
+    /// election, an outage or a long run is run late. The schedule starts with the first call in
+    /// the cluster.
     ///
     /// The job gets its due time, which identifies the run to other systems. It is cloned for each
-    /// run, and is dropped as in [`lead`](Self::lead) if the leadership is lost. A run counts as done
-    /// when the job returns, so the job must handle its own errors.
+    /// run, and is dropped as in [`lead`](Self::lead) if the leadership is lost. A run counts as
+    /// done when the job returns, so the job must handle its own errors.
     ///
     /// # Errors
     ///
@@ -137,7 +137,7 @@ impl Schedule {
     }
 
     /// Skips the times that are overdue by more than `delay`, instead of catching up with all of
-    /// them after a long outage.
+    /// them after a long outage. A run can start up to a second later than that.
     pub fn max_delay(self, delay: Duration) -> Self {
         Self { max_delay: delay, ..self }
     }
@@ -248,7 +248,11 @@ impl Scheduler {
             if records_first {
                 self.record(term, due).await?;
             }
-            job(system_time(due), term.clone()).await;
+            if self.now().saturating_sub(due)
+                <= as_millis(self.schedule.max_delay.saturating_add(SLACK))
+            {
+                job(system_time(due), term.clone()).await;
+            }
             if term.was_interrupted() {
                 return Err(Error::LockLost);
             }
@@ -309,6 +313,8 @@ fn system_time(unix_ms: u64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms)
 }
 
+/// The time allowed between choosing a due time and starting its run.
+const SLACK: Duration = Duration::from_secs(1);
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 /// A record that is ahead by less than this is due to clock skew, and only delays the next run.
 const AHEAD_MAX: Duration = Duration::from_secs(3_600);

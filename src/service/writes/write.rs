@@ -29,7 +29,8 @@ pub(in crate::service) enum Origin {
     /// The service's session at the time of sending.
     Service,
     Session(Arc<SessionCell>),
-    /// This session, without a timeout: the write has a result unless the session ends.
+    /// This session, without a timeout: the write has a result unless the session ends. Reads and
+    /// releases do not wait for it.
     Claim(Arc<SessionCell>),
     /// The session of a term. The write is fenced, and waits for as long as the term is held.
     Term(Term),

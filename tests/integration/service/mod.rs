@@ -16,6 +16,7 @@ mod followers;
 mod in_process;
 mod locks;
 mod memory;
+mod recipes;
 mod remote;
 mod shutdown;
 mod writes;

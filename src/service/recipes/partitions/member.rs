@@ -5,6 +5,7 @@ use std::{
     future::pending,
     pin::pin,
     sync::Arc,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -13,12 +14,12 @@ use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use super::{
     COUNT_MARKER, COUNT_MAX, Partitioning, Paths,
     owner::{Owner, own},
-    parse_counts,
+    parse_count,
     plan::{MEMBER_SUFFIX, Plan, is_member, share_of},
 };
 use crate::{
     client::{Error, notify::unless, state::followed::Scope},
-    op::{CreateMode, Op, Txn},
+    op::{Check, CreateMode, Guard, Op, Relation, Txn},
     path::Path,
     service::{
         Followed, RETRY_DELAY, Service, Term,
@@ -78,8 +79,8 @@ impl GroupMember {
         }
     }
 
-    /// Joins the group, and follows the plan. Returns a job's output, or `None` if the membership is
-    /// lost.
+    /// Joins the group, and follows the plan. Returns a job's output, or `None` if the membership
+    /// is lost.
     async fn take_part<T, F>(
         &self,
         tasks: &mut Tasks<F>,
@@ -120,57 +121,63 @@ impl GroupMember {
         }
     }
 
-    /// Revises the plan while this is the oldest member. Returns if the group's znodes were deleted.
+    /// Revises the plan when it is outdated. Returns if the group's znodes were deleted.
+    ///
+    /// The oldest member does so at once. Each of the others waits longer, and so acts only if all
+    /// older ones have stalled.
     async fn maintain_plan(&self, term: &Term, plan: Followed<Option<Bytes>>) -> Result<(), Error> {
         let client = self.service.client();
         let own = term.fence().path;
-        let counts = Followed::value(client, self.paths.owners.clone());
-        let members = Followed::<Znodes>::start(
-            client,
-            self.paths.members.clone(),
-            Scope::EphemeralChildren,
-            Arc::clone,
-        );
+        let count = Followed::value(client, self.paths.owners.clone());
+        let scope = Scope::EphemeralChildren;
+        let members =
+            Followed::<Znodes>::start(client, self.paths.members.clone(), scope, Arc::clone);
         // The first change of each is its initial value.
         plan.changed().await?;
-        counts.changed().await?;
+        count.changed().await?;
         members.changed().await?;
+        let changed = || async {
+            match unless(members.changed(), unless(plan.changed(), count.changed())).await {
+                Ok(Ok(changed) | Err(changed)) => changed.map(drop),
+                Err(changed) => changed.map(drop),
+            }
+        };
         loop {
-            let (Some(data), Some(stored)) = (plan.get(), counts.get()) else {
+            let (Some(old), Some(stored)) = (plan.get(), count.get()) else {
                 return self.service.sleep(RETRY_DELAY).await;
             };
-            let count = parse_counts(&self.paths.owners, &stored)?.current;
-            if let Some(data) = self.revise(&own, &members.get(), &data, count)? {
-                let set = Op::Set { path: self.paths.plan.clone(), data, version: None };
-                match term.txn(set.into()).await {
-                    Err(error) if !error.is_no_node() => self.service.inner.back_off(error).await?,
-                    _ => {}
-                }
+            let count = parse_count(&self.paths.owners, &stored)?.value;
+            let znodes = members.get();
+            let names = znodes.iter().map(|(path, address)| (path.name(), address));
+            let names: BTreeMap<_, _> = names.filter(|(name, _)| is_member(name)).collect();
+            let rank = names.keys().take_while(|name| **name != own.name()).count() as u32;
+            if let Err(changed) = unless(changed(), self.service.sleep(TAKEOVER_DELAY * rank)).await
+            {
+                changed?;
                 continue;
             }
-            match unless(members.changed(), unless(plan.changed(), counts.changed())).await {
-                Ok(Ok(changed) | Err(changed)) => drop(changed?),
-                Err(changed) => drop(changed?),
+            let parsed = Plan::parse(&old)
+                .ok_or_else(|| conflict(&self.paths.plan, &old, "a plan of partitions"))?;
+            let is_listed = names.contains_key(own.name());
+            let revised = is_listed.then(|| parsed.revise(&names, count, &*self.options.strategy));
+            let Some(data) = revised.transpose()?.flatten() else {
+                changed().await?;
+                continue;
+            };
+            let path = self.paths.plan.clone();
+            let is_current = Guard {
+                path: path.clone(),
+                check: Check::Value { is: Relation::Equal, to: old.clone() },
+            };
+            match term.txn(Txn::new(Op::Set { path, data, version: None }).guard(is_current)).await
+            {
+                Ok(_) => {}
+                Err(error) if error.failed_guard().is_some() => {
+                    self.service.sleep(RETRY_DELAY).await?
+                }
+                Err(error) => self.service.inner.back_off(error).await?,
             }
         }
-    }
-
-    /// Returns a new plan, if one is due and the member with the znode `own` has to write it.
-    fn revise(
-        &self,
-        own: &Path,
-        znodes: &Znodes,
-        plan: &[u8],
-        count: u32,
-    ) -> Result<Option<Bytes>, Error> {
-        let members = znodes.iter().map(|(path, address)| (path.name(), address));
-        let mut members = members.filter(|(name, _)| is_member(name)).peekable();
-        if members.peek().is_none_or(|(name, _)| *name != own.name()) {
-            return Ok(None);
-        }
-        let plan = Plan::parse(plan)
-            .ok_or_else(|| conflict(&self.paths.plan, plan, "a plan of partitions"))?;
-        plan.revise(&members.collect(), count, &*self.options.strategy)
     }
 
     fn request(&self, recipe: impl Recipe + 'static) -> Request {
@@ -194,11 +201,11 @@ impl GroupMember {
         };
         definition.ensure(attempt.inner()).await?;
         let (stored, _) = attempt.inner().read(owners.clone()).await?.ok_or(Error::PlaceLost)?;
-        let counts = parse_counts(&owners, &stored)?;
-        if !counts.contains(count) {
+        let stored = parse_count(&owners, &stored)?;
+        if count != stored.value && !(stored.is_set && count < stored.value) {
             return Err(Error::Conflict {
                 path: definition.path,
-                found: format!("{} partitions", counts.current),
+                found: format!("{} partitions", stored.value),
                 expected: format!("{count} (`grow_partitions` raises the number)"),
             });
         }
@@ -235,3 +242,6 @@ impl<T, F: Future<Output = Result<Option<T>, Error>>> Tasks<F> {
         self.assigned.retain(|partition, revoked| !(is_revoked(*partition) && revoked.set(())));
     }
 }
+
+/// The time that a member leaves to each older one to revise the plan.
+const TAKEOVER_DELAY: Duration = Duration::from_secs(2);

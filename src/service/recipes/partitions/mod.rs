@@ -18,36 +18,39 @@ use std::{
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use self::member::GroupMember;
 pub use self::{assignment::Assignment, strategy::Group};
 use super::{
     check_range,
-    definition::{Sizes, conflict},
+    definition::{Size, conflict},
 };
 use crate::{
-    client::Error,
+    client::{Error, notify::unless},
     path::Path,
-    service::{Operation, Service, Term, job::JobGuard, parse_path},
+    service::{Operation, Service, Term, inner::Latch, job::JobGuard, parse_path},
 };
 
 impl Service {
     /// Shares numbered partitions among the instances that make this call, and runs `job` for each
     /// partition that this instance owns.
     ///
-    /// `partitioning` is the number of partitions, or a [`Partitioning`]. Each partition has at most
-    /// one owner, whose [token](Term::token) is greater than that of all earlier ones. At rest, all
-    /// partitions are owned and the shares differ by at most one. When an instance joins or leaves,
-    /// as few partitions as possible move, and the jobs of the others keep running.
+    /// `partitioning` is the number of partitions, or a [`Partitioning`]. Each partition has at
+    /// most one owner, whose [token](Term::token) is greater than that of all earlier ones. At
+    /// rest, all partitions are owned and the shares differ by at most one. When an instance joins
+    /// or leaves, as few partitions as possible move, and the jobs of the others keep running.
     ///
     /// Before a partition moves, and when the service is [closed](Self::close),
     /// [`Term::stopping`] completes. The job can then save its progress through the term, and
     /// return. After the [notice](Partitioning::notice) it is dropped. It is dropped without notice
     /// if the lease runs out, or if the returned future is dropped.
     ///
+    /// The output of a job that was asked to stop is discarded, so it must log its own errors.
+    ///
     /// `job` is cloned for each partition. All jobs run in the returned future, so they must not
-    /// block. If one returns without having been asked to stop, the others get notice, this instance
-    /// leaves, and the call returns that job's output.
+    /// block. If one returns without having been asked to stop, the others get notice, this
+    /// instance leaves, and the call returns that job's output.
     ///
     /// # Errors
     ///
@@ -113,46 +116,56 @@ impl Service {
     ) -> Result<T, Error> {
         let member = GroupMember::new(self, path, partitioning.into())?;
         let (client, job) = (self.client(), &job);
-        thread::scope(|scope| {
+        let (payload, panicked) = (&Mutex::new(None), &Latch::new());
+        let result = thread::scope(|scope| {
             let start = move |partition, guard: Arc<JobGuard>| {
                 let (returned, promise) = client.promise();
                 let thread = thread::Builder::new().name(format!("partition-{partition}"));
                 let spawned = thread.spawn_scoped(scope, move || {
                     let run = || job(partition, guard.term().clone());
-                    promise.fill(Ok(panic::catch_unwind(AssertUnwindSafe(run))));
+                    match panic::catch_unwind(AssertUnwindSafe(run)) {
+                        Ok(output) => promise.fill(Ok(output)),
+                        Err(caught) => {
+                            payload.lock().get_or_insert(caught);
+                            panicked.set(());
+                        }
+                    }
                 });
                 let spawned =
                     spawned.map(drop).map_err(|error| Error::NoThread { why: error.to_string() });
                 async move {
                     spawned?;
-                    Ok(returned.await?.unwrap_or_else(|payload| panic::resume_unwind(payload)))
+                    returned.await
                 }
             };
-            client.block_on(None, member.run(start)).unwrap_or(Err(Error::Taken))
-        })
+            client.block_on(None, unless(panicked.wait(), member.run(start)))
+        });
+        if let Some(payload) = payload.lock().take() {
+            panic::resume_unwind(payload);
+        }
+        result.and_then(Result::ok).unwrap_or(Err(Error::Taken))
     }
 
     /// Raises the number of partitions at `path` to `count`. The running instances take on the new
-    /// ones, and instances that still name an earlier number can join.
+    /// ones, and instances that name a smaller number can join.
     ///
     /// # Errors
     ///
-    /// Fails with [`Error::InvalidArgument`] if `count` is below the current number or above 65,536,
-    /// and with [`Error::Conflict`] if there are no partitions at `path`. Otherwise fails as
-    /// [`update`](Self::update) does.
+    /// Fails with [`Error::InvalidArgument`] if `count` is below the current number or above
+    /// 65,536, and with [`Error::Conflict`] if there are no partitions at `path`. Otherwise fails
+    /// as [`update`](Self::update) does.
     pub fn grow_partitions(&self, path: impl AsRef<str>, count: u32) -> Operation<'static, ()> {
         let (service, paths) = (Arc::clone(&self.inner), Paths::new(path));
         Operation::new(self.client(), async move {
             let owners = paths?.owners;
             check_range("number of partitions", count, COUNT_MAX)?;
             let change = |old: Option<Bytes>| {
-                let mut counts = parse_counts(&owners, &old.unwrap_or_default())?;
-                if count < counts.current {
-                    let allowed = format!("at least the current {}", counts.current);
+                let current = parse_count(&owners, &old.unwrap_or_default())?.value;
+                if count < current {
+                    let allowed = format!("at least the current {current}");
                     return Err(Error::invalid("number of partitions", count, allowed));
                 }
-                counts.set(count);
-                Ok((format!("{COUNT_MARKER}{counts}").into(), ()))
+                Ok((format!("{COUNT_MARKER}{}", Size { value: count, is_set: true }).into(), ()))
             };
             service.modify(&owners, change).await?
         })
@@ -199,8 +212,8 @@ impl Partitioning {
     /// Replaces [`Group::balance`] as the function that assigns the partitions.
     ///
     /// It must return, for each partition, an index into [`Group::members`]. It runs on one
-    /// instance, whenever the members or the number of partitions change, so give every instance the
-    /// same one.
+    /// instance, whenever the members or the number of partitions change, so give every instance
+    /// the same one.
     pub fn strategy(self, strategy: impl Fn(&Group) -> Vec<usize> + Send + Sync + 'static) -> Self {
         Self { strategy: Arc::new(strategy), ..self }
     }
@@ -241,9 +254,9 @@ impl Paths {
     }
 }
 
-fn parse_counts(owners: &Path, data: &[u8]) -> Result<Sizes, Error> {
-    let counts = Sizes::parse(COUNT_MARKER, data).filter(|counts| counts.current <= COUNT_MAX);
-    counts.ok_or_else(|| conflict(owners, data, "a number of partitions"))
+fn parse_count(owners: &Path, data: &[u8]) -> Result<Size, Error> {
+    let count = Size::parse(COUNT_MARKER, data).filter(|count| count.value <= COUNT_MAX);
+    count.ok_or_else(|| conflict(owners, data, "a number of partitions"))
 }
 
 const COUNT_MARKER: &str = "quorate:count ";
