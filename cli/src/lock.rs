@@ -17,8 +17,9 @@ use std::{
 
 use clap::{Args, ValueHint, value_parser};
 use quorate::{
-    Error, Path, Service, Zxid,
+    Consistency, Error, Path, Service, Zxid,
     client::{Client, Completion, LeaseState},
+    node::RequestError,
     recipes::State,
 };
 
@@ -75,10 +76,9 @@ impl Lock {
         let client = cluster.client()?;
         let mut signals = Signals::install().map_err(Failure::failed)?;
         let mut waiter = Waiter::new(&self.path, self.wait, &mut signals);
-        // A service retries for ever, and does not tell which timeout the cluster has granted.
-        let ttl = waiter.complete(client.open_session(self.run.ttl))?.ttl();
-        let service = Service::with_ttl(client, ttl);
-        let exit = self.run_in(&service, ttl, &mut waiter);
+        waiter.check_quorum(&client)?;
+        let service = Service::with_ttl(client, self.run.ttl);
+        let exit = self.run_in(&service, &mut waiter);
         if let Ok(Exit::Lost) = exit {
             // The cluster is probably unreachable. If it is not, the exit waits for the close.
             drop(service.close());
@@ -95,12 +95,7 @@ impl Lock {
     }
 
     /// Acquires the lock, runs the command, and releases the lock.
-    fn run_in(
-        &self,
-        service: &Service,
-        ttl: Duration,
-        waiter: &mut Waiter<'_>,
-    ) -> Result<Exit, Failure> {
+    fn run_in(&self, service: &Service, waiter: &mut Waiter<'_>) -> Result<Exit, Failure> {
         let mut lock = match self.permits {
             Some(limit) => service.semaphore(&self.path, limit),
             None if self.shared => service.read_lock(&self.path),
@@ -127,7 +122,7 @@ impl Lock {
                 Poll::Ready(Err(error)) => Some(Err(error.into())),
             }
         })?;
-        self.run.hold(service.client(), ttl, term.token(), || term.state(), waiter)
+        self.run.hold(service.client(), term.ttl(), term.token(), || term.state(), waiter)
     }
 }
 
@@ -218,6 +213,18 @@ impl<'a> Waiter<'a> {
 
     fn time_left(&self) -> Option<Duration> {
         self.limit.map(|limit| limit.saturating_sub(self.start.elapsed()))
+    }
+
+    /// Fails if the cluster is down. A service would wait for it without a timeout.
+    fn check_quorum(&mut self, client: &Client) -> Result<(), Failure> {
+        let mut read = client.exists(&Path::root(), Consistency::Linearizable);
+        self.poll(|| match read.try_take()? {
+            Ok(_) => Some(Ok(())),
+            Err(Error::Request(RequestError::TimedOut)) => {
+                Some(Err(Error::from(RequestError::NoLeader).into()))
+            }
+            Err(error) => Some(Err(error.into())),
+        })
     }
 
     fn complete<T>(&mut self, mut request: Completion<T>) -> Result<T, Failure> {
