@@ -66,7 +66,8 @@ fi
 build=(--workspace --exclude quorate --exclude testkit --all-features)
 cargo build "${build[@]}" --all-targets
 cargo test "${build[@]}" --no-fail-fast -- "${skipped[@]}"
-for example in quickstart embed config_watch simulated_app "swarm --seeds 50" \
+# The swarm fails if over 5 % of its runs need an operator. About 3 % do, so it needs a large sample.
+for example in quickstart embed config_watch simulated_app "swarm --seeds 200" \
     "storage_faults --stride 500"; do
     echo "example $example"
     # shellcheck disable=SC2086 # the words are the program and its arguments
