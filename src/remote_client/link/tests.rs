@@ -6,14 +6,14 @@ use bytes::BytesMut;
 
 use super::{Link, LinkEvent, LinkOptions};
 use crate::{
-    Lineage, Op, Path, Zxid,
+    Lineage, Op, Path, Secret, SessionId, Zxid,
     op::{Identities, Outcome},
     remote::{
         ClientMessage, ClientPayload, MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload,
     },
     request::{
-        AdminRequest, Caller, Consistency, Endpoint as _, Read, ReadOp, Request, SubmitError,
-        Ticket,
+        AdminRequest, Attachment, Caller, Consistency, Endpoint as _, Output, Read, ReadOp,
+        Request, SubmitError, Ticket,
     },
 };
 
@@ -256,4 +256,29 @@ fn a_stopping_member_is_left_once_it_has_answered_the_writes_without_a_session()
         assert_eq!(time_to_leave(&mut link, false), if is_answered { 0 } else { 300 });
         assert_eq!(link.leaves(), Some("it is stopping"));
     }
+}
+
+/// Rule 4 of docs/design/remote.md.
+#[test]
+fn a_delayed_response_does_not_extend_a_lease() {
+    let (ttl, sent) = (Duration::from_secs(10), Duration::from_secs(1));
+    let (session, secret) = (SessionId::new(7).expect("not 0"), Secret::from_bytes([1; 16]));
+    let mut link = link();
+    link.connected();
+    tell(&mut link, 0, ServerPayload::State(member("orders", 1, &[])));
+    let open = Request::OpenSession { secret, ttl, identities: Identities::none() };
+    let Ticket(number) = link.submit(open).expect("there is room");
+    let (until, lineage) = (Duration::ZERO, Lineage::NONE);
+    let attachment = Attachment { session, epoch: 1, ttl, until, last_seq: 0, lineage };
+    tell(&mut link, number, ServerPayload::Attached(attachment));
+
+    link.begin_turn(sent);
+    let Ticket(number) = link.keep_alive(session, 1, 0).expect("it is attached");
+    link.begin_turn(3 * sent);
+    tell(&mut link, number, ServerPayload::Renewed);
+    let deadline = std::iter::from_fn(|| link.next_event()).find_map(|event| match event {
+        LinkEvent::Output(Output::Renewed { until, .. }) => Some(until),
+        _ => None,
+    });
+    assert!(deadline.is_some_and(|until| ttl < until && until <= sent + ttl), "{deadline:?}");
 }
