@@ -4,6 +4,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "a benchmark measures time and memory")]
 
+mod pauses;
 mod size;
 mod time;
 
@@ -46,6 +47,7 @@ fn benchmark() -> Outcome {
     match scenario.as_str() {
         "quiet" => time::quiet(dir, Duration::from_secs(30) / part),
         "steady" => time::steady(dir, Duration::from_secs(60) * minutes / part),
+        "pauses" => pauses::pauses(dir, 1_000_000 / part as usize),
         "sessions" => size::sessions(dir, 100_000 / part as usize),
         "watches" => size::watches(dir, 1_000_000 / part as usize),
         "znodes" => size::znodes(dir, 10_000_000 / part as usize),
@@ -85,6 +87,18 @@ fn cpu() -> Duration {
     cpu::cpu_of("quorate")
 }
 
+/// Returns whether there is an unfinished snapshot file below `dir`.
+fn is_writing_snapshot(dir: &std::path::Path) -> std::io::Result<bool> {
+    for entry in dir.read_dir()? {
+        let path = entry?.path();
+        let is_unfinished = path.to_string_lossy().ends_with(".snap.tmp");
+        if is_unfinished || (path.is_dir() && is_writing_snapshot(&path)?) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Sends the requests, 512 at a time, and waits for all responses.
 fn pipeline<T>(requests: impl Iterator<Item = Completion<T>>, mut take: impl FnMut(T)) -> Outcome {
     let (mut requests, mut under_way) = (requests.fuse(), VecDeque::new());
@@ -116,5 +130,5 @@ fn create(client: &Client, numbers: std::ops::Range<usize>, value: &'static [u8]
     Ok(session.close().wait()?)
 }
 
-const SCENARIOS: &str = "quiet,sessions,watches,znodes,steady";
+const SCENARIOS: &str = "quiet,sessions,watches,znodes,steady,pauses";
 const TTL: Duration = Duration::from_secs(30);

@@ -5,7 +5,7 @@ use std::{ops::Range, path::Path, thread, time::Duration};
 use quorate::{Filter, client::Client};
 
 use crate::{
-    Outcome, TTL, any_paths, cpu, create, members::members, path, pipeline,
+    Outcome, TTL, any_paths, cpu, create, is_writing_snapshot, members::members, path, pipeline,
     resident::resident_bytes,
 };
 
@@ -68,27 +68,16 @@ fn grow(
 /// Returns the member's CPU use, in percent of a core, with no requests and no snapshot in
 /// progress.
 fn quiet_percent(dir: &Path) -> Outcome<f64> {
-    let is_staged = |path: &Path| path.extension().is_some_and(|it| it == "tmp");
     // Each session is renewed once in this interval.
     let time = TTL / 3;
     loop {
-        let was_staging = any_file(dir, is_staged)?;
+        let was_staging = is_writing_snapshot(dir)?;
         let before = cpu();
         thread::sleep(time);
-        if !was_staging && !any_file(dir, is_staged)? {
+        if !was_staging && !is_writing_snapshot(dir)? {
             return Ok((cpu() - before).div_duration_f64(time) * 100.0);
         }
     }
-}
-
-fn any_file(dir: &Path, is_it: fn(&Path) -> bool) -> Outcome<bool> {
-    for entry in dir.read_dir()? {
-        let path = entry?.path();
-        if is_it(&path) || (path.is_dir() && any_file(&path, is_it)?) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 /// Returns the CPU time of a write to a random znode, in microseconds.

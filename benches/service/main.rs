@@ -12,6 +12,7 @@ mod load;
 mod partitions;
 mod scenarios;
 mod table;
+mod throughput;
 mod watch_events;
 
 use std::{error::Error, path::PathBuf, process::ExitCode, time::Duration};

@@ -18,6 +18,7 @@ use crate::{
     load::{Tasks, WINDOW, cpu_time, pipeline},
     partitions::{self, CLIENTS, PARTITIONS},
     table::Row,
+    throughput,
 };
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,6 +34,8 @@ pub(crate) enum Scenario {
     Acquire(Claim),
     Wake(Claim),
     Partitions,
+    /// Holds the number of writes in flight.
+    Throughput(usize),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -52,7 +55,7 @@ impl Scale {
 }
 
 impl Scenario {
-    pub(crate) const ALL: [Self; 16] = [
+    pub(crate) const ALL: [Self; 19] = [
         Self::Puts,
         Self::Locks,
         Self::LockWaiters,
@@ -69,10 +72,13 @@ impl Scenario {
         Self::Wake(Claim::Write),
         Self::Wake(Claim::Permit),
         Self::Partitions,
+        Self::Throughput(1),
+        Self::Throughput(64),
+        Self::Throughput(512),
     ];
 
-    pub(crate) fn name(self) -> &'static str {
-        match self {
+    pub(crate) fn name(self) -> String {
+        let name = match self {
             Self::Puts => "puts",
             Self::Locks => "locks",
             Self::LockWaiters => "lock_waiters",
@@ -90,7 +96,9 @@ impl Scenario {
             Self::Wake(Claim::Write) => "wake_write",
             Self::Wake(Claim::Permit) => "wake_permit",
             Self::Partitions => "partitions",
-        }
+            Self::Throughput(in_flight) => return format!("put_{in_flight}"),
+        };
+        name.to_owned()
     }
 
     pub(crate) fn accesses(self) -> &'static [Access] {
@@ -128,6 +136,9 @@ impl Scenario {
                 scale.of(CLIENTS),
                 scale.of(PARTITIONS)
             ),
+            Self::Throughput(in_flight) => {
+                format!("throughput of Session::set and of put, with {in_flight} in flight")
+            }
         }
     }
 
@@ -149,6 +160,7 @@ impl Scenario {
             Self::Acquire(claim) => claims::uncontended(client, scale, claim).await,
             Self::Wake(claim) => claims::wakeups(client, scale, claim).await,
             Self::Partitions => partitions::join(members, scale).await,
+            Self::Throughput(in_flight) => throughput::put_and_set(client, scale, in_flight).await,
         }
     }
 }

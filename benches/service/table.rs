@@ -19,6 +19,8 @@ pub(crate) enum Row {
     Wakeups { base: f64, scaled: f64 },
     /// The effect of one more client on the partitions.
     Join { time: Duration, moves: usize, minimum: usize },
+    /// Writes per second through a `Session` and through a `Service`.
+    Throughput { sets: f64, puts: f64 },
 }
 
 impl Row {
@@ -31,6 +33,7 @@ impl Row {
             Self::Join { time, moves, minimum } => {
                 time <= SETTLE_TIME_MAX && moves as f64 / minimum as f64 <= MOVES_MAX
             }
+            Self::Throughput { sets, puts } => puts / sets >= THROUGHPUT_MIN,
         }
     }
 }
@@ -75,6 +78,12 @@ pub(crate) fn print_row(scenario: Scenario, access: Access, result: &Outcome<Row
             format!("{:.2}", moves as f64 / minimum as f64),
             format!("<= {MOVES_MAX}"),
         ],
+        Ok(Row::Throughput { sets, puts }) => [
+            format!("{sets:.0} /s"),
+            format!("{puts:.0} /s"),
+            format!("{:.2}", puts / sets),
+            format!(">= {THROUGHPUT_MIN}"),
+        ],
         Err(_) => Default::default(),
     };
     let mut verdict = match result {
@@ -85,7 +94,7 @@ pub(crate) fn print_row(scenario: Scenario, access: Access, result: &Outcome<Row
     if let Ok(Row::Join { time, .. }) = result {
         verdict += &format!(", settled in {time:.2?} (<= {SETTLE_TIME_MAX:?})");
     }
-    print_line(scenario.name(), access, cells, &verdict);
+    print_line(&scenario.name(), access, cells, &verdict);
 }
 
 fn print_line(scenario: &str, access: &str, cells: [String; 4], verdict: &str) {
@@ -111,3 +120,4 @@ const IDLE_SHARE_MAX: f64 = 0.02;
 const WRITES_MAX: f64 = 2.5;
 const MOVES_MAX: f64 = 1.1;
 const SETTLE_TIME_MAX: Duration = Duration::from_secs(5);
+const THROUGHPUT_MIN: f64 = 0.85;
