@@ -44,6 +44,9 @@ impl Walk {
                 if level.parent > 1 {
                     self.path.push('/');
                 }
+                if level.next == 0 {
+                    prefetch(tree, &self.path, rest);
+                }
                 self.path.push_str(&rest[..length]);
                 (level.last, level.next) = (level.next, level.next + length + 1);
                 let znode = tree.get(&self.path)?;
@@ -64,4 +67,11 @@ impl Walk {
             self.levels.push(Level { parent, run, next: 0, last: 0 });
         }
     }
+}
+
+/// Prefetches the znodes of a run of names. Otherwise a traversal of a large tree spends most of
+/// its time waiting for one cache miss after another.
+fn prefetch(tree: &Tree, prefix: &str, run: &str) {
+    let paths: Vec<_> = run.split_terminator('/').map(|name| [prefix, name].concat()).collect();
+    tree.look_ahead(&paths.iter().map(String::as_str).collect::<Vec<_>>());
 }

@@ -161,6 +161,10 @@ pub trait FsFile: Send + Sync + fmt::Debug {
         Ok(())
     }
 
+    /// Hints that the data written so far should go to the device now, without waiting for it, so
+    /// that the next sync is short.
+    fn start_writeback(&self) {}
+
     /// Hints that the file will be written sequentially with a sync after each write, so that
     /// caching is useless. Afterwards, a write may zero the bytes that follow it.
     fn bypass_cache(&mut self) {}
@@ -303,7 +307,16 @@ impl FsFile for OsFile {
     #[cfg(any(target_os = "linux", target_os = "android", target_os = "freebsd"))]
     fn drop_cached(&self) -> io::Result<()> {
         use rustix::fs::{Advice, fadvise};
+        // Readahead would queue large reads in front of the log's writes.
+        unless_unknown(fadvise(&self.file, 0, None, Advice::Random))?;
         unless_unknown(fadvise(&self.file, 0, None, Advice::DontNeed))
+    }
+
+    #[cfg(target_os = "linux")]
+    fn start_writeback(&self) {
+        // Linux starts writing the dirty pages that it is asked to evict. The next sync reports
+        // any failure.
+        let _ = self.drop_cached();
     }
 
     #[cfg(target_vendor = "apple")]

@@ -57,8 +57,10 @@ impl Staging {
         self.snapshot.crc = crc32c::crc32c_append(self.snapshot.crc, bytes);
         self.unsynced_bytes += bytes.len() as u64;
         if self.unsynced_bytes >= SYNC_BYTES {
-            self.sync()?;
+            return self.sync();
         }
+        // Log writes wait for that sync, so it should find little left to write.
+        self.file.start_writeback();
         Ok(())
     }
 
@@ -123,7 +125,7 @@ pub(super) fn read(
     keep: impl FnMut(Bytes),
 ) -> Result<(), WalError> {
     let (file, path) = open(fs, dir, store, expected)?;
-    read_on(&*file, &path, expected, (&mut 0, &mut 0), u64::MAX, keep)
+    read_on(&*file, &path, expected, (&mut 0, &mut 0), u64::MAX, PIECE_BYTES, keep)
 }
 
 /// Verifies a whole finished snapshot, reading from the device rather than the page cache.
@@ -151,7 +153,7 @@ pub(super) fn read_piece(
 ) -> Result<(), WalError> {
     let (file, path) = open(fs, dir, store, expected)?;
     file.drop_cached().map_err(|error| WalError::io("read", &path, error))?;
-    read_on(&*file, &path, expected, place, bytes_max, drop)
+    read_on(&*file, &path, expected, place, bytes_max, BACKGROUND_PIECE_BYTES, drop)
 }
 
 /// Opens a finished snapshot and checks its length and header against the manifest.
@@ -185,11 +187,12 @@ fn read_on(
     expected: &SnapshotFile,
     (at, crc): (&mut u64, &mut u32),
     bytes_max: u64,
+    piece_bytes: u64,
     mut keep: impl FnMut(Bytes),
 ) -> Result<(), WalError> {
     let end = expected.length.min(at.saturating_add(bytes_max));
     while *at < end {
-        let mut piece = vec![0; (end - *at).min(PIECE_BYTES) as usize];
+        let mut piece = vec![0; (end - *at).min(piece_bytes) as usize];
         let count = file
             .read_at(&mut piece, HEADER as u64 + *at)
             .map_err(|error| WalError::io("read", path, error))?;
@@ -264,3 +267,5 @@ const HEADER: usize = 512;
 /// The number of staged bytes between syncs.
 const SYNC_BYTES: u64 = 4 << 20;
 const PIECE_BYTES: u64 = 1 << 20;
+/// The size of a read while the log is in use. A log write may have to wait for one such read.
+const BACKGROUND_PIECE_BYTES: u64 = 64 << 10;

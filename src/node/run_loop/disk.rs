@@ -195,6 +195,10 @@ impl Disk {
         tick >= self.stages_at && self.usage.free_bytes.is_none_or(|free| free > bytes as u64)
     }
 
+    pub(in crate::node) fn writes_issued(&self) -> u64 {
+        self.last_number
+    }
+
     pub(in crate::node) fn writes_out(&self) -> usize {
         self.out.len()
     }

@@ -70,6 +70,7 @@ impl Node {
         self.answer_reads();
         if !self.is_out() {
             self.watches.catch_up(&self.namespace, &mut self.drain.outputs);
+            self.continue_snapshot();
         }
         self.collect_write(raft);
         let outputs = mem::take(&mut self.drain.outputs);

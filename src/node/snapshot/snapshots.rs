@@ -10,7 +10,10 @@ use crate::{
     node::{
         Ended, Node, StepError,
         run_loop::ready::SnapshotWrite,
-        snapshot::transfer::{Incoming, Local, Outgoing, Received, SnapshotId, Source, take_if},
+        snapshot::{
+            pace::Pace,
+            transfer::{Incoming, Local, Outgoing, Received, SnapshotId, Source, take_if},
+        },
     },
     wire::{Body, Chunk, SnapshotMeta},
 };
@@ -41,7 +44,10 @@ impl Node {
             }
             _ => {}
         }
-        self.write_snapshot();
+        self.start_snapshot();
+        if let Some(local) = &mut self.transfers.local {
+            local.pace.tick(self.disk.writes_issued());
+        }
     }
 
     /// Repeats unanswered offers, stops retaining the log for stalled transfers, and drops finished
@@ -90,8 +96,8 @@ impl Node {
         }
     }
 
-    /// Starts or continues the local snapshot, writing a bounded number of chunks per tick.
-    fn write_snapshot(&mut self) {
+    /// Starts a local snapshot, if one is due.
+    fn start_snapshot(&mut self) {
         let limits = &self.config.limits;
         let (index, chunk_bytes) = (self.log.applied, limits.snapshot_chunk_bytes);
         // On a full disk, a snapshot frees space as soon as it is smaller than the log it replaces.
@@ -110,16 +116,22 @@ impl Node {
             let log_bytes = mem::take(&mut self.log.grown_bytes);
             let mut local = Local::new(id, log_bytes, &source, chunk_bytes);
             let election = u64::from(self.config.election_ticks);
-            local.is_accelerated = self.clock.tick < STARTUP_ELECTIONS * election;
+            // At the normal rate, a member that restarts often would never finish a snapshot.
+            let is_starting = self.clock.tick < STARTUP_ELECTIONS * election;
+            let chunks_per_tick = CHUNKS_PER_TICK * if is_starting { STARTUP_SPEEDUP } else { 1 };
+            local.pace = Pace::new(chunks_per_tick, self.disk.writes_issued());
             self.transfers.local = Some(local);
         }
-        // Wait for the previous chunks, so that the snapshot does not crowd out log writes.
+    }
+
+    /// Writes the chunks of the local snapshot that are due, once the previous ones are written.
+    pub(in crate::node) fn continue_snapshot(&mut self) {
         let may_write = !self.disk.writes_own_snapshot();
         let Some(local) = self.transfers.local.as_mut().filter(|_| may_write) else {
             return;
         };
-        // At the normal rate, a member that restarts often would never finish a snapshot.
-        let chunks = CHUNKS_PER_TICK * if local.is_accelerated { STARTUP_SPEEDUP } else { 1 };
+        let chunks = local.pace.take(self.disk.writes_issued());
+        let chunk_bytes = self.config.limits.snapshot_chunk_bytes;
         if local.write(chunks, chunk_bytes, &mut self.disk.next.snapshot) {
             let SnapshotId { index, term } = local.id;
             (self.log.snapshot_index, self.log.snapshot_bytes) = (index, local.bytes());

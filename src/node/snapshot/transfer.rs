@@ -12,7 +12,7 @@ use bytes::Bytes;
 use crate::{
     id::{ClusterId, Lineage, NodeId, Zxid},
     namespace::{Decoder, Encoder, Frozen, Namespace},
-    node::{cluster::membership::Membership, run_loop::ready::SnapshotWrite},
+    node::{cluster::membership::Membership, run_loop::ready::SnapshotWrite, snapshot::pace::Pace},
     wire::{Body, Chunk},
 };
 
@@ -44,8 +44,7 @@ pub(crate) struct Local {
     pub(crate) id: SnapshotId,
     /// The log growth, in bytes, that triggered this snapshot.
     pub(crate) log_bytes: usize,
-    /// Whether the snapshot is written at the higher rate used just after startup.
-    pub(crate) is_accelerated: bool,
+    pub(crate) pace: Pace,
     stream: Stream,
     begun: bool,
 }
@@ -296,8 +295,8 @@ impl Local {
         source: &Source,
         chunk_bytes: usize,
     ) -> Self {
-        let (is_accelerated, begun, stream) = (false, false, source.stream(chunk_bytes));
-        Self { id, log_bytes, is_accelerated, stream, begun }
+        let stream = source.stream(chunk_bytes);
+        Self { id, log_bytes, pace: Pace::default(), stream, begun: false }
     }
 
     /// Returns the number of bytes written so far.

@@ -1,0 +1,73 @@
+//! The rate at which a local snapshot is written (docs/design/snapshots.md, "Writing").
+//!
+//! A request should wait for one chunk at most, so the chunks of a tick are spread over it. The
+//! node has no clock that is finer than a tick, and counts its writes instead.
+
+/// The schedule of a snapshot's chunks. `writes` is always the number of writes issued so far.
+#[derive(Debug, Default)]
+pub(crate) struct Pace {
+    chunks_per_tick: usize,
+    chunks_due: usize,
+    chunks_per_write: usize,
+    writes_at_tick: u64,
+    /// The number of writes from one that has chunks to the next.
+    stride: u64,
+    next_write: u64,
+}
+
+impl Pace {
+    pub(super) fn new(chunks_per_tick: usize, writes: u64) -> Self {
+        Self { chunks_per_tick, writes_at_tick: writes, ..Self::default() }
+    }
+
+    pub(super) fn tick(&mut self, writes: u64) {
+        let chunks = self.chunks_per_tick;
+        self.stride = (writes - self.writes_at_tick) / (chunks as u64 + 1);
+        self.writes_at_tick = writes;
+        self.next_write = self.next_write.min(writes + self.stride);
+        // A slow disk gets several chunks per write, so that it still reaches the rate.
+        self.chunks_per_write = self.chunks_due.clamp(1, chunks);
+        self.chunks_due = (self.chunks_due + chunks).min(2 * chunks);
+    }
+
+    /// Returns the number of chunks for the next write.
+    pub(super) fn take(&mut self, writes: u64) -> usize {
+        if writes < self.next_write || self.chunks_due == 0 {
+            return 0;
+        }
+        let chunks = self.chunks_per_write.min(self.chunks_due);
+        self.chunks_due -= chunks;
+        self.next_write = writes + self.stride;
+        chunks
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the chunks of each write in the last two of ten ticks.
+    fn chunks(writes_per_tick: u64) -> Vec<usize> {
+        let mut pace = Pace::new(8, 0);
+        let mut all = Vec::new();
+        for first in (0..10).map(|tick| tick * writes_per_tick) {
+            pace.tick(first);
+            all.extend((first..first + writes_per_tick).map(|writes| pace.take(writes)));
+        }
+        all.split_off(8 * writes_per_tick as usize)
+    }
+
+    #[test]
+    fn a_busy_member_spreads_single_chunks_over_the_tick() {
+        let chunks = chunks(90);
+        assert_eq!(chunks.iter().sum::<usize>(), 16);
+        assert!(chunks.windows(10).all(|it| it.iter().sum::<usize>() <= 1), "{chunks:?}");
+    }
+
+    #[test]
+    fn a_slow_disk_reaches_the_rate_with_larger_writes() {
+        for writes_per_tick in [1, 2, 5] {
+            assert_eq!(chunks(writes_per_tick).iter().sum::<usize>(), 16, "{writes_per_tick}");
+        }
+    }
+}
