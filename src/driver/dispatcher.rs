@@ -25,7 +25,7 @@ use crate::{
         recipes::Recipes,
         remote_server::RemoteServer,
         routes::{Routes, Waiter, Watching},
-        sessions::{Owner, over},
+        sessions::{Owner, first_keep_alive, over},
     },
     id::{LeaseId, Secret, SessionId},
     op::{Identities, Op, Outcome, Txn},
@@ -173,11 +173,11 @@ impl Dispatcher {
     }
 
     /// Routes an output to its owner.
-    pub(crate) fn deliver(&mut self, output: Output, endpoint: &mut dyn Endpoint, now: Duration) {
+    pub(crate) fn deliver(&mut self, output: Output, endpoint: &mut dyn Endpoint) {
         match output {
             Output::Reply { ticket, .. }
             | Output::Read { ticket, .. }
-            | Output::Session { ticket, .. } => self.answer(ticket, output, endpoint, now),
+            | Output::Session { ticket, .. } => self.answer(ticket, output, endpoint),
             Output::Renewed { session, epoch, until } => {
                 match self.routes.sessions.owner(session, epoch) {
                     Some(Owner::Handle(handle)) => {
@@ -390,13 +390,7 @@ impl Dispatcher {
         self.recipes.contend(contender, is_exclusive, session, cell, grant);
     }
 
-    fn answer(
-        &mut self,
-        ticket: Ticket,
-        output: Output,
-        endpoint: &mut dyn Endpoint,
-        now: Duration,
-    ) {
+    fn answer(&mut self, ticket: Ticket, output: Output, endpoint: &mut dyn Endpoint) {
         let Some(waiter) = self.routes.answered(ticket) else {
             return;
         };
@@ -427,7 +421,7 @@ impl Dispatcher {
             Waiter::Session(promise, secret, who) => {
                 promise.fill(match output {
                     Output::Session { result: Ok(attachment), .. } => {
-                        Ok(self.attached(attachment, secret, who, endpoint, now))
+                        Ok(self.attached(attachment, secret, who, endpoint))
                     }
                     Output::Session { result: Err(error), .. } => Err(error.into()),
                     _ => Err(Error::session_ended()),
@@ -442,7 +436,7 @@ impl Dispatcher {
                     Outcome::Granted { lease, ttl } => {
                         let until = endpoint.earliest_end(requested_at, ttl);
                         let cell = LeaseCell::new(lease, ttl, session, until);
-                        Ok(self.keep(cell, self.now.saturating_add(ttl / 3)))
+                        Ok(self.keep(cell, first_keep_alive(until, ttl)))
                     }
                     _ => Err(Error::Taken),
                 }));
@@ -497,12 +491,11 @@ impl Dispatcher {
         secret: Secret,
         who: Identities,
         endpoint: &mut dyn Endpoint,
-        now: Duration,
     ) -> Session {
         let secret = endpoint.session_secret(attachment.session).unwrap_or(secret);
         let key = SessionKey::new(attachment.session, secret, attachment.epoch);
         let cell = Arc::new(SessionCell::new(key, attachment.ttl, attachment.until));
-        let before = self.routes.sessions.attach_handle(Arc::clone(&cell), &attachment, now);
+        let before = self.routes.sessions.attach_handle(Arc::clone(&cell), &attachment);
         self.detached(attachment.session, before, Detach::Moved, endpoint);
         Session::new(cell, Client::new(Arc::clone(&self.shared), who))
     }

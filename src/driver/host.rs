@@ -316,12 +316,12 @@ impl Host {
             // which is not the origin of the application's clock.
             let awaits_first_tick = self.turn_clock.is_some() && self.next_tick.is_zero();
             if self.settle_disk() || awaits_first_tick {
-                self.drain(now);
+                self.drain();
             }
             self.tick(now);
             self.give_up(now.mono);
             let more = self.node.ended().is_none() && self.take();
-            let more = self.drain(now) || more || (self.node.has_more() && !self.node.is_blocked());
+            let more = self.drain() || more || (self.node.has_more() && !self.node.is_blocked());
             self.publish(now.mono);
             self.scrub(now.mono);
             let more = self.run_timers_and_tasks() || more;

@@ -86,9 +86,8 @@ impl Sessions {
         &mut self,
         cell: Arc<SessionCell>,
         attachment: &Attachment,
-        now: Duration,
     ) -> Option<Owner> {
-        let keep_alive_at = next_keep_alive(now, cell.ttl);
+        let keep_alive_at = first_keep_alive(attachment.until, cell.ttl);
         let leases = BTreeMap::new();
         let handle =
             HandleSession { cell, generation: 0, has_unreported_gap: false, keep_alive_at, leases };
@@ -379,4 +378,10 @@ pub(super) fn over(cell: &SessionCell) -> Error {
 /// Returns the time of the next keep-alive, which is a third of the TTL away to tolerate losses.
 fn next_keep_alive(now: Duration, ttl: Duration) -> Duration {
     now.saturating_add(ttl / 3)
+}
+
+/// Returns the time of the first keep-alive for a lease that lasts `until`. The TTL counts from the
+/// request, so little of it may be left when the response arrives.
+pub(super) fn first_keep_alive(until: Duration, ttl: Duration) -> Duration {
+    next_keep_alive(until.saturating_sub(ttl), ttl)
 }

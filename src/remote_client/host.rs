@@ -119,8 +119,8 @@ impl RemoteHost {
     }
 
     /// Returns the link, for the owner of the socket to exchange signs of life with.
-    #[cfg(feature = "tcp")]
-    pub(super) fn link(&mut self) -> &mut Link {
+    #[cfg(any(feature = "tcp", feature = "sim"))]
+    pub(crate) fn link(&mut self) -> &mut Link {
         &mut self.link
     }
 
@@ -142,7 +142,7 @@ impl RemoteHost {
             self.ticked = now;
         }
         // Process rejections first: the next write must reuse a sequence number that they free.
-        let more = self.answer(now);
+        let more = self.answer();
         self.shared.mailbox.take(&mut self.arrivals);
         for (_, call) in self.arrivals.calls.drain(..) {
             match call {
@@ -158,7 +158,7 @@ impl RemoteHost {
                 call => self.dispatcher.call(call, &mut self.link),
             }
         }
-        let more = self.answer(now) || more;
+        let more = self.answer() || more;
         // Avoid needless wake-ups: thousands of idle clients may share a machine.
         let rest = if self.dispatcher.waits_for_a_tick() { TICK } else { self.link.rest() };
         self.next_tick = self.ticked.saturating_add(rest);
@@ -187,7 +187,7 @@ impl RemoteHost {
     }
 
     /// Delivers the link's events. Returns whether work remains for another turn.
-    fn answer(&mut self, now: Duration) -> bool {
+    fn answer(&mut self) -> bool {
         for _ in 0..ROUNDS_PER_TURN {
             while let Some(link_event) = self.link.next_event() {
                 match link_event {
@@ -205,9 +205,7 @@ impl RemoteHost {
                     LinkEvent::Refused(ticket, error) => {
                         self.dispatcher.refused(ticket, error, &mut self.link)
                     }
-                    LinkEvent::Output(output) => {
-                        self.dispatcher.deliver(output, &mut self.link, now)
-                    }
+                    LinkEvent::Output(output) => self.dispatcher.deliver(output, &mut self.link),
                     LinkEvent::Withheld(ticket) => self.dispatcher.withheld(ticket),
                     LinkEvent::Armed { watch, zxid, lineage } => {
                         self.dispatcher.armed(watch, zxid, lineage)

@@ -7,13 +7,12 @@ use crate::{
         disk::{Job, JobResult},
     },
     node::{Message, Ready},
-    time::Now,
 };
 
 impl Host {
     /// Returns whether there is more to drain.
-    pub(super) fn drain(&mut self, now: Now) -> bool {
-        let more = self.drain_node(now);
+    pub(super) fn drain(&mut self) -> bool {
+        let more = self.drain_node();
         self.hand_over();
         more
     }
@@ -26,7 +25,7 @@ impl Host {
 
     /// Drains the node for a bounded number of rounds, because a recipe that gets an immediate
     /// response may send another request.
-    fn drain_node(&mut self, now: Now) -> bool {
+    fn drain_node(&mut self) -> bool {
         for _ in 0..ROUNDS_PER_TURN {
             while let Some(ready) = self.ready() {
                 self.send(ready.messages);
@@ -41,7 +40,7 @@ impl Host {
                     self.renew_view();
                 }
                 for output in ready.outputs {
-                    self.dispatcher.deliver(output, &mut self.node, now.mono);
+                    self.dispatcher.deliver(output, &mut self.node);
                 }
                 if !ready.garbage.is_empty() {
                     self.background.push(BackgroundTask::drop(ready.garbage));

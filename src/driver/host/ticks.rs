@@ -36,7 +36,7 @@ impl Host {
             // The node counts one interval at most, so a later time would make leases run slow.
             let on_time = self.node.now().saturating_add(self.tick_interval);
             self.tick_node(Now { mono: now.mono.min(on_time), ..now });
-            self.drain(now);
+            self.drain();
         }
         if now.mono >= self.next_tick {
             self.tick_node(now);

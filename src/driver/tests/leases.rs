@@ -121,3 +121,23 @@ fn a_lease_moves_with_its_session() {
     trio.wait(there.close()).expect("closed");
     assert_eq!(again.state(), LeaseState::Lost);
 }
+
+/// Members are partitioned when the requests are made, and elect a leader only much later.
+#[test]
+fn a_session_or_lease_that_was_granted_late_is_renewed_in_time() {
+    let ttl = Duration::from_secs(8);
+    let mut trio = Trio::new();
+    let older = trio.client(1).open_session(Duration::from_secs(60));
+    let older = trio.wait(older).expect("opened");
+    (1..=3).for_each(|n| trio.board.isolate(id(n)));
+    let session = trio.client(1).open_session(ttl);
+    let lease = older.grant_lease(ttl);
+    trio.run(ttl * 2 / 3);
+    trio.board.heal();
+    let session = trio.wait(session).expect("opened");
+    let lease = trio.wait(lease).expect("granted");
+    for _ in 0..400 {
+        trio.step();
+        assert!(is_held(&lease) && session.client().now() < session.until());
+    }
+}
