@@ -325,6 +325,8 @@ impl Connector {
                 let is_brief = self.rounds == 0 && !self.candidates.is_round_over();
                 self.options.connect_timeout =
                     if is_brief { FIRST_CONNECT_TIMEOUT } else { CONNECT_TIMEOUT };
+                // The kernel of a paused process still accepts connections.
+                self.options.handshake_timeout = self.options.connect_timeout;
                 let address = self.candidates.current();
                 let connecting =
                     Connecting::to(address, SOCKET, &self.options, &self.registration)?;
@@ -403,7 +405,9 @@ impl Connector {
             "why" => %why);
         self.faults.retain(|(address, _)| address != current);
         self.faults.push((current.to_owned(), why.to_string()));
-        if !host.link().was_turned_away() {
+        // A member that has closed the connection is cheap to try again.
+        let is_closed = was_connected && host.leaves().is_none();
+        if !is_closed && !host.link().was_turned_away() {
             self.candidates.fail(now);
         }
         let transcript = |(address, why): &(String, String)| format!("{address}: {why}");
@@ -494,5 +498,6 @@ const FRAME_BYTES: usize = 64 << 10;
 const MAX_DRIFT_PPM: u32 = 10_000;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout in the first round, while other addresses are left to try.
+/// The timeout of the connection and of its handshake in the first round, while other addresses are
+/// left to try.
 const FIRST_CONNECT_TIMEOUT: Duration = Duration::from_millis(500);

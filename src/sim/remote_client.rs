@@ -71,7 +71,10 @@ impl RemoteClient {
         let options =
             LinkOptions { max_drift_ppm: MAX_DRIFT_PPM, request_timeout: REQUEST_TIMEOUT };
         let secrets = Arc::new(Mutex::new(Rng::new(rng.next())));
-        let host = RemoteHost::new(options, &host_context, move || Ok(secrets.lock().bytes()));
+        let mut host = RemoteHost::new(options, &host_context, move || Ok(secrets.lock().bytes()));
+        // A client that knows only one address, such as a load balancer's, stays with a silent
+        // member for longer, and so receives responses that are much delayed.
+        host.link().set_has_choice(rng.below(2) == 0);
         let (client, connection, ended) = (host_context.client(), None, Vec::new());
         // Members may still know the connection numbers from before a restart.
         let connections = life << 20;

@@ -22,6 +22,8 @@ pub(super) struct Liveness {
     pub(super) unusable: u32,
     /// Whether the client knows of no other member.
     has_no_choice: bool,
+    /// The time for which the last attach or keep-alive was in flight.
+    pub(super) commit_time: Duration,
 }
 
 impl Liveness {
@@ -33,6 +35,12 @@ impl Liveness {
     /// Returns the time that a member gets to report its state on a new connection.
     pub(super) fn state_timeout(&self) -> Duration {
         if self.has_no_choice { SILENCE_MAX } else { (2 * self.timeout()).min(SILENCE_MAX) }
+    }
+
+    /// Returns the extra time for requests that need a quorum. If commits are slow, they are so on
+    /// every member, and a client that kept moving would complete nothing.
+    pub(super) fn slack(&self) -> Duration {
+        (2 * self.commit_time.saturating_sub(SLOW_COMMIT)).min(SLACK_MAX)
     }
 
     pub(super) fn timed_out(&mut self, now: Duration) {
@@ -107,6 +115,8 @@ impl Link {
 /// The time without data after which a member that owes a response is pinged.
 const PING_AFTER: Duration = Duration::from_millis(200);
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
+const SLOW_COMMIT: Duration = Duration::from_secs(1);
+const SLACK_MAX: Duration = Duration::from_secs(6);
 const DOUBLINGS_MAX: u32 = 3;
 /// The time without a timeout after which the doubling is undone.
 const TIMEOUTS_KEPT: Duration = Duration::from_secs(30);

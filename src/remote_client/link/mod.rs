@@ -321,7 +321,7 @@ impl Link {
                 self.connection = ConnectionState::Left("it did not report its state");
             }
             ConnectionState::Up { probe: Some((_, requested_at)), .. }
-                if now.saturating_sub(*requested_at) >= SILENCE_MAX =>
+                if now.saturating_sub(*requested_at) >= SILENCE_MAX + self.liveness.slack() =>
             {
                 self.connection = ConnectionState::Left("it cannot reach a quorum");
             }
@@ -347,13 +347,11 @@ impl Link {
     }
 
     fn handle_message(&mut self, ServerMessage { number, what }: ServerMessage) {
-        // After a rejection, a session's later requests are resent in order to the next member.
-        // Events must still precede the responses that reflect them.
-        let is_event = matches!(what, ServerPayload::Events { .. } | ServerPayload::Progress(_));
         if matches!(self.connection, ConnectionState::Left(_) | ConnectionState::Draining { .. })
-            && !is_event
-            && !self.is_plain(number)
+            && !self.is_needed_while_leaving(number, &what)
         {
+            // The watch's later events would move its cursor past what it has missed.
+            self.watches.get_mut(&number).into_iter().for_each(LinkWatch::disconnected);
             return;
         }
         if self.admin_requests.contains_key(&number) {
@@ -384,6 +382,18 @@ impl Link {
             ServerPayload::WatchEnded(cause) => self.watch_ended(number, cause),
             ServerPayload::Armed { zxid, lineage } => self.armed(number, zxid, lineage),
             ServerPayload::Content { zxid, nodes, last } => self.content(number, zxid, nodes, last),
+        }
+    }
+
+    /// Returns whether to process a message from a member that the client is leaving. A session's
+    /// requests are resent in order to the next member, so their responses are ignored.
+    fn is_needed_while_leaving(&self, number: u64, what: &ServerPayload) -> bool {
+        match what {
+            // Events must still precede the responses that reflect them.
+            ServerPayload::Events { .. } | ServerPayload::Progress(_) => {
+                self.watches.get(&number).is_some_and(LinkWatch::is_requested)
+            }
+            _ => self.is_plain(number),
         }
     }
 

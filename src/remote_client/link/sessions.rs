@@ -130,6 +130,7 @@ impl Link {
             // The caller no longer waits, so the session is left to expire.
             return;
         };
+        self.liveness.commit_time = self.now.saturating_sub(requested_at);
         let Attachment { session, epoch, ttl, .. } = attachment;
         let until = self.earliest_end(requested_at, ttl);
         if let Some(its) = self.sessions.get_mut(&session) {
@@ -242,6 +243,7 @@ impl Link {
 
     pub(super) fn renewed(&mut self, number: u64) {
         let Some(Renewal { session, lease, sent }) = self.renewals.remove(&number) else { return };
+        self.liveness.commit_time = self.now.saturating_sub(sent);
         let sent = if Mutant::CountsFromAnswer.active() { self.now } else { sent };
         let Some(its) = self.sessions.get_mut(&session) else { return };
         let epoch = its.reported_epoch();
@@ -317,14 +319,16 @@ impl Link {
             return;
         }
         let now = self.now;
+        let slack = self.liveness.slack();
         let silent = |it: &LinkSession| {
             let is_kept = it.attached && it.closed_by.is_none();
-            is_kept && now.saturating_sub(it.answered) >= it.silence_max()
+            is_kept && now.saturating_sub(it.answered) >= (it.silence_max() + slack).min(it.ttl)
         };
-        let late = |it: &Attempt| now.saturating_sub(it.requested_at) >= ATTACH_MAX;
+        let late = |it: &Attempt| now.saturating_sub(it.requested_at) >= ATTACH_MAX + slack;
         if self.sessions.values().any(silent) {
             self.leave("a keep-alive timed out");
         } else if self.attempts.values().any(late) {
+            self.liveness.commit_time = ATTACH_MAX + slack;
             self.leave("it did not attach a session");
         }
         // Drop old keep-alives whose responses were superseded by later ones.

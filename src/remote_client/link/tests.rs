@@ -1,4 +1,4 @@
-//! Tests of the link's choice of cluster and history.
+//! Tests of the link's choice of cluster and member, and of its state across a failover.
 
 use std::time::Duration;
 
@@ -6,14 +6,14 @@ use bytes::BytesMut;
 
 use super::{Link, LinkEvent, LinkOptions};
 use crate::{
-    Lineage, Op, Path, Secret, SessionId, Zxid,
+    Filter, Lineage, Op, Path, Secret, SessionId, Zxid,
     op::{Identities, Outcome},
     remote::{
         ClientMessage, ClientPayload, MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload,
     },
     request::{
         AdminRequest, Attachment, Caller, Consistency, Endpoint as _, Output, Read, ReadOp,
-        Request, SubmitError, Ticket,
+        Request, SubmitError, Ticket, Watch, WatchEnd, WatchId,
     },
 };
 
@@ -239,14 +239,82 @@ fn a_member_that_does_not_report_its_state_is_left_after_a_second() {
     assert_eq!(time_to_leave(&mut link, false), 1_000);
 }
 
+fn stopping() -> MemberState {
+    let refusal = Some("it is stopping".to_owned());
+    MemberState { led: false, refusal, ..member("orders", 1, &[]) }
+}
+
+/// Connects to the next member, and returns the requests that it receives.
+fn fail_over(link: &mut Link) -> Vec<ClientMessage> {
+    link.connected();
+    tell(link, 0, ServerPayload::State(member("orders", 1, &[])));
+    ClientMessage::all(link.send(1 << 20).unwrap_or_default()).flatten().collect()
+}
+
+#[test]
+fn a_watch_that_a_stopping_member_has_armed_misses_no_events() {
+    let mut link = link();
+    waiting(&mut link, true);
+    let from = Some(Zxid::new(5));
+    let watch = Watch { from, ..Watch::of(Filter::Node(path("/a")), 10) };
+    let WatchId(number) = link.watch(watch).expect("there is room");
+    tell(&mut link, 0, ServerPayload::State(stopping()));
+    let (zxid, lineage) = (Zxid::new(9), Lineage::from_bytes([1; 16]));
+    tell(&mut link, number, ServerPayload::Armed { zxid, lineage });
+    tell(&mut link, number, ServerPayload::Events { zxid, events: Vec::new() });
+    assert_eq!(link.next_event(), None, "the application does not have the watch yet");
+    let resumed_from = fail_over(&mut link).into_iter().find_map(|message| match message.what {
+        ClientPayload::Watch { watch, .. } => watch.from,
+        _ => None,
+    });
+    assert_eq!(resumed_from, from);
+}
+
+#[test]
+fn a_one_shot_watch_that_has_fired_is_not_resumed() {
+    let mut link = link();
+    fail_over(&mut link);
+    let once = Watch { once: true, ..Watch::of(Filter::Node(path("/a")), 10) };
+    let watch = link.watch(once).expect("there is room");
+    let (zxid, lineage) = (Zxid::new(9), Lineage::from_bytes([1; 16]));
+    tell(&mut link, watch.0, ServerPayload::Armed { zxid, lineage });
+    tell(&mut link, watch.0, ServerPayload::Events { zxid, events: Vec::new() });
+    assert!(fail_over(&mut link).is_empty());
+    let ended = LinkEvent::Output(Output::WatchEnded { watch, cause: WatchEnd::Fired });
+    assert_eq!(std::iter::from_fn(|| link.next_event()).last(), Some(ended));
+}
+
+#[test]
+fn slow_commits_get_more_time_until_one_is_fast_again() {
+    let (ttl, session) = (Duration::from_secs(10), SessionId::new(7).expect("not 0"));
+    let mut link = link();
+    let secret = Secret::from_bytes([1; 16]);
+    let attach = Request::Attach { session, secret, epoch: 1, identities: Identities::none() };
+    let Ticket(number) = link.submit(attach).expect("there is room");
+    for expected in [2_000, 4_000] {
+        fail_over(&mut link);
+        assert_eq!(time_to_leave(&mut link, true), expected);
+    }
+    fail_over(&mut link);
+    link.begin_turn(link.now() + Duration::from_millis(2_400));
+    link.tick();
+    assert_eq!(link.leaves(), None);
+    let (until, lineage) = (Duration::ZERO, Lineage::NONE);
+    let attachment = Attachment { session, epoch: 1, ttl, until, last_seq: 0, lineage };
+    tell(&mut link, number, ServerPayload::Attached(attachment));
+    assert_eq!(link.liveness.slack(), Duration::from_millis(2_800));
+
+    let Ticket(number) = link.keep_alive(session, 1, 0).expect("it is attached");
+    tell(&mut link, number, ServerPayload::Renewed);
+    assert_eq!(link.liveness.slack(), Duration::ZERO);
+}
+
 #[test]
 fn a_stopping_member_is_left_once_it_has_answered_the_writes_without_a_session() {
-    let refusal = Some("it is stopping".to_owned());
-    let stopping = MemberState { led: false, refusal, ..member("orders", 1, &[]) };
     for is_answered in [true, false] {
         let mut link = link();
         let Ticket(number) = waiting(&mut link, true);
-        tell(&mut link, 0, ServerPayload::State(stopping.clone()));
+        tell(&mut link, 0, ServerPayload::State(stopping()));
         assert_eq!(link.leaves(), None);
         if is_answered {
             let result = Ok(Some(Outcome::Exists(None)));

@@ -25,7 +25,7 @@ pub(super) struct LinkWatch {
     /// The content received so far.
     nodes: Vec<ZnodeEntry>,
     /// Whether the watch was requested from the current member.
-    requested_at: bool,
+    is_requested: bool,
     /// Whether the registration was reported to the application.
     known: bool,
     /// The zxid and lineage up to which all events were delivered.
@@ -55,8 +55,12 @@ impl LinkWatch {
         if self.content.is_some() { u32::MAX } else { self.watch.credit.min(GRANT) }
     }
 
+    pub(super) fn is_requested(&self) -> bool {
+        self.is_requested
+    }
+
     pub(super) fn disconnected(&mut self) {
-        self.requested_at = false;
+        self.is_requested = false;
         self.nodes.clear();
     }
 }
@@ -83,7 +87,7 @@ impl Link {
             content: content.then_some(Load::Pending),
             content_floor: Zxid::ZERO,
             nodes: Vec::new(),
-            requested_at: false,
+            is_requested: false,
             known: false,
             cursor: None,
             wants_progress: content,
@@ -96,7 +100,7 @@ impl Link {
     /// Requests the watch from the member, resuming at its cursor.
     pub(super) fn arm(&mut self, number: u64) {
         let is_up = self.is_up();
-        let Some(its) = self.watches.get_mut(&number).filter(|it| is_up && !it.requested_at) else {
+        let Some(its) = self.watches.get_mut(&number).filter(|it| is_up && !it.is_requested) else {
             return;
         };
         if let Some(session) = its.watch.caller.session() {
@@ -104,7 +108,7 @@ impl Link {
                 return;
             }
         }
-        its.requested_at = true;
+        its.is_requested = true;
         its.granted = its.window();
         its.content_floor = self.seen;
         let mut watch = Watch { credit: its.granted, ..its.watch.clone() };
@@ -132,7 +136,7 @@ impl Link {
     /// Loads a follower's znodes again. New requests wait until that is done.
     pub(super) fn reload_watch(&mut self, number: u64) {
         let Some(watch) = self.watches.get_mut(&number) else { return };
-        if watch.content.replace(Load::Pending) != Some(Load::Pending) && watch.requested_at {
+        if watch.content.replace(Load::Pending) != Some(Load::Pending) && watch.is_requested {
             self.lagging.insert(number);
             self.reloads.push(number);
             self.start_reloads();
@@ -189,6 +193,7 @@ impl Link {
     pub(super) fn armed(&mut self, number: u64, zxid: Zxid, lineage: Lineage) {
         let Some(its) = self.watches.get_mut(&number) else { return };
         if its.needs_content() && zxid < its.content_floor {
+            its.disconnected();
             return self.leave("its tree is older than one that this client has seen");
         }
         if its.content.is_none() {
@@ -224,10 +229,14 @@ impl Link {
         its.granted = its.granted.saturating_sub(count);
         its.cursor = Some((zxid, its.cursor.map_or(lineage, |it| it.1)));
         let is_full = its.watch.credit == 0;
+        let has_fired = its.watch.once;
         self.saw(zxid);
         self.grant(number);
         self.emit(Output::Events { watch: WatchId(number), zxid, events });
-        if is_full {
+        if has_fired {
+            // The member reports this too, but the connection may end before that arrives.
+            self.watch_ended(number, WatchEnd::Fired);
+        } else if is_full {
             self.caught_up(number);
         }
     }
@@ -288,7 +297,7 @@ impl Link {
 
     pub(super) fn watch_refused(&mut self, number: u64, error: SubmitError) {
         let Some(its) = self.watches.get_mut(&number) else { return };
-        its.requested_at = false;
+        its.is_requested = false;
         match error {
             SubmitError::Behind { .. } => self.early.push(number),
             // Another member would limit the rate just as this one does.
@@ -320,7 +329,7 @@ impl Link {
 
     /// Grants the member more credit, up to a bounded part of the application's.
     fn grant(&mut self, number: u64) {
-        let Some(its) = self.watches.get_mut(&number).filter(|it| it.requested_at) else { return };
+        let Some(its) = self.watches.get_mut(&number).filter(|it| it.is_requested) else { return };
         let wanted = its.window();
         if its.granted <= wanted / 2 {
             let more = wanted - its.granted;
@@ -334,7 +343,7 @@ impl Link {
     pub(super) fn request_progress(&mut self, watch: WatchId) {
         if let Some(its) = self.watches.get_mut(&watch.0) {
             its.wants_progress = true;
-            if its.requested_at {
+            if its.is_requested {
                 self.out
                     .push_back(ClientMessage { number: watch.0, what: ClientPayload::Progress });
             }
@@ -342,7 +351,7 @@ impl Link {
     }
 
     pub(super) fn end_watch(&mut self, watch: WatchId) {
-        if self.remove_watch(watch.0).is_some_and(|it| it.requested_at) {
+        if self.remove_watch(watch.0).is_some_and(|it| it.is_requested) {
             self.out.push_back(ClientMessage { number: watch.0, what: ClientPayload::Unwatch });
         }
     }
