@@ -36,7 +36,11 @@ impl Controller {
     /// Returns the reason why this member cannot send requests to the leader that it hears from.
     pub(super) fn unreachable_leader(&self) -> Option<String> {
         let status = self.status()?;
-        let is_unreachable = |id: &NodeId| *id != status.id && !self.links.connected.contains(id);
+        // The status is a turn older than the links, so it may name a leader that has just stopped.
+        let is_connected = |id: &NodeId| {
+            self.links.connected.contains(id) || self.previously_connected.contains(id)
+        };
+        let is_unreachable = |id: &NodeId| *id != status.id && !is_connected(id);
         let leader = status.leader.filter(is_unreachable)?;
         let address = self.dialed.get(&leader).map_or("an unknown address", String::as_str);
         Some(format!(

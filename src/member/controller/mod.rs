@@ -75,6 +75,8 @@ pub(crate) struct Controller {
     announced: u64,
     address: OwnAddress,
     links: Links,
+    /// The connected members of the previous turn.
+    previously_connected: BTreeSet<NodeId>,
     /// The address that the transport dials for each member.
     dialed: BTreeMap<NodeId, String>,
     /// `false` once the instance has been a member.
@@ -129,6 +131,7 @@ impl Controller {
             announced: 0,
             address: OwnAddress::default(),
             links: Links::default(),
+            previously_connected: BTreeSet::new(),
             dialed: BTreeMap::new(),
             may_bootstrap: true,
             is_leaving: false,
@@ -296,7 +299,7 @@ impl Controller {
         links: Links,
         now: Duration,
     ) -> Vec<Action> {
-        self.links = links;
+        self.previously_connected = std::mem::replace(&mut self.links, links).connected;
         let has_new_status = status.is_some_and(|it| self.update_status(it, now));
         self.update_own_location(now);
         self.advance(now);
@@ -313,6 +316,7 @@ impl Controller {
         let is_probing_often = self.update_links(&mut actions, now);
         self.report.is_idle = matches!(self.lifecycle, Lifecycle::Active)
             && self.report.waiting.is_none()
+            && self.previously_connected == self.links.connected
             && !(self.is_leaving || is_probing_often)
             && self.applicants(now).next().is_none()
             && self.node.as_ref().is_some_and(|it| it.challenges.is_empty() && it.leader.is_idle());

@@ -126,3 +126,17 @@ fn the_address_of_a_sidecar_is_not_announced_first() {
     hear(&mut controller, "b:1", &response, at(0));
     assert_eq!(controller.location().address, "10.0.0.9:1");
 }
+
+#[test]
+fn a_leader_is_reported_as_unreachable_only_if_the_next_status_still_names_it() {
+    let mut controller = controller();
+    let status = Status { leader: Some(id(2)), ..status() };
+    let mut waiting = |connected: &[NodeId]| {
+        let links = Links { connected: connected.iter().copied().collect(), ..Links::default() };
+        controller.turn(Some(status.clone()), links, at(1));
+        controller.waiting().map(str::to_owned)
+    };
+    assert_eq!(waiting(&[id(2)]), None);
+    assert_eq!(waiting(&[]), None);
+    assert!(waiting(&[]).is_some_and(|it| it.contains("cannot connect to the leader")));
+}
