@@ -31,7 +31,7 @@ pub(super) struct Pipeline {
     /// The unresolved writes, by their position in the queue.
     writes: BTreeMap<u64, Box<Write>>,
     /// The deadlines of the unresolved writes that have a timeout. They grow with the position.
-    deadlines: BTreeMap<u64, Duration>,
+    deadlines: VecDeque<Deadline>,
     /// The unresolved writes that have a term.
     fenced: BTreeSet<u64>,
     callbacks: BTreeMap<u64, Callback>,
@@ -51,6 +51,12 @@ pub(super) struct Pipeline {
     timer: Option<Timer>,
     /// The callers of resolved writes, which are woken together.
     wakers: Vec<Waker>,
+}
+
+#[derive(Clone, Copy)]
+struct Deadline {
+    position: u64,
+    at: Duration,
 }
 
 struct Attempt {
@@ -80,7 +86,8 @@ impl Pipeline {
             }
         }
         // Callbacks do not wait for claims, which have no timeout.
-        let bounded = self.deadlines.keys().next().into_iter().chain(self.fenced.first());
+        let bounded =
+            self.deadlines.front().map(|it| &it.position).into_iter().chain(self.fenced.first());
         let oldest = bounded.min().copied().unwrap_or(u64::MAX);
         while let Some(first) = self.callbacks.first_entry().filter(|first| *first.key() < oldest) {
             first.remove()();
@@ -104,7 +111,7 @@ impl Pipeline {
                         }
                         Origin::Claim(_) => {}
                         Origin::Service | Origin::Session(_) => {
-                            self.deadlines.insert(position, deadline);
+                            self.deadlines.push_back(Deadline { position, at: deadline });
                         }
                     }
                     self.writes.insert(position, write);
@@ -152,7 +159,8 @@ impl Pipeline {
     }
 
     fn time_out(&mut self, now: Duration) {
-        while let Some((&position, _)) = self.deadlines.iter().next().filter(|(_, at)| **at <= now)
+        while let Some(&Deadline { position, .. }) =
+            self.deadlines.front().filter(|it| it.at <= now)
         {
             let error = if self.writes.get(&position).is_some_and(|write| write.is_in_flight) {
                 Error::timed_out()
@@ -246,7 +254,9 @@ impl Pipeline {
     }
 
     fn resolve(&mut self, position: u64, result: Result<Written, Error>) {
-        self.deadlines.remove(&position);
+        if let Ok(index) = self.deadlines.binary_search_by_key(&position, |it| it.position) {
+            self.deadlines.remove(index);
+        }
         self.fenced.remove(&position);
         if let Some(write) = self.writes.remove(&position) {
             write.resolve(result, &mut self.wakers);
@@ -260,7 +270,7 @@ impl Pipeline {
             return;
         }
         let retry = Some(self.retry_at).filter(|at| *at > now);
-        let Some(due) = self.deadlines.values().next().copied().into_iter().chain(retry).min()
+        let Some(due) = self.deadlines.front().map(|it| it.at).into_iter().chain(retry).min()
         else {
             return;
         };
