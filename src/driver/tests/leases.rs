@@ -125,11 +125,12 @@ fn a_lease_moves_with_its_session() {
 /// Members are partitioned when the requests are made, and elect a leader only much later.
 #[test]
 fn a_session_or_lease_that_was_granted_late_is_renewed_in_time() {
-    let ttl = Duration::from_secs(8);
+    let ttl = Duration::from_secs(2);
     let mut trio = Trio::new();
     let older = trio.client(1).open_session(Duration::from_secs(60));
     let older = trio.wait(older).expect("opened");
     (1..=3).for_each(|n| trio.board.isolate(id(n)));
+    trio.run(Duration::from_secs(3));
     let session = trio.client(1).open_session(ttl);
     let lease = older.grant_lease(ttl);
     trio.run(ttl * 2 / 3);

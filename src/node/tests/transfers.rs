@@ -163,6 +163,8 @@ fn rule_11_a_transfer_that_is_dropped_takes_no_local_snapshot_with_it() {
     for _ in 0..100 {
         cluster.drain(at);
         cluster.node(at).tick(Now { mono, wall_ms: 1 }).expect("drained");
+        // Queue the tick's chunks, without issuing their write.
+        (0..128).for_each(|_| cluster.node(at).continue_snapshot());
         if cluster.nodes[&at].disk.next.compact_to.is_some() {
             break;
         }
