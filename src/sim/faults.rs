@@ -44,7 +44,8 @@ pub enum FaultKind {
     MajorityRing,
     /// A member's clock runs up to 0.4 % too fast or too slow. Lasting.
     Drift,
-    /// A member's monotonic clock jumps ahead, by 10 ms to 10 s, as after a suspend.
+    /// A member's monotonic clock jumps ahead, by 10 ms to 10 s, as after a suspend. The process is
+    /// really paused for the first three tick intervals of that, which a leader may count.
     ClockJump,
     /// A member's wall clock jumps by up to an hour, either way.
     WallJump,

@@ -168,7 +168,12 @@ impl Cluster {
                 // Short values are favored, while long ones still occur.
                 let longest = rng.within(&self.strengths.clock_jump);
                 let least = *self.strengths.clock_jump.start();
-                member.clock.jump(now, rng.between(least, longest));
+                let jump = rng.between(least, longest);
+                // A leader cannot tell that its clock is wrong, and counts up to this much of a
+                // jump. That part must really pass, or the drift would exceed its limit.
+                let counted = member.process().map_or(jump, |it| it.counted_pause_max().min(jump));
+                member.paused_until = member.paused_until.max(now + counted);
+                member.clock.jump(now, jump - counted);
             }
             _ => {
                 let (least, most) = self.strengths.wall_jump.clone().into_inner();

@@ -275,6 +275,10 @@ impl Process {
         self.host.node()
     }
 
+    pub(super) fn counted_pause_max(&self) -> Duration {
+        self.host.counted_pause_max()
+    }
+
     /// Flips a bit of the in-memory state.
     pub(super) fn rot_memory(&mut self) {
         self.host.node_mut().rot_memory();

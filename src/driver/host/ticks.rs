@@ -26,6 +26,12 @@ impl Host {
         self.sleep_until(next_tick).saturating_sub(now).min(HOST_SLEEP_MAX)
     }
 
+    /// Returns the most time that the node counts for one pause of this host.
+    #[cfg(feature = "sim")]
+    pub(crate) fn counted_pause_max(&self) -> Duration {
+        self.tick_interval.saturating_mul(DEFERRED_MAX + 1)
+    }
+
     pub(super) fn tick(&mut self, now: Now) {
         let deferred = mem::take(&mut self.deferred_ticks);
         let was_held_up = now.mono >= self.tick_after(deferred + 1);

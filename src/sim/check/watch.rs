@@ -49,7 +49,7 @@ impl Watches {
     /// delivery of the same transaction.
     pub fn told(&mut self, name: &str, changes: &Changes) -> Result<(), String> {
         let Some(stream) = self.streams.get_mut(name) else {
-            return Err(format!("watch {name} delivered before it was registered"));
+            return Err(format!("{name} delivered before it was registered"));
         };
         let (zxid, last) = (changes.zxid, stream.last);
         if changes.events.is_empty() && zxid >= last {
@@ -59,7 +59,7 @@ impl Watches {
             return Ok(());
         }
         if zxid <= last {
-            return Err(format!("watch {name} delivered {zxid} after {last}"));
+            return Err(format!("{name} delivered {zxid} after {last}"));
         }
         stream.last = zxid;
         stream.told.push(zxid);
@@ -79,7 +79,7 @@ impl Watches {
     pub fn shown(&self, name: &str, zxid: Zxid) -> Result<(), String> {
         match self.streams.get(name) {
             Some(watch) if watch.from < zxid && watch.last < zxid => {
-                Err(format!("watch {name} is at {}, but a response reflects {zxid}", watch.last))
+                Err(format!("{name} is at {}, but a response reflects {zxid}", watch.last))
             }
             _ => Ok(()),
         }

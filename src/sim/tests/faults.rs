@@ -81,6 +81,16 @@ fn the_clock_of_a_machine_that_does_not_run_is_left_alone() {
     }
 }
 
+/// Otherwise the replicated clock would run fast, and a lease could expire before its deadline.
+#[test]
+fn the_part_of_a_clock_jump_that_a_leader_counts_really_passes() {
+    let mut cluster = cluster(1, vec![event(FaultKind::ClockJump, 0, 1, 1)]);
+    while cluster.faults().is_empty() {
+        cluster.run_for(SECOND / 1_000).expect("nothing breaks");
+    }
+    assert!(cluster.members[0].paused_until > cluster.now);
+}
+
 /// Returns whether the only member, or its network, currently has this fault.
 fn lasts(cluster: &Cluster, kind: FaultKind) -> bool {
     let (weather, member) = (&cluster.network.conditions, &cluster.members[0]);
