@@ -7,7 +7,8 @@ the earlier release, such as 0.2. Exits with 0 if:
 
 - the leader's job keeps counting, and no count is acknowledged twice;
 - both clients pass their checks on old members, on every mix, and on a new cluster with the new rules;
-- a lock, a watch and a follower of each client survive the upgrade and the rollback.
+- a lock, a watch and a follower of each client survive the upgrade and the rollback;
+- in every mix, the other two members serve while one is killed, also if it was the Raft leader.
 """
 import itertools
 import os
@@ -87,6 +88,13 @@ class Cluster:
             raise SystemExit(f"member {index} did not stop cleanly")
         self.start(index, build)
 
+    def fail_over(self, index, build):
+        """Kills a member, checks that the others serve a client, and starts it again."""
+        self.members[index].kill()
+        self.members[index].wait()
+        self.client(build, (index + 1) % len(MEMBERS), "check", next(ROOTS))
+        self.start(index, build)
+
     def probe(self, index, name):
         if self.members[index].poll() is not None:
             raise SystemExit(f"member {index} exited with {self.members[index].returncode}")
@@ -149,6 +157,19 @@ def main(old_rules, old, new):
                 cluster.check_clients([old, new])
                 print(f"member {index} runs the {name} release; counted to {max(cluster.counts)}", flush=True)
         release(holders)
+
+    with Cluster(old) as cluster:
+        builds = [old for _ in MEMBERS]
+        for upgraded in MEMBERS[:-1]:
+            cluster.wait_healthy()
+            builds[upgraded] = new
+            cluster.replace(upgraded, new)
+            # The leader changes only when it is killed, so one of these is the leader.
+            for index in MEMBERS:
+                cluster.wait_healthy()
+                cluster.fail_over(index, builds[index])
+            print(f"a cluster with {upgraded + 1} new members fails over", flush=True)
+        cluster.wait_healthy()
 
     with Cluster(new) as cluster:
         cluster.wait_healthy()
