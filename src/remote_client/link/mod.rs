@@ -67,6 +67,8 @@ pub(crate) struct Link {
     liveness: Liveness,
     pending: BTreeMap<u64, Pending>,
     pending_bytes: usize,
+    /// The session and sequence number of each write whose caller still waits.
+    awaited: BTreeSet<(SessionId, u64)>,
     sessions: BTreeMap<SessionId, LinkSession>,
     /// Open and attach requests in flight, by number.
     attempts: BTreeMap<u64, Attempt>,
@@ -169,6 +171,7 @@ impl Link {
             liveness: Liveness::default(),
             pending: BTreeMap::new(),
             pending_bytes: 0,
+            awaited: BTreeSet::new(),
             sessions: BTreeMap::new(),
             attempts: BTreeMap::new(),
             tried: BTreeMap::new(),

@@ -14,8 +14,8 @@ use crate::{
     release::Release,
     remote::{ClientMessage, ClientPayload},
     request::{
-        Caller, Consistency, Detach, Output, Read, ReadOutcome, Request, RequestError, SubmitError,
-        Ticket, Unknown,
+        Caller, Consistency, Detach, Output, Read, ReadOutcome, Request, RequestError, Seq,
+        SubmitError, Ticket, Unknown,
     },
 };
 
@@ -77,8 +77,14 @@ impl Operation {
 }
 
 impl Link {
-    pub(super) fn take_request(&mut self, request: Request) -> Result<Ticket, SubmitError> {
+    pub(super) fn take_request(&mut self, mut request: Request) -> Result<Ticket, SubmitError> {
         self.check_version(&request)?;
+        if let Request::KeepAlive { session, acked, .. }
+        | Request::SessionTxn { seq: Seq { session, acked, .. }, .. }
+        | Request::CloseSession { seq: Seq { session, acked, .. } } = &mut request
+        {
+            *acked = self.acked_max(*session).min(*acked);
+        }
         let mut bytes = 0;
         match &request {
             Request::KeepAlive { session, epoch, acked } => {
@@ -112,6 +118,13 @@ impl Link {
         self.take(Operation::Request(request), bytes)
     }
 
+    /// Returns the highest sequence number whose reply may be acknowledged. A later write can fail
+    /// first, for example with a timeout, while an earlier one still needs its retained reply.
+    fn acked_max(&self, session: SessionId) -> u64 {
+        let oldest = self.awaited.range((session, 0)..=(session, u64::MAX)).next();
+        oldest.map_or(u64::MAX, |(_, seq)| seq.saturating_sub(1))
+    }
+
     /// Refuses operations that the connected member cannot decode: it would close the connection.
     pub(super) fn check_version(&self, request: &Request) -> Result<(), SubmitError> {
         match request {
@@ -135,6 +148,7 @@ impl Link {
         if self.pending_bytes > 0 && self.pending_bytes + bytes > PENDING_BYTES_MAX {
             return Err(overloaded("bytes in flight", PENDING_BYTES_MAX));
         }
+        self.awaited.extend(what.place());
         let number = self.next_number();
         self.pending_bytes += bytes;
         if let Operation::Request(Request::CloseSession { seq }) = &what {
@@ -262,8 +276,9 @@ impl Link {
                 (it, false) if it.place().is_some() => RequestError::Unknown(Unknown::TimedOut),
                 (_, false) => RequestError::NoLeader,
             };
-            if pending.what.place().is_some() {
+            if let Some(place) = pending.what.place() {
                 pending.given_up = true;
+                self.awaited.remove(&place);
                 let (ticket, zxid) = (Ticket(number), self.seen);
                 self.emit(Output::Reply { ticket, zxid, result: Err(error) });
             } else if let Some(tried) = self.tried_members.clone().filter(|_| !pending.sent) {
@@ -292,6 +307,9 @@ impl Link {
     pub(super) fn remove(&mut self, number: u64) -> Option<Pending> {
         let pending = self.pending.remove(&number)?;
         self.pending_bytes -= pending.bytes;
+        if let Some(place) = pending.what.place() {
+            self.awaited.remove(&place);
+        }
         Some(pending)
     }
 

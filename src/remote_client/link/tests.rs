@@ -13,7 +13,7 @@ use crate::{
     },
     request::{
         AdminRequest, Attachment, Caller, Consistency, Endpoint as _, Output, Read, ReadOp,
-        Request, SubmitError, Ticket, Watch, WatchEnd, WatchId,
+        Request, Seq, SubmitError, Ticket, Watch, WatchEnd, WatchId,
     },
 };
 
@@ -349,4 +349,31 @@ fn a_delayed_response_does_not_extend_a_lease() {
         _ => None,
     });
     assert!(deadline.is_some_and(|until| ttl < until && until <= sent + ttl), "{deadline:?}");
+}
+
+#[test]
+fn a_timeout_does_not_acknowledge_an_earlier_write_that_still_waits() {
+    let (ttl, session) = (Duration::from_secs(60), SessionId::new(7).expect("not 0"));
+    let mut link = link();
+    fail_over(&mut link);
+    let secret = Secret::from_bytes([1; 16]);
+    let open = Request::OpenSession { secret, ttl, identities: Identities::none() };
+    let Ticket(number) = link.submit(open).expect("there is room");
+    let (until, lineage) = (Duration::ZERO, Lineage::NONE);
+    let attachment = Attachment { session, epoch: 1, ttl, until, last_seq: 0, lineage };
+    tell(&mut link, number, ServerPayload::Attached(attachment));
+    let [first, _] = [1, 2].map(|seq| {
+        let seq = Seq { session, epoch: 1, seq, acked: 0 };
+        let txn = Op::Get { path: path("/a") }.into();
+        link.submit(Request::SessionTxn { seq, txn }).expect("there is room")
+    });
+    link.disable_timeout(session, first);
+    link.send(1 << 20).expect("they are sent");
+
+    link.begin_turn(Duration::from_secs(10));
+    link.give_up();
+    link.submit(Request::KeepAlive { session, epoch: 1, acked: 2 }).expect("it is attached");
+    let sent = ClientMessage::all(link.send(1 << 20).expect("it is sent")).flatten().last();
+    let expected = Request::KeepAlive { session, epoch: 1, acked: 0 };
+    assert_eq!(sent.map(|it| it.what), Some(ClientPayload::Request(expected)));
 }
