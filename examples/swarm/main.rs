@@ -9,6 +9,8 @@
 //! in turn), `--seconds N` of faults (40), `--threads N` (2), and `--calm 1` to inject no faults.
 //! `--outside 1` uses remote clients in all runs, and `--outside 0` in none (one run in four).
 //! `--small-messages` does the same for a transport limit of 256 bytes (one run in eight).
+//! `--dense 1` injects only pauses, and `--dense 2` only slow disks and partitions, about every
+//! second. That exercises the failover of remote clients far more than the usual mixes do.
 //!
 //! A failure is shrunk and printed with the command that reproduces it. For example,
 //! `QUORATE_SIM="17 crash:0" cargo run ..` performs only that run.
@@ -34,7 +36,7 @@ use std::{
     time::Duration,
 };
 
-use quorate::sim::{Faults, Plan, swarm::Swarm};
+use quorate::sim::{FaultKind, Faults, Plan, swarm::Swarm};
 
 use options::Options;
 use reproduce::Failure;
@@ -72,6 +74,13 @@ fn main() -> ExitCode {
     if options.or("--calm", 0) != 0 {
         swarm.faults = Faults::none();
     }
+    if let Some(mix) = options.get("--dense") {
+        let Some(faults) = dense_faults(mix) else {
+            println!("--dense {mix} is not a mix of faults; use 1 or 2");
+            return ExitCode::FAILURE;
+        };
+        swarm.faults = faults;
+    }
     if let Ok(text) = env::var("QUORATE_SIM") {
         return reproduce::replay(&swarm, &text);
     }
@@ -87,6 +96,9 @@ fn main() -> ExitCode {
     if let Some(why) = failure {
         return reproduce::fail(&swarm, &options, why);
     }
+    if options.get("--dense").is_some() {
+        return ExitCode::SUCCESS;
+    }
     let calm = options.or("--calm", 0) != 0;
     if let Some(why) = totals.coverage_gap(calm) {
         println!("{why}");
@@ -96,6 +108,17 @@ fn main() -> ExitCode {
         true => ExitCode::SUCCESS,
         false if instances::table(seeds, threads) == ExitCode::FAILURE => ExitCode::FAILURE,
         false => unsurvivable::table(count / SEEDS_PER_UNSURVIVABLE_RUN + 1),
+    }
+}
+
+fn dense_faults(mix: u64) -> Option<Faults> {
+    let (none, ms) = (Faults::none(), Duration::from_millis);
+    match mix {
+        1 => Some(none.every(FaultKind::Pause, ms(700))),
+        2 => {
+            Some(none.every(FaultKind::SlowDisk, ms(1_000)).every(FaultKind::Isolation, ms(1_500)))
+        }
+        _ => None,
     }
 }
 
@@ -128,13 +151,14 @@ fn run(swarm: &Swarm, seeds: Range<u64>, threads: u64) -> (Totals, Option<Failur
 
 /// Each kind of fault that the swarm never injects gets one run per this many seeds.
 const SEEDS_PER_UNSURVIVABLE_RUN: u64 = 100;
-const OPTIONS: [&str; 9] = [
+const OPTIONS: [&str; 10] = [
     "--seeds",
     "--from",
     "--nodes",
     "--seconds",
     "--threads",
     "--calm",
+    "--dense",
     "--outside",
     "--small-messages",
     "--instances",

@@ -92,4 +92,5 @@ fn panic_message(panic: &(dyn Any + Send)) -> String {
 }
 
 /// The options that affect the course of a run.
-const RUN_OPTIONS: [&str; 5] = ["--nodes", "--seconds", "--calm", "--outside", "--small-messages"];
+const RUN_OPTIONS: [&str; 6] =
+    ["--nodes", "--seconds", "--calm", "--dense", "--outside", "--small-messages"];

@@ -99,9 +99,9 @@ impl Agreement {
         }
         let term_at = |index| node.entry_term(index);
         // A quarantine pauses consensus, possibly with a new term that is neither durable nor sent.
-        if !node.is_quarantined() {
-            self.monotone.observe(id, life, seen).map_err(|why| ("monotone", why))?;
-        }
+        let bound =
+            if node.is_quarantined() { self.monotone.at_last_term(id, seen) } else { *seen };
+        self.monotone.observe(id, life, &bound).map_err(|why| ("monotone", why))?;
         self.pins.observe(id, node.pins()).map_err(|why| ("pins", why))?;
         self.election.observe(id, seen).map_err(|why| ("election", why))?;
         self.matching.observe(id, life, seen, node).map_err(|why| ("matching", why))?;

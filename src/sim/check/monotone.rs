@@ -55,6 +55,16 @@ impl Monotone {
         Ok(())
     }
 
+    /// Returns the status without a term that is newer than the last one recorded.
+    pub(super) fn at_last_term(&self, id: NodeId, seen: &BasicStatus) -> BasicStatus {
+        match self.last.get(&id) {
+            Some((_, last)) if last.term < seen.term => {
+                BasicStatus { term: last.term, vote: last.vote, ..*seen }
+            }
+            _ => *seen,
+        }
+    }
+
     /// Records the term and vote of a sent frame. They bind the member even if its power or disk
     /// failed in the same turn. Pre-votes name a future term, and are not binding.
     pub(super) fn sent(&mut self, id: NodeId, frame: &Bytes) {

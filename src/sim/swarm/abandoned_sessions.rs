@@ -1,5 +1,5 @@
-//! A workload of sessions that are abandoned immediately. Each must last as long as promised, and
-//! not much longer.
+//! A workload of sessions that are abandoned immediately, or after their first renewal. Each must
+//! last as long as promised, and the former not much longer.
 //!
 //! Sessions that are kept alive rarely exercise the computation of expiry, but these always do.
 
@@ -16,6 +16,8 @@ use super::records::Records;
 #[derive(Debug, Default)]
 pub(super) struct AbandonedSessions {
     opening: Option<Completion<Session>>,
+    /// The sessions that wait for a renewal, each with its first deadline.
+    renewing: Vec<(Session, Duration)>,
 }
 
 impl AbandonedSessions {
@@ -27,18 +29,31 @@ impl AbandonedSessions {
         }
     }
 
-    /// Abandons the opened session, and records its promised deadline.
-    pub(super) fn poll(&mut self, records: &mut Records, at: &Instance<'_>) {
+    /// Abandons the sessions that are due, and records their promised deadlines.
+    pub(super) fn poll(&mut self, records: &mut Records, at: &mut Instance<'_>) {
+        for (session, first) in std::mem::take(&mut self.renewing) {
+            if session.over().is_some() {
+                continue;
+            }
+            if session.until() == first && !records.over {
+                self.renewing.push((session, first));
+            } else {
+                // Another keep-alive may be in flight, so there is no upper bound to check.
+                abandon(session, records, at);
+            }
+        }
         let Some(mut opening) = self.opening.take() else {
             return;
         };
         match opening.try_take() {
             None => self.opening = Some(opening),
+            Some(Ok(session)) if at.rng.chance(500_000) => {
+                let first = session.until();
+                self.renewing.push((session, first));
+            }
             Some(Ok(session)) => {
-                let (lease, until, ttl) = (session.id().lease(), session.until(), session.ttl());
-                session.leave();
-                records.abandoned.promised(lease, at.node, at.life, until);
-                records.newly_abandoned.push((lease, ttl));
+                records.newly_abandoned.push((session.id().lease(), session.ttl()));
+                abandon(session, records, at);
             }
             Some(Err(_)) => {}
         }
@@ -47,6 +62,11 @@ impl AbandonedSessions {
     pub(super) fn is_waiting(&self) -> bool {
         self.opening.is_some()
     }
+}
+
+fn abandon(session: Session, records: &mut Records, at: &Instance<'_>) {
+    records.abandoned.promised(session.id().lease(), at.node, at.life, session.until());
+    session.leave();
 }
 
 const TTL_MIN: Duration = Duration::from_secs(2);
