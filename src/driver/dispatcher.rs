@@ -260,7 +260,7 @@ impl Dispatcher {
     }
 
     /// Returns the time at which the next keep-alive of a handle is due.
-    pub(super) fn next_keep_alive(&self) -> Option<Duration> {
+    pub(crate) fn next_keep_alive(&self) -> Option<Duration> {
         self.routes.sessions.next_keep_alive()
     }
 

@@ -247,7 +247,7 @@ struct Connector {
     registration: Registration,
     candidates: Candidates,
     state: State,
-    /// The addresses that were tried since the last connection, each with its error.
+    /// The addresses that were tried since a member last served the client, each with its error.
     faults: Vec<(String, String)>,
     rounds: u32,
     /// Reloads changed certificate files.
@@ -322,12 +322,13 @@ impl Connector {
             State::Pausing(until) if now < *until => return Ok(Next::At(*until)),
             State::Pausing(_) => {
                 self.candidates.advance(host.addresses(), now, random_part);
-                let is_brief = self.rounds == 0 && !self.candidates.is_round_over();
+                let address = self.candidates.current();
+                let has_failed = self.faults.iter().any(|it| it.0 == address);
+                let is_brief = !has_failed && !self.candidates.is_round_over();
                 self.options.connect_timeout =
                     if is_brief { FIRST_CONNECT_TIMEOUT } else { CONNECT_TIMEOUT };
                 // The kernel of a paused process still accepts connections.
                 self.options.handshake_timeout = self.options.connect_timeout;
-                let address = self.candidates.current();
                 let connecting =
                     Connecting::to(address, SOCKET, &self.options, &self.registration)?;
                 self.state = State::Connecting(connecting);
@@ -359,6 +360,9 @@ impl Connector {
                 connected.read(host)?;
                 let has_choice = self.candidates.has_choice(host.addresses());
                 host.link().set_has_choice(has_choice);
+                if host.link().is_up() {
+                    self.faults.clear();
+                }
                 return Ok(Next::At(Duration::MAX));
             }
         }
@@ -377,7 +381,6 @@ impl Connector {
         if let State::OutboundHandshake(handshake) = state {
             info!(self.options.logger, "connected to a member";
                 "address" => self.candidates.current());
-            self.faults.clear();
             self.rounds = 0;
             let reader = FrameReader::new(self.options.frame_bytes_max);
             let (stream, batch) = (handshake.stream, FrameBatch::default());
@@ -498,6 +501,6 @@ const FRAME_BYTES: usize = 64 << 10;
 const MAX_DRIFT_PPM: u32 = 10_000;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout of the connection and of its handshake in the first round, while other addresses are
-/// left to try.
+/// The timeout of the connection and of its handshake at the first attempt of an address, while
+/// others are left to try.
 const FIRST_CONNECT_TIMEOUT: Duration = Duration::from_millis(500);

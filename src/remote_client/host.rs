@@ -161,7 +161,8 @@ impl RemoteHost {
         let more = self.answer() || more;
         // Avoid needless wake-ups: thousands of idle clients may share a machine.
         let rest = if self.dispatcher.waits_for_a_tick() { TICK } else { self.link.rest() };
-        self.next_tick = self.ticked.saturating_add(rest);
+        let keep_alive = self.dispatcher.next_keep_alive().unwrap_or(Duration::MAX);
+        self.next_tick = self.ticked.saturating_add(rest).min(keep_alive);
         self.dispatcher.wake(&mut self.link);
         self.shared.timers.fire(&self.shared.clock);
         let more = self.shared.tasks.run() || more;

@@ -13,6 +13,7 @@ mod options;
 mod ports;
 mod power_cut;
 mod remote;
+mod remote_relay;
 #[cfg(feature = "sim")]
 mod service;
 mod storage;

@@ -311,6 +311,9 @@ impl Link {
             !(self.watches.is_empty() && self.sessions.is_empty() && self.pending.is_empty());
         let quiet_max = if is_used { QUIET_MAX } else { UNUSED_QUIET_MAX };
         let awaits_response = self.admin_requests.values().any(PendingAdminRequest::is_sent);
+        // Only sessions keep the measurement of commits up to date.
+        let has_session = !(self.sessions.is_empty() && self.attempts.is_empty());
+        let slack = if has_session { self.liveness.slack() } else { Duration::ZERO };
         match &mut self.connection {
             ConnectionState::Leaderless { since, .. }
                 if !awaits_response || now.saturating_sub(*since) >= SILENCE_MAX =>
@@ -324,7 +327,7 @@ impl Link {
                 self.connection = ConnectionState::Left("it did not report its state");
             }
             ConnectionState::Up { probe: Some((_, requested_at)), .. }
-                if now.saturating_sub(*requested_at) >= SILENCE_MAX + self.liveness.slack() =>
+                if now.saturating_sub(*requested_at) >= SILENCE_MAX + slack =>
             {
                 self.connection = ConnectionState::Left("it cannot reach a quorum");
             }
@@ -511,7 +514,8 @@ impl Link {
         }
     }
 
-    fn is_up(&self) -> bool {
+    /// Returns whether the connected member serves requests.
+    pub(crate) fn is_up(&self) -> bool {
         matches!(self.connection, ConnectionState::Up { .. })
     }
 

@@ -413,6 +413,7 @@ impl Link {
             return self.watch_refused(number, error);
         }
         let Some(pending) = self.pending.get_mut(&number) else {
+            self.renewal_refused(number, &error);
             return self.attach_refused(number, &error);
         };
         match error {
@@ -459,6 +460,9 @@ impl Link {
         for (&number, pending) in its {
             match &mut pending.what {
                 Operation::Request(Request::CloseSession { seq }) if close.is_none() => {
+                    if self.awaited.remove(&(session, seq.seq)) {
+                        self.awaited.insert((session, free));
+                    }
                     seq.seq = free;
                     close = Some(number);
                 }

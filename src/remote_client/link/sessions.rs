@@ -259,6 +259,16 @@ impl Link {
         }
     }
 
+    /// Handles the refusal of a keep-alive. That is the only notice of a lease that has ended while
+    /// the client was not connected.
+    pub(super) fn renewal_refused(&mut self, number: u64, error: &SubmitError) {
+        if let (Some(Renewal { session, lease: Some(lease), .. }), SubmitError::NoLease { .. }) =
+            (self.renewals.remove(&number), error)
+        {
+            self.lease_ended(session, lease);
+        }
+    }
+
     /// Records a close request, which stops the session's keep-alives.
     pub(super) fn closes(&mut self, session: SessionId, request: u64) {
         if let Some(its) = self.sessions.get_mut(&session) {

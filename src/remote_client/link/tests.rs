@@ -326,19 +326,46 @@ fn a_stopping_member_is_left_once_it_has_answered_the_writes_without_a_session()
     }
 }
 
+/// Connects, and opens a session whose response takes `delay`.
+fn open_session(link: &mut Link, ttl: Duration, delay: Duration) -> SessionId {
+    let (session, secret) = (SessionId::new(7).expect("not 0"), Secret::from_bytes([1; 16]));
+    fail_over(link);
+    let open = Request::OpenSession { secret, ttl, identities: Identities::none() };
+    let Ticket(number) = link.submit(open).expect("there is room");
+    link.begin_turn(link.now() + delay);
+    let (until, lineage) = (Duration::ZERO, Lineage::NONE);
+    let attachment = Attachment { session, epoch: 1, ttl, until, last_seq: 0, lineage };
+    tell(link, number, ServerPayload::Attached(attachment));
+    session
+}
+
+#[test]
+fn a_client_without_a_session_gives_no_extra_time_for_slow_commits() {
+    let mut link = link();
+    let session = open_session(&mut link, Duration::from_secs(60), Duration::from_millis(1_900));
+    link.leave_session(session);
+    waiting(&mut link, true);
+    assert_eq!(time_to_leave(&mut link, true), 6_000);
+}
+
+#[test]
+fn a_close_that_takes_the_number_of_a_refused_write_is_awaited_under_it() {
+    let mut link = link();
+    let session = open_session(&mut link, Duration::from_secs(60), Duration::ZERO);
+    let seq = |seq| Seq { session, epoch: 1, seq, acked: 0 };
+    let txn = Op::Get { path: path("/a") }.into();
+    let write = link.submit(Request::SessionTxn { seq: seq(1), txn }).expect("there is room");
+    link.submit(Request::CloseSession { seq: seq(2) }).expect("there is room");
+    tell(&mut link, write.0, ServerPayload::Refused(SubmitError::Refused { why: String::new() }));
+    assert_eq!(link.awaited, [(session, 1)].into());
+}
+
 /// Rule 4 of docs/design/remote.md.
 #[test]
 fn a_delayed_response_does_not_extend_a_lease() {
     let (ttl, sent) = (Duration::from_secs(10), Duration::from_secs(1));
-    let (session, secret) = (SessionId::new(7).expect("not 0"), Secret::from_bytes([1; 16]));
     let mut link = link();
-    link.connected();
-    tell(&mut link, 0, ServerPayload::State(member("orders", 1, &[])));
-    let open = Request::OpenSession { secret, ttl, identities: Identities::none() };
-    let Ticket(number) = link.submit(open).expect("there is room");
-    let (until, lineage) = (Duration::ZERO, Lineage::NONE);
-    let attachment = Attachment { session, epoch: 1, ttl, until, last_seq: 0, lineage };
-    tell(&mut link, number, ServerPayload::Attached(attachment));
+    let session = open_session(&mut link, ttl, Duration::ZERO);
 
     link.begin_turn(sent);
     let Ticket(number) = link.keep_alive(session, 1, 0).expect("it is attached");
@@ -353,15 +380,8 @@ fn a_delayed_response_does_not_extend_a_lease() {
 
 #[test]
 fn a_timeout_does_not_acknowledge_an_earlier_write_that_still_waits() {
-    let (ttl, session) = (Duration::from_secs(60), SessionId::new(7).expect("not 0"));
     let mut link = link();
-    fail_over(&mut link);
-    let secret = Secret::from_bytes([1; 16]);
-    let open = Request::OpenSession { secret, ttl, identities: Identities::none() };
-    let Ticket(number) = link.submit(open).expect("there is room");
-    let (until, lineage) = (Duration::ZERO, Lineage::NONE);
-    let attachment = Attachment { session, epoch: 1, ttl, until, last_seq: 0, lineage };
-    tell(&mut link, number, ServerPayload::Attached(attachment));
+    let session = open_session(&mut link, Duration::from_secs(60), Duration::ZERO);
     let [first, _] = [1, 2].map(|seq| {
         let seq = Seq { session, epoch: 1, seq, acked: 0 };
         let txn = Op::Get { path: path("/a") }.into();

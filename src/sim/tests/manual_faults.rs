@@ -1,6 +1,11 @@
 //! Tests of manually injected faults.
 
-use std::{cell::Cell, rc::Rc, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeSet,
+    rc::Rc,
+    time::Duration,
+};
 
 use super::*;
 use crate::{
@@ -251,4 +256,30 @@ fn a_remote_client_is_answered_at_once_after_each_restart() {
         cluster.run_for(Duration::from_secs(2)).expect("nothing breaks");
         assert_eq!(answered.get(), 3 + restart, "restart {restart}");
     }
+}
+
+#[test]
+fn an_idle_remote_client_renews_a_short_lease_of_a_long_session_on_time() {
+    let ttl = Duration::from_secs(2);
+    let granted = Rc::new(RefCell::new(None));
+    let slot = Rc::clone(&granted);
+    let builder = Cluster::builder().nodes(1).outside(true).application(move |_| {
+        let slot = Rc::clone(&slot);
+        Program::new(move |client| async move {
+            let session = client.open_session(2 * LONG).await.expect("it is opened");
+            let lease = session.grant_lease(ttl).await.expect("it is granted");
+            *slot.borrow_mut() = Some((session, lease));
+        })
+    });
+    let mut cluster = builder.build().expect("possible");
+    let (_session, lease) = cluster.run_until(LONG, |_| granted.take()).expect("it is granted");
+    let mut deadlines = BTreeSet::new();
+    let renewed = cluster.run_until(LONG, |_| {
+        deadlines.insert(lease.until());
+        (deadlines.len() > 10).then_some(())
+    });
+    renewed.expect("it is renewed");
+    let deadlines = Vec::from_iter(deadlines);
+    let late = deadlines.windows(2).filter(|it| it[1] - it[0] > ttl * 2 / 5);
+    assert!(late.count() <= 1, "only a broken connection may delay one: {deadlines:?}");
 }
