@@ -201,9 +201,11 @@ fn a_driver_reports_why_its_node_stopped() {
     let client = driver.client().clone();
     make(&client, "/a", 1).wait().expect("alone");
     assert!(driver.is_running());
-    fs.arm(&[Fault::FailSync(1)]);
+    // The thread that prepares the next segment also syncs, and may be the first to fail.
+    fs.arm(&Vec::from_iter((1..=1_000).map(Fault::FailSync)));
     let error = make(&client, "/b", 1).wait().expect_err("the disk fails");
-    assert!(error.outcome_unknown(), "{error:?}");
+    let came_too_late = matches!(error, Error::Closed { submitted: false, .. });
+    assert!(error.outcome_unknown() || came_too_late, "{error:?}");
     // The response may arrive just before the thread exits, so repeat the call until it fails.
     let error = loop {
         match client.status().wait() {
