@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::zookeeper::{Request, SetDataRequest};
+use quorate::zookeeper::{PathRecord, Request, SetDataRequest};
 
 use crate::{
     Size, VALUE_BYTES,
@@ -24,6 +24,8 @@ pub(crate) fn run(servers: &Servers, size: Size) -> Result<Row, Box<dyn Error>> 
         for some in 0..clients.len().div_ceil(ARMED_AT_ONCE) {
             let first = some * ARMED_AT_ONCE;
             for client in first..(first + ARMED_AT_ONCE).min(clients.len()) {
+                // The client's server may not have applied the last write yet.
+                clients.ask(client, &Request::Sync(PathRecord { path: WATCHED }));
                 clients.ask(client, &load::get(WATCHED, true));
             }
             clients.settle()?;
