@@ -59,7 +59,7 @@ impl Relayed {
         }
     }
 
-    fn mend(&self) {
+    fn reopen(&self) {
         *self.connections.lock().unwrap() = Some(Vec::new());
     }
 }
@@ -102,7 +102,7 @@ fn a_lease_that_expires_during_a_disconnection_is_lost() {
 
     relayed.cut();
     wait::until("the lease expires", || relayed.member.get("/leased").wait().unwrap().is_none());
-    relayed.mend();
+    relayed.reopen();
     wait::until("the client knows", || lease.state() == LeaseState::Lost);
     assert_eq!(session.over(), None);
 }
