@@ -4,7 +4,8 @@ use std::fmt;
 
 /// A release of this crate, identified by its major and minor version.
 ///
-/// Releases that differ only in the patch version apply the log identically.
+/// Releases that differ only in the patch version apply the log identically. A release that changes
+/// nothing in the replicated state has no rules of its own: a cluster of 0.4 uses those of 0.3.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub struct Release {
     /// The major version.
@@ -24,6 +25,9 @@ impl Release {
     /// the ancestry of a restored cluster.
     pub(crate) const V0_3: Self = Self { major: 0, minor: 3 };
 
+    /// The last release that changed the replicated state. Later ones have the same rules.
+    pub(crate) const NEWEST_RULES: Self = Self::V0_3;
+
     /// The release of this build. A rule must name the release that introduced it, never this one.
     pub(crate) const OWN: Self = Self {
         major: number(env!("CARGO_PKG_VERSION_MAJOR")),
@@ -35,6 +39,11 @@ impl Release {
 
     /// The maximum number of operations per transaction that release 0.1 accepts.
     pub(crate) const FIRST_TXN_OPS_MAX: usize = 4096;
+
+    /// Returns the newest rules that both this release and this build can apply.
+    pub(crate) fn rules(self) -> Self {
+        self.min(Self::NEWEST_RULES)
+    }
 
     pub(crate) fn to_u32(self) -> u32 {
         (u32::from(self.major) << 16) | u32::from(self.minor)

@@ -73,7 +73,7 @@ fn a_ttl_counts_from_the_last_change_of_data_on_the_replicated_clock() {
 #[test]
 fn a_wrong_date_does_not_outlast_itself() {
     let mut fixture = Fixture::new();
-    fixture.ns.apply(Command::RaiseRelease { origin: None, release: Release::OWN });
+    fixture.ns.apply(Command::RaiseRelease { origin: None, release: Release::NEWEST_RULES });
     let mut written_at = |wall_ms, txn| {
         fixture.ns.begin_entry(0, wall_ms);
         fixture.plain(txn);

@@ -41,7 +41,7 @@ fn check_against_model(seed: u64) {
     let (mut random, mut reached) = (Random::new(seed), BTreeSet::new());
     let mut puts = BTreeSet::new();
     if seed % 2 == 0 {
-        let raise = Command::RaiseRelease { origin: None, release: Release::OWN };
+        let raise = Command::RaiseRelease { origin: None, release: Release::NEWEST_RULES };
         apply_to_both(&mut ns, &mut model, raise);
     }
     for step in 0..STEPS {

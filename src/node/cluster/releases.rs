@@ -5,7 +5,8 @@
 //! support newer rules, the leader activates them with its first entry. In a running cluster, it
 //! activates them at an administrator's request, or once all members have supported them for
 //! [`ConfigBuilder::upgrade_delay`](crate::ConfigBuilder). The upgrade can be rolled back until
-//! then.
+//! then. A release without such changes has the rules of its predecessor, so there is nothing to
+//! activate, and it can always be rolled back.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,9 +54,9 @@ impl Releases {
 }
 
 impl Node {
-    /// Returns the pending upgrade to this member's release, if any.
+    /// Returns the pending upgrade to the rules of this member's release, if any.
     pub(in crate::node) fn upgrade(&self) -> Option<Upgrade> {
-        let to = self.config.release;
+        let to = self.config.release.rules();
         if self.namespace.release() >= to {
             return None;
         }
@@ -79,7 +80,7 @@ impl Node {
     /// Returns the newest release whose rules this member and all others can apply.
     fn common_release(&self) -> Release {
         let releases = self.membership.members.keys().map(|&member| self.release_of(member));
-        releases.fold(self.config.release, Release::min)
+        releases.fold(self.config.release.rules(), Release::min)
     }
 
     /// Fails unless the rules of `needed` are in force.
@@ -90,10 +91,10 @@ impl Node {
         Err(SubmitError::NeedsRelease { needed, held_back_by: self.members_before(needed) })
     }
 
-    /// Returns this member's release if its rules can be activated, which requires all members to
-    /// run it.
+    /// Returns the rules of this member's release if they can be activated, which requires all
+    /// members to support them.
     pub(in crate::node) fn finishable(&self) -> Result<Release, SubmitError> {
-        let needed = self.config.release;
+        let needed = self.config.release.rules();
         match self.upgrade() {
             Some(Upgrade { held_back_by, .. }) if !held_back_by.is_empty() => {
                 Err(SubmitError::NeedsRelease { needed, held_back_by })

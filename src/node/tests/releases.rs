@@ -91,13 +91,13 @@ fn earlier(founders: u64) -> Cluster {
 fn a_new_cluster_begins_with_the_rules_of_the_release_that_all_founders_run() {
     let mut cluster = Cluster::elected(3);
     cluster.run(3);
-    assert_eq!(in_force(&cluster), [Release::OWN; 3]);
+    assert_eq!(in_force(&cluster), [Release::NEWEST_RULES; 3]);
     assert!(cluster.nodes.values().all(|node| node.status().upgrade.is_none()));
     let joined = cluster.elect();
     cluster.join(4);
     cluster.change(joined, Request::AddLearner(id(4))).expect("added");
     cluster.run(20);
-    assert_eq!(in_force(&cluster), [Release::OWN; 4], "a snapshot has them, too");
+    assert_eq!(in_force(&cluster), [Release::NEWEST_RULES; 4], "a snapshot has them, too");
     cluster.assert_agreement();
 }
 
@@ -113,7 +113,7 @@ fn an_upgrade_can_be_taken_back_until_all_have_run_the_release_for_the_delay() {
     cluster.run(delay + 100);
     assert_eq!(in_force(&cluster), [Release::FIRST; 3], "member 3 could not apply them");
     let upgrade = cluster.node(id(1)).status().upgrade.expect("it runs a later release");
-    assert_eq!((upgrade.to, upgrade.held_back_by), (Release::OWN, [id(3)].into()));
+    assert_eq!((upgrade.to, upgrade.held_back_by), (Release::NEWEST_RULES, [id(3)].into()));
 
     cluster.earlier.clear();
     cluster.restart(id(3));
@@ -130,7 +130,7 @@ fn an_upgrade_can_be_taken_back_until_all_have_run_the_release_for_the_delay() {
     cluster.run(delay - 100);
     assert_eq!(in_force(&cluster), [Release::FIRST; 3]);
     cluster.run(200);
-    assert_eq!(in_force(&cluster), [Release::OWN; 3]);
+    assert_eq!(in_force(&cluster), [Release::NEWEST_RULES; 3]);
     cluster.assert_agreement();
 }
 
@@ -149,13 +149,13 @@ fn an_administrator_finishes_an_upgrade_once_all_members_run_the_release() {
     cluster.elect();
     cluster.run(30);
     assert_eq!(cluster.change(id(3), Request::FinishUpgrade), Ok(()));
-    assert_eq!(in_force(&cluster), [Release::OWN; 3]);
+    assert_eq!(in_force(&cluster), [Release::NEWEST_RULES; 3]);
     assert_eq!(cluster.change(id(1), Request::FinishUpgrade), Ok(()), "it is finished");
     // After a restart from the log, and from a snapshot, they are still in force.
     (1..=3).for_each(|member| cluster.restart(id(member)));
     cluster.elect();
     cluster.run(3);
-    assert_eq!(in_force(&cluster), [Release::OWN; 3]);
+    assert_eq!(in_force(&cluster), [Release::NEWEST_RULES; 3]);
     cluster.assert_agreement();
 }
 
@@ -313,7 +313,7 @@ fn the_delay_restarts_when_all_members_reach_a_later_release() {
     cluster.run(delay - 50);
     assert_eq!(in_force(&cluster), [Release::FIRST; 3]);
     cluster.run(100);
-    assert_eq!(in_force(&cluster), [Release::OWN; 3]);
+    assert_eq!(in_force(&cluster), [Release::NEWEST_RULES; 3]);
 }
 
 #[test]
@@ -326,6 +326,31 @@ fn mixed_founders_start_with_the_rules_of_the_oldest_one() {
         cluster.elect();
         cluster.run(3);
         assert_eq!(in_force(&cluster), [Release::V0_2; 3], "member {old} runs 0.2");
+    }
+}
+
+#[test]
+fn a_cluster_of_0_4_keeps_the_rules_of_0_3() {
+    let mut cluster = Cluster::elected(3);
+    cluster.run(delay_ticks(&cluster) + 50);
+    let leader = cluster.elect();
+    assert_eq!(cluster.change(leader, Request::FinishUpgrade), Ok(()));
+    assert_eq!(in_force(&cluster), [Release::V0_3; 3]);
+
+    // A member that is rolled back holds nothing up.
+    let rolled_back = follower(&cluster);
+    let config = Config { release: Release::V0_3, ..cluster.config(rolled_back) };
+    cluster.kill(rolled_back);
+    let restored = cluster.disks.get_mut(&rolled_back).expect("a disk").open();
+    cluster.nodes.insert(rolled_back, Node::open(config, restored).expect("opens"));
+    cluster.run(50);
+    assert_eq!(cluster.node(leader).releases.of(rolled_back), Some(Release::V0_3));
+    assert_eq!(cluster.change(leader, Request::FinishUpgrade), Ok(()));
+    assert!(cluster.nodes.values().all(|node| node.status().upgrade.is_none()));
+    for command in cluster.logged(leader) {
+        if let Command::RaiseRelease { release, .. } = command {
+            assert_eq!(release, Release::V0_3);
+        }
     }
 }
 
