@@ -2,12 +2,15 @@
 
 #![expect(clippy::disallowed_methods, reason = "these members use real time, files and sockets")]
 
-use std::{collections::BTreeSet, fs, path::Path as Dir};
+use std::{collections::BTreeSet, fs, path::Path as Dir, time::Duration};
 
 use quorate::{Member, Release};
 use testkit::{ports, wait};
 
-use super::releases::{copy, listing, path, stores};
+use super::{
+    recipes,
+    releases::{V0_2, V0_3, copy, listing, path, stores},
+};
 
 /// The first three members vote, and the fourth is a learner.
 const VOTERS: usize = 3;
@@ -15,7 +18,23 @@ const MEMBERS: usize = 4;
 
 #[test]
 fn members_of_0_2_keep_their_identity_and_data() {
-    let release = Release { major: 0, minor: 2 };
+    check_members(V0_2, |_| {});
+}
+
+#[test]
+fn members_of_0_3_keep_their_identity_data_and_recipes() {
+    check_members(V0_3, |member| {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+        let check = async {
+            let check = recipes::check_persistent_state(member);
+            tokio::time::timeout(Duration::from_secs(60), check).await
+        };
+        runtime.expect("a runtime").block_on(check).expect("in time").expect("the recipes work");
+    });
+}
+
+/// Checks the members of a release, and then passes one of them to `check_more`.
+fn check_members(release: Release, check_more: impl FnOnce(&Member)) {
     let stored = stores(release).join("members");
     let data = tempfile::tempdir().expect("a directory");
     let members = start(&stored, data.path());
@@ -51,6 +70,7 @@ fn members_of_0_2_keep_their_identity_and_data() {
     let write = |term: quorate::service::Term| term.put("/app/report", "8").wait();
     members[2].with_lock_blocking("/locks/report", write).expect("the lock").expect("a write");
     assert_eq!(members[3].get("/app/report").wait().expect("a read"), Some("8".into()));
+    check_more(&members[3]);
 }
 
 /// Starts the members on copies of their directories, on free ports.
@@ -64,11 +84,13 @@ fn start(stored: &Dir, data: &Dir) -> Vec<Member> {
         copy(&stored.join(&name), &dir);
 
         // The ports that the members remember may belong to another process now.
+        let replace = |word: &str| {
+            let position = old_addresses.lines().position(|old| old == word);
+            position.map_or_else(|| word.to_owned(), |position| addresses[position].clone())
+        };
         let mut known = String::new();
         for line in fs::read_to_string(dir.join("MEMBERS")).expect("the members").lines() {
-            let (member, old) = line.rsplit_once(' ').expect("a line ends with an address");
-            let position = old_addresses.lines().position(|address| address == old);
-            known += &format!("{member} {}\n", addresses[position.expect("a stored address")]);
+            known += &(line.split(' ').map(replace).collect::<Vec<_>>().join(" ") + "\n");
         }
         fs::write(dir.join("MEMBERS"), known).expect("a writable copy");
 

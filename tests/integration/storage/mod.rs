@@ -2,6 +2,7 @@
 //! stride; `examples/storage_faults.rs` runs all of them.
 
 mod member_directories;
+mod recipes;
 mod releases;
 
 use std::sync::atomic::AtomicU64;

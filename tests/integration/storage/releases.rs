@@ -5,41 +5,89 @@
 #![expect(clippy::disallowed_methods, reason = "the stores are real files")]
 
 use std::{
+    collections::BTreeMap,
     fs::{self, File},
     io,
     path::{Path as Dir, PathBuf},
+    pin::pin,
     sync::{Arc, Mutex},
+    task::{Context, Poll, Waker},
     time::Duration,
 };
 
+use bytes::Buf as _;
 use flate2::read::GzDecoder;
 use quorate::{
-    ClusterId, Config, CreateMode, DigestId, Identities, Identity, Limits, List, NodeId, Now, Path,
-    Release, View,
-    client::{Clock, Completion, Error},
-    driver::{Host, Inbox, MemoryNetwork},
+    Bytes, ClusterId, Config, CreateMode, DigestId, Identities, Identity, Limits, List, NodeId,
+    Now, Path, Release, Service, View,
+    client::Clock,
+    driver::{Host, Inbox, MemoryNetwork, Storage},
     node::Consistency,
+    store::{Batch, BoxError, Change, Store},
 };
+
+use super::recipes;
+
+const V0_1: Release = Release { major: 0, minor: 1 };
+pub(crate) const V0_2: Release = Release { major: 0, minor: 2 };
+pub(crate) const V0_3: Release = Release { major: 0, minor: 3 };
 
 #[test]
 fn stores_of_0_1_open_whole_and_are_upgraded() {
-    check_stores(Release { major: 0, minor: 1 });
+    check_directories(V0_1);
 }
 
 #[test]
 fn stores_of_0_2_open_whole_and_are_upgraded() {
-    check_stores(Release { major: 0, minor: 2 });
+    check_directories(V0_2);
+}
+
+#[test]
+fn stores_of_0_3_open_whole_and_their_recipes_continue() {
+    check_directories(V0_3);
+}
+
+#[test]
+fn records_of_0_3_open_whole_and_their_recipes_continue() {
+    let records = stores(V0_3).join("records");
+    let cluster = Cluster::open(founders(), |id| Records::read(&records.join(id)).into());
+    check_founders(cluster, V0_3, &records);
+}
+
+#[test]
+fn a_cluster_that_0_3_restored_keeps_its_ancestry() {
+    let stored = stores(V0_3).join("restored");
+    let data = tempfile::tempdir().expect("a directory");
+    copy(&stored.join("1"), data.path());
+    let id = NodeId::new(1).expect("not 0");
+    let config = Config::founding(ClusterId::named("restored"), id, [id]).build();
+    let mut cluster = Cluster::open([config.expect("in range")], |_| data.path().into());
+    cluster.check_recovered(V0_3, &stored);
+    assert_eq!(cluster.hosts[0].node().status().predecessors.len(), 1);
+
+    let service = Service::new(cluster.hosts[0].client());
+    assert_eq!(cluster.wait(service.get("/restored")), Ok(Some("written later".into())));
+    cluster.check_recipes();
 }
 
 #[test]
 fn a_backup_of_0_2_is_restored_whole() {
-    let stores = stores(Release { major: 0, minor: 2 });
+    check_backup(V0_2);
+}
+
+#[test]
+fn a_backup_of_0_3_is_restored_whole_and_its_recipes_continue() {
+    check_backup(V0_3);
+}
+
+fn check_backup(release: Release) {
+    let stores = stores(release);
     let data = tempfile::tempdir().expect("a directory");
     let id = NodeId::new(1).expect("not 0");
     let backup = [fs::read(stores.join("backup")).expect("the backup").into()];
     let config = Config::restoring(ClusterId::named("restored"), id, [id], backup);
     let config = config.found_at_once(true).build().expect("a valid backup");
-    let mut cluster = Cluster::open(data.path(), [config]);
+    let mut cluster = Cluster::open([config], |_| data.path().into());
 
     let owner = Identity::Digest(DigestId::new("ann", "hash").expect("valid"));
     let anonymous = cluster.hosts[0].client();
@@ -53,40 +101,34 @@ fn a_backup_of_0_2_is_restored_whole() {
     let denied = cluster.wait(anonymous.get(&path("/secret"), Consistency::Linearizable));
     assert!(denied.is_err(), "the ACL was not restored");
     cluster.wait(client.create(&path("/after"), "", CreateMode::Persistent)).expect("a write");
+    if release >= V0_3 {
+        cluster.check_recipes();
+    }
 }
 
-fn check_stores(release: Release) {
+fn check_directories(release: Release) {
     let stores = stores(release);
     let copies = tempfile::tempdir().expect("a directory");
+    let cluster = Cluster::open(founders(), |id| {
+        copy(&stores.join(id), &copies.path().join(id));
+        copies.path().join(id).into()
+    });
+    check_founders(cluster, release, &stores);
+}
+
+fn founders() -> [Config; 3] {
     let ids = [1, 2, 3].map(|id| NodeId::new(id).expect("not 0"));
-    let configs = ids.map(|id| {
-        copy(&stores.join(id.to_string()), &copies.path().join(id.to_string()));
+    ids.map(|id| {
         // The limits of the stored cluster apply, not those of this configuration.
         let mut limits = Limits::default();
         limits.nodes_max = 5;
         let config = Config::founding(ClusterId::named("stores"), id, ids).limits(limits);
         config.upgrade_delay(Duration::from_secs(5)).build().expect("in range")
-    });
-    let mut cluster = Cluster::open(copies.path(), configs);
+    })
+}
 
-    // Before anything else happens, the state is the one that the earlier release recovered.
-    let mut recovered = String::new();
-    for host in &mut cluster.hosts {
-        host.turn(Now { mono: Duration::ZERO, wall_ms: 0 });
-        let status = host.node().status();
-        assert_eq!(status.release, release);
-        recovered += &format!(
-            "{} {} {} {:016x} {} {} {}\n",
-            status.id,
-            status.applied,
-            status.zxid.as_u64(),
-            status.digest,
-            status.znodes,
-            status.sessions,
-            status.tree_bytes
-        );
-    }
-    assert_eq!(recovered, fs::read_to_string(stores.join("expected")).expect("the status"));
+fn check_founders(mut cluster: Cluster, release: Release, stored: &Dir) {
+    cluster.check_recovered(release, stored);
 
     let client = cluster.hosts[1].client();
     let write = client.create(&path("/after"), "written later", CreateMode::Persistent);
@@ -95,11 +137,45 @@ fn check_stores(release: Release) {
     let (data, _) = cluster.wait(read).expect("the log tail was applied");
     assert_eq!(data, "not in the snapshot");
 
-    // After the upgrade delay, the rules of this release are in force.
+    // After the upgrade delay, the newest rules are in force. Release 0.4 has none of its own.
     (0..240).for_each(|_| cluster.step());
-    let own = format!("{}.{}", env!("CARGO_PKG_VERSION_MAJOR"), env!("CARGO_PKG_VERSION_MINOR"));
     for host in &cluster.hosts {
-        assert_eq!(host.node().status().release.to_string(), own);
+        assert_eq!(host.node().status().release, V0_3);
+    }
+    if release >= V0_3 {
+        cluster.check_recipes();
+    }
+}
+
+/// A store that starts with the records in a file of `tests/stores/0.3/records`.
+struct Records(BTreeMap<u64, Bytes>);
+
+impl Records {
+    fn read(file: &Dir) -> Self {
+        let mut rest = Bytes::from(fs::read(file).expect("the records"));
+        let mut records = BTreeMap::new();
+        while !rest.is_empty() {
+            let key = rest.get_u64();
+            let length = rest.get_u32();
+            records.insert(key, rest.split_to(length as usize));
+        }
+        Self(records)
+    }
+}
+
+impl Store for Records {
+    fn load(&mut self) -> Result<BTreeMap<u64, Bytes>, BoxError> {
+        Ok(self.0.clone())
+    }
+
+    fn commit(&mut self, batch: Batch) -> Result<(), BoxError> {
+        for change in batch {
+            match change {
+                Change::Put { key, record } => drop(self.0.insert(key, record)),
+                Change::Remove { keys } => self.0.retain(|key, _| !keys.contains(key)),
+            }
+        }
+        Ok(())
     }
 }
 
@@ -110,15 +186,15 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Opens each member in the subdirectory that is named after its id.
-    fn open(dir: &Dir, configs: impl IntoIterator<Item = Config>) -> Self {
+    /// Opens each member on the storage that `storage` returns for its id.
+    fn open(configs: impl IntoIterator<Item = Config>, storage: impl Fn(&str) -> Storage) -> Self {
         let network = MemoryNetwork::new();
         let now = Arc::new(Mutex::new(Duration::ZERO));
         let open = |config: Config| {
             let id = config.id();
             let inbox = Inbox::new();
             let transport = network.connect(id, inbox.clone());
-            let host = Host::open(config, &dir.join(id.to_string()), transport, inbox);
+            let host = Host::with_storage(config, storage(&id.to_string()), transport, inbox);
             let now = Arc::clone(&now);
             let clock = Clock::new(move || *now.lock().expect("one thread"));
             let mut random = id.as_u64();
@@ -128,6 +204,33 @@ impl Cluster {
             })
         };
         Self { hosts: configs.into_iter().map(open).collect(), now }
+    }
+
+    /// Checks that the state is the one that the earlier release recovered from the same stores.
+    fn check_recovered(&mut self, release: Release, stored: &Dir) {
+        let mut recovered = String::new();
+        for host in &mut self.hosts {
+            host.turn(Now { mono: Duration::ZERO, wall_ms: 0 });
+            let status = host.node().status();
+            assert_eq!(status.release, release);
+            recovered += &format!(
+                "{} {} {} {:016x} {} {} {}\n",
+                status.id,
+                status.applied,
+                status.zxid.as_u64(),
+                status.digest,
+                status.znodes,
+                status.sessions,
+                status.tree_bytes
+            );
+        }
+        assert_eq!(recovered, fs::read_to_string(stored.join("expected")).expect("the status"));
+    }
+
+    fn check_recipes(&mut self) {
+        let service = Service::new(self.hosts[0].client());
+        self.wait(recipes::check_persistent_state(&service)).expect("the recipes work");
+        self.wait(recipes::check_takeover(&service)).expect("the recipes work");
     }
 
     fn step(&mut self) {
@@ -146,10 +249,13 @@ impl Cluster {
         }
     }
 
-    fn wait<T>(&mut self, mut completion: Completion<T>) -> Result<T, Error> {
+    fn wait<F: Future>(&mut self, future: F) -> F::Output {
+        let mut future = pin!(future);
         for _ in 0..1_000 {
-            if let Some(result) = completion.try_take() {
-                return result;
+            if let Poll::Ready(output) =
+                future.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+            {
+                return output;
             }
             self.step();
         }
