@@ -54,6 +54,7 @@ mutants! {
     TermZeroTaken, "term-zero-taken", "raft", "a message of term 0 reaches raft";
     AnyLogElected, "any-log-elected", "Raft 5.4.1", "votes go to candidates whose log is behind";
     TailCommitted, "tail-committed", "Raft 5.3", "a heartbeat commits the whole follower log";
+    SplitsVotes, "splits-votes", "elections", "voters whose pre-votes cross all become candidates";
     WipedAccepted, "wiped-accepted", "identity", "a known id with another store is accepted";
     RolledBackAccepted, "rolled-back-accepted", "identity", "a rolled-back store is accepted";
     FounderHurries, "founder-hurries", "identity", "a founder votes before stores are pinned";
@@ -112,6 +113,8 @@ mutants! {
     ReadBeforeApplied, "read-before-applied", "requests", "a read does not wait for its index";
     SeenIgnored, "seen-ignored", "requests", "a read does not wait for its minimum zxid";
     ReadJoinsRound, "read-joins-round", "requests", "a read joins a round already in flight";
+    AbandonsReadRound, "abandons-read-round", "requests", "a late read index is discarded";
+    ReadyWhileBehind, "ready-while-behind", "requests", "a member is ready however far it lags";
     ContextReused, "context-reused", "requests", "all read rounds share one context";
     WatchGap, "watch-gap", "watches", "a resumed watch skips compacted history";
     WatchFallsSilent, "watch-falls-silent", "watches", "new credit does not resume a watch";

@@ -1156,6 +1156,9 @@ pub struct Forward {
 pub struct ReadIndex {
     #[prost(bytes = "bytes", tag = "1")]
     pub context: ::prost::bytes::Bytes,
+    /// The request may wait for a round that the leader starts for another reason. Since 0.4.
+    #[prost(bool, tag = "2")]
+    pub is_deferrable: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadIndexReply {
@@ -1877,6 +1880,11 @@ pub struct StatusRecord {
     pub applicants: ::prost::alloc::vec::Vec<u64>,
     #[prost(string, repeated, tag = "43")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Set if the member has not kept up within `lag_limit_ms`. Since 0.4.
+    #[prost(uint64, optional, tag = "44")]
+    pub lag_entries: ::core::option::Option<u64>,
+    #[prost(uint64, tag = "45")]
+    pub lag_limit_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerRecord {

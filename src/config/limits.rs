@@ -245,8 +245,9 @@ settings! {
     /// Maximum size of the entries in one message to a follower, in bytes. A single entry may be
     /// larger. Default: 1 MiB.
     message_bytes_max: usize = 1 << 20, "message bytes", 1 << 10..=SIZE_MAX;
-    /// Maximum number of unacknowledged messages per follower. Default: 64.
-    inflight_max: usize = 64, "in-flight messages", 1..=1 << 16;
+    /// Maximum number of unacknowledged messages per follower. Writes take an additional round
+    /// trip if the leader proposes more entries than this in one. Default: 1,024.
+    inflight_max: usize = 1_024, "in-flight messages", 1..=1 << 16;
     /// Maximum size of the in-memory log tail from which followers are served, in bytes. Default:
     /// 64 MiB.
     log_tail_bytes_max: usize = 64 << 20, "log tail bytes", 1 << 10..=1 << 40;

@@ -16,7 +16,6 @@ use crate::{
 
 use super::{
     AppliedChange, Consensus, Ended, MembershipChange, Role, codec, convert, membership::Refused,
-    status::Replication,
 };
 
 /// The reason why a proposal was rejected.
@@ -267,7 +266,7 @@ impl Consensus {
     }
 
     /// Starts transferring leadership to another voter. Proposals are rejected until the transfer
-    /// completes or an election timeout elapses.
+    /// completes or times out.
     ///
     /// # Errors
     ///
@@ -284,6 +283,12 @@ impl Consensus {
         }
         if to == self.id || !self.raw.raft.prs().conf().voters().contains(to.as_u64()) {
             return Err(TransferError::NotAnotherVoter(to));
+        }
+        if !self.is_transferring() {
+            // The target needs about as long for the remaining entries as for the earlier ones, and
+            // then as long again for its campaign.
+            let lag_ticks = self.lag_ticks(to).unwrap_or(0);
+            self.grace.extend(2 * lag_ticks.min(2 * self.options.election_ticks));
         }
         self.call("transfer_leader", |raw| raw.transfer_leader(to.as_u64()))
             .ok_or(TransferError::Ended)
@@ -437,9 +442,7 @@ impl Consensus {
         let last_index = self.last_index();
         let progress = self.progress(node).ok_or(ChangeError::NotALearner(node))?;
         let behind = last_index.saturating_sub(progress.matched);
-        let fed = progress.matched > 0 && progress.replication != Replication::Snapshot;
-        let follows = progress.active && fed;
-        if behind > BEHIND_MAX || !follows {
+        if !progress.active || !self.keeps_up(node) {
             return Err(ChangeError::NotCaughtUp { node, behind });
         }
         Ok(())
@@ -463,5 +466,3 @@ impl From<Refused> for ChangeError {
 const CONTEXTS_KEPT: usize = 64;
 /// The maximum number of read index requests in flight.
 const READS_MAX: usize = 64;
-/// The maximum number of entries by which a learner may lag and still be promoted.
-pub(super) const BEHIND_MAX: u64 = 256;

@@ -25,8 +25,11 @@ mod codec;
 mod command;
 mod convert;
 mod ended;
+mod grace;
+mod lag;
 mod membership;
 mod open;
+mod rivals;
 mod status;
 mod storage;
 mod suspicion;
@@ -55,7 +58,10 @@ use crate::{
 
 use self::{
     backoff::Backoff,
+    grace::Grace,
+    lag::LogEnds,
     membership::Members,
+    rivals::Rivals,
     storage::TailStore,
     suspicion::Suspicion,
     validate::{Ignored, Verdict},
@@ -90,6 +96,9 @@ pub(crate) struct Consensus {
     /// The latest term with a known leader, and that leader.
     term_leader: Option<(u64, NodeId)>,
     backoff: Backoff,
+    grace: Grace,
+    rivals: Rivals,
+    log_ends: LogEnds,
     suspicion: Option<Suspicion>,
     /// The last pre-vote request of this tick that was ignored because a leader was known.
     early_pre_vote: Option<(NodeId, RaftMessage)>,
@@ -190,6 +199,9 @@ impl Consensus {
             members_floor,
             staged: None,
             term_leader: None,
+            grace: Grace::default(),
+            rivals: Rivals::default(),
+            log_ends: LogEnds::default(),
             suspicion: None,
             early_pre_vote: None,
             may_vote,
@@ -210,6 +222,7 @@ impl Consensus {
     ///
     /// The tick is ignored during a barrier, and on a non-leader that has unpersisted entries.
     pub(crate) fn tick(&mut self) {
+        self.tick_log_ends();
         let undrained = self.undrained();
         if self.is_blocked() || (undrained && self.role() != Role::Leader) {
             return;
@@ -220,6 +233,7 @@ impl Consensus {
         }
         if self.may_vote {
             self.call("tick", |raw| raw.tick());
+            self.tick_grace();
             let (raft, patience) = (&mut self.raw.raft, self.options.election_ticks as usize * 2);
             // A learner never campaigns, so it must time out its leader explicitly.
             if !raft.promotable() && raft.election_elapsed >= patience {
@@ -363,11 +377,15 @@ impl Consensus {
         self.note_pre_vote(kind, from, &message);
         self.note_late_vote(kind, &message);
         let only_commits = message.entries.is_empty();
+        let log_end = (message.log_term, message.index);
         let message = convert::incoming(kind, from, self.id, message);
         let waiting = self.raw.raft.msgs.len();
         match self.call("step", |raw| raw.step(message)) {
             Some(Ok(())) => {
                 self.note_acknowledged(kind, only_commits, waiting);
+                if kind == MessageType::MsgRequestPreVote {
+                    self.give_way(from, log_end, waiting);
+                }
                 Ok(())
             }
             Some(Err(raft::Error::StepPeerNotFound)) => Err(Rejected::Ignored(Ignored::NotAMember)),
@@ -608,6 +626,8 @@ impl Consensus {
             self.may_vote = self.has_caught_up() && term > self.opened.0;
         }
         self.settle_suspicion();
+        self.settle_rivals();
+        self.settle_grace();
     }
 
     /// Returns `true` if all entries committed by the current leader are durable locally.

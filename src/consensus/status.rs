@@ -9,7 +9,7 @@ use crate::{
     wire::{Promise, RaftMessage},
 };
 
-use super::{Consensus, Ended, Rejected, command::BEHIND_MAX};
+use super::{Consensus, Ended, Rejected};
 
 /// The Raft role of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -185,17 +185,6 @@ impl Consensus {
                 ProgressState::Replicate => Replication::Replicate,
                 ProgressState::Snapshot => Replication::Snapshot,
             },
-        })
-    }
-
-    /// Returns `true` if this leader is streaming entries to `peer`, and `peer` is nearly up to
-    /// date.
-    pub(crate) fn keeps_up(&self, peer: NodeId) -> bool {
-        self.progress(peer).is_some_and(|it| match it.replication {
-            Replication::Replicate => it.matched + BEHIND_MAX >= self.last_index(),
-            // A peer that returns with a complete log is probed until there is a new entry.
-            Replication::Probe => it.matched == self.last_index(),
-            Replication::Snapshot => false,
         })
     }
 

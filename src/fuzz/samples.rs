@@ -46,7 +46,9 @@ pub(super) fn sealed(head: &[u8], kind: u16, body: &[u8]) -> Bytes {
 
 /// Returns a valid frame header.
 pub(super) fn head() -> Bytes {
-    frame_of(Body::ReadIndex { context: [0; 16] }).encode().slice(..HEADER_BYTES)
+    frame_of(Body::ReadIndex { context: [0; 16], is_deferrable: false })
+        .encode()
+        .slice(..HEADER_BYTES)
 }
 
 pub(super) fn frame_of(body: Body) -> Frame {
@@ -67,7 +69,7 @@ pub(super) fn bodies() -> [Body; 20] {
         Body::Refused { reason: Refusal::NotAMember, known: None, promise },
         Body::Raft(message),
         Body::Forward(Forward { commands: bytes.clone(), term: 2, number: 1 }),
-        Body::ReadIndex { context: [3; 16] },
+        Body::ReadIndex { context: [3; 16], is_deferrable: false },
         Body::ReadIndexReply { context: [3; 16], index: 9, term: 2 },
         Body::SnapshotOffer { index: 9, term: 2 },
         Body::SnapshotPull { index: 9, term: 2, offset: 512 },

@@ -68,6 +68,7 @@ pub use cluster::releases::Upgrade;
 #[cfg(feature = "sim")]
 pub(crate) use reporting::basic_status::BasicStatus;
 pub use reporting::mistakes::Mistake;
+pub use reporting::readiness::NotReady;
 pub use reporting::status::{
     DiskError, DiskFault, DiskUse, Divergence, Ended, MemberEntry, Mismatch, Peer, Role, Status,
 };
@@ -101,6 +102,7 @@ use crate::{
         replication::leader::Leadership,
         replication::log::AppliedLog,
         reporting::mistakes::Mistakes,
+        reporting::readiness::Freshness,
         requests::following::Following,
         requests::pending::{PendingCommands, refuse_if},
         requests::reads::Reads,
@@ -154,6 +156,7 @@ pub struct Node {
     integrity: Integrity,
     pending: PendingCommands,
     reads: Reads,
+    freshness: Freshness,
     watches: Watches,
     #[cfg(feature = "metrics")]
     counts: reporting::counts::Counts,
@@ -181,6 +184,7 @@ impl Node {
         self.consensus.missed_ticks(self.clock.missed_ticks(now, self.config.tick_interval));
         let passed_us = self.clock.advance(now, self.config.tick_interval);
         self.clock.last_index = self.consensus.last_index();
+        self.freshness.tick(self.clock.now.mono, self.consensus.commit(), self.clock.last_index);
         self.drain.is_due = true;
         self.warn_of_stalled_write();
         self.refusals.told.clear();

@@ -26,6 +26,8 @@ pub(crate) enum Body {
     Forward(Forward),
     ReadIndex {
         context: [u8; 16],
+        /// Whether the request may wait for a round that the leader starts for another reason.
+        is_deferrable: bool,
     },
     ReadIndexReply {
         context: [u8; 16],
@@ -206,8 +208,9 @@ impl Body {
                 let (commands, term, number) = (commands.clone(), *term, *number);
                 put(out, &proto::Forward { commands, term, number });
             }
-            Self::ReadIndex { context } => {
-                put(out, &proto::ReadIndex { context: Bytes::copy_from_slice(context) });
+            &Self::ReadIndex { ref context, is_deferrable } => {
+                let context = Bytes::copy_from_slice(context);
+                put(out, &proto::ReadIndex { context, is_deferrable });
             }
             Self::ReadIndexReply { context, index, term } => put(
                 out,
@@ -299,9 +302,11 @@ impl Body {
                 let proto::Forward { commands, term, number } = parse(bytes, "forward")?;
                 Self::Forward(Forward { commands, term, number })
             }
-            5 => Self::ReadIndex {
-                context: context(&parse::<proto::ReadIndex>(bytes, "read index")?.context)?,
-            },
+            5 => {
+                let record: proto::ReadIndex = parse(bytes, "read index")?;
+                let context = context(&record.context)?;
+                Self::ReadIndex { context, is_deferrable: record.is_deferrable }
+            }
             6 => {
                 let record: proto::ReadIndexReply = parse(bytes, "read index reply")?;
                 let context = context(&record.context)?;

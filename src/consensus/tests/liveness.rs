@@ -196,6 +196,10 @@ fn l4_a_learner_that_lags_is_not_promoted() {
     for _ in 0..300 {
         cluster.propose(1, "x");
     }
+    // The entries grow old, while the learner still counts as active.
+    for _ in 0..cluster.node(1).lag_ticks_max() {
+        cluster.node(1).tick_log_ends();
+    }
     let promote = MembershipChange::Promote(id(4));
     let result = cluster.node(1).propose_change(promote, Bytes::new());
     let behind = 300;
@@ -240,6 +244,7 @@ fn l5_the_leadership_moves_and_a_transfer_that_fails_ends() {
     cluster.node(1).transfer_leader(id(2)).unwrap();
     cluster.settle();
     assert_eq!(cluster.lead(), Some(2));
+    cluster.tick_all(5);
     cluster.isolate(3);
     cluster.node(2).transfer_leader(id(3)).unwrap();
     assert!(cluster.node(2).is_transferring());

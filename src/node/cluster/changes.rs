@@ -254,7 +254,7 @@ impl Node {
             self.heard.quorum_check_since = None;
             // A new leader may not have heard from every live member yet.
             let has_begun = self.leadership.as_ref().is_some_and(|it| {
-                self.clock.tick - it.since_tick <= u64::from(self.config.election_ticks)
+                self.clock.tick - it.since_tick <= u64::from(self.consensus.lag_ticks_max())
             });
             return Err((!has_begun).then_some(RequestError::NoMajorityLeft { silent }));
         }

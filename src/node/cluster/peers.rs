@@ -7,10 +7,12 @@ use thiserror::Error;
 
 use crate::{
     command::{Batch, Command, CommandError},
-    config::MEMBERS_MAX,
     consensus::Rejected,
     id::{Incarnation, NodeId},
-    node::{Ended, Misuse, Node, replication::leader::Leadership, snapshot::transfer::SnapshotId},
+    node::{
+        Ended, Misuse, Node, replication::leader::Leadership, requests::rounds::RoundRequest,
+        snapshot::transfer::SnapshotId,
+    },
     wire::{
         Body, COMMAND_BYTES_MAX, FRAME_BYTES_MAX, Forward, Frame, FrameError, Hello, Pin, Promise,
         RaftMessage, Refusal, SnapshotMeta,
@@ -320,23 +322,22 @@ impl Node {
                     let _ = self.transfer_leader(to);
                 }
             }
-            Body::ReadIndex { context } => {
+            Body::ReadIndex { context, is_deferrable } => {
                 if self.leadership.is_some() {
-                    self.reads.push_remote(from, context, MEMBERS_MAX);
+                    self.reads.rounds.push_remote(from, RoundRequest { context, is_deferrable });
                 }
             }
             Body::ReadIndexReply { context, index, term } => {
                 if term == self.consensus.term() {
-                    self.reads.confirm(context, term, index);
+                    self.confirm_round(context, index);
                 }
             }
             Body::SnapshotOffer { index, term } => {
                 self.take_offer(from, SnapshotId { index, term });
             }
             Body::SnapshotPull { index, term, offset } => {
-                let (id, tick) = (SnapshotId { index, term }, self.clock.tick);
-                let chunk_bytes = self.config.limits.snapshot_chunk_bytes;
-                if let Some(chunk) = self.transfers.pull(from, id, offset, chunk_bytes, tick) {
+                let id = SnapshotId { index, term };
+                for chunk in self.transfers.pull(from, id, offset, self.clock.tick) {
                     self.send(from, Body::SnapshotChunk(chunk));
                 }
             }

@@ -92,15 +92,17 @@ impl Node {
         }
     }
 
-    /// Times out requests and read rounds, and retries membership changes that were lost with a
+    /// Times out requests, and retries membership changes that were lost with a
     /// leader.
     pub(in crate::node) fn tick_waiting(&mut self) {
         let zxid = self.namespace.zxid();
         let give_up = u64::from(self.config.limits.request_ticks_max);
         let election = u64::from(self.config.election_ticks);
-        let resend = (!self.is_leader()).then_some(election);
+        // A forwarded write takes as many round trips as a read, and a commit.
+        let answer_ticks = election + self.reads.rounds.round_ticks().min(2 * election);
+        let resend = (!self.is_leader()).then_some(answer_ticks);
         self.pending.tick(self.clock.tick, resend, give_up, zxid, &mut self.drain.outputs);
-        for waiting in self.reads.tick(self.clock.tick, election / 2 + 1, give_up) {
+        for waiting in self.reads.tick(self.clock.tick, give_up) {
             let (ticket, result) = (waiting.ticket, Err(RequestError::TimedOut));
             self.drain.outputs.push(Output::Read { ticket, zxid, result });
             waiting.session().into_iter().for_each(|session| self.unblock(session));

@@ -215,11 +215,10 @@ impl Node {
         {
             self.propose_waiting();
         }
-        if self.reads.wants_round() && self.consensus.committed_in_term() {
-            let nonce = self.identity.own.boot.nonce;
-            let context = self.reads.begin_round(nonce, self.consensus.term(), self.clock.tick);
-            if self.consensus.read_index(context).is_err() {
-                self.reads.abandon_round();
+        if self.consensus.committed_in_term() {
+            if let Some(request) = self.begin_round() {
+                // If Raft refuses the round, a later one confirms it.
+                let _ = self.consensus.read_index(request.context);
             }
         }
         self.check_consensus();

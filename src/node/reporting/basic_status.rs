@@ -39,12 +39,6 @@ impl Node {
         }
     }
 
-    /// Returns `true` if this node is a member of a bootstrapped cluster.
-    #[cfg(feature = "tcp")]
-    pub(crate) fn belongs(&self) -> bool {
-        self.identity.takes_part() && self.membership.members.contains_key(&self.config.id)
-    }
-
     /// Returns the durably pinned incarnations, including this member's own.
     pub(crate) fn pins(&self) -> impl Iterator<Item = (NodeId, Incarnation)> + '_ {
         self.identity.durable()

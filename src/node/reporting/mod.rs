@@ -5,5 +5,6 @@ pub(super) mod basic_status;
 #[cfg(feature = "metrics")]
 pub(super) mod counts;
 pub(super) mod mistakes;
+pub(super) mod readiness;
 pub(super) mod status;
 pub(super) mod waiting;

@@ -8,7 +8,11 @@ use crate::{
     command::CommandError,
     config::Limits,
     id::{Boot, Incarnation, Lineage, NodeId, StoreId, Zxid},
-    node::{Mistake, Node, cluster::releases::Upgrade, reporting::waiting::Waiting},
+    node::{
+        Mistake, Node,
+        cluster::releases::Upgrade,
+        reporting::{readiness::Lag, waiting::Waiting},
+    },
     release::Release,
 };
 
@@ -85,7 +89,7 @@ pub struct Status {
     /// A hash of the replicated state. It is equal on members that have applied the same entries.
     pub digest: u64,
     /// On the leader, the peers that are in sync: they have responded within an election timeout,
-    /// and lack at most the newest entries.
+    /// and lack no entry that is older than three election timeouts.
     pub synced: BTreeSet<NodeId>,
     /// The disk usage, as reported by the driver.
     pub disk: DiskUse,
@@ -97,6 +101,7 @@ pub struct Status {
     pub release: Release,
     /// The pending upgrade, if this member runs a later release than `release`.
     pub upgrade: Option<Upgrade>,
+    pub(crate) lag: Option<Lag>,
 }
 
 /// The state of the connection to another member.
@@ -378,21 +383,6 @@ fn start_with(needs: Option<Release>) -> String {
 impl Node {
     /// Returns the status of this member and its cluster.
     pub fn status(&self) -> Status {
-        let waiting = match self.identity.waiting() {
-            _ if self.disk_hangs() && self.disk.is_out_of_space() => Some(Waiting::DiskFull),
-            _ if self.disk_hangs() => Some(Waiting::Disk),
-            _ if self.is_quarantined() => Some(Waiting::GoodState),
-            _ if self.membership.members.is_empty() => {
-                Some(self.consensus.leader().map_or(Waiting::Admission, Waiting::Tree))
-            }
-            Some(Waiting::CatchUp) if self.is_stuck() => Some(Waiting::CutTail),
-            waiting => self
-                .waits_to_join_restored()
-                .or_else(|| self.waits_for_existing_cluster())
-                .or(waiting)
-                .or_else(|| self.waits_for_voters())
-                .or_else(|| self.waits_to_serve()),
-        };
         let unrelated = self.unrelated_peers().map(|(id, _)| id);
         let (znodes, ephemerals) = self.namespace.znodes();
         let counters = self.consensus.counters().iter();
@@ -415,9 +405,8 @@ impl Node {
             mistakes: self.mistakes(),
             members: self.membership.members.clone(),
             peers: self.peers.clone(),
-            belongs: self.identity.takes_part()
-                && self.membership.members.contains_key(&self.config.id),
-            waiting,
+            belongs: self.belongs(),
+            waiting: self.waiting(),
             strangers: self.founding.strangers.iter().copied().chain(unrelated).collect(),
             ended: self.ended.clone(),
             divergence: self.integrity.divergence(),
@@ -436,6 +425,30 @@ impl Node {
             limits: self.namespace.parameters().limits(&self.config.limits),
             release: self.namespace.release(),
             upgrade: self.upgrade(),
+            lag: self.lag(),
+        }
+    }
+
+    /// Returns `true` if this node is a member of a bootstrapped cluster.
+    pub(crate) fn belongs(&self) -> bool {
+        self.identity.takes_part() && self.membership.members.contains_key(&self.config.id)
+    }
+
+    pub(in crate::node) fn waiting(&self) -> Option<Waiting> {
+        match self.identity.waiting() {
+            _ if self.disk_hangs() && self.disk.is_out_of_space() => Some(Waiting::DiskFull),
+            _ if self.disk_hangs() => Some(Waiting::Disk),
+            _ if self.is_quarantined() => Some(Waiting::GoodState),
+            _ if self.membership.members.is_empty() => {
+                Some(self.consensus.leader().map_or(Waiting::Admission, Waiting::Tree))
+            }
+            Some(Waiting::CatchUp) if self.is_stuck() => Some(Waiting::CutTail),
+            waiting => self
+                .waits_to_join_restored()
+                .or_else(|| self.waits_for_existing_cluster())
+                .or(waiting)
+                .or_else(|| self.waits_for_voters())
+                .or_else(|| self.waits_to_serve()),
         }
     }
 

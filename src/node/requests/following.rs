@@ -8,7 +8,7 @@ use crate::{
     node::{
         Node, SubmitError,
         replication::leader::{Leadership, fitting},
-        requests::{pending::outbox::Outbox, replay::ReplayWindows},
+        requests::{pending::outbox::Outbox, replay::ReplayWindows, rounds::RoundRequest},
     },
     wire::{Body, Forward},
 };
@@ -44,7 +44,7 @@ impl Node {
         }
         self.following.has_resigned = self.leadership.is_some() && term == self.following.term;
         (self.following.leader, self.following.term) = (leader, term);
-        self.reads.abandon_round();
+        self.reads.rounds.repeat();
         self.leadership = None;
         if leader == Some(self.config.id) {
             let has_deadlines = self.namespace.has_deadlines();
@@ -53,7 +53,7 @@ impl Node {
             // Store ids must be proposed before any other command.
             self.pin_members();
         } else {
-            self.reads.drop_remote();
+            self.reads.rounds.drop_remote();
         }
         if leader.is_some() {
             self.pending.leader_changed();
@@ -105,10 +105,8 @@ impl Node {
                 self.send_forward(leader, number, command);
             }
         }
-        if self.reads.wants_round() {
-            let nonce = self.identity.own.boot.nonce;
-            let context = self.reads.begin_round(nonce, self.consensus.term(), self.clock.tick);
-            self.send(leader, Body::ReadIndex { context });
+        if let Some(RoundRequest { context, is_deferrable }) = self.begin_round() {
+            self.send(leader, Body::ReadIndex { context, is_deferrable });
         }
     }
 
@@ -125,7 +123,7 @@ impl Node {
     pub(in crate::node) fn repeat_to_leader(&mut self) {
         self.pending.resend_all();
         self.repeat_change();
-        self.reads.abandon_round();
+        self.reads.rounds.repeat();
     }
 
     fn send_forward(&mut self, leader: NodeId, number: u64, commands: Bytes) {

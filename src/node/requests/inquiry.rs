@@ -1,6 +1,9 @@
 //! The encoding of a member's status and image for remote clients.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -10,11 +13,12 @@ use crate::{
     id::{Boot, Incarnation, Lineage, NodeId, StoreId, Zxid},
     node::{
         DiskUse, Divergence, Image, MemberEntry, Mismatch, Node, Peer, Role, Status, Upgrade,
-        Waiting,
+        Waiting, reporting::readiness::Lag,
     },
     proto,
     release::Release,
     request::{AdminRequest, Chunks, SubmitError},
+    time::as_micros,
 };
 
 impl Node {
@@ -118,6 +122,8 @@ fn to_record(it: Status) -> proto::StatusRecord {
         upgrade: it.upgrade.as_ref().map_or(0, |it| it.to.to_u32()),
         held_back_by: it.upgrade.map_or(Vec::new(), |it| numbers(&it.held_back_by)),
         peers: peers.collect(),
+        lag_entries: it.lag.map(|lag| lag.entries),
+        lag_limit_ms: it.lag.map_or(0, |lag| as_micros(lag.limit) / 1_000),
     }
 }
 
@@ -187,6 +193,9 @@ fn from_record(it: proto::StatusRecord) -> Option<Status> {
         release: Release::from_u32(it.release)?,
         upgrade: Release::from_u32(it.upgrade)
             .map(|to| Upgrade { to, held_back_by: nodes(&it.held_back_by) }),
+        lag: it
+            .lag_entries
+            .map(|entries| Lag { entries, limit: Duration::from_millis(it.lag_limit_ms) }),
     })
 }
 

@@ -10,5 +10,6 @@ pub(super) mod pending;
 pub(super) mod rate;
 pub(super) mod reads;
 pub(super) mod replay;
+pub(super) mod rounds;
 pub(super) mod submit;
 pub(super) mod watches;

@@ -1,17 +1,20 @@
 //! Reads that are waiting for their session's writes, for a read round, or for entries to be
 //! applied.
-//!
-//! A read round is a batch of linearizable reads that share one read index request. At most one
-//! round is in flight while the next is forming. A read joins only a round whose request has not
-//! been sent, so it cannot miss a write that was acknowledged before it (docs/design/requests.md,
-//! "Linearizable reads").
 
-use std::collections::{BTreeMap, VecDeque};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    mem,
+};
 
 use crate::{
-    id::{NodeId, SessionId, Zxid},
+    id::{SessionId, Zxid},
     mutant::Mutant,
+    node::{
+        Node,
+        requests::rounds::{Context, ReadRounds, RoundRequest},
+    },
     request::{Consistency, Read, ReadOp, Ticket},
+    wire::Body,
 };
 
 /// A read that has not been answered yet.
@@ -40,34 +43,55 @@ impl PendingRead {
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Reads {
     /// Per session, the reads that are waiting for its earlier writes or reads.
     blocked: BTreeMap<SessionId, VecDeque<PendingRead>>,
     /// Per session, the number of unblocked reads, and whether they are linearizable.
     running: BTreeMap<SessionId, (usize, bool)>,
-    forming: Vec<PendingRead>,
-    /// Read index requests from followers, if this member is the leader.
-    forming_remote: Vec<(NodeId, [u8; 16])>,
-    out: Option<Round>,
+    pub(in crate::node) rounds: ReadRounds,
     at_index: BTreeMap<u64, Vec<PendingRead>>,
     at_zxid: BTreeMap<Zxid, Vec<PendingRead>>,
     ready: Vec<PendingRead>,
     count: usize,
-    next_round: u64,
 }
 
-/// A read round whose request has been sent.
-#[derive(Debug)]
-struct Round {
-    context: [u8; 16],
-    term: u64,
-    tick: u64,
-    reads: Vec<PendingRead>,
-    remote: Vec<(NodeId, [u8; 16])>,
+impl Node {
+    /// Begins a read round if one is due.
+    pub(in crate::node) fn begin_round(&mut self) -> Option<RoundRequest> {
+        let needs_confirmation = self.freshness.needs_confirmation(self.clock.now.mono);
+        self.reads.rounds.begin(&self.clock, needs_confirmation)
+    }
+
+    /// Handles the read index of a round. Its reads then wait for `index` to be applied.
+    pub(in crate::node) fn confirm_round(&mut self, context: Context, index: u64) {
+        let Some(confirmed) = self.reads.rounds.confirm(context, self.clock.tick) else {
+            return;
+        };
+        self.freshness.confirmed(index, confirmed.began);
+        if !confirmed.reads.is_empty() {
+            self.reads.at_index.entry(index).or_default().extend(confirmed.reads);
+        }
+        let term = self.consensus.term();
+        for (follower, context) in confirmed.remote {
+            self.send(follower, Body::ReadIndexReply { context, index, term });
+        }
+    }
 }
 
 impl Reads {
+    pub(in crate::node) fn new(rounds: ReadRounds) -> Self {
+        Self {
+            blocked: BTreeMap::new(),
+            running: BTreeMap::new(),
+            rounds,
+            at_index: BTreeMap::new(),
+            at_zxid: BTreeMap::new(),
+            ready: Vec::new(),
+            count: 0,
+        }
+    }
+
     pub(crate) fn push(
         &mut self,
         ticket: Ticket,
@@ -105,80 +129,15 @@ impl Reads {
         }
     }
 
-    /// Adds a follower's read index request to the leader's next round.
-    pub(crate) fn push_remote(&mut self, from: NodeId, context: [u8; 16], max: usize) {
-        self.forming_remote.retain(|&(node, _)| node != from);
-        if self.forming_remote.len() < max {
-            self.forming_remote.push((from, context));
-        }
-    }
-
-    /// Returns whether a round should start: none is in flight, and reads are waiting.
-    pub(crate) fn wants_round(&self) -> bool {
-        self.out.is_none() && !(self.forming.is_empty() && self.forming_remote.is_empty())
-    }
-
-    /// Closes the forming round to further reads, and returns its unique context.
-    pub(crate) fn begin_round(&mut self, boot_nonce: u64, term: u64, tick: u64) -> [u8; 16] {
-        self.next_round += u64::from(!Mutant::ContextReused.active());
-        let mut context = [0; 16];
-        context[..8].copy_from_slice(&boot_nonce.to_le_bytes());
-        context[8..].copy_from_slice(&self.next_round.to_le_bytes());
-        let reads = std::mem::take(&mut self.forming);
-        let remote = std::mem::take(&mut self.forming_remote);
-        self.out = Some(Round { context, term, tick, reads, remote });
-        context
-    }
-
-    /// Confirms the round, whose reads then wait for `index` to be applied. Returns the followers
-    /// to respond to.
-    pub(crate) fn confirm(
-        &mut self,
-        context: [u8; 16],
-        term: u64,
-        index: u64,
-    ) -> Vec<(NodeId, [u8; 16])> {
-        match self.out.take_if(|round| round.context == context && round.term == term) {
-            Some(round) => {
-                self.at_index.entry(index).or_default().extend(round.reads);
-                round.remote
-            }
-            None => Vec::new(),
-        }
-    }
-
-    /// Abandons the round in flight. Its reads join the next round, which has a new context.
-    pub(crate) fn abandon_round(&mut self) {
-        if let Some(round) = self.out.take() {
-            let joined = std::mem::replace(&mut self.forming, round.reads);
-            self.forming.extend(joined);
-        }
-    }
-
-    /// Drops the requests of followers after losing leadership. They retry with the next leader.
-    pub(crate) fn drop_remote(&mut self) {
-        self.forming_remote.clear();
-        if let Some(round) = &mut self.out {
-            round.remote.clear();
-        }
-    }
-
-    /// Abandons a round that has timed out, and returns the reads that have timed out.
-    pub(crate) fn tick(
-        &mut self,
-        tick: u64,
-        round_ticks: u64,
-        give_up_ticks: u64,
-    ) -> Vec<PendingRead> {
-        if self.out.as_ref().is_some_and(|round| tick - round.tick >= round_ticks) {
-            self.abandon_round();
-        }
+    /// Removes and returns the reads that have timed out.
+    pub(crate) fn tick(&mut self, tick: u64, give_up_ticks: u64) -> Vec<PendingRead> {
+        self.rounds.tick(tick);
         let mut late = Vec::new();
         let keep = |waiting: &PendingRead| tick - waiting.tick < give_up_ticks;
         let mut sweep = |queue: &mut Vec<PendingRead>| {
             late.extend(extract(queue, |waiting| !keep(waiting)));
         };
-        sweep(&mut self.forming);
+        self.rounds.reads_mut().for_each(&mut sweep);
         self.at_index.values_mut().for_each(&mut sweep);
         self.at_zxid.values_mut().for_each(&mut sweep);
         self.at_index.retain(|_, queue| !queue.is_empty());
@@ -199,7 +158,7 @@ impl Reads {
 
     /// Removes and returns the reads that the current tree can satisfy.
     pub(crate) fn take_ready(&mut self, applied: u64, zxid: Zxid) -> Vec<PendingRead> {
-        let mut ready = std::mem::take(&mut self.ready);
+        let mut ready = mem::take(&mut self.ready);
         let early = Mutant::ReadBeforeApplied.active();
         let due = |index: u64| index <= applied || early;
         while let Some(first) = self.at_index.first_entry().filter(|it| due(*it.key())) {
@@ -223,14 +182,13 @@ impl Reads {
     }
 
     pub(crate) fn drain_all(&mut self) -> Vec<PendingRead> {
-        self.abandon_round();
-        let this = std::mem::take(self);
-        self.next_round = this.next_round;
-        let mut all = this.forming;
-        all.extend(this.ready);
-        all.extend(this.at_index.into_values().flatten());
-        all.extend(this.at_zxid.into_values().flatten());
-        all.extend(this.blocked.into_values().flatten());
+        let mut all: Vec<PendingRead> = self.rounds.reads_mut().flat_map(mem::take).collect();
+        all.append(&mut self.ready);
+        all.extend(mem::take(&mut self.at_index).into_values().flatten());
+        all.extend(mem::take(&mut self.at_zxid).into_values().flatten());
+        all.extend(mem::take(&mut self.blocked).into_values().flatten());
+        self.running.clear();
+        self.count = 0;
         all
     }
 
@@ -273,10 +231,7 @@ impl Reads {
                 self.ready.push(waiting);
             }
             Consistency::AtLeast(zxid) => self.at_zxid.entry(zxid).or_default().push(waiting),
-            Consistency::Linearizable => match &mut self.out {
-                Some(round) if Mutant::ReadJoinsRound.active() => round.reads.push(waiting),
-                _ => self.forming.push(waiting),
-            },
+            Consistency::Linearizable => self.rounds.push(waiting),
         }
     }
 
@@ -296,7 +251,7 @@ impl Reads {
 
 /// Removes and returns the matching reads, in order. `Vec::extract_if` is newer than our MSRV.
 fn extract(queue: &mut Vec<PendingRead>, take: impl Fn(&PendingRead) -> bool) -> Vec<PendingRead> {
-    let (taken, kept) = std::mem::take(queue).into_iter().partition(take);
+    let (taken, kept) = mem::take(queue).into_iter().partition(take);
     *queue = kept;
     taken
 }

@@ -48,6 +48,7 @@ pub(in crate::node) struct Disk {
 #[derive(Debug)]
 struct InFlightWrite {
     number: u64,
+    /// The tick at which it was issued, or at which the write before it completed.
     tick: u64,
     /// The size of its entries.
     bytes: usize,
@@ -101,7 +102,7 @@ impl Disk {
     pub(in crate::node) fn hand_out(&mut self, tick: u64) -> Option<(Write, Token)> {
         let (write, effects) = self.held.take()?;
         debug_assert!(
-            self.out.back().is_none_or(|last| last.number == self.last_number && last.tick <= tick),
+            self.out.back().is_none_or(|last| last.number == self.last_number),
             "writes in flight are ordered oldest first"
         );
         self.last_number += 1;
@@ -113,18 +114,22 @@ impl Disk {
     }
 
     /// Consumes a token, and returns the effects of its write.
-    pub(in crate::node) fn redeem(&mut self, token: Token) -> Result<Effects, Misuse> {
+    pub(in crate::node) fn redeem(&mut self, token: Token, tick: u64) -> Result<Effects, Misuse> {
         let ours = (token.node, token.boot) == self.owner;
-        let is_its = |out: &InFlightWrite| ours && out.number == token.number;
-        if self.out.iter().skip(1).any(is_its) {
+        let first = self.out.front().map(|out| out.number).filter(|_| ours);
+        if first.is_some_and(|first| (first + 1..=self.last_number).contains(&token.number)) {
             // Earlier writes may not be durable, so the token is dropped, which stops the node.
             return Err(Misuse::ForeignToken);
         }
-        let matches = self.out.front().is_some_and(is_its);
+        let matches = first == Some(token.number);
         if ours {
             token.spend();
         }
         let oldest = if matches { self.out.pop_front() } else { None };
+        if let Some(next) = self.out.front_mut().filter(|_| matches) {
+            // Time in the queue does not show that the disk has stalled.
+            next.tick = tick;
+        }
         self.blocked = None;
         oldest.map(|out| out.effects).ok_or(Misuse::ForeignToken)
     }
@@ -207,7 +212,7 @@ impl Disk {
         self.out.iter().any(|out| out.effects.own_snapshot)
     }
 
-    /// Returns the number of ticks for which the oldest write has been in flight.
+    /// Returns the number of ticks for which the disk has been working on the oldest write.
     pub(in crate::node) fn waited(&self, tick: u64) -> u64 {
         self.out.front().map_or(0, |out| tick - out.tick)
     }
@@ -215,7 +220,8 @@ impl Disk {
 
 /// The log space reserved for terms and votes on a full disk.
 const RESERVED_LOG_BYTES: u64 = 16 << 10;
-/// The maximum number of writes in flight. A leader stops proposing long before it is reached.
-const WRITES_IN_FLIGHT_MAX: usize = 64;
+/// The maximum number of writes in flight. A leader stops proposing long before it is reached,
+/// and by default sends a follower with a slow disk fewer messages than this.
+const WRITES_IN_FLIGHT_MAX: usize = 2_048;
 /// The number of writes in flight at which a leader stops proposing.
 const PROPOSALS_AHEAD: usize = 2;

@@ -67,6 +67,7 @@ impl Node {
         let writes_out = self.disk.writes_out();
         let raft = self.drain_consensus(ahead);
         let went_ahead = self.disk.writes_out() > writes_out;
+        self.freshness.applied(self.log.applied);
         self.answer_reads();
         if !self.is_out() {
             self.watches.catch_up(&self.namespace, &mut self.drain.outputs);
@@ -121,7 +122,7 @@ impl Node {
     /// If it belongs to a later write, the node stops as if the token had been dropped.
     #[doc(alias("advance", "on_persist_ready"))]
     pub fn confirm(&mut self, token: Token) -> Result<(), Misuse> {
-        let effects = self.disk.redeem(token)?;
+        let effects = self.disk.redeem(token, self.clock.tick)?;
         if effects.raft && self.ended.is_none() {
             let acknowledged = self.consensus.persisted();
             if !self.is_quarantined() {
@@ -149,7 +150,7 @@ impl Node {
     /// The node stops: it no longer votes or acknowledges entries, and every pending request fails
     /// with `Unknown`. The tokens of later writes become invalid.
     pub fn failed(&mut self, token: Token, why: impl Into<DiskError>) {
-        if self.disk.redeem(token).is_ok() {
+        if self.disk.redeem(token, self.clock.tick).is_ok() {
             self.disk.forget_writes();
             self.end_with_disk(why.into());
         }
@@ -254,10 +255,7 @@ impl Node {
         }
         self.apply_all(batch.committed);
         for (context, index) in batch.reads {
-            let term = self.consensus.term();
-            for (node, context) in self.reads.confirm(context, term, index) {
-                self.send(node, Body::ReadIndexReply { context, index, term });
-            }
+            self.confirm_round(context, index);
         }
         self.check_consensus();
         batch.write

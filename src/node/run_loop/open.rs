@@ -27,6 +27,8 @@ use crate::{
         },
         replication::log::AppliedLog,
         reporting::mistakes::Mistakes,
+        reporting::readiness::Freshness,
+        requests::rounds::ReadRounds,
         requests::{
             following::Following, pending::PendingCommands, reads::Reads, watches::Watches,
         },
@@ -205,7 +207,8 @@ impl Node {
             transfers: Transfers::default(),
             integrity: Integrity::new(digests, identity.diverged_at()),
             pending: PendingCommands::default(),
-            reads: Reads::default(),
+            reads: Reads::new(ReadRounds::new(&config, identity.own.boot.nonce)),
+            freshness: Freshness::new(&config),
             watches: Watches::default(),
             #[cfg(feature = "metrics")]
             counts: crate::node::reporting::counts::Counts::default(),

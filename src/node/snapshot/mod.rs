@@ -1,6 +1,8 @@
 //! Taking, transferring and installing snapshots.
 
+pub(super) mod incoming;
 pub(super) mod install;
+pub(super) mod outgoing;
 mod pace;
 pub(super) mod snapshots;
 pub(super) mod transfer;

@@ -11,8 +11,10 @@ use crate::{
         Ended, Node, StepError,
         run_loop::ready::SnapshotWrite,
         snapshot::{
+            incoming::{Incoming, Received},
+            outgoing::Outgoing,
             pace::Pace,
-            transfer::{Incoming, Local, Outgoing, Received, SnapshotId, Source, take_if},
+            transfer::{Local, SnapshotId, Source, take_if},
         },
     },
     wire::{Body, Chunk, SnapshotMeta},
@@ -176,8 +178,7 @@ impl Node {
             }
             None if meta.index == self.log.applied => {
                 let id = SnapshotId { index: meta.index, term: meta.term };
-                let chunk_bytes = self.config.limits.snapshot_chunk_bytes;
-                let outgoing = Outgoing::new(id, self.source(), chunk_bytes, tick);
+                let outgoing = Outgoing::new(id, self.source(), &self.config, tick);
                 self.drain.garbage.add(self.transfers.outgoing.insert(to, outgoing));
                 id
             }
@@ -253,14 +254,12 @@ impl Node {
         let Some(incoming) = self.transfers.incoming.as_mut() else {
             return Ok(());
         };
-        match incoming.receive(chunk, self.clock.tick) {
-            Received::Stale => {}
-            Received::More(write) => {
-                self.disk.next.snapshot.push(write);
+        match incoming.receive(chunk, self.clock.tick, &mut self.disk.next.snapshot) {
+            Received::Stale | Received::Finished => {}
+            Received::More => {
                 let pull = incoming.ask(from, self.clock.tick);
                 self.send(from, pull);
             }
-            Received::Finished(writes) => self.disk.next.snapshot.extend(writes),
             Received::Corrupt(why) => {
                 self.drop_incoming();
                 let why = format!("received a damaged snapshot: {why}");

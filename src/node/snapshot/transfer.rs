@@ -1,6 +1,6 @@
 //! Snapshots in progress: written locally, sent to a lagging member, or received from a peer.
 //!
-//! The receiver pulls a snapshot one chunk at a time, so a transfer delays no heartbeats and can be
+//! The receiver pulls a snapshot in chunks, so a transfer leaves room for heartbeats and can be
 //! resumed. The sender serves it in any Raft role and, within limits, retains the log that follows
 //! the snapshot. Raft learns of the snapshot only after the receiver has verified and durably
 //! staged all of it (docs/design/snapshots.md, "Transfer").
@@ -12,8 +12,12 @@ use bytes::Bytes;
 use crate::{
     id::{ClusterId, Lineage, NodeId, Zxid},
     namespace::{Decoder, Encoder, Frozen, Namespace},
-    node::{cluster::membership::Membership, run_loop::ready::SnapshotWrite, snapshot::pace::Pace},
-    wire::{Body, Chunk},
+    node::{
+        cluster::membership::Membership,
+        run_loop::ready::SnapshotWrite,
+        snapshot::{incoming::Incoming, outgoing::Outgoing, pace::Pace},
+    },
+    wire::Chunk,
 };
 
 /// The index and term of the last entry that a snapshot covers.
@@ -21,21 +25,6 @@ use crate::{
 pub(crate) struct SnapshotId {
     pub(crate) index: u64,
     pub(crate) term: u64,
-}
-
-/// A snapshot that is being sent to one peer.
-#[derive(Debug)]
-pub(crate) struct Outgoing {
-    pub(crate) id: SnapshotId,
-    source: Source,
-    stream: Stream,
-    last: Option<Chunk>,
-    /// The last tick at which a new chunk was pulled.
-    progress_tick: u64,
-    offered_tick: u64,
-    /// Whether Raft is waiting for this snapshot. The log is retained while it is, up to a
-    /// deadline. Afterwards the transfer can be resumed only if the log still starts early enough.
-    pub(crate) awaited: bool,
 }
 
 /// A snapshot that this member writes for itself.
@@ -47,40 +36,6 @@ pub(crate) struct Local {
     pub(crate) pace: Pace,
     stream: Stream,
     begun: bool,
-}
-
-/// A snapshot that this member receives.
-#[derive(Debug)]
-pub(crate) struct Incoming {
-    pub(crate) from: NodeId,
-    pub(crate) id: SnapshotId,
-    pub(crate) offset: u64,
-    pub(crate) crc: u32,
-    decoder: Option<Decoder>,
-    /// The decoded state, once the snapshot is complete.
-    pub(crate) staged: Option<Box<(Namespace, Membership)>>,
-    /// Whether the complete snapshot is durable.
-    pub(crate) durable: bool,
-    /// The tick at which the last chunk arrived, or at which the current leader was first notified
-    /// of the durable snapshot.
-    pub(crate) progress_tick: u64,
-    /// The tick of the last chunk request.
-    pub(crate) asked_tick: u64,
-    /// The leader (and its term) that offered a different snapshot and was notified of this one.
-    pub(crate) told: Option<(NodeId, u64)>,
-}
-
-/// The result of receiving a chunk.
-#[derive(Debug)]
-pub(crate) enum Received {
-    /// The chunk is not the expected one, and was ignored.
-    Stale,
-    /// The chunk must be staged, and more chunks follow.
-    More(SnapshotWrite),
-    /// This was the last chunk. Staging it completes the snapshot.
-    Finished([SnapshotWrite; 2]),
-    /// The data is not a valid snapshot, and must be discarded.
-    Corrupt(String),
 }
 
 /// A snapshot of the whole replicated state at one log index.
@@ -205,7 +160,7 @@ pub(crate) struct Source {
 
 /// A sequential encoder for one snapshot.
 #[derive(Debug)]
-struct Stream {
+pub(super) struct Stream {
     encoder: Encoder,
     next: Option<Bytes>,
     offset: u64,
@@ -213,7 +168,7 @@ struct Stream {
 }
 
 impl Source {
-    fn stream(&self, chunk_bytes: usize) -> Stream {
+    pub(super) fn stream(&self, chunk_bytes: usize) -> Stream {
         let (members, removed) = self.membership.encode();
         let mut encoder = Encoder::new(self.frozen.clone(), self.cluster, members, removed);
         let next = encoder.next_chunk(chunk_bytes);
@@ -222,8 +177,13 @@ impl Source {
 }
 
 impl Stream {
+    /// Returns the offset of the next chunk.
+    pub(super) fn offset(&self) -> u64 {
+        self.offset
+    }
+
     /// Returns the offset and bytes of the next chunk and, for the last one, the total checksum.
-    fn next(&mut self, chunk_bytes: usize) -> Option<(u64, Bytes, Option<u32>)> {
+    pub(super) fn next(&mut self, chunk_bytes: usize) -> Option<(u64, Bytes, Option<u32>)> {
         let bytes = self.next.take()?;
         self.next = self.encoder.next_chunk(chunk_bytes);
         let offset = self.offset;
@@ -231,60 +191,6 @@ impl Stream {
         self.crc = crc32c::crc32c_append(self.crc, &bytes);
         let crc = self.next.is_none().then_some(self.crc);
         Some((offset, bytes, crc))
-    }
-}
-
-impl Outgoing {
-    pub(crate) fn new(id: SnapshotId, source: Source, chunk_bytes: usize, tick: u64) -> Self {
-        let stream = source.stream(chunk_bytes);
-        let (last, awaited) = (None, true);
-        let (progress_tick, offered_tick) = (tick, tick);
-        Self { id, source, stream, last, progress_tick, offered_tick, awaited }
-    }
-
-    /// Returns the chunk at `offset`. Each call skips a bounded number of chunks to reach it, so a
-    /// distant offset needs repeated requests.
-    pub(crate) fn pull(&mut self, offset: u64, chunk_bytes: usize, tick: u64) -> Option<Chunk> {
-        if let Some(last) = self.last.as_ref().filter(|last| last.offset == offset) {
-            return Some(last.clone());
-        }
-        if offset < self.stream.offset {
-            self.stream = self.source.stream(chunk_bytes);
-        }
-        for _ in 0..SKIPPED_CHUNKS_MAX {
-            if self.stream.offset >= offset {
-                break;
-            }
-            self.stream.next(chunk_bytes)?;
-        }
-        if offset != self.stream.offset {
-            return None;
-        }
-        let (offset, bytes, crc) = self.stream.next(chunk_bytes)?;
-        self.progress_tick = tick;
-        let SnapshotId { index, term } = self.id;
-        let chunk = Chunk { index, term, offset, bytes, crc };
-        self.last = Some(chunk.clone());
-        Some(chunk)
-    }
-
-    /// Resumes this transfer when Raft requests a snapshot again.
-    pub(crate) fn resume(&mut self, tick: u64) {
-        if !self.awaited {
-            self.awaited = true;
-            self.progress_tick = tick;
-        }
-        self.offered_tick = tick;
-    }
-
-    /// Returns whether no new chunk has been pulled for `ticks_max` ticks.
-    pub(crate) fn stalls(&self, tick: u64, ticks_max: u64) -> bool {
-        tick - self.progress_tick >= ticks_max
-    }
-
-    /// Returns whether the offer, or a later message, appears to have been lost.
-    pub(crate) fn is_unanswered(&self, tick: u64, ticks_max: u64) -> bool {
-        self.awaited && tick - self.progress_tick.max(self.offered_tick) >= ticks_max
     }
 }
 
@@ -331,69 +237,6 @@ impl Local {
     }
 }
 
-impl Incoming {
-    pub(crate) fn new(from: NodeId, id: SnapshotId, cluster: ClusterId, tick: u64) -> Self {
-        Self {
-            from,
-            id,
-            offset: 0,
-            crc: 0,
-            decoder: Some(Decoder::new(cluster)),
-            staged: None,
-            durable: false,
-            progress_tick: tick,
-            asked_tick: tick,
-            told: None,
-        }
-    }
-
-    /// Verifies and decodes a chunk. This happens before Raft learns of the snapshot.
-    pub(crate) fn receive(&mut self, chunk: Chunk, tick: u64) -> Received {
-        let id = SnapshotId { index: chunk.index, term: chunk.term };
-        let is_next = id == self.id && chunk.offset == self.offset;
-        if !is_next || (chunk.bytes.is_empty() && chunk.crc.is_none()) {
-            return Received::Stale;
-        }
-        let Some(decoder) = self.decoder.as_mut() else {
-            return Received::Stale;
-        };
-        self.progress_tick = tick;
-        self.crc = crc32c::crc32c_append(self.crc, &chunk.bytes);
-        self.offset += chunk.bytes.len() as u64;
-        if let Err(error) = decoder.feed(chunk.bytes.clone()) {
-            return Received::Corrupt(error.to_string());
-        }
-        let write = SnapshotWrite::Chunk { offset: chunk.offset, bytes: chunk.bytes };
-        let Some(crc) = chunk.crc else {
-            return Received::More(write);
-        };
-        if crc != self.crc {
-            return Received::Corrupt(format!("checksum is {:08x}, expected {crc:08x}", self.crc));
-        }
-        let Some(decoder) = self.decoder.take() else {
-            return Received::Stale;
-        };
-        match decode(decoder) {
-            Ok(staged) => self.staged = Some(Box::new(staged)),
-            Err(why) => return Received::Corrupt(why),
-        }
-        Received::Finished([write, SnapshotWrite::Finish { length: self.offset, crc }])
-    }
-
-    /// Returns the request for the next chunk, to be sent to `from`.
-    pub(crate) fn ask(&mut self, from: NodeId, tick: u64) -> Body {
-        (self.from, self.asked_tick) = (from, tick);
-        let SnapshotId { index, term } = self.id;
-        Body::SnapshotPull { index, term, offset: self.offset }
-    }
-
-    /// Returns the message that reports the snapshot as durable.
-    pub(crate) fn staged_body(&self) -> Body {
-        let SnapshotId { index, term } = self.id;
-        Body::SnapshotStaged { index, term, crc: self.crc }
-    }
-}
-
 /// Finishes decoding, and returns the snapshot's state and membership.
 pub(crate) fn decode(decoder: Decoder) -> Result<(Namespace, Membership), String> {
     let (namespace, members, removed) = decoder.finish().map_err(|error| error.to_string())?;
@@ -423,17 +266,17 @@ impl Transfers {
         awaited.map(|outgoing| outgoing.id.index).min()
     }
 
-    /// Returns the requested chunk, if this member holds that snapshot for `to`.
+    /// Returns the chunks to send for a pull, if this member holds that snapshot for `to`.
     pub(crate) fn pull(
         &mut self,
         to: NodeId,
         id: SnapshotId,
         offset: u64,
-        chunk_bytes: usize,
         tick: u64,
-    ) -> Option<Chunk> {
+    ) -> Vec<Chunk> {
         let mut held = self.outgoing.get_mut(&to).into_iter().chain(self.states.get_mut(&to));
-        held.find(|it| it.id == id)?.pull(offset, chunk_bytes, tick)
+        let outgoing = held.find(|outgoing| outgoing.id == id);
+        outgoing.map_or_else(Vec::new, |outgoing| outgoing.pull(offset, tick))
     }
 }
 
@@ -449,5 +292,3 @@ pub(crate) fn take_if(
 
 /// The chunk size of an image.
 const IMAGE_CHUNK_BYTES: usize = 1 << 20;
-/// The maximum number of chunks that one pull encodes and discards to reach its offset.
-const SKIPPED_CHUNKS_MAX: usize = 256;

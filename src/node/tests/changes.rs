@@ -120,7 +120,7 @@ fn rule_14_a_voter_that_lags_is_no_majority() {
         frame.to == lags && matches!(&frame.body, Body::Raft(it) if !it.entries.is_empty())
     });
     cluster.write(leader, create("/it-lacks-this")).expect("written");
-    cluster.run(25);
+    cluster.run(35);
     let refusal = Err(RequestError::NoMajorityLeft { silent: [lags].into() });
     assert_eq!(cluster.change(leader, Request::Remove(healthy)), refusal);
     cluster.lose = Box::new(|_| false);

@@ -532,7 +532,10 @@ fn rule_2_an_idle_cluster_writes_nothing() {
     cluster.run(2_000);
     assert_eq!(cluster.nodes[&leader].status().last_index, last);
     let sent = cluster.sent.iter().map(|it| Frame::decode(it, usize::MAX).expect("ours"));
-    assert!(sent.into_iter().all(|it| matches!(it.body, Body::Raft(_) | Body::Hello(_))));
+    for frame in sent {
+        let is_round = matches!(frame.body, Body::ReadIndex { .. } | Body::ReadIndexReply { .. });
+        assert!(is_round || matches!(frame.body, Body::Raft(_) | Body::Hello(_)));
+    }
     // One change triggers one comparison, after which the cluster is idle again.
     cluster.write(leader, set("/a")).expect("written");
     cluster.run(2_000);

@@ -161,7 +161,7 @@ fn mutate(draw: &mut Random, body: &mut Body) {
                 [draw.next(4) as usize];
             *known = None;
         }
-        Body::ReadIndex { context } => context[0] = draw.next(256) as u8,
+        Body::ReadIndex { context, .. } => context[0] = draw.next(256) as u8,
         Body::DigestReport(report) => match draw.next(3) {
             0 => report.index = draw.number(report.index),
             1 => report.version = draw.next(3) as u32,

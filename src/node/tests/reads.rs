@@ -111,7 +111,7 @@ fn rule_6_contexts_are_never_used_again_over_a_restart() {
             cluster.drain(at);
             for (_, _, bytes) in &cluster.network {
                 let frame = Frame::decode(bytes, usize::MAX).expect("ours");
-                if let Body::ReadIndex { context } = frame.body {
+                if let Body::ReadIndex { context, .. } = frame.body {
                     contexts.push(context);
                 }
             }

@@ -18,7 +18,11 @@ use crate::{
     namespace::Digest,
     node::{
         Ended, Node, StepError,
-        snapshot::transfer::{Incoming, Outgoing, Received, SnapshotId, take_if},
+        snapshot::{
+            incoming::{Incoming, Received},
+            outgoing::Outgoing,
+            transfer::{SnapshotId, take_if},
+        },
         verification::{
             digests::{EntryDigest, Minority},
             integrity::{Phase, Quarantine, Replaced, Staged},
@@ -216,8 +220,7 @@ impl Node {
         );
         self.identity.set_diverged_at(minority.index);
         self.leadership = None;
-        self.reads.abandon_round();
-        self.reads.drop_remote();
+        self.reads.rounds.drop_remote();
         self.drain.messages.clear();
         self.drop_staging();
         self.drain.garbage.add(Some(mem::take(&mut self.transfers)));
@@ -261,8 +264,7 @@ impl Node {
         }
         let id = SnapshotId { index, term };
         if self.transfers.states.get(&to).is_none_or(|it| it.id != id) {
-            let chunk_bytes = self.config.limits.snapshot_chunk_bytes;
-            let outgoing = Outgoing::new(id, self.source(), chunk_bytes, self.clock.tick);
+            let outgoing = Outgoing::new(id, self.source(), &self.config, self.clock.tick);
             self.drain.garbage.add(self.transfers.states.insert(to, outgoing));
         }
         self.send(to, Body::StateOffer { index, term });
@@ -275,10 +277,11 @@ impl Node {
         let Phase::Fetch(incoming) = &mut quarantine.phase else {
             return Ok(());
         };
-        match incoming.receive(chunk, self.clock.tick) {
+        // The copy is written later, as a snapshot of this member.
+        match incoming.receive(chunk, self.clock.tick, &mut Vec::new()) {
             Received::Stale => {}
-            Received::More(_) => self.ask(false),
-            Received::Finished(_) => {
+            Received::More => self.ask(false),
+            Received::Finished => {
                 let index = incoming.id.index;
                 if let Some((namespace, membership)) = incoming.staged.take().map(|it| *it) {
                     quarantine.stage(index, namespace, &membership);

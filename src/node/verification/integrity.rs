@@ -9,7 +9,7 @@ use crate::{
     node::{
         cluster::membership::Membership,
         reporting::status::{Divergence, Mismatch},
-        snapshot::transfer::Incoming,
+        snapshot::incoming::Incoming,
         verification::digests::{Digests, Minority, majority},
     },
     wire::{Body, MARKS_MAX},

@@ -1,0 +1,52 @@
+//! Measures in ticks how far a member's log is behind the leader's (docs/design/membership.md,
+//! "Keeping a quorum").
+//!
+//! A number of entries cannot tell: a healthy member lacks those of the last round trip and commit,
+//! however many that are.
+
+use std::collections::VecDeque;
+
+use crate::id::NodeId;
+
+use super::{Consensus, Replication};
+
+/// The end of this node's log at each of the last ticks, newest first.
+#[derive(Default)]
+pub(super) struct LogEnds(VecDeque<u64>);
+
+impl Consensus {
+    pub(super) fn tick_log_ends(&mut self) {
+        let last_index = self.last_index();
+        self.log_ends.0.push_front(last_index);
+        self.log_ends.0.truncate(self.lag_ticks_max() as usize);
+    }
+
+    /// Returns `true` if this leader is replicating to `peer`, and `peer` lacks only entries that
+    /// may still be on their way.
+    pub(crate) fn keeps_up(&self, peer: NodeId) -> bool {
+        self.lag_ticks(peer).is_some()
+    }
+
+    /// Returns the ticks after which a member that lacks an entry no longer keeps up.
+    pub(crate) fn lag_ticks_max(&self) -> u32 {
+        self.options.election_ticks.saturating_mul(LAG_ELECTIONS)
+    }
+
+    /// Returns the age of the oldest entry that `peer` has not acknowledged, or `None` if it does
+    /// not keep up.
+    pub(super) fn lag_ticks(&self, peer: NodeId) -> Option<u32> {
+        let progress = self.progress(peer)?;
+        if progress.matched == 0 || progress.replication == Replication::Snapshot {
+            return None;
+        }
+        if progress.matched == self.last_index() {
+            return Some(0);
+        }
+        let ticks = self.log_ends.0.iter().position(|&end| end <= progress.matched)?;
+        u32::try_from(ticks).ok()
+    }
+}
+
+/// An acknowledgement takes a round trip and up to two commits, because the write may queue behind
+/// another. With 300 ms for each, that is less than two default election timeouts.
+const LAG_ELECTIONS: u32 = 3;

@@ -1,0 +1,62 @@
+//! Keeps voters from campaigning at the same time (docs/design/elections.md, "Split votes").
+//!
+//! raft grants every pre-vote, so voters that start within a round trip of each other all become
+//! candidates. On a long link, randomized timeouts rarely keep them that far apart.
+
+use std::collections::BTreeSet;
+
+use raft::eraftpb::MessageType;
+
+use crate::{id::NodeId, mutant::Mutant};
+
+use super::{Consensus, Role};
+
+/// The voters to which this node has given way since it last knew a leader or changed its term.
+///
+/// It gives way to each only once. A voter that can send but not receive would otherwise keep all
+/// others from campaigning.
+#[derive(Default)]
+pub(super) struct Rivals {
+    term: u64,
+    /// Invariant: each was a voter when it was added.
+    favored: BTreeSet<NodeId>,
+}
+
+impl Consensus {
+    /// Postpones this node's own campaign if it has just granted a pre-vote to `from`, whose log
+    /// ends at `log_end` (term and index). `sent_from` is the position of raft's response.
+    pub(super) fn give_way(&mut self, from: NodeId, log_end: (u64, u64), sent_from: usize) {
+        let response = self.raw.raft.msgs.get(sent_from);
+        let is_granted = response.is_some_and(|response| {
+            response.get_msg_type() == MessageType::MsgRequestPreVoteResponse && !response.reject
+        });
+        let role = self.role();
+        if !is_granted
+            || !matches!(role, Role::Follower | Role::PreCandidate)
+            || !self.raw.store().members().is_voter(from)
+            || Mutant::SplitsVotes.active()
+            || !self.rivals.favored.insert(from)
+        {
+            return;
+        }
+        // If two requests cross, both sides must pick the same winner.
+        let precedes = log_end > (self.last_term(), self.last_index()) || from < self.id;
+        if role == Role::Follower || precedes {
+            self.suspicion = None;
+            self.call("give_way", |raw| {
+                // This also forgets a silent leader, whose lease would restart with the timer.
+                let term = raw.raft.term;
+                raw.raft.become_follower(term, raft::INVALID_ID);
+            });
+        }
+        self.raw.raft.election_elapsed = 0;
+    }
+
+    /// Forgets the rivals once their election is over.
+    pub(super) fn settle_rivals(&mut self) {
+        if self.leader().is_some() || self.rivals.term != self.term() {
+            self.rivals.term = self.term();
+            self.rivals.favored.clear();
+        }
+    }
+}

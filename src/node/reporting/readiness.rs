@@ -1,0 +1,213 @@
+//! The rule for readiness (docs/design/requests.md, "Readiness").
+//!
+//! A member's own commit index says nothing about how much it has missed. It therefore asks the
+//! leader, with a read round: once it has applied the index in the response, its tree has all that
+//! was committed when the round began.
+
+use std::{collections::VecDeque, time::Duration};
+
+use thiserror::Error;
+
+use crate::{
+    config::Config,
+    mutant::Mutant,
+    node::{Ended, Node, Status, Waiting},
+};
+
+/// The reason why a member should not receive requests. See [`Status::check_ready`].
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+#[non_exhaustive]
+pub enum NotReady {
+    /// The node has stopped.
+    #[error("{0}")]
+    Ended(Ended),
+    /// The member cannot participate, for example because it has not joined or has no quorum.
+    #[error("{0}")]
+    Waiting(Waiting),
+    /// An election is in progress.
+    #[error("no leader is known: an election usually takes about a second")]
+    NoLeader,
+    /// The disk is nearly full, so the member rejects writes that grow the tree.
+    #[error("the disk is nearly full, so writes that grow the tree are rejected: free space")]
+    DiskFull,
+    /// The tree lacks writes that may be older than `limit`.
+    #[error(
+        "the member is catching up: it is {entries} entries behind the leader, and may be so by \
+         more than {limit:?}"
+    )]
+    #[non_exhaustive]
+    Lagging {
+        /// The number of entries that the member is known to lack.
+        entries: u64,
+        /// The time by which the tree of a ready member may be behind.
+        limit: Duration,
+    },
+    /// The leader has not confirmed a read of this member within `limit`, or the writes in this
+    /// member's log have not been committed for that long.
+    #[error(
+        "the leader has not confirmed a read or committed the pending writes in the last \
+         {limit:?}: if this persists, check that the members can reach each other in both \
+         directions, and that the disks of the voters have space"
+    )]
+    #[non_exhaustive]
+    Unconfirmed {
+        /// The time that a ready member may go without either.
+        limit: Duration,
+    },
+}
+
+/// A member's failure to show that it has kept up within `limit`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Lag {
+    /// The number of committed entries that it is known to lack.
+    pub(crate) entries: u64,
+    pub(crate) limit: Duration,
+}
+
+/// The evidence of how recent a member's tree is.
+#[derive(Debug)]
+pub(in crate::node) struct Freshness {
+    limit: Duration,
+    /// The tree has all that was committed at this time.
+    current_at: Option<Duration>,
+    /// The read indexes that have not been applied yet, each with the time at which its round
+    /// began. Invariant: the times are distinct, ascending, and at most `limit` apart.
+    awaited: VecDeque<(u64, Duration)>,
+    /// The commit index at the last tick.
+    commit: u64,
+    /// The last time at which the commit index had advanced or covered the whole log.
+    committed_at: Option<Duration>,
+}
+
+/// The facts on which readiness depends, which both a node and its status have.
+struct Facts<'a> {
+    ended: Option<&'a Ended>,
+    waiting: Option<Waiting>,
+    belongs: bool,
+    has_leader: bool,
+    is_disk_full: bool,
+    lag: Option<Lag>,
+}
+
+impl Status {
+    /// Checks that the member is ready: it can read and write now, and its tree is at most ten
+    /// election timeouts (5 s by default) behind the leader's.
+    ///
+    /// A member of a release before 0.4 does not measure how far it is behind.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why the member should not receive requests.
+    pub fn check_ready(&self) -> Result<(), NotReady> {
+        let facts = Facts {
+            ended: self.ended.as_ref(),
+            waiting: self.waiting.clone(),
+            belongs: self.belongs,
+            has_leader: self.leader.is_some(),
+            is_disk_full: self.disk.is_full,
+            lag: self.lag,
+        };
+        facts.check()
+    }
+}
+
+impl Node {
+    /// Like [`Status::check_ready`], without the cost of a status.
+    #[cfg(feature = "sim")]
+    #[allow(dead_code)]
+    pub(crate) fn is_ready(&self) -> bool {
+        let facts = Facts {
+            ended: self.ended.as_ref(),
+            waiting: self.waiting(),
+            belongs: self.belongs(),
+            has_leader: self.consensus.leader().is_some(),
+            is_disk_full: self.disk.usage.is_full,
+            lag: self.lag(),
+        };
+        facts.check().is_ok()
+    }
+
+    pub(in crate::node) fn lag(&self) -> Option<Lag> {
+        let lag = self.freshness.lag(self.clock.now.mono, self.log.applied);
+        lag.filter(|_| !Mutant::ReadyWhileBehind.active())
+    }
+}
+
+impl Facts<'_> {
+    fn check(self) -> Result<(), NotReady> {
+        if let Some(ended) = self.ended {
+            return Err(NotReady::Ended(ended.clone()));
+        }
+        if let Some(waiting) = self.waiting.or((!self.belongs).then_some(Waiting::Admission)) {
+            return Err(NotReady::Waiting(waiting));
+        }
+        if !self.has_leader {
+            return Err(NotReady::NoLeader);
+        }
+        if self.is_disk_full {
+            return Err(NotReady::DiskFull);
+        }
+        match self.lag {
+            None => Ok(()),
+            Some(Lag { entries: 0, limit }) => Err(NotReady::Unconfirmed { limit }),
+            Some(Lag { entries, limit }) => Err(NotReady::Lagging { entries, limit }),
+        }
+    }
+}
+
+impl Freshness {
+    pub(in crate::node) fn new(config: &Config) -> Self {
+        Self {
+            limit: config.election_timeout() * LAG_ELECTIONS,
+            current_at: None,
+            awaited: VecDeque::new(),
+            commit: 0,
+            committed_at: None,
+        }
+    }
+
+    /// Records the read index of a round that began at `began`.
+    pub(in crate::node) fn confirmed(&mut self, index: u64, began: Duration) {
+        if self.awaited.back().is_none_or(|&(_, last)| last < began) {
+            self.awaited.push_back((index, began));
+        }
+        while self.awaited.front().is_some_and(|&(_, first)| began - first > self.limit) {
+            self.awaited.pop_front();
+        }
+    }
+
+    /// Records that the tree reflects the log up to `applied`.
+    pub(in crate::node) fn applied(&mut self, applied: u64) {
+        while let Some(&(_, began)) = self.awaited.front().filter(|(index, _)| *index <= applied) {
+            self.current_at = Some(began);
+            self.awaited.pop_front();
+        }
+    }
+
+    /// Records the state of the log at a tick. Only a standstill counts against readiness, so a
+    /// backlog of writes does not.
+    pub(in crate::node) fn tick(&mut self, now: Duration, commit: u64, last_index: u64) {
+        if commit > self.commit || commit == last_index || self.committed_at.is_none() {
+            self.committed_at = Some(now);
+        }
+        self.commit = commit;
+    }
+
+    /// Returns `true` if the member is not known to be current, or soon will not be.
+    pub(in crate::node) fn needs_confirmation(&self, now: Duration) -> bool {
+        self.current_at.is_none_or(|at| now.saturating_sub(at) > self.limit / 2)
+    }
+
+    fn lag(&self, now: Duration, applied: u64) -> Option<Lag> {
+        let is_old = |at: Duration| now.saturating_sub(at) > self.limit;
+        if self.current_at.is_none_or(is_old) {
+            let index = self.awaited.back().map_or(0, |&(index, _)| index);
+            return Some(Lag { entries: index.saturating_sub(applied), limit: self.limit });
+        }
+        self.committed_at.is_some_and(is_old).then_some(Lag { entries: 0, limit: self.limit })
+    }
+}
+
+/// The time by which the tree of a ready member may be behind, in election timeouts. It covers the
+/// interval between idle rounds on both the member and the leader, two round trips and a commit.
+const LAG_ELECTIONS: u32 = 10;

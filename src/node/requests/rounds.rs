@@ -1,0 +1,208 @@
+//! Read rounds: batches of linearizable reads that share one read index request
+//! (docs/design/requests.md, "Linearizable reads").
+//!
+//! A read joins only a round whose request has not been sent, so it cannot miss a write that was
+//! acknowledged before it. The response to a round also confirms all earlier ones, because its
+//! request was sent after theirs. A retransmission is therefore just another round, and the rounds
+//! before it stay valid however long their responses take.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    mem,
+    time::Duration,
+};
+
+use crate::{
+    config::{Config, MEMBERS_MAX},
+    id::NodeId,
+    mutant::Mutant,
+    node::{requests::reads::PendingRead, run_loop::clock::Clock},
+};
+
+/// The unique id of a round: the boot nonce and the number of the round.
+pub(in crate::node) type Context = [u8; 16];
+
+#[derive(Debug)]
+pub(in crate::node) struct ReadRounds {
+    nonce: u64,
+    election_ticks: u64,
+    forming: Vec<PendingRead>,
+    /// The newest request of each follower, if this member is the leader.
+    forming_remote: BTreeMap<NodeId, Context>,
+    /// Whether a round is needed even if `forming` is empty.
+    is_due: bool,
+    /// The unconfirmed rounds. Invariant: in the order of their numbers.
+    out: VecDeque<Round>,
+    last_number: u64,
+    /// The tick at which the last round began.
+    last_tick: u64,
+    /// The ticks that the last confirmed round took, unless it was deferrable.
+    round_ticks: u64,
+}
+
+/// A round whose request has been sent.
+#[derive(Debug)]
+struct Round {
+    number: u64,
+    tick: u64,
+    began: Duration,
+    is_deferrable: bool,
+    reads: Vec<PendingRead>,
+    remote: BTreeMap<NodeId, Context>,
+}
+
+/// The request that begins a round.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::node) struct RoundRequest {
+    pub(in crate::node) context: Context,
+    /// Whether no read waits for the round, so that the leader need not start one of its own.
+    pub(in crate::node) is_deferrable: bool,
+}
+
+/// The rounds that one response has confirmed.
+#[derive(Debug)]
+pub(in crate::node) struct Confirmed {
+    /// The time at which the newest of them began, or earlier.
+    pub(in crate::node) began: Duration,
+    pub(in crate::node) reads: Vec<PendingRead>,
+    /// The followers to respond to.
+    pub(in crate::node) remote: BTreeMap<NodeId, Context>,
+}
+
+impl ReadRounds {
+    pub(in crate::node) fn new(config: &Config, nonce: u64) -> Self {
+        Self {
+            nonce,
+            election_ticks: config.election_ticks.into(),
+            forming: Vec::new(),
+            forming_remote: BTreeMap::new(),
+            is_due: false,
+            out: VecDeque::new(),
+            last_number: 0,
+            last_tick: 0,
+            round_ticks: 0,
+        }
+    }
+
+    /// Adds a read to the next round.
+    pub(in crate::node) fn push(&mut self, read: PendingRead) {
+        match self.out.back_mut() {
+            Some(round) if Mutant::ReadJoinsRound.active() => round.reads.push(read),
+            _ => self.forming.push(read),
+        }
+    }
+
+    /// Adds a follower's request to the leader's next round.
+    pub(in crate::node) fn push_remote(&mut self, from: NodeId, request: RoundRequest) {
+        if self.forming_remote.len() < MEMBERS_MAX || self.forming_remote.contains_key(&from) {
+            self.forming_remote.insert(from, request.context);
+            self.is_due |= !request.is_deferrable;
+        }
+    }
+
+    /// Makes a round due at once, because the requests in flight have probably been lost.
+    pub(in crate::node) fn repeat(&mut self) {
+        self.is_due = true;
+        // The next round does not wait for rounds that are deferrable.
+        self.out.iter_mut().for_each(|round| round.is_deferrable = true);
+    }
+
+    /// Drops the requests of followers after losing leadership. They retry with the next leader.
+    pub(in crate::node) fn drop_remote(&mut self) {
+        self.forming_remote.clear();
+        self.out.iter_mut().for_each(|round| round.remote.clear());
+    }
+
+    /// Begins a round if one is due. `needs_confirmation` says whether the member itself is waiting
+    /// for one, to become or stay ready.
+    pub(in crate::node) fn begin(
+        &mut self,
+        clock: &Clock,
+        needs_confirmation: bool,
+    ) -> Option<RoundRequest> {
+        // On a short link the round in flight ends within its tick, and waiting for it makes
+        // batches larger. On a long one, the wait would double the latency of a read.
+        let newest = self.out.back().filter(|round| !round.is_deferrable);
+        if newest.is_some_and(|round| round.tick == clock.tick) {
+            return None;
+        }
+        let idle_ticks = clock.tick - self.last_tick;
+        let is_repeat = idle_ticks >= self.repeat_ticks()
+            && (needs_confirmation || self.out.iter().any(Round::is_awaited));
+        let is_deferrable = self.forming.is_empty() && !self.is_due && !is_repeat;
+        if is_deferrable && idle_ticks < IDLE_ELECTIONS * self.election_ticks {
+            return None;
+        }
+        self.is_due = false;
+        self.last_number += u64::from(!Mutant::ContextReused.active());
+        self.last_tick = clock.tick;
+        self.out.push_back(Round {
+            number: self.last_number,
+            tick: clock.tick,
+            began: clock.now.mono,
+            is_deferrable,
+            reads: mem::take(&mut self.forming),
+            remote: mem::take(&mut self.forming_remote),
+        });
+        let context = (u128::from(self.last_number) << 64 | u128::from(self.nonce)).to_le_bytes();
+        Some(RoundRequest { context, is_deferrable })
+    }
+
+    /// Confirms the round with this context and all earlier ones. Returns `None` if none of them is
+    /// in flight.
+    pub(in crate::node) fn confirm(&mut self, context: Context, tick: u64) -> Option<Confirmed> {
+        let context = u128::from_le_bytes(context);
+        let number = (context >> 64) as u64;
+        if context as u64 != self.nonce || number > self.last_number {
+            return None;
+        }
+        let count = self.out.partition_point(|round| round.number <= number);
+        let newest = self.out.get(count.checked_sub(1)?)?;
+        if Mutant::AbandonsReadRound.active() && tick - newest.tick >= self.repeat_ticks() {
+            return None;
+        }
+        if !newest.is_deferrable {
+            self.round_ticks = tick - newest.tick;
+        }
+        let mut confirmed =
+            Confirmed { began: newest.began, reads: Vec::new(), remote: BTreeMap::new() };
+        for round in self.out.drain(..count) {
+            confirmed.reads.extend(round.reads);
+            confirmed.remote.extend(round.remote);
+        }
+        Some(confirmed)
+    }
+
+    /// Forgets old rounds for which no read is waiting. Reads time out, so this bounds the number
+    /// of rounds in flight.
+    pub(in crate::node) fn tick(&mut self, tick: u64) {
+        let ticks_max = KEPT_ELECTIONS * self.election_ticks;
+        self.out.retain(|round| !round.reads.is_empty() || tick - round.tick < ticks_max);
+    }
+
+    /// Returns the reads of each round, including the one that is forming, oldest first.
+    pub(in crate::node) fn reads_mut(&mut self) -> impl Iterator<Item = &mut Vec<PendingRead>> {
+        self.out.iter_mut().map(|round| &mut round.reads).chain([&mut self.forming])
+    }
+
+    /// Returns the ticks that a recent round took: on a follower, a round trip to the leader and
+    /// one from the leader to a quorum. No safety rule may depend on it.
+    pub(in crate::node) fn round_ticks(&self) -> u64 {
+        self.round_ticks
+    }
+
+    fn repeat_ticks(&self) -> u64 {
+        self.election_ticks / 2 + 1
+    }
+}
+
+impl Round {
+    fn is_awaited(&self) -> bool {
+        !self.reads.is_empty() || !self.remote.is_empty()
+    }
+}
+
+/// The interval between the rounds of a member without reads, in election timeouts.
+const IDLE_ELECTIONS: u64 = 2;
+/// The election timeouts for which a round without reads waits for its response.
+const KEPT_ELECTIONS: u64 = 20;

@@ -1,0 +1,154 @@
+//! The receiver's side of a snapshot transfer (docs/design/snapshots.md, "Transfer").
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::{
+    id::{ClusterId, NodeId},
+    namespace::{Decoder, Namespace},
+    node::{
+        cluster::membership::Membership,
+        run_loop::ready::SnapshotWrite,
+        snapshot::{
+            outgoing::{WINDOW_BYTES_MAX, WINDOW_CHUNKS_MAX},
+            transfer::{SnapshotId, decode},
+        },
+    },
+    wire::{Body, Chunk},
+};
+
+/// A snapshot that this member receives.
+#[derive(Debug)]
+pub(crate) struct Incoming {
+    pub(crate) from: NodeId,
+    pub(crate) id: SnapshotId,
+    pub(crate) offset: u64,
+    pub(crate) crc: u32,
+    decoder: Option<Decoder>,
+    /// The chunks that have overtaken the one at `offset`, by offset. At most a window is kept.
+    early: BTreeMap<u64, Chunk>,
+    /// The decoded state, once the snapshot is complete.
+    pub(crate) staged: Option<Box<(Namespace, Membership)>>,
+    /// Whether the complete snapshot is durable.
+    pub(crate) durable: bool,
+    /// The tick at which the last chunk arrived, or at which the current leader was first notified
+    /// of the durable snapshot.
+    pub(crate) progress_tick: u64,
+    /// The tick of the last chunk request.
+    pub(crate) asked_tick: u64,
+    /// The leader (and its term) that offered a different snapshot and was notified of this one.
+    pub(crate) told: Option<(NodeId, u64)>,
+}
+
+/// The result of receiving a chunk.
+#[derive(Debug)]
+pub(crate) enum Received {
+    /// The chunk is not the expected one, so the offset has not changed.
+    Stale,
+    /// The offset has advanced, and more chunks follow.
+    More,
+    /// The last chunk has arrived. Staging the writes completes the snapshot.
+    Finished,
+    /// The data is not a valid snapshot, and must be discarded.
+    Corrupt(String),
+}
+
+impl Incoming {
+    pub(crate) fn new(from: NodeId, id: SnapshotId, cluster: ClusterId, tick: u64) -> Self {
+        Self {
+            from,
+            id,
+            offset: 0,
+            crc: 0,
+            decoder: Some(Decoder::new(cluster)),
+            early: BTreeMap::new(),
+            staged: None,
+            durable: false,
+            progress_tick: tick,
+            asked_tick: tick,
+            told: None,
+        }
+    }
+
+    /// Verifies and decodes a chunk and the early ones that follow it, and adds them to `writes`.
+    /// This happens before Raft learns of the snapshot.
+    pub(crate) fn receive(
+        &mut self,
+        chunk: Chunk,
+        tick: u64,
+        writes: &mut Vec<SnapshotWrite>,
+    ) -> Received {
+        let id = SnapshotId { index: chunk.index, term: chunk.term };
+        let is_empty = chunk.bytes.is_empty() && chunk.crc.is_none();
+        if id != self.id || is_empty || chunk.offset < self.offset || self.decoder.is_none() {
+            return Received::Stale;
+        }
+        if chunk.offset > self.offset {
+            self.keep_early(chunk);
+            return Received::Stale;
+        }
+        self.progress_tick = tick;
+        let mut received = self.append(chunk, writes);
+        while matches!(received, Received::More) {
+            self.early = self.early.split_off(&self.offset);
+            let Some(next) = self.early.remove(&self.offset) else {
+                return received;
+            };
+            received = self.append(next, writes);
+        }
+        self.early.clear();
+        received
+    }
+
+    fn keep_early(&mut self, chunk: Chunk) {
+        let bytes: usize = self.early.values().map(|early| early.bytes.len()).sum();
+        if self.early.len() < WINDOW_CHUNKS_MAX && bytes + chunk.bytes.len() <= WINDOW_BYTES_MAX {
+            // Copied, because the frame may keep a much larger buffer of the transport alive.
+            let bytes = Bytes::copy_from_slice(&chunk.bytes);
+            self.early.insert(chunk.offset, Chunk { bytes, ..chunk });
+        }
+    }
+
+    /// Decodes the chunk at `offset`.
+    fn append(&mut self, chunk: Chunk, writes: &mut Vec<SnapshotWrite>) -> Received {
+        let Some(decoder) = self.decoder.as_mut() else {
+            return Received::Stale;
+        };
+        self.crc = crc32c::crc32c_append(self.crc, &chunk.bytes);
+        self.offset += chunk.bytes.len() as u64;
+        if let Err(error) = decoder.feed(chunk.bytes.clone()) {
+            return Received::Corrupt(error.to_string());
+        }
+        writes.push(SnapshotWrite::Chunk { offset: chunk.offset, bytes: chunk.bytes });
+        let Some(crc) = chunk.crc else {
+            return Received::More;
+        };
+        if crc != self.crc {
+            return Received::Corrupt(format!("checksum is {:08x}, expected {crc:08x}", self.crc));
+        }
+        let Some(decoder) = self.decoder.take() else {
+            return Received::Stale;
+        };
+        match decode(decoder) {
+            Ok(staged) => self.staged = Some(Box::new(staged)),
+            Err(why) => return Received::Corrupt(why),
+        }
+        writes.push(SnapshotWrite::Finish { length: self.offset, crc });
+        Received::Finished
+    }
+
+    /// Returns the request for the next chunk, to be sent to `from`.
+    pub(crate) fn ask(&mut self, from: NodeId, tick: u64) -> Body {
+        self.from = from;
+        self.asked_tick = tick;
+        let SnapshotId { index, term } = self.id;
+        Body::SnapshotPull { index, term, offset: self.offset }
+    }
+
+    /// Returns the message that reports the snapshot as durable.
+    pub(crate) fn staged_body(&self) -> Body {
+        let SnapshotId { index, term } = self.id;
+        Body::SnapshotStaged { index, term, crc: self.crc }
+    }
+}

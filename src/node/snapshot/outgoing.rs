@@ -1,0 +1,182 @@
+//! The sender's side of a snapshot transfer (docs/design/snapshots.md, "Transfer").
+//!
+//! The receiver pulls the offset that it needs next, which acknowledges all bytes before it. The
+//! sender keeps a window of chunks in flight beyond that offset. A repeated pull means that a chunk
+//! was lost.
+
+use std::collections::VecDeque;
+
+use crate::{
+    config::Config,
+    node::snapshot::transfer::{SnapshotId, Source, Stream},
+    wire::Chunk,
+};
+
+/// A snapshot that is being sent to one peer.
+#[derive(Debug)]
+pub(crate) struct Outgoing {
+    pub(crate) id: SnapshotId,
+    source: Source,
+    stream: Stream,
+    chunk_bytes: usize,
+    election_ticks: u64,
+    /// The offset of the last pull that was served.
+    pulled: Option<u64>,
+    /// The encoded chunks from `pulled` on. Invariant: they are contiguous, and end at the offset
+    /// of `stream`.
+    chunks: VecDeque<Chunk>,
+    /// How many of `chunks` have been sent since the last loss.
+    in_flight: usize,
+    window: Window,
+    /// The last tick at which a new offset was pulled.
+    progress_tick: u64,
+    offered_tick: u64,
+    /// Whether Raft is waiting for this snapshot. The log is retained while it is, up to a
+    /// deadline. Afterwards the transfer can be resumed only if the log still starts early enough.
+    pub(crate) awaited: bool,
+}
+
+/// The number of chunks that may be in flight. It is adapted once per round trip.
+#[derive(Debug)]
+struct Window {
+    chunks: usize,
+    /// The offset of the chunk whose round trip is being timed, and the tick at which it was sent.
+    timed: Option<(u64, u64)>,
+}
+
+impl Outgoing {
+    pub(crate) fn new(id: SnapshotId, source: Source, config: &Config, tick: u64) -> Self {
+        let chunk_bytes = config.limits.snapshot_chunk_bytes;
+        Self {
+            id,
+            stream: source.stream(chunk_bytes),
+            source,
+            chunk_bytes,
+            election_ticks: config.election_ticks.into(),
+            pulled: None,
+            chunks: VecDeque::new(),
+            in_flight: 0,
+            window: Window::new(),
+            progress_tick: tick,
+            offered_tick: tick,
+            awaited: true,
+        }
+    }
+
+    /// Handles a pull, and returns the chunks to send.
+    pub(crate) fn pull(&mut self, offset: u64, tick: u64) -> Vec<Chunk> {
+        if self.pulled.is_some_and(|pulled| offset <= pulled) {
+            // A lower offset is an overtaken pull, unless the receiver has started over.
+            let is_overtaken = self.pulled != Some(offset)
+                && offset > 0
+                && tick - self.progress_tick < self.election_ticks / 2;
+            if is_overtaken {
+                return Vec::new();
+            }
+            self.in_flight = 0;
+            self.window = Window::new();
+        }
+        if !self.seek(offset) {
+            return Vec::new();
+        }
+        if self.pulled.replace(offset) != Some(offset) {
+            self.progress_tick = tick;
+        }
+        let chunks_max = (WINDOW_BYTES_MAX / self.chunk_bytes).min(WINDOW_CHUNKS_MAX);
+        self.window.acknowledged(offset, tick, self.election_ticks, chunks_max);
+        let mut burst = Vec::new();
+        while self.in_flight < self.window.chunks && burst.len() < BURST_CHUNKS_MAX {
+            if self.in_flight == self.chunks.len() && !self.encode_next() {
+                break;
+            }
+            let chunk = self.chunks[self.in_flight].clone();
+            self.in_flight += 1;
+            self.window.timed.get_or_insert((chunk.offset, tick));
+            burst.push(chunk);
+        }
+        burst
+    }
+
+    /// Resumes this transfer when Raft requests a snapshot again.
+    pub(crate) fn resume(&mut self, tick: u64) {
+        if !self.awaited {
+            self.awaited = true;
+            self.progress_tick = tick;
+        }
+        self.offered_tick = tick;
+    }
+
+    /// Returns whether no new chunk has been pulled for `ticks_max` ticks.
+    pub(crate) fn stalls(&self, tick: u64, ticks_max: u64) -> bool {
+        tick - self.progress_tick >= ticks_max
+    }
+
+    /// Returns whether the offer, or a later message, appears to have been lost.
+    pub(crate) fn is_unanswered(&self, tick: u64, ticks_max: u64) -> bool {
+        self.awaited && tick - self.progress_tick.max(self.offered_tick) >= ticks_max
+    }
+
+    /// Makes the chunk at `offset` the first one, and returns whether that has succeeded. Each call
+    /// skips a bounded number of chunks, so a distant offset needs repeated pulls.
+    fn seek(&mut self, offset: u64) -> bool {
+        if offset < self.first_offset() {
+            self.stream = self.source.stream(self.chunk_bytes);
+            self.chunks.clear();
+        }
+        let acknowledged = self.chunks.partition_point(|chunk| chunk.offset < offset);
+        self.chunks.drain(..acknowledged);
+        self.in_flight = self.in_flight.saturating_sub(acknowledged).min(self.chunks.len());
+        for _ in 0..SKIPPED_CHUNKS_MAX {
+            if self.stream.offset() >= offset || self.stream.next(self.chunk_bytes).is_none() {
+                break;
+            }
+        }
+        self.first_offset() == offset
+    }
+
+    fn first_offset(&self) -> u64 {
+        self.chunks.front().map_or(self.stream.offset(), |chunk| chunk.offset)
+    }
+
+    /// Encodes one more chunk. Returns `false` at the end of the snapshot.
+    fn encode_next(&mut self) -> bool {
+        let SnapshotId { index, term } = self.id;
+        let Some((offset, bytes, crc)) = self.stream.next(self.chunk_bytes) else {
+            return false;
+        };
+        self.chunks.push_back(Chunk { index, term, offset, bytes, crc });
+        true
+    }
+}
+
+impl Window {
+    fn new() -> Self {
+        Self { chunks: WINDOW_CHUNKS_MIN, timed: None }
+    }
+
+    /// Adapts the window if the timed chunk lies before `offset`.
+    fn acknowledged(&mut self, offset: u64, tick: u64, election_ticks: u64, chunks_max: usize) {
+        let Some((_, sent_tick)) = self.timed.take_if(|(timed, _)| *timed < offset) else {
+            return;
+        };
+        let chunks = match tick - sent_tick {
+            // A short link needs no large window, and encoding one would delay the leader's writes.
+            0 => self.chunks - self.chunks.div_ceil(8),
+            ticks if ticks <= election_ticks => self.chunks * 2,
+            // The link is saturated, and heartbeats wait behind the queued chunks.
+            _ => self.chunks / 2,
+        };
+        self.chunks = chunks.min(chunks_max).max(WINDOW_CHUNKS_MIN);
+    }
+}
+
+/// The most bytes in flight. This is twice what 100 Mbit/s carry in 300 ms.
+pub(super) const WINDOW_BYTES_MAX: usize = 8 << 20;
+/// The most chunks in flight, if they are small.
+pub(super) const WINDOW_CHUNKS_MAX: usize = 256;
+/// The window at the start of a transfer, and after a loss.
+const WINDOW_CHUNKS_MIN: usize = 2;
+/// The most chunks that one pull releases, so that a growing window leaves gaps for heartbeats.
+const BURST_CHUNKS_MAX: usize = 3;
+/// The maximum number of chunks that one pull encodes and discards to reach its offset.
+const SKIPPED_CHUNKS_MAX: usize = 256;
