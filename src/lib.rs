@@ -133,6 +133,8 @@ mod path;
 #[allow(missing_docs, unreachable_pub, clippy::all, rustdoc::all)] // generated code
 #[cfg_attr(not(feature = "tcp"), allow(dead_code))] // of messages between instances
 mod proto;
+#[cfg(feature = "wal")]
+mod random;
 pub mod recipes;
 mod record;
 mod release;

@@ -27,3 +27,37 @@ pub struct Now {
 pub(crate) fn as_micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
+
+/// Returns the earliest local time at which a session or lease can expire, given that the request
+/// that opened, granted or renewed it was made at `asked`.
+///
+/// This is a safety rule: the leader's clock may run faster than the local one by `drift_ppm`.
+pub(crate) fn lease_deadline(asked: Duration, ttl: Duration, drift_ppm: u32) -> Duration {
+    const MILLION: u128 = 1_000_000;
+    let safe_ppm = MILLION.saturating_sub(drift_ppm.into());
+    let safe_us = u128::from(as_micros(ttl)) * safe_ppm / MILLION;
+    let safe_us = u64::try_from(safe_us).expect("it is at most the TTL");
+    asked.saturating_add(Duration::from_micros(safe_us))
+}
+
+/// Returns the timeout of a layer that waits for requests with `timeout`. It is slightly longer, so
+/// that the more precise error of a request arrives first.
+#[cfg(feature = "driver")]
+pub(crate) fn with_margin(timeout: Duration) -> Duration {
+    timeout.saturating_add(timeout / 20)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lease_deadline_allows_for_drift_and_rounds_down() {
+        let second = Duration::from_secs(1);
+        assert_eq!(lease_deadline(second, 10 * second, 0), 11 * second);
+        assert_eq!(lease_deadline(second, 10 * second, 100_000), 10 * second);
+        assert_eq!(lease_deadline(second, Duration::from_micros(1), 1), second);
+        assert_eq!(lease_deadline(second, 10 * second, u32::MAX), second);
+        assert_eq!(lease_deadline(Duration::MAX, Duration::MAX, 0), Duration::MAX);
+    }
+}

@@ -17,6 +17,7 @@ use crate::{
         state::expiry::Expiry, states::Observable,
     },
     id::LeaseId,
+    mutant::Mutant,
     op::{CreateMode, LeaseStat, Op, Owned, Txn},
     path::{Path, PathPrefix},
     request::{Consistency, ReadOp},
@@ -61,6 +62,21 @@ pub enum LeaseState {
     Lost,
 }
 
+impl LeaseState {
+    /// Returns the state of a lease that is not known to have ended, and cannot expire before
+    /// `until`.
+    ///
+    /// This is a safety rule. The clock is read after `until`, so that a delay between the two
+    /// readings can only make the result more conservative.
+    pub(super) fn at_deadline(until: Duration, client: &Client) -> Self {
+        if client.now() < until || Mutant::HeldPastLease.active() {
+            Self::Held { until }
+        } else {
+            Self::Suspended
+        }
+    }
+}
+
 impl Lease {
     pub(crate) fn new(cell: Arc<LeaseCell>) -> Self {
         Self { cell }
@@ -90,16 +106,11 @@ impl Lease {
 
     /// Returns the current state, without contacting the cluster.
     pub fn state(&self) -> LeaseState {
-        let session = self.cell.session.cell();
-        if self.cell.is_over() || session.over().is_some() || session.is_closing() {
+        let session = &self.cell.session;
+        if self.cell.is_over() || session.cell().is_lost() {
             return LeaseState::Lost;
         }
-        // Read the clock last, so that a delay can only make the result more conservative.
-        let until = self.until();
-        match self.cell.session.client().now() < until {
-            true => LeaseState::Held { until },
-            false => LeaseState::Suspended,
-        }
+        LeaseState::at_deadline(self.until(), session.client())
     }
 
     /// Returns a stream of the lease's state changes. Dropping the last handle of the lease also

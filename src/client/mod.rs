@@ -391,11 +391,9 @@ impl Client {
         (completion.simulated(self.shared.mailbox.is_simulated()), promise)
     }
 
-    /// Returns the timeout of a call that consists of several requests. It is slightly longer than
-    /// theirs, so that a more precise error of the first request arrives before it.
+    /// Returns the timeout of a call that consists of several requests.
     pub(crate) fn call_timeout(&self) -> Duration {
-        let timeout = *self.shared.request_timeout.lock();
-        timeout.saturating_add(timeout / 20)
+        crate::time::with_margin(*self.shared.request_timeout.lock())
     }
 
     pub(crate) fn shared(&self) -> &Shared {

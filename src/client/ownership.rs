@@ -14,7 +14,6 @@ use crate::{
         states::Observable,
     },
     id::Zxid,
-    mutant::Mutant,
     op::{Check, Guard, OpError, Outcome, Txn},
     path::Path,
     recipes::State,
@@ -56,8 +55,7 @@ impl Ownership {
 
     pub(super) fn state(&self) -> State {
         let token = self.token;
-        // A closed or detached session may end elsewhere before this member learns of it.
-        if self.session.over().is_some() || self.session.is_closing() {
+        if self.session.is_lost() {
             return State::Lost;
         }
         match self.place.phase() {
@@ -65,12 +63,10 @@ impl Ownership {
             PlacePhase::Left => return State::Idle,
             _ => return State::Lost,
         }
-        // Read the clock last, so that a delay can only make the result more conservative.
-        let until = self.session.until(&self.client);
-        let sure = Mutant::HeldPastLease.active();
-        match self.client.now() < until || sure {
-            true => State::Held { token, until },
-            false => State::Suspended { token },
+        match self.session.state(&self.client) {
+            LeaseState::Held { until } => State::Held { token, until },
+            LeaseState::Suspended => State::Suspended { token },
+            LeaseState::Lost => State::Lost,
         }
     }
 

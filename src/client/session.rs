@@ -281,15 +281,10 @@ impl SessionCell {
 
     /// Returns the session's state according to `client`'s clock.
     pub(crate) fn state(&self, client: &Client) -> LeaseState {
-        if self.over().is_some() || self.is_closing() {
+        if self.is_lost() {
             return LeaseState::Lost;
         }
-        // Read the clock last, so that a delay can only make the result more conservative.
-        let until = self.until(client);
-        match client.now() < until {
-            true => LeaseState::Held { until },
-            false => LeaseState::Suspended,
-        }
+        LeaseState::at_deadline(self.until(client), client)
     }
 }
 

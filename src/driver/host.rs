@@ -32,8 +32,9 @@ use crate::{
     net::LoopHandle,
     node::{Ended, Message, Node, OpenError, Restored},
     op::Identities,
+    random,
     store::StoreError,
-    time::Now,
+    time::{Now, with_margin},
     wal::WalError,
 };
 
@@ -229,7 +230,7 @@ impl Host {
         let mut node = Node::open(config, restored)?;
         node.set_hosted();
         let meter = Meter::new(id, &transport);
-        let dispatcher = Dispatcher::new(Arc::clone(&shared), Entropy::new(random_bytes));
+        let dispatcher = Dispatcher::new(Arc::clone(&shared), Entropy::new(random::bytes));
         Ok(Self {
             node,
             disk: Disk::new(log, id),
@@ -434,11 +435,8 @@ impl Host {
     /// errors. A node that waits for its disk takes no input, and its clock does not advance.
     fn give_up(&mut self, now: Duration) {
         let waits = self.node.is_blocked();
-        let request_timeout = if waits {
-            self.request_timeout
-        } else {
-            self.request_timeout + self.request_timeout / 20
-        };
+        let request_timeout =
+            if waits { self.request_timeout } else { with_margin(self.request_timeout) };
         let late = now.saturating_sub(request_timeout);
         self.dispatcher.give_up(late);
         if !waits {
@@ -604,12 +602,6 @@ impl fmt::Debug for Host {
             .field("over", &self.over)
             .finish_non_exhaustive()
     }
-}
-
-fn random_bytes() -> Result<[u8; 16], String> {
-    let mut bytes = [0; 16];
-    getrandom::fill(&mut bytes).map_err(|error| error.to_string())?;
-    Ok(bytes)
 }
 
 /// The maximum number of frames per turn.

@@ -6,7 +6,7 @@ use crate::{
     config::Parameters,
     id::{LeaseId, Zxid},
     op::{CreateMode, Lifetime, LimitName, Op},
-    path::Path,
+    path::{Path, PathError},
     release::Release,
 };
 
@@ -293,6 +293,20 @@ impl Txn {
     #[cfg(any(test, feature = "tcp"))]
     pub(crate) fn internal(self) -> Self {
         Self { internal: true, ..self }
+    }
+
+    /// Checks the paths of the znodes to create. A sequential prefix may end with '/', and must
+    /// leave space for the sequence number. Any other path must be complete.
+    pub(crate) fn check_created_paths(&self) -> Result<(), PathError> {
+        for op in self.ops() {
+            let Op::Create { path, mode, .. } = op else { continue };
+            if mode.is_sequential() {
+                Path::sequential_prefix(path.as_str())?;
+            } else {
+                Path::new(path.as_str())?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the first path for which this transaction must be refused as reserved.

@@ -158,7 +158,7 @@ impl Connect {
         let host_context = HostContext::remote();
         let options =
             LinkOptions { max_drift_ppm: MAX_DRIFT_PPM, request_timeout: REQUEST_TIMEOUT };
-        let mut host = RemoteHost::new(options, &host_context, random_bytes);
+        let mut host = RemoteHost::new(options, &host_context, crate::random::bytes);
         if let Some(cluster) = self.cluster {
             host.expect_cluster(cluster);
         }
@@ -482,15 +482,8 @@ impl Connected {
 
 /// Returns a random number from 0 to 1.
 fn random_part() -> f64 {
-    let drawn =
-        random_bytes().map_or(1 << 31, |it| u32::from_le_bytes([it[0], it[1], it[2], it[3]]));
+    let drawn = crate::random::bytes().map_or(1 << 31, u32::from_le_bytes);
     f64::from(drawn) / f64::from(u32::MAX)
-}
-
-fn random_bytes() -> Result<[u8; 16], String> {
-    let mut bytes = [0; 16];
-    getrandom::fill(&mut bytes).map_err(|error| error.to_string())?;
-    Ok(bytes)
 }
 
 /// The only socket of the loop.

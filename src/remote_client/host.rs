@@ -22,6 +22,7 @@ use crate::{
     remote::ProtocolError,
     remote_client::{Link, LinkEvent, LinkOptions, NO_VIEW},
     request::{AdminRequest, SubmitError, Ticket},
+    time::with_margin,
 };
 
 /// A client's handles, and the link that serves them.
@@ -137,8 +138,7 @@ impl RemoteHost {
         if now >= self.next_tick {
             self.link.tick();
             self.dispatcher.tick(&mut self.link);
-            self.dispatcher
-                .give_up(now.saturating_sub(self.request_timeout + self.request_timeout / 20));
+            self.dispatcher.give_up(now.saturating_sub(with_margin(self.request_timeout)));
             self.ticked = now;
         }
         // Process rejections first: the next write must reuse a sequence number that they free.

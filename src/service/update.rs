@@ -4,7 +4,12 @@ use std::{convert::Infallible, hash::BuildHasher, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
-use super::{Operation, Service, inner::Inner, parse_path, with_path, writes::Origin};
+use super::{
+    Operation, Service,
+    inner::Inner,
+    parse_path, with_path,
+    writes::{Creation, Origin},
+};
 use crate::{
     client::{Completion, Error},
     mutant::Mutant,
@@ -145,24 +150,21 @@ impl Inner {
         data: Bytes,
         mode: CreateMode,
     ) -> Result<bool, Error> {
-        let mut missing = vec![(path, data)];
-        let mut was_created = false;
-        while let Some((path, data)) = missing.last().cloned() {
-            let create = Op::Create { path: path.clone().into(), data, mode, acl: None };
-            was_created = match self.txn(Origin::Service, create.into()).await {
-                Ok(_) => true,
-                Err(error) => match (error.op(), path.parent()) {
-                    (Some(OpError::NodeExists { .. } | OpError::Root), _) => false,
-                    (Some(OpError::NoNode { .. }), Some(parent)) => {
-                        missing.push((parent, Bytes::new()));
-                        continue;
-                    }
-                    _ => return Err(error),
+        // Each step is a write of its own, so that a deep path is not bound by one timeout.
+        let mut creation = Creation::new(path, data, mode, mode);
+        loop {
+            let result = self.txn(Origin::Service, creation.op().into()).await;
+            if creation.advance(&result) {
+                continue;
+            }
+            return match result {
+                Ok(_) => Ok(true),
+                Err(error) => match error.op() {
+                    Some(OpError::NodeExists { .. } | OpError::Root) => Ok(false),
+                    _ => Err(error),
                 },
             };
-            missing.pop();
         }
-        Ok(was_created)
     }
 }
 

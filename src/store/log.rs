@@ -342,7 +342,5 @@ fn read_header(
 }
 
 fn random<const N: usize>() -> Result<[u8; N], StoreError> {
-    let mut bytes = [0; N];
-    getrandom::fill(&mut bytes).map_err(|it| StoreError::Entropy { reason: it.to_string() })?;
-    Ok(bytes)
+    crate::random::bytes().map_err(|reason| StoreError::Entropy { reason })
 }

@@ -146,7 +146,8 @@ fn head(magic: &[u8; 4]) -> io::Result<[u8; HEAD_BYTES]> {
     let mut head = [0; HEAD_BYTES];
     head[..4].copy_from_slice(magic);
     head[4] = 1;
-    getrandom::fill(&mut head[8..]).map_err(|error| io::Error::other(error.to_string()))?;
+    let nonce = crate::random::bytes::<{ HEAD_BYTES - 8 }>().map_err(io::Error::other)?;
+    head[8..].copy_from_slice(&nonce);
     Ok(head)
 }
 

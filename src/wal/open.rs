@@ -373,19 +373,16 @@ fn draw<const N: usize>(
     what: &str,
     counter: u64,
 ) -> Result<[u8; N], WalError> {
+    let Some(entropy) = options.entropy else {
+        return crate::random::bytes().map_err(|reason| WalError::Entropy { reason });
+    };
+    let hash = Sha256::new()
+        .chain_update(entropy)
+        .chain_update(what)
+        .chain_update(counter.to_le_bytes())
+        .finalize();
     let mut out = [0; N];
-    match options.entropy {
-        Some(entropy) => {
-            let hash = Sha256::new()
-                .chain_update(entropy)
-                .chain_update(what)
-                .chain_update(counter.to_le_bytes())
-                .finalize();
-            out.iter_mut().zip(hash).for_each(|(out, byte)| *out = byte);
-        }
-        None => getrandom::fill(&mut out)
-            .map_err(|error| WalError::Entropy { reason: error.to_string() })?,
-    }
+    out.iter_mut().zip(hash).for_each(|(out, byte)| *out = byte);
     Ok(out)
 }
 

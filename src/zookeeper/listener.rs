@@ -330,11 +330,11 @@ impl Server {
         let address_count = self.connections_by_address.get(&peer.ip()).copied().unwrap_or(0);
         let full = self.client_sockets.len() >= self.options.connections_max
             || address_count >= self.options.connections_of_address_max;
-        let mut secret = [0; 16];
-        if full || self.gone || getrandom::fill(&mut secret).is_err() {
+        let secret = if full || self.gone { None } else { crate::random::bytes().ok() };
+        let Some(secret) = secret else {
             self.rejected += 1;
             return;
-        }
+        };
         let (id, mut stream) = (self.next, Stream::new(socket));
         let Ok(number) = usize::try_from(id) else {
             return;

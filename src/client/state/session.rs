@@ -87,10 +87,10 @@ impl SessionCell {
         self.generation.load(Ordering::Acquire) + overflows
     }
 
-    /// Returns whether a handle has closed or left the session, so that its locks may have new
-    /// holders.
-    pub(crate) fn is_closing(&self) -> bool {
-        self.closing.load(Ordering::Acquire) != 0
+    /// Returns whether the session's locks may have new holders. A session that a handle has closed
+    /// or left may end elsewhere before this member learns of it.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.over().is_some() || self.closing.load(Ordering::Acquire) != 0
     }
 
     /// Marks the session as closed or left. Returns `false` if it already was.

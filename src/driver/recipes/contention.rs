@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::RecipeStatus;
 use crate::{
     client::{
-        Error, Session,
+        Error, LeaseState, Session,
         completion::Promise,
         recipe::{Held, QueuePlace},
         state::place::{PlaceCell, PlacePhase},
@@ -42,7 +42,7 @@ impl Contention {
         match (&phase, self.contender.held()) {
             (PlacePhase::Held, Some(_)) if self.grant.is_none() => RecipeStatus::Running,
             // A guard must report `Held` when it is handed out.
-            (PlacePhase::Held, Some(_)) if self.session.client().now() >= self.session.until() => {
+            (PlacePhase::Held, Some(_)) if self.session.state() == LeaseState::Suspended => {
                 RecipeStatus::Suspended
             }
             (PlacePhase::Held, Some(own)) => {

@@ -19,7 +19,7 @@ use crate::{
     },
     op::{OpError, Outcome, Reply},
     request::{Attachment, Caller, Detach, Output, ReadOp, ReadOutcome, RequestError, Unknown},
-    time::as_micros,
+    time::{as_micros, lease_deadline},
     wire::{DigestReport, EntryKind, LogEntry},
 };
 
@@ -145,9 +145,7 @@ impl Node {
     /// Returns the earliest local time at which a session or lease can expire, given that the
     /// request that opened, granted or renewed it was made at `sent`.
     pub(crate) fn until(&self, sent: Duration, ttl_us: u64) -> Duration {
-        let drift = u128::from(self.config.max_drift_ppm);
-        let safe_us = u128::from(ttl_us) * (1_000_000 - drift) / 1_000_000;
-        sent.saturating_add(Duration::from_micros(u64::try_from(safe_us).unwrap_or(0)))
+        lease_deadline(sent, Duration::from_micros(ttl_us), self.config.max_drift_ppm)
     }
 
     /// Applies a normal entry. Returns whether it does more than request a state comparison.

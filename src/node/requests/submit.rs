@@ -10,7 +10,6 @@ use crate::{
     mutant::Mutant,
     node::{Misuse, Node, Request, Seq, SubmitError, Ticket},
     op::{LimitName, Op, OpError, Txn},
-    path::Path,
     release::Release,
     request::{Output, RequestError},
     time::as_micros,
@@ -184,15 +183,7 @@ impl Node {
         if self.disk.usage.is_full && txn.ops().any(grows) {
             return Err(SubmitError::DiskFull);
         }
-        for op in txn.ops() {
-            // A sequential prefix may end with '/', and must leave space for the sequence number.
-            if let Op::Create { path, mode, .. } = op {
-                match mode.is_sequential() {
-                    true => drop(Path::sequential_prefix(path.as_str())?),
-                    false => drop(Path::new(path.as_str())?),
-                }
-            }
-        }
+        txn.check_created_paths()?;
         if let Some(path) = txn.reserved_path() {
             return Err(SubmitError::Reserved { path: path.to_owned() });
         }

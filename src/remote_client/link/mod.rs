@@ -44,7 +44,7 @@ use crate::{
         AdminRequest, Caller, Chunks, Consistency, Endpoint, Output, Read, ReadOp, Request,
         RequestError, SubmitError, Ticket, Watch, WatchId,
     },
-    time::as_micros,
+    time::lease_deadline,
 };
 
 #[derive(Clone, Copy, Debug)]
@@ -628,9 +628,7 @@ impl Endpoint for Link {
     }
 
     fn earliest_end(&self, requested_at: Duration, ttl: Duration) -> Duration {
-        let drift = u128::from(self.options.max_drift_ppm.min(1_000_000));
-        let safe_us = u128::from(as_micros(ttl)) * (1_000_000 - drift) / 1_000_000;
-        requested_at.saturating_add(Duration::from_micros(u64::try_from(safe_us).unwrap_or(0)))
+        lease_deadline(requested_at, ttl, self.options.max_drift_ppm)
     }
 }
 

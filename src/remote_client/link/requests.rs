@@ -10,7 +10,6 @@ use crate::{
     id::{SessionId, Zxid},
     mutant::Mutant,
     op::{LimitName, OpError, Outcome},
-    path::Path,
     release::Release,
     remote::{ClientMessage, ClientPayload},
     request::{
@@ -555,15 +554,7 @@ fn read_outcome(outcome: Outcome) -> Option<ReadOutcome> {
 
 /// Rejects a transaction that every member would reject. Returns its size in bytes.
 fn check_txn(txn: &crate::op::Txn) -> Result<usize, SubmitError> {
-    use crate::op::Op;
-    for op in txn.ops() {
-        if let Op::Create { path, mode, .. } = op {
-            match mode.is_sequential() {
-                true => drop(Path::sequential_prefix(path.as_str())?),
-                false => drop(Path::new(path.as_str())?),
-            }
-        }
-    }
+    txn.check_created_paths()?;
     // A member cannot decode such a transaction, and would close the connection.
     if let Some((limit, value, max)) = txn.excess_over(u64::MAX, TXN_OPS_MAX) {
         return Err(SubmitError::Limit { limit, value, max });

@@ -4,6 +4,7 @@
 //! Callers append to the queue. A task on the host runs the [`Pipeline`], and exists only while a
 //! write is unresolved, so that an idle queue does not keep its service alive.
 
+mod creation;
 mod pipeline;
 mod plan;
 mod write;
@@ -17,11 +18,11 @@ use std::{
 
 use parking_lot::Mutex;
 
+pub(super) use self::{creation::Creation, plan::Plan, write::Origin};
 use self::{
     pipeline::Pipeline,
     write::{Reply, Write},
 };
-pub(super) use self::{plan::Plan, write::Origin};
 use super::inner::Inner;
 use crate::{
     client::{Completion, Error, Written},

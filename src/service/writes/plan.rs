@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 
+use super::Creation;
 use crate::{
     client::{Error, Written},
     op::{Check, CreateMode, Guard, Op, OpError, Txn},
@@ -29,27 +30,16 @@ pub(in crate::service) enum Plan {
         data: Bytes,
     },
     /// Creates a znode and its missing parents. If a persistent one exists, its data is set.
-    Create {
-        path: Path,
-        data: Bytes,
-        mode: CreateMode,
-        missing: Vec<Path>,
-    },
+    Create(Creation),
 }
 
 impl Plan {
     pub(in crate::service) fn create(path: Path, data: Bytes, mode: CreateMode) -> Self {
-        Self::Create { path, data, mode, missing: Vec::new() }
+        Self::Create(Creation::new(path, data, mode, CreateMode::Persistent))
     }
 
     /// Returns the transaction of this step.
     pub(super) fn txn(&self) -> Txn {
-        let create = |path: &Path, data, mode| Op::Create {
-            path: path.clone().into(),
-            data,
-            mode,
-            acl: None,
-        };
         Txn::new(match self {
             Self::Txn(txn) => return txn.clone(),
             Self::Put { path, data } => Op::Put { path: path.clone(), data: data.clone() },
@@ -57,17 +47,14 @@ impl Plan {
             Self::Set { path, data } => {
                 Op::Set { path: path.clone(), data: data.clone(), version: None }
             }
-            Self::Create { path, data, mode, missing } => match missing.last() {
-                Some(parent) => create(parent, Bytes::new(), CreateMode::Persistent),
-                None => create(path, data.clone(), *mode),
-            },
+            Self::Create(creation) => creation.op(),
         })
     }
 
     /// Returns whether another step may follow after this one is applied. A write that was sent
     /// behind it would overtake that step.
     pub(super) fn is_multi_step(&self) -> bool {
-        matches!(self, Self::Set { .. } | Self::Create { .. })
+        matches!(self, Self::Set { .. } | Self::Create(_))
     }
 
     /// Moves to the step that follows `result`. Returns `false` if there is none.
@@ -88,15 +75,14 @@ impl Plan {
             Self::Set { path, data } if is_missing => {
                 *self = Self::create(path.clone(), data.clone(), CreateMode::Persistent);
             }
-            Self::Create { path, missing, .. } if is_missing => {
-                let Some(parent) = missing.last().unwrap_or(path).parent() else { return false };
-                missing.push(parent);
-            }
-            Self::Create { missing, .. } if !missing.is_empty() && (exists || result.is_ok()) => {
-                missing.pop();
-            }
-            Self::Create { path, data, mode: CreateMode::Persistent, .. } if exists => {
-                *self = Self::Set { path: path.clone(), data: data.clone() };
+            Self::Create(creation) => {
+                if creation.advance(result) {
+                    return true;
+                }
+                if !exists || creation.mode != CreateMode::Persistent {
+                    return false;
+                }
+                *self = Self::Set { path: creation.path.clone(), data: creation.data.clone() };
             }
             _ => return false,
         }

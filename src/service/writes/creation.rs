@@ -1,0 +1,58 @@
+//! The steps that create a znode together with its missing parents.
+//!
+//! The search for the first missing parent starts at the bottom, so it needs no permission on
+//! ancestors that exist.
+
+use bytes::Bytes;
+
+use crate::{
+    client::{Error, Written},
+    op::{CreateMode, Op, OpError},
+    path::Path,
+};
+
+/// The progress of creating a znode and its parents.
+#[derive(Debug)]
+pub(in crate::service) struct Creation {
+    pub(super) path: Path,
+    pub(super) data: Bytes,
+    pub(super) mode: CreateMode,
+    parent_mode: CreateMode,
+    /// The parents that remain to be created, deepest first.
+    missing: Vec<Path>,
+}
+
+impl Creation {
+    pub(in crate::service) fn new(
+        path: Path,
+        data: Bytes,
+        mode: CreateMode,
+        parent_mode: CreateMode,
+    ) -> Self {
+        Self { path, data, mode, parent_mode, missing: Vec::new() }
+    }
+
+    /// Returns the operation of the next step.
+    pub(in crate::service) fn op(&self) -> Op {
+        let (path, data, mode) = match self.missing.last() {
+            Some(parent) => (parent, Bytes::new(), self.parent_mode),
+            None => (&self.path, self.data.clone(), self.mode),
+        };
+        Op::Create { path: path.clone().into(), data, mode, acl: None }
+    }
+
+    /// Moves to the step that follows `result`. Returns `false` if `result` is final: it is the
+    /// result for the znode itself, or an error that creating a parent cannot remedy.
+    pub(in crate::service) fn advance(&mut self, result: &Result<Written, Error>) -> bool {
+        match result.as_ref().map_err(Error::op_cause) {
+            Ok(_) | Err(Some(OpError::NodeExists { .. })) => self.missing.pop().is_some(),
+            Err(Some(OpError::NoNode { .. })) => {
+                let refused = self.missing.last().unwrap_or(&self.path);
+                let Some(parent) = refused.parent() else { return false };
+                self.missing.push(parent);
+                true
+            }
+            Err(_) => false,
+        }
+    }
+}
