@@ -8,7 +8,7 @@ use crate::{
     id::SessionId,
     op::OpError,
     path::Path,
-    request::{Detach, RequestError, SubmitError, Unknown, WatchEnd},
+    request::{Detach, Disposition, RequestError, SubmitError, Unknown, WatchEnd},
 };
 
 /// The error of a call through any handle.
@@ -289,11 +289,11 @@ impl Error {
     /// Returns whether the request had no effect because its session had ended, or the node that
     /// served it. A `Member` may go on with a new node.
     pub(crate) fn is_session_lost(&self) -> bool {
-        matches!(
-            self,
-            Self::SessionOver { .. }
-                | Self::Submit(SubmitError::NotAttached { .. } | SubmitError::Ended(_))
-        ) || matches!(self.op(), Some(OpError::SessionEnded { .. } | OpError::Moved { .. }))
+        match self {
+            Self::SessionOver { .. } => true,
+            Self::Submit(error) => error.disposition() == Disposition::SessionLost,
+            _ => matches!(self.op(), Some(OpError::SessionEnded { .. } | OpError::Moved { .. })),
+        }
     }
 
     /// Returns the index of the guard that refused a transaction.

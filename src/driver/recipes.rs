@@ -1,9 +1,10 @@
 //! Runs the recipes of handles: feeds them responses and events, and performs their actions.
 //!
-//! A refusal by the endpoint is fed back at the next tick, so that no recipe spins.
+//! A refusal by the endpoint is handled at the next tick, so that no recipe spins.
 
 mod contention;
 mod queues;
+mod refusals;
 mod sweep;
 
 use std::{
@@ -13,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use self::{contention::Contention, queues::Queues, sweep::Sweep};
+use self::{contention::Contention, queues::Queues, refusals::Refusal, sweep::Sweep};
 use crate::{
     client::{
         Error, NodeGone, Session,
@@ -50,8 +51,8 @@ pub(super) struct Recipes {
     in_flight: BTreeSet<u64>,
     /// The requests that wait for room in `in_flight`, oldest first.
     backlog: VecDeque<(u64, Action)>,
-    /// The inputs to feed at the next tick.
-    deferred: Vec<(u64, Input)>,
+    /// The refusals to handle at the next tick.
+    deferred: Vec<(u64, Refusal)>,
     /// Recipes to run at the next tick: they wait for a renewal, or for the rate limit.
     suspended: BTreeSet<u64>,
     /// The start time and recipe id of each awaited release, oldest first.
@@ -62,9 +63,18 @@ pub(super) struct Recipes {
 struct Recipe {
     id: u64,
     machine: Machine,
-    watches: Vec<(Filter, WatchId)>,
+    watches: Vec<ArmedWatch>,
     /// The watches that the rate limit refused, each with its starting zxid.
     unarmed: Vec<(Filter, Zxid)>,
+    /// The inputs that make an orphan repeat actions that were refused permanently.
+    at_next_sweep: Vec<Input>,
+}
+
+#[derive(Debug)]
+struct ArmedWatch {
+    id: WatchId,
+    filter: Filter,
+    from: Zxid,
 }
 
 #[derive(Debug)]
@@ -178,19 +188,12 @@ impl Recipes {
         }
     }
 
-    /// Handles the late refusal of a request. The recipe receives it at the next tick.
+    /// Handles the late refusal of a request.
     pub(super) fn refused(&mut self, id: u64, recipe_request: RecipeRequest, error: SubmitError) {
-        let (zxid, why) = (Zxid::ZERO, Failure::from(error));
-        self.deferred.push((
-            id,
-            match recipe_request {
-                RecipeRequest::Submit => Input::Replied { zxid, result: Err(why) },
-                RecipeRequest::List => Input::Listed { zxid, result: Err(why) },
-                RecipeRequest::Get => Input::Read { zxid, result: Err(why) },
-                RecipeRequest::Exists(_) => return,
-            },
-        ));
-        self.in_flight.remove(&id);
+        if let Some(refusal) = Refusal::of_request(recipe_request, error) {
+            self.deferred.push((id, refusal));
+            self.in_flight.remove(&id);
+        }
     }
 
     /// Feeds a transaction's events.
@@ -205,9 +208,18 @@ impl Recipes {
         let Some(recipe) = self.running.get_mut(&id) else {
             return;
         };
-        if let Some(at) = recipe.watches.iter().position(|(_, armed)| *armed == watch) {
-            let (filter, _) = recipe.watches.swap_remove(at);
+        if let Some(ArmedWatch { filter, .. }) = recipe.take_watch(watch) {
             self.feed(id, Input::WatchEnded(filter));
+        }
+    }
+
+    /// Handles the late refusal of a recipe's watch.
+    pub(super) fn watch_refused(&mut self, id: u64, watch: WatchId, error: SubmitError) {
+        let Some(recipe) = self.running.get_mut(&id) else { return };
+        let Some(ArmedWatch { filter, from, .. }) = recipe.take_watch(watch) else { return };
+        match recipe.watch_refused(filter, from, error) {
+            Some(refusal) => self.deferred.push((id, refusal)),
+            None => drop(self.suspended.insert(id)),
         }
     }
 
@@ -231,13 +243,13 @@ impl Recipes {
         !(self.deferred.is_empty() && self.suspended.is_empty()) || self.queues.has_waiting()
     }
 
-    /// Runs the periodic checks, and feeds the deferred inputs.
+    /// Runs the periodic checks, and handles the deferred refusals.
     pub(super) fn tick(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
         self.sweep(endpoint, routes);
         self.touched.append(&mut self.suspended);
         self.bypass_stalled_queues();
-        for (id, input) in mem::take(&mut self.deferred) {
-            self.feed(id, input);
+        for (id, refusal) in mem::take(&mut self.deferred) {
+            self.handle_refusal(id, refusal, endpoint, routes);
         }
     }
 
@@ -257,13 +269,13 @@ impl Recipes {
                 }
                 let refusal = recipe.perform(action, endpoint, routes);
                 requested_any |= has_answer && refusal.is_none();
-                self.deferred.extend(refusal.map(|input| (id, input)));
+                self.deferred.extend(refusal.map(|refusal| (id, refusal)));
             }
             self.answer_from_queue(id);
             let Some(recipe) = self.running.get_mut(&id) else { continue };
             for (filter, from) in mem::take(&mut recipe.unarmed) {
                 let refusal = recipe.perform(Action::Watch { filter, from }, endpoint, routes);
-                self.deferred.extend(refusal.map(|input| (id, input)));
+                self.deferred.extend(refusal.map(|refusal| (id, refusal)));
             }
             if !recipe.unarmed.is_empty() {
                 self.suspended.insert(id);
@@ -310,14 +322,23 @@ impl Recipes {
             match recipe.machine {
                 Machine::Observer(_, _, stream) => stream.end(error),
                 Machine::Queue(..) | Machine::Orphan(..) => {}
-                Machine::Contender(contention) => contention.end(&error, Err(error.clone())),
+                Machine::Contender(contention) => {
+                    contention.end(&error, Err(error.clone()));
+                }
             }
         }
     }
 
     fn run(&mut self, id: u64, machine: Machine) {
         self.by_session.extend(machine.session().map(|session| (session, id)));
-        self.running.insert(id, Recipe { id, machine, watches: Vec::new(), unarmed: Vec::new() });
+        let recipe = Recipe {
+            id,
+            machine,
+            watches: Vec::new(),
+            unarmed: Vec::new(),
+            at_next_sweep: Vec::new(),
+        };
+        self.running.insert(id, recipe);
         self.touched.insert(id);
     }
 
@@ -392,43 +413,32 @@ impl Machine {
 }
 
 impl Recipe {
-    /// Performs an action. If it is refused, returns the input to feed the recipe later.
+    /// Performs an action, and returns the refusal if there is one.
     fn perform(
         &mut self,
         action: Action,
         endpoint: &mut dyn Endpoint,
         routes: &mut Routes,
-    ) -> Option<Input> {
-        let zxid = Zxid::ZERO;
+    ) -> Option<Refusal> {
         match action {
             Action::Submit(txn) => {
-                let Some(session) = self.machine.session() else {
-                    return Some(Input::Replied { zxid, result: Err(Failure::NotDone) });
-                };
+                let session = self.machine.session().expect("only contenders write");
                 let request = |seq| Request::SessionTxn { seq, txn };
                 match routes.sessions.submit(endpoint, session, request) {
                     Ok((ticket, write)) => {
-                        routes.expect(
-                            ticket,
-                            Some(write),
-                            Waiter::Recipe(self.id, RecipeRequest::Submit),
-                        );
+                        let waiter = Waiter::Recipe(self.id, RecipeRequest::Submit);
+                        routes.expect(ticket, Some(write), waiter);
                         None
                     }
-                    Err(why) => Some(Input::Replied { zxid, result: Err(why.into()) }),
+                    Err(error) => Refusal::of_request(RecipeRequest::Submit, error),
                 }
             }
             Action::List { path, after, at_least } => {
                 let op = ReadOp::List(List { after, ..List::of(path) });
-                let refused =
-                    self.read(op, at_least, RecipeRequest::List, endpoint, routes).err()?;
-                Some(Input::Listed { zxid, result: Err(refused.into()) })
+                self.read(op, at_least, RecipeRequest::List, endpoint, routes)
             }
             Action::Get { path, at_least } => {
-                let op = ReadOp::Get(path);
-                let refused =
-                    self.read(op, at_least, RecipeRequest::Get, endpoint, routes).err()?;
-                Some(Input::Read { zxid, result: Err(refused.into()) })
+                self.read(ReadOp::Get(path), at_least, RecipeRequest::Get, endpoint, routes)
             }
             Action::Watch { filter, from } => {
                 let caller = self.machine.caller();
@@ -436,21 +446,18 @@ impl Recipe {
                     if matches!(self.machine, Machine::Queue(..)) { u32::MAX } else { CREDIT };
                 let watch = Watch { caller, from: Some(from), ..Watch::of(filter.clone(), credit) };
                 match endpoint.watch(watch) {
-                    Ok(watch) => {
-                        self.watches.push((filter, watch));
-                        routes.watch(watch, Watching::Recipe(self.id));
+                    Ok(id) => {
+                        self.watches.push(ArmedWatch { id, filter, from });
+                        routes.watch(id, Watching::Recipe(self.id));
+                        None
                     }
-                    // An ended watch causes a read first, which would use up the next permit.
-                    Err(SubmitError::RateLimited { .. }) => self.unarmed.push((filter, from)),
-                    Err(_) => return Some(Input::WatchEnded(filter)),
+                    Err(error) => self.watch_refused(filter, from, error),
                 }
-                None
             }
             Action::Unwatch(filter) => {
                 self.unarmed.retain(|(unarmed, _)| *unarmed != filter);
-                let at = self.watches.iter().position(|(armed, _)| *armed == filter)?;
-                let (_, watch) = self.watches.swap_remove(at);
-                routes.unwatch(watch, endpoint);
+                let at = self.watches.iter().position(|watch| watch.filter == filter)?;
+                routes.unwatch(self.watches.swap_remove(at).id, endpoint);
                 None
             }
         }
@@ -463,17 +470,36 @@ impl Recipe {
         recipe_request: RecipeRequest,
         endpoint: &mut dyn Endpoint,
         routes: &mut Routes,
-    ) -> Result<(), SubmitError> {
-        let (caller, consistency) = (self.machine.caller(), Consistency::AtLeast(at_least));
-        let ticket = endpoint.read(Read { caller, op, consistency })?;
-        routes.expect(ticket, None, Waiter::Recipe(self.id, recipe_request));
-        Ok(())
+    ) -> Option<Refusal> {
+        let caller = self.machine.caller();
+        match endpoint.read(Read { caller, op, consistency: Consistency::AtLeast(at_least) }) {
+            Ok(ticket) => {
+                routes.expect(ticket, None, Waiter::Recipe(self.id, recipe_request));
+                None
+            }
+            Err(error) => Refusal::of_request(recipe_request, error),
+        }
     }
 
     fn unwatch(&self, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
-        for (_, watch) in &self.watches {
-            routes.unwatch(*watch, endpoint);
+        for watch in &self.watches {
+            routes.unwatch(watch.id, endpoint);
         }
+    }
+
+    fn take_watch(&mut self, id: WatchId) -> Option<ArmedWatch> {
+        let at = self.watches.iter().position(|watch| watch.id == id)?;
+        Some(self.watches.swap_remove(at))
+    }
+
+    /// Returns the refusal of a watch, unless the watch is armed again at the next tick.
+    fn watch_refused(&mut self, filter: Filter, from: Zxid, error: SubmitError) -> Option<Refusal> {
+        // An ended watch causes a read first, which would use up the next permit.
+        if matches!(error, SubmitError::RateLimited { .. }) {
+            self.unarmed.push((filter, from));
+            return None;
+        }
+        Some(Refusal::of_watch(filter, error))
     }
 
     /// Publishes the recipe's state to its handle.

@@ -7,8 +7,8 @@ use thiserror::Error;
 use crate::{
     config::ConfigError,
     id::{LeaseId, NodeId, SessionId, Zxid},
-    op::{LimitName, OpError},
-    path::PathError,
+    op::{LimitName, OpError, Rights},
+    path::{Path, PathError},
     recipes::Failure,
     release::Release,
 };
@@ -180,22 +180,51 @@ pub enum SubmitError {
     Ended(String),
 }
 
+/// The way in which a caller must handle a [`SubmitError`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Disposition {
+    /// The same request may be accepted later. Another member would not do better.
+    Retry,
+    /// This member cannot serve the request for now, but another one may.
+    Elsewhere,
+    /// The attachment of the session, or the node that served it, has ended.
+    SessionLost,
+    /// The same request would be refused again, by any member.
+    Permanent,
+}
+
 impl SubmitError {
+    /// Classifies the refusal. Every decision to retry, to fail over or to give up derives from
+    /// this.
+    pub(crate) fn disposition(&self) -> Disposition {
+        match self {
+            Self::Overloaded { .. }
+            | Self::RateLimited { .. }
+            | Self::NoLeader
+            | Self::Unreachable { .. }
+            | Self::Membership(_)
+            | Self::Behind { .. } => Disposition::Retry,
+            Self::DiskFull | Self::DiskHangs { .. } | Self::Quarantined | Self::Conflict { .. } => {
+                Disposition::Elsewhere
+            }
+            Self::NotAttached { .. } | Self::Ended(_) => Disposition::SessionLost,
+            Self::NoLease { .. }
+            | Self::OutOfSequence { .. }
+            | Self::Limit { .. }
+            | Self::Path(_)
+            | Self::Reserved { .. }
+            | Self::Compacted { .. }
+            | Self::Limits(_)
+            | Self::NeedsRelease { .. }
+            | Self::NotHere { .. }
+            | Self::Refused { .. }
+            | Self::Misuse(_) => Disposition::Permanent,
+        }
+    }
+
     /// Returns `true` if the same request may be accepted later or by another node.
     pub fn is_retryable(&self) -> bool {
-        matches!(
-            self,
-            Self::Overloaded { .. }
-                | Self::RateLimited { .. }
-                | Self::DiskFull
-                | Self::DiskHangs { .. }
-                | Self::Quarantined
-                | Self::Conflict { .. }
-                | Self::NoLeader
-                | Self::Unreachable { .. }
-                | Self::Membership(_)
-                | Self::Behind { .. }
-        )
+        matches!(self.disposition(), Disposition::Retry | Disposition::Elsewhere)
     }
 
     /// Returns how long to wait before retrying, if known.
@@ -428,15 +457,29 @@ pub enum Misuse {
 }
 
 impl From<SubmitError> for Failure {
-    /// Converts a rejection for a recipe. An exceeded limit is permanent, like a cluster error.
+    /// Converts a rejection for a recipe. An exceeded limit or a reserved path fails the recipe, as
+    /// the corresponding [`OpError`] does.
+    ///
+    /// A recipe can report no other kind of error, so it retries after all other rejections. Leave
+    /// its queue if one persists that is not [retryable](SubmitError::is_retryable).
     fn from(error: SubmitError) -> Self {
-        match error {
-            SubmitError::Limit { limit, value, max } => {
-                Self::Op(OpError::Limit { limit, value, max })
-            }
-            _ => Self::NotDone,
+        match error.disposition() {
+            // The caller reports the end of a session with `Input::SessionOver`.
+            Disposition::Retry | Disposition::Elsewhere | Disposition::SessionLost => Self::NotDone,
+            Disposition::Permanent => as_op_error(error).map_or(Self::NotDone, Self::Op),
         }
     }
+}
+
+/// Returns the error of the state machine that has the same meaning as a rejection, if any.
+fn as_op_error(error: SubmitError) -> Option<OpError> {
+    if let SubmitError::Limit { limit, value, max } = error {
+        return Some(OpError::Limit { limit, value, max });
+    }
+    let SubmitError::Reserved { path } = error else { return None };
+    // The prefix of a sequential znode may end with '/'.
+    let path = Path::new(path.trim_end_matches('/')).ok()?;
+    Some(OpError::NoAuth { path, right: Rights::CREATE })
 }
 
 impl From<RequestError> for Failure {

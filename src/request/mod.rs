@@ -30,6 +30,8 @@ use crate::{
 pub(crate) use admin::{AdminRequest, Chunks};
 #[cfg(feature = "driver")]
 pub(crate) use endpoint::Endpoint;
+#[cfg(feature = "driver")]
+pub(crate) use error::Disposition;
 pub(crate) use error::listed;
 pub use error::{MembershipError, Misuse, RequestError, SubmitError, Unknown};
 

@@ -68,7 +68,7 @@ impl Dispatcher {
     pub(crate) fn unarmed(&mut self, watch: WatchId, error: SubmitError) {
         match self.routes.watch_ended(watch) {
             Some(Watching::Arming(promise, _)) => promise.fill(Err(error.into())),
-            Some(Watching::Recipe(id)) => self.recipes.watch_ended(id, watch),
+            Some(Watching::Recipe(id)) => self.recipes.watch_refused(id, watch, error),
             Some(Watching::Follower(cell)) => self.follows.failed(cell.id, error.into()),
             _ => {}
         }

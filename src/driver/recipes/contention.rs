@@ -42,7 +42,9 @@ impl Contention {
         match (&phase, self.contender.held()) {
             (PlacePhase::Held, Some(_)) if self.grant.is_none() => RecipeStatus::Running,
             // A guard must report `Held` when it is handed out.
-            (PlacePhase::Held, Some(_)) if self.session.state() == LeaseState::Suspended => {
+            (PlacePhase::Held, Some(_))
+                if !matches!(self.session.state(), LeaseState::Held { .. }) =>
+            {
                 RecipeStatus::Suspended
             }
             (PlacePhase::Held, Some(own)) => {
@@ -71,8 +73,13 @@ impl Contention {
         }
     }
 
+    /// Returns whether a guard has been handed out, and has not been released.
+    pub(super) fn is_granted(&self) -> bool {
+        self.grant.is_none() && self.contender.contends()
+    }
+
     /// Completes the pending acquire and releases, because the place is lost.
-    pub(super) fn end(self, lost: &Error, released: Result<(), Error>) {
+    pub(super) fn end(self, lost: &Error, released: Result<(), Error>) -> Contender {
         self.cell.set(PlacePhase::Lost);
         if let Some(grant) = self.grant {
             grant.fill(Err(lost.clone()));
@@ -80,5 +87,6 @@ impl Contention {
         for promise in self.released {
             promise.fill(released.clone());
         }
+        self.contender
     }
 }

@@ -1,7 +1,7 @@
 //! Periodic checks for changes of permissions, which no event reports.
 //!
 //! The deletion of a predecessor is hidden if the waiter may not read that znode, so waiters ask
-//! whether it still exists. A contender whose delete was denied tries it again.
+//! whether it still exists. A contender whose delete was denied or refused tries it again.
 
 use std::time::Duration;
 
@@ -38,8 +38,8 @@ impl Recipes {
             match &mut recipe.machine {
                 Machine::Contender(contention) => {
                     let Some(predecessor) = contention.contender.predecessor() else { continue };
-                    let watch = recipe.watches.iter().find(|(filter, _)| filter == predecessor);
-                    let Some(&(_, watch)) = watch else { continue };
+                    let watch = recipe.watches.iter().find(|watch| watch.filter == *predecessor);
+                    let Some(watch) = watch.map(|watch| watch.id) else { continue };
                     let read = Read {
                         caller: Caller::Plain(contention.session.client().identities().clone()),
                         op: ReadOp::Exists(predecessor.path().clone()),
@@ -55,6 +55,7 @@ impl Recipes {
                     }
                 }
                 Machine::Orphan(contender, _) => {
+                    recipe.at_next_sweep.drain(..).for_each(|input| contender.handle(input));
                     contender.leave();
                     self.touched.insert(id);
                 }
@@ -69,10 +70,10 @@ impl Recipes {
         let Output::Read { result: Ok(ReadOutcome::Exists(None)), .. } = output else { return };
         let Some(recipe) = self.running.get(&id) else { return };
         let Machine::Contender(contention) = &recipe.machine else { return };
-        let Some((filter, _)) = recipe.watches.iter().find(|(_, armed)| *armed == watch) else {
+        let Some(armed) = recipe.watches.iter().find(|armed| armed.id == watch) else {
             return;
         };
-        let ended = Input::WatchEnded(filter.clone());
+        let ended = Input::WatchEnded(armed.filter.clone());
         // The shared queue has missed the deletion, too.
         if let Some(queue) = self.queues.queue_of(contention.contender.path()) {
             self.feed(queue, ended.clone());
