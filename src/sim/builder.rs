@@ -1,11 +1,11 @@
 //! Configuration of a simulated cluster.
 
-use std::{fmt, time::Duration};
+use std::{fmt, num::NonZeroU64, time::Duration};
 
 use crate::{
     config::{Config, ConfigBuilder, ConfigError},
     id::{ClusterId, NodeId},
-    sim::{Application, Cluster, Faults, Plan, application::Idle},
+    sim::{Application, Cluster, Faults, Plan, Rng, application::Idle, links::Links},
 };
 
 /// A builder for a [`Cluster`].
@@ -17,6 +17,10 @@ pub struct Builder {
     pub(super) grace: Duration,
     pub(super) disk_thread: bool,
     pub(super) outside: bool,
+    pub(super) links: Links,
+    pub(super) commit_latency: Duration,
+    pub(super) has_hashed_ids: bool,
+    pub(super) learner_interval: Option<Duration>,
     pub(super) configure: Box<dyn Fn(ConfigBuilder) -> ConfigBuilder>,
     pub(super) application: Box<dyn FnMut(NodeId) -> Box<dyn Application>>,
     pub(super) invariants: Vec<Invariant>,
@@ -37,6 +41,10 @@ impl Builder {
             grace: Duration::from_secs(3),
             disk_thread: true,
             outside: false,
+            links: Links::new(),
+            commit_latency: Duration::ZERO,
+            has_hashed_ids: false,
+            learner_interval: None,
             configure: Box::new(|config| config),
             application: Box::new(|_| Box::new(Idle)),
             invariants: Vec::new(),
@@ -94,6 +102,59 @@ impl Builder {
         self
     }
 
+    /// Sets the steady round trip of each link, up to an hour. Default: zero.
+    ///
+    /// `between` gets the positions of two machines in [`Cluster::nodes`], with the lower one
+    /// first. Machines that join later follow the founders. Each direction takes half of the round
+    /// trip, plus the usual 0.4 ms.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use quorate::sim::Cluster;
+    /// const REGIONS_MS: [[u64; 3]; 3] = [[1, 70, 250], [70, 1, 160], [250, 160, 1]];
+    /// let mut cluster = Cluster::builder()
+    ///     .round_trips(|one, other| Duration::from_millis(REGIONS_MS[one % 3][other % 3]))
+    ///     .build()?;
+    /// cluster.run_until(Duration::from_secs(30), |cluster| cluster.leader())?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[doc(alias = "latency")]
+    pub fn round_trips(mut self, between: impl Fn(usize, usize) -> Duration + 'static) -> Self {
+        self.links.round_trip = Box::new(between);
+        self
+    }
+
+    /// Sets the bandwidth of each link between members, in each direction. Frames queue behind each
+    /// other. Default: 0, which is unlimited.
+    pub fn bandwidth(mut self, bits_per_second: u64) -> Self {
+        self.links.bandwidth = NonZeroU64::new(bits_per_second);
+        self
+    }
+
+    /// Sets the time that every disk takes to sync a file, up to an hour. Default: 0.05 ms, which
+    /// is also the minimum.
+    pub fn commit_latency(mut self, latency: Duration) -> Self {
+        self.commit_latency = latency.min(HOUR);
+        self
+    }
+
+    /// Sets whether the ids of the members are 62-bit hashes, like those of a `Member`. Otherwise
+    /// they are 1, 2, 3 and so on. Default: false.
+    pub fn hashed_ids(mut self, are_hashed: bool) -> Self {
+        self.has_hashed_ids = are_hashed;
+        self
+    }
+
+    /// Adds a learner at an average interval of `mean` (up to an hour), from the end of the
+    /// [grace period](Self::grace) until [`Cluster::heal`]. Default: no learners.
+    ///
+    /// Each runs the application for one to three times `mean`. Then it is removed, and its machine
+    /// stops responding, in either order. At most three run at a time.
+    pub fn learners(mut self, mean: Duration) -> Self {
+        self.learner_interval = Some(mean.min(HOUR));
+        self
+    }
+
     /// Customizes the configuration of all members, including those that join later.
     pub fn config(mut self, configure: impl Fn(ConfigBuilder) -> ConfigBuilder + 'static) -> Self {
         self.configure = Box::new(configure);
@@ -142,7 +203,8 @@ impl Builder {
     ///
     /// Fails if the configuration is invalid.
     pub fn build(self) -> Result<Cluster, ConfigError> {
-        let ids: Vec<NodeId> = (1..=self.nodes).filter_map(NodeId::new).collect();
+        let id = |position| member_id(self.plan.seed(), position, self.has_hashed_ids);
+        let ids: Vec<NodeId> = (0..self.nodes).map(id).collect();
         let cluster = ClusterId::named(CLUSTER);
         let mut configs = Vec::new();
         for id in &ids {
@@ -174,4 +236,12 @@ impl fmt::Debug for Builder {
     }
 }
 
+/// Returns the id of the machine at `position`.
+pub(super) fn member_id(seed: u64, position: u64, is_hashed: bool) -> NodeId {
+    let hash = Rng::stream(seed, IDS + position).next() >> 2 | 1;
+    NodeId::new(if is_hashed { hash } else { position + 1 }).expect("it has 62 bits and is not 0")
+}
+
 const CLUSTER: &str = "simulated";
+const HOUR: Duration = Duration::from_secs(3_600);
+const IDS: u64 = 0x54 << 32;

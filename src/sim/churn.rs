@@ -51,16 +51,19 @@ impl Cluster {
             return false;
         };
         let unfinished = self.operator.removed.iter().find(|id| status.members.contains_key(id));
-        let learner = status.members.iter().find(|(_, member)| !member.voter);
+        let learner =
+            status.members.iter().find(|(id, member)| !member.voter && !self.is_temporary(**id));
         let steps = match (unfinished, learner) {
             // Changes with an unknown outcome are finished first.
             (Some(id), _) => vec![Step::Remove(*id)],
             (None, Some((id, _))) => vec![Step::Promote(*id)],
             (None, None) => {
                 let leaver = self.leaver(&status, draw);
+                let machines = self.members.iter().filter(|member| !self.is_temporary(member.id));
+                let is_full = machines.count() >= MACHINES_MAX;
                 let new = match ((draw >> 8) & 3, &leaver) {
                     (0, Some(_)) => None,
-                    _ if self.members.len() >= MACHINES_MAX => None,
+                    _ if is_full => None,
                     _ => Some(self.join()),
                 };
                 let joins = new.into_iter().flat_map(|id| [Step::Add(id), Step::Promote(id)]);
@@ -199,5 +202,6 @@ const JOB_MAX: Duration = Duration::from_secs(15);
 /// The timeout for one member's response.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-/// The maximum number of machines in a run, including those that have left.
+/// The maximum number of machines in a run, including those that have left, but without the
+/// temporary learners.
 const MACHINES_MAX: usize = 11;

@@ -18,8 +18,11 @@ use crate::{
         builder::Invariant,
         check::Agreement,
         churn::Operator,
+        disk::Disk,
         faults::Schedule,
         inject::Undo,
+        learners::Learners,
+        load::Load,
         member::{Member, Process, State, TurnOutput},
         network::Network,
         remote_client::{Connection, Direction, Environment},
@@ -59,6 +62,10 @@ pub struct Cluster {
     /// The minority that destructive faults may affect.
     pub(super) victims: Vec<NodeId>,
     pub(super) operator: Operator,
+    pub(super) learners: Option<Learners>,
+    pub(super) load: Option<Load>,
+    pub(super) commit_latency: Duration,
+    pub(super) has_hashed_ids: bool,
     pub(super) disk_thread: bool,
     outside: bool,
     pub(super) configure: Box<dyn Fn(ConfigBuilder) -> ConfigBuilder>,
@@ -78,15 +85,20 @@ impl Cluster {
     pub(super) fn new(builder: Builder, configs: Vec<Config>) -> Self {
         let seed = builder.plan.seed();
         let mut rng = Rng::stream(seed, WORLD);
+        let disk = || Disk::new().with_commit_latency(builder.commit_latency);
         let members: Vec<Member> = configs
             .into_iter()
-            .map(|it| Member::new(it, rng.next(), builder.disk_thread))
+            .map(|config| Member::new(config, rng.next(), disk(), builder.disk_thread))
             .collect();
         let mut victims: Vec<NodeId> = members.iter().map(|member| member.id).collect();
         while victims.len() > (members.len() - 1) / 2 {
             victims.swap_remove(rng.below(victims.len() as u64) as usize);
         }
-        let network = Network::new(Rng::stream(seed, NETWORK));
+        let mut network = Network::new(Rng::stream(seed, NETWORK), builder.links);
+        members.iter().for_each(|member| network.add_machine(member.id));
+        let learners = builder
+            .learner_interval
+            .map(|interval| Learners::new(interval, builder.grace, Rng::stream(seed, LEARNERS)));
         let drawn = builder.faults.drawn(seed);
         Self {
             now: Duration::ZERO,
@@ -103,6 +115,10 @@ impl Cluster {
             counts: BTreeMap::new(),
             victims,
             operator: Operator::default(),
+            learners,
+            load: None,
+            commit_latency: builder.commit_latency,
+            has_hashed_ids: builder.has_hashed_ids,
             disk_thread: builder.disk_thread,
             outside: builder.outside,
             configure: builder.configure,
@@ -157,7 +173,9 @@ impl Cluster {
         let faults = self.schedule.as_ref().and_then(Schedule::next_at);
         let faults = faults.map(|at| at + self.grace);
         let undo = self.undo.first_key_value().map(|((at, _), _)| *at);
-        let others = [self.network.next_at(), faults, undo, self.operator_at(), Some(end)];
+        let learners = self.learners.as_ref().map(|learners| learners.next_at);
+        let load = self.load.as_ref().map(|load| load.next_at);
+        let others = [self.network.next_at(), faults, undo, self.operator_at(), learners, load];
         let next = members.chain(others.into_iter().flatten()).min();
         self.now = self.now.max(next.unwrap_or(end)).min(end);
         for member in &self.members {
@@ -168,6 +186,8 @@ impl Cluster {
             self.begin_faults();
         }
         self.operate();
+        self.manage_learners();
+        self.apply_load();
         self.connect();
         while let Some(frame) = self.network.arrived(self.now) {
             self.record(&[frame.from.as_u64(), frame.to.as_u64(), frame.bytes.len() as u64]);
@@ -234,7 +254,9 @@ impl Cluster {
             }
             let (id, lost_power) = (member.id, std::mem::take(&mut member.lost_power));
             self.network.restarted(self.now, id, life > 0);
-            if life == 0 && !lost_power {
+            if life == 0 && lost_power {
+                self.network.silence(id);
+            } else if life == 0 {
                 for peer in self.members.iter().filter(|it| it.id != id) {
                     self.network.notify_closed(self.now, (id, peer.id));
                 }
@@ -533,5 +555,6 @@ impl std::fmt::Debug for Cluster {
 const FOUNDING_TERM: u64 = 1;
 const WORLD: u64 = 3 << 32;
 const NETWORK: u64 = 4 << 32;
+const LEARNERS: u64 = 0x55 << 32;
 /// The delay before a process that has exited is restarted.
 const RESTART: Duration = Duration::from_millis(700);

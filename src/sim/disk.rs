@@ -13,6 +13,8 @@ use crate::{
 #[derive(Clone, Debug)]
 pub(super) struct Disk {
     memory: MemoryFs,
+    /// The duration of a sync without faults.
+    commit_latency: Duration,
     control: Arc<Mutex<Control>>,
 }
 
@@ -58,7 +60,12 @@ impl Control {
 
 impl Disk {
     pub(super) fn new() -> Self {
-        Self { memory: MemoryFs::new(), control: Arc::default() }
+        Self { memory: MemoryFs::new(), commit_latency: SYNC, control: Arc::default() }
+    }
+
+    /// Sets the duration of a sync without faults.
+    pub(super) fn with_commit_latency(self, latency: Duration) -> Self {
+        Self { commit_latency: latency.max(SYNC), ..self }
     }
 
     /// Returns a copy of the disk's contents.
@@ -325,9 +332,9 @@ impl FsFile for File {
     fn sync_data(&self) -> io::Result<()> {
         self.disk.operation();
         let mut control = self.disk.control.lock();
-        let time = control.sync_time.max(SYNC);
+        let time = control.sync_time.max(self.disk.commit_latency);
         control.busy += time;
-        if time > SYNC {
+        if time > self.disk.commit_latency {
             control.strike(FaultKind::SlowDisk);
         }
         if control.strike(FaultKind::FailedSync).is_some() {
@@ -354,5 +361,5 @@ const SECTOR: u64 = 512;
 const PLACE: u64 = 7 << 32;
 /// The minimum duration of any operation.
 const OPERATION: Duration = Duration::from_micros(1);
-/// The duration of a sync on a healthy disk.
+/// The minimum duration of a sync.
 const SYNC: Duration = Duration::from_micros(50);

@@ -381,7 +381,7 @@ impl Cluster {
 
     /// Returns the links (from, to) that a partition cuts.
     fn partition(&self, kind: FaultKind, rng: &mut Rng) -> Vec<(NodeId, NodeId)> {
-        let mut ids = self.nodes();
+        let mut ids = self.present();
         for at in (1..ids.len()).rev() {
             ids.swap(at, rng.below(at as u64 + 1) as usize);
         }
@@ -413,7 +413,7 @@ impl Cluster {
     }
 
     fn link(&self, rng: &mut Rng) -> Option<(NodeId, NodeId)> {
-        let ids = self.nodes();
+        let ids = self.present();
         let (from, to) = (rng.pick(&ids)?, rng.pick(&ids)?);
         (from != to).then_some((from, to))
     }

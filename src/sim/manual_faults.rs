@@ -6,6 +6,8 @@ use crate::{
     id::NodeId,
     sim::{
         Builder, Cluster,
+        builder::member_id,
+        disk::Disk,
         member::{Member, State},
     },
     wal::Keep,
@@ -71,10 +73,11 @@ impl Cluster {
     /// Adds a machine with a new id, and returns the id. The member waits until the leader adds it
     /// ([`Client::add_learner`](crate::client::Client::add_learner)).
     pub fn join(&mut self) -> NodeId {
-        let last = self.members.iter().map(|member| member.id.as_u64()).max().unwrap_or(0);
-        let id = NodeId::new(last + 1).expect("the id after the highest one is valid");
+        let id = member_id(self.plan.seed(), self.members.len() as u64, self.has_hashed_ids);
         let config = Builder::joining(&*self.configure, self.plan.seed(), id);
-        let mut member = Member::new(config, self.rng.next(), self.disk_thread);
+        let disk = Disk::new().with_commit_latency(self.commit_latency);
+        let mut member = Member::new(config, self.rng.next(), disk, self.disk_thread);
+        self.network.add_machine(id);
         member.state = State::Down(self.now);
         self.members.push(member);
         id
@@ -162,6 +165,9 @@ impl Cluster {
     pub fn heal(&mut self) {
         self.schedule = None;
         self.operator.stop();
+        if let Some(learners) = &mut self.learners {
+            learners.stop();
+        }
         self.undo.clear();
         let now = self.now;
         self.network.heal(now);

@@ -91,13 +91,13 @@ pub(super) struct TurnOutput {
 }
 
 impl Member {
-    pub(super) fn new(config: Config, seed: u64, disk_thread: bool) -> Self {
+    pub(super) fn new(config: Config, seed: u64, disk: Disk, disk_thread: bool) -> Self {
         Self {
             id: config.id(),
             seed,
             config,
             disk_thread,
-            disk: Disk::new(),
+            disk,
             clock: LocalClock::start(Duration::ZERO),
             state: State::Down(Duration::ZERO),
             paused_until: Duration::ZERO,
@@ -253,9 +253,7 @@ impl Member {
                 now: shown,
                 rng: &mut up.rng,
             });
-            if up.has_mail() {
-                up.turn_at = up.turn_at.min(now + HOP);
-            }
+            up.wake(now);
             if let Some(outside) = &mut up.outside {
                 outside.wake(now);
             }
@@ -286,6 +284,13 @@ impl Process {
 
     pub(super) fn client(&self) -> &Client {
         &self.client
+    }
+
+    /// Wakes the host, if a call has been made on its client.
+    pub(super) fn wake(&mut self, now: Duration) {
+        if self.has_mail() {
+            self.turn_at = self.turn_at.min(now + HOP);
+        }
     }
 
     /// Delivers a frame. An empty one stands for the close of the connection.

@@ -88,15 +88,17 @@
 //!   time except for its disk operations.
 //! - **The network** delivers frames after 0.1 ms plus a random 0.3 ms on average, in order on each
 //!   link. Connections behave like TCP: they close when a process dies, lose the frames in flight,
-//!   and reconnect. [`FaultKind`] lists the network faults.
+//!   and reconnect. [`Builder::round_trips`] and [`Builder::bandwidth`] make the links slower, and
+//!   [`FaultKind`] lists the network faults.
 //! - **Disks** are [`MemoryFs`](crate::wal::MemoryFs). A power failure loses unsynced data and
 //!   directory entries entirely, partly, or by 512-byte sector. A simulated disk thread writes each
 //!   log, as under a [`Driver`](crate::driver::Driver), so the member continues and is notified
-//!   later. [`Builder::disk_thread`] can make hosts write within their turns instead.
+//!   later. [`Builder::disk_thread`] can make hosts write within their turns instead. A sync
+//!   takes 0.05 ms, or the [`Builder::commit_latency`].
 //! - **Processes** crash between turns, or lose power at any disk operation within a turn. The
 //!   application dies with its member.
 //! - **Machines** can be added with [`Cluster::join`]. [`FaultKind::Churn`] simulates an operator
-//!   who adds, promotes and removes members.
+//!   who adds, promotes and removes members, and [`Builder::learners`] an autoscaler.
 
 mod application;
 mod builder;
@@ -110,6 +112,9 @@ mod faults;
 mod inject;
 #[cfg(feature = "tcp")]
 mod instances;
+mod learners;
+mod links;
+mod load;
 mod manual_faults;
 mod member;
 mod network;
@@ -121,6 +126,7 @@ mod severity;
 pub mod swarm;
 #[cfg(test)]
 mod tests;
+mod world;
 
 pub use application::{Application, Instance};
 pub use builder::Builder;

@@ -15,7 +15,7 @@ use crate::{
     driver::Transport,
     id::NodeId,
     node::Message,
-    sim::{Distribution, FaultKind, Rng, connections::Connections, disk::Disk},
+    sim::{Distribution, FaultKind, Rng, connections::Connections, disk::Disk, links::Links},
 };
 
 /// A host's transport. It records each sent message with the disk time elapsed in the turn.
@@ -87,7 +87,10 @@ impl Conditions {
 pub(super) struct Network {
     rng: Rng,
     pub(super) conditions: Conditions,
+    links: Links,
     connections: Connections,
+    /// The machines that have no power, and so do not even refuse connections.
+    silent: BTreeSet<NodeId>,
     flying: BinaryHeap<Reverse<Frame>>,
     /// The number of faults that cut each link (from, to).
     cut: BTreeMap<(NodeId, NodeId), u32>,
@@ -105,6 +108,8 @@ pub(super) struct Network {
 pub(super) struct Frame {
     pub(super) at: Duration,
     number: u64,
+    /// The time before which the frame cannot arrive even without faults.
+    earliest: Duration,
     pub(super) from: NodeId,
     pub(super) to: NodeId,
     /// Empty for the notice that the sender's connection has closed.
@@ -112,11 +117,13 @@ pub(super) struct Frame {
 }
 
 impl Network {
-    pub(super) fn new(rng: Rng) -> Self {
+    pub(super) fn new(rng: Rng, links: Links) -> Self {
         Self {
             rng,
             conditions: Conditions::GOOD,
+            links,
             connections: Connections::default(),
+            silent: BTreeSet::new(),
             flying: BinaryHeap::new(),
             cut: BTreeMap::new(),
             cut_by_hand: BTreeSet::new(),
@@ -126,9 +133,22 @@ impl Network {
         }
     }
 
+    /// Links a new machine to all others.
+    pub(super) fn add_machine(&mut self, node: NodeId) {
+        self.links.add_machine(node);
+    }
+
+    /// Makes a machine unreachable until its process starts again.
+    pub(super) fn silence(&mut self, node: NodeId) {
+        self.silent.insert(node);
+    }
+
     /// Handles the start or end of a process, and drops the frames in flight from or to it.
     pub(super) fn restarted(&mut self, now: Duration, node: NodeId, runs: bool) {
         self.connections.restarted(now, node, runs);
+        if runs {
+            self.silent.remove(&node);
+        }
         self.flying.retain(|Reverse(frame)| frame.from != node && frame.to != node);
     }
 
@@ -141,11 +161,13 @@ impl Network {
 
     /// Tells the receiver of a link that its connection has closed, after the frames in flight.
     pub(super) fn notify_closed(&mut self, now: Duration, link: (NodeId, NodeId)) {
-        let at = now + DELAY_MIN + self.rng.exponential(DELAY);
+        let earliest = now + self.latency(link);
+        let at = earliest + DELAY_MIN + self.rng.exponential(DELAY);
         let at = self.last.get(&link).map_or(at, |last| at.max(*last));
         self.number += 1;
         let (from, to) = link;
-        self.flying.push(Reverse(Frame { at, number: self.number, from, to, bytes: Bytes::new() }));
+        let bytes = Bytes::new();
+        self.flying.push(Reverse(Frame { at, number: self.number, earliest, from, to, bytes }));
     }
 
     /// Sends a frame at `now`.
@@ -165,9 +187,12 @@ impl Network {
             return;
         };
         let copies = 1 + u32::from(self.rng.chance(self.conditions.duplication_ppm));
+        let latency = self.latency(link);
+        let earliest = now + self.links.transmit(now, link, bytes.len()) + latency;
         for _ in 0..copies {
             let mean = DELAY + self.conditions.delay;
-            let mut at = now
+            let mut at = earliest
+                + greeting * latency
                 + (1 + greeting) * DELAY_MIN
                 + self.conditions.distribution.draw(mean, &mut self.rng);
             if let Some(until) = self.clogged.get(&link) {
@@ -183,7 +208,7 @@ impl Network {
             }
             self.number += 1;
             let (number, bytes) = (self.number, bytes.clone());
-            self.flying.push(Reverse(Frame { at, number, from, to, bytes }));
+            self.flying.push(Reverse(Frame { at, number, earliest, from, to, bytes }));
         }
     }
 
@@ -206,7 +231,13 @@ impl Network {
 
     /// Returns whether a frame sent now would arrive.
     pub(super) fn passes(&self, link: (NodeId, NodeId)) -> bool {
-        link.0 == link.1 || !self.cut.contains_key(&link)
+        let is_silent = self.silent.contains(&link.0) || self.silent.contains(&link.1);
+        link.0 == link.1 || !(is_silent || self.cut.contains_key(&link))
+    }
+
+    /// Returns the steady one-way time of a link. It is zero within a machine.
+    pub(super) fn latency(&self, link: (NodeId, NodeId)) -> Duration {
+        self.links.latency(link)
     }
 
     pub(super) fn cut(&mut self, links: &[(NodeId, NodeId)]) {
@@ -245,10 +276,10 @@ impl Network {
         *clogged = until.max(*clogged);
     }
 
-    /// Ends all network faults, and delivers the delayed frames now.
+    /// Ends all network faults, and delivers the delayed frames as soon as their links allow.
     pub(super) fn heal(&mut self, now: Duration) {
-        let late = self.flying.drain().map(|Reverse(it)| Frame { at: it.at.min(now), ..it });
-        self.flying = late.map(Reverse).collect();
+        let hurry = |frame: Frame| Frame { at: frame.at.min(frame.earliest.max(now)), ..frame };
+        self.flying = self.flying.drain().map(|Reverse(frame)| Reverse(hurry(frame))).collect();
         self.cut.clear();
         self.cut_by_hand.clear();
         self.clogged.clear();
@@ -272,8 +303,8 @@ mod tests {
     const LONG: Duration = Duration::from_secs(60);
 
     fn network() -> (Network, [NodeId; 2]) {
-        let (mut network, nodes) = (Network::new(Rng::new(1)), [1, 2]);
-        let nodes = nodes.map(|id| NodeId::new(id).expect("not 0"));
+        let mut network = Network::new(Rng::new(1), Links::new());
+        let nodes = [1, 2].map(|id| NodeId::new(id).expect("not 0"));
         nodes.iter().for_each(|node| network.restarted(Duration::ZERO, *node, true));
         (network, nodes)
     }

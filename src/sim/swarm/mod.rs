@@ -220,7 +220,8 @@ impl Swarm {
         let options = services.options();
         let applications = services.clone();
         let observer = services.clone();
-        let builder = Cluster::builder()
+        let builder = super::world::World::IDEAL
+            .configure(Cluster::builder())
             .plan(plan)
             .outside(options.is_remote)
             .disk_thread(self.disk_thread.unwrap_or(disk_thread))

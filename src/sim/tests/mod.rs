@@ -7,6 +7,7 @@ mod instances;
 mod manual_faults;
 mod model;
 mod service;
+mod world;
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -1,0 +1,156 @@
+//! Learners that come and go, as the instances of an autoscaled service do.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use crate::{
+    client::Completion,
+    id::NodeId,
+    node::Status,
+    sim::{Cluster, Rng, member::State},
+};
+
+/// The temporary learners of a run, and the operator who adds and removes them.
+#[derive(Debug)]
+pub(super) struct Learners {
+    /// The mean time between two arrivals, or `None` once the cluster is healed.
+    interval: Option<Duration>,
+    rng: Rng,
+    arrives_at: Duration,
+    /// The time at which the operator next compares the membership with `stages`.
+    pub(super) next_at: Duration,
+    stages: BTreeMap<NodeId, Stage>,
+    /// The time and the completion of the pending change.
+    request: Option<(Duration, Completion<()>)>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stage {
+    /// The machine runs, and is not a member yet.
+    Joining,
+    /// The learner is a member until this time.
+    Staying(Duration),
+    /// The machine runs until the learner is removed.
+    Leaving,
+    /// The machine no longer exists. The learner may still be a member.
+    Departed,
+}
+
+impl Learners {
+    /// Creates an operator who adds learners from `start` on, at a mean interval of `interval`.
+    pub(super) fn new(interval: Duration, start: Duration, mut rng: Rng) -> Self {
+        Self {
+            interval: Some(interval),
+            arrives_at: start.saturating_add(rng.exponential(interval)),
+            rng,
+            next_at: start,
+            stages: BTreeMap::new(),
+            request: None,
+        }
+    }
+
+    /// Ends the arrivals and departures. Learners that are leaving are still removed.
+    pub(super) fn stop(&mut self) {
+        self.interval = None;
+    }
+
+    /// Returns whether a machine is due to arrive, and schedules the next one.
+    fn take_arrival(&mut self, now: Duration) -> bool {
+        let Some(interval) = self.interval.filter(|_| self.arrives_at <= now) else {
+            return false;
+        };
+        self.arrives_at = now + self.rng.exponential(interval);
+        self.stages.values().filter(|stage| **stage != Stage::Departed).count() < PRESENT_MAX
+    }
+
+    /// Returns the stage that follows `stage`, given whether the leader lists the learner.
+    fn next_stage(&mut self, stage: Stage, is_member: bool, now: Duration) -> Stage {
+        match (stage, self.interval) {
+            (Stage::Joining, Some(interval)) if is_member => {
+                Stage::Staying(now + self.rng.between(interval, 3 * interval))
+            }
+            (Stage::Staying(until), Some(_)) if until <= now => {
+                // Half of the machines disappear without notice.
+                if self.rng.chance(500_000) { Stage::Departed } else { Stage::Leaving }
+            }
+            (Stage::Leaving, _) if !is_member => Stage::Departed,
+            _ => stage,
+        }
+    }
+}
+
+impl Cluster {
+    /// Starts, adds, removes and stops the temporary learners that are due.
+    pub(super) fn manage_learners(&mut self) {
+        let now = self.now;
+        let Some(mut learners) = self.learners.take_if(|learners| learners.next_at <= now) else {
+            return;
+        };
+        learners.next_at = now + LOOK_INTERVAL;
+        if learners.take_arrival(now) {
+            learners.stages.insert(self.join(), Stage::Joining);
+        }
+        learners
+            .request
+            .take_if(|(at, change)| change.try_take().is_some() || now - *at >= RESPONSE_MAX);
+        if let Some(leader) = self.leader().and_then(|leader| self.status(leader)) {
+            self.advance_learners(&mut learners, &leader);
+            if learners.request.is_none() {
+                learners.request = self.request_change(&learners, &leader).map(|call| (now, call));
+            }
+        }
+        self.learners = Some(learners);
+    }
+
+    /// Moves each learner to its next stage.
+    fn advance_learners(&mut self, learners: &mut Learners, leader: &Status) {
+        for (id, stage) in learners.stages.clone() {
+            let next = learners.next_stage(stage, leader.members.contains_key(&id), self.now);
+            if next == stage {
+                continue;
+            }
+            learners.stages.insert(id, next);
+            if matches!(next, Stage::Leaving | Stage::Departed) {
+                self.operator.removed.insert(id);
+            }
+            if let Some(member) = self.member_mut(id).filter(|_| next == Stage::Departed) {
+                member.state = State::Dead("departed".into());
+                member.lost_power = true;
+                self.network.silence(id);
+            }
+        }
+    }
+
+    /// Requests the next change of the membership that the stages of the learners call for.
+    fn request_change(&self, learners: &Learners, leader: &Status) -> Option<Completion<()>> {
+        let client = self.client(leader.id)?;
+        learners.stages.iter().find_map(|(&id, stage)| {
+            let is_member = leader.members.contains_key(&id);
+            match stage {
+                Stage::Joining if !is_member && learners.interval.is_some() => {
+                    Some(client.add_learner(id))
+                }
+                Stage::Leaving | Stage::Departed if is_member => Some(client.remove(id)),
+                _ => None,
+            }
+        })
+    }
+
+    /// Returns whether a machine is one of the learners that come and go.
+    pub(super) fn is_temporary(&self, node: NodeId) -> bool {
+        self.learners.as_ref().is_some_and(|learners| learners.stages.contains_key(&node))
+    }
+
+    /// Returns the ids of the machines, without those of learners that have departed.
+    pub(super) fn present(&self) -> Vec<NodeId> {
+        let stage = |node: &NodeId| self.learners.as_ref()?.stages.get(node).copied();
+        let mut nodes = self.nodes();
+        nodes.retain(|node| stage(node) != Some(Stage::Departed));
+        nodes
+    }
+}
+
+/// The maximum number of temporary learners whose machines exist at one time.
+const PRESENT_MAX: usize = 3;
+const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// The time after which a change without a response is requested again.
+const RESPONSE_MAX: Duration = Duration::from_secs(3);

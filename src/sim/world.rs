@@ -1,0 +1,138 @@
+//! The conditions of a run that are not faults, as the project's own simulations draw them from a
+//! seed (docs/design/testing.md, "The world").
+
+use std::{fmt, time::Duration};
+
+use crate::sim::{Builder, Rng, rng::mix};
+
+/// The network, the disks, the ids and the background activity of one run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct World {
+    topology: Topology,
+    /// The bits per second of each link and direction. `None` is unlimited.
+    pub(super) bandwidth: Option<u64>,
+    /// The duration of a sync.
+    pub(super) commit_latency: Duration,
+    pub(super) has_hashed_ids: bool,
+    /// The writes per second of the sustained load.
+    pub(super) load: u32,
+    /// The mean time between the arrivals of temporary learners, if there are any.
+    pub(super) learner_interval: Option<Duration>,
+}
+
+/// The round trips between machines.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Topology {
+    /// All links have this round trip.
+    Uniform(Duration),
+    /// The machines are assigned to three regions in turn. Each element is the round trip between
+    /// the two other regions.
+    Regions([Duration; 3]),
+    /// Each link has its own round trip of up to `most`, which is derived from `seed`.
+    Scattered { seed: u64, most: Duration },
+}
+
+impl World {
+    /// The defaults of [`Builder`]: one rack, fast disks, the ids 1, 2, 3, and a stable fleet.
+    pub(super) const IDEAL: Self = Self {
+        topology: Topology::Uniform(Duration::ZERO),
+        bandwidth: None,
+        commit_latency: Duration::ZERO,
+        has_hashed_ids: false,
+        load: 0,
+        learner_interval: None,
+    };
+
+    /// Returns the world of a seed.
+    pub(super) fn draw(seed: u64) -> Self {
+        let mut rng = Rng::stream(seed, STREAM);
+        // Short links and fast disks stay common, because they give the most interleavings.
+        let topology = match rng.below(10) {
+            0..3 => Topology::Uniform(Duration::ZERO),
+            3..6 => Topology::Uniform(latency(&mut rng)),
+            6..9 => Topology::Regions([(); 3].map(|()| latency(&mut rng))),
+            _ => Topology::Scattered { seed: rng.next(), most: latency(&mut rng) },
+        };
+        let commit_latency = match rng.below(4) {
+            0 | 1 => Duration::ZERO,
+            2 => rng.between(Duration::ZERO, LATENCY_MAX / 15),
+            _ => latency(&mut rng),
+        };
+        let learner_interval = rng.between(Duration::from_secs(3), Duration::from_secs(12));
+        Self {
+            topology,
+            bandwidth: rng.chance(500_000).then(|| BANDWIDTH_MIN << rng.below(8)),
+            commit_latency,
+            has_hashed_ids: rng.chance(750_000),
+            load: if rng.chance(250_000) { LOAD_MIN << rng.below(4) } else { 0 },
+            learner_interval: rng.chance(250_000).then_some(learner_interval),
+        }
+    }
+
+    /// Configures a cluster for this world. The load must be started on the built cluster.
+    pub(super) fn configure(self, builder: Builder) -> Builder {
+        let builder = builder
+            .round_trips(move |one, other| self.round_trip(one, other))
+            .bandwidth(self.bandwidth.unwrap_or(0))
+            .commit_latency(self.commit_latency)
+            .hashed_ids(self.has_hashed_ids);
+        self.learner_interval.into_iter().fold(builder, Builder::learners)
+    }
+
+    /// Returns the round trip between the machines at two positions, in either order.
+    pub(super) fn round_trip(&self, one: usize, other: usize) -> Duration {
+        match self.topology {
+            _ if one == other => Duration::ZERO,
+            Topology::Uniform(round_trip) => round_trip,
+            Topology::Regions(_) if one % 3 == other % 3 => Duration::ZERO,
+            Topology::Regions(round_trips) => round_trips[3 - one % 3 - other % 3],
+            Topology::Scattered { seed, most } => {
+                let link = mix(one as u64) ^ mix(other as u64);
+                Rng::stream(seed, link).between(Duration::ZERO, most)
+            }
+        }
+    }
+
+    /// Returns an upper bound of all round trips.
+    pub(super) fn round_trip_max(&self) -> Duration {
+        match self.topology {
+            Topology::Uniform(most) | Topology::Scattered { most, .. } => most,
+            Topology::Regions([first, second, third]) => first.max(second).max(third),
+        }
+    }
+}
+
+impl fmt::Display for World {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.topology {
+            Topology::Uniform(round_trip) => write!(f, "round trips of {round_trip:.0?}")?,
+            Topology::Regions(round_trips) => write!(f, "regions {round_trips:.0?} apart")?,
+            Topology::Scattered { most, .. } => write!(f, "round trips of up to {most:.0?}")?,
+        }
+        write!(f, ", commits of {:.0?}", self.commit_latency)?;
+        if let Some(bandwidth) = self.bandwidth {
+            write!(f, ", {} Mbit/s", bandwidth / 1_000_000)?;
+        }
+        if self.has_hashed_ids {
+            f.write_str(", hashed ids")?;
+        }
+        if self.load > 0 {
+            write!(f, ", {} writes/s", self.load)?;
+        }
+        if let Some(interval) = self.learner_interval {
+            write!(f, ", a learner every {interval:.0?}")?;
+        }
+        Ok(())
+    }
+}
+
+/// Draws a round trip or a commit latency. One in six is the supported maximum.
+fn latency(rng: &mut Rng) -> Duration {
+    rng.between(Duration::ZERO, LATENCY_MAX * 6 / 5).min(LATENCY_MAX)
+}
+
+/// The longest round trip and the longest commit that the default configuration supports.
+const LATENCY_MAX: Duration = Duration::from_millis(300);
+const BANDWIDTH_MIN: u64 = 10_000_000;
+const LOAD_MIN: u32 = 25;
+const STREAM: u64 = 0x53 << 32;
