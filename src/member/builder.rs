@@ -17,6 +17,7 @@ use super::{
     Member, MemberError, Running,
     controller::Controller,
     data_dir::DataDir,
+    directory::LOCATIONS_MAX,
     instance::Instance,
     runtime::{Runtime, Signal},
     session_file,
@@ -149,7 +150,7 @@ impl Builder {
     }
 
     /// Lets empty founders bootstrap without first listening for an existing cluster, which takes
-    /// 1.5 s, or 5 s for a sole founder. Default: false.
+    /// 3 s, or 5 s for a sole founder. Default: false.
     ///
     /// Use this only in tests: founders that have lost their disks then start a second cluster.
     pub fn found_at_once(mut self, at_once: bool) -> Self {
@@ -307,6 +308,8 @@ impl Builder {
         let inbox = Inbox::new();
         let mut options = self.transport.clone();
         options.logger = self.logger.clone();
+        // Former members are still dialed for a while, and must not keep new ones out.
+        options.peers_max = options.peers_max.max(LOCATIONS_MAX);
         let socket =
             TcpTransport::bind_with(temporary_id, cluster, &*self.listen, inbox.clone(), options)?;
         let transport = socket.handle();

@@ -95,6 +95,22 @@ impl Directory {
         self.locations.iter().map(|(id, location)| (*id, location))
     }
 
+    /// Names members for an operator, as in `a:1, b:1 and c:1`. An id is used only if the address
+    /// is unknown.
+    pub(super) fn name(&self, ids: &[NodeId]) -> String {
+        let name = |id: &NodeId| match self.get(*id) {
+            Some(location) => location.name().clone(),
+            None => format!("member {id}"),
+        };
+        let mut names: Vec<String> = ids.iter().map(name).collect();
+        names.sort();
+        match names.pop() {
+            None => "no member".to_owned(),
+            Some(only) if names.is_empty() => only,
+            Some(last) => format!("{} and {last}", names.join(", ")),
+        }
+    }
+
     /// Drops former members. They are kept for a while, so that they learn of their removal.
     pub(super) fn expire(&mut self, is_member: impl Fn(NodeId) -> bool, now: Duration) {
         let before = self.locations.len();

@@ -186,8 +186,8 @@ impl Discovery<'_> {
     /// Lists addresses, each with the result of its latest probe.
     fn describe<'a>(&self, addresses: impl Iterator<Item = &'a String>) -> String {
         let describe = |address: &String| match self.peers.result(address).map(|it| &it.responder) {
-            Some(Responder::None(ProbeError { member: Some(id), .. })) => {
-                format!("{address} (member {id} runs there with an earlier release)")
+            Some(Responder::None(ProbeError { member: Some(_), .. })) => {
+                format!("{address} (a member of an earlier release runs there)")
             }
             Some(Responder::None(ProbeError { why, .. })) => format!("{address} ({why})"),
             _ => format!("{address} (no member has responded yet)"),
@@ -200,7 +200,8 @@ pub(super) fn list(addresses: &BTreeSet<String>) -> String {
     Vec::from_iter(addresses.iter().map(String::as_str)).join(", ")
 }
 
-/// The time for which empty founders listen: five times the interval at which members probe them.
-const LISTEN: Duration = Duration::from_millis(1_500);
+/// The time for which empty founders listen. A distant member must be heard within it: its SYN is
+/// repeated within a second, and its probe then needs up to five round trips of 300 ms.
+const LISTEN: Duration = Duration::from_secs(3);
 /// The same for a sole founder. It also covers the slower probes of 0.2 members.
 const LISTEN_ALONE: Duration = Duration::from_secs(5);

@@ -1,16 +1,19 @@
 //! Liveness, readiness and pre-stop probes.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use thiserror::Error;
 
-use super::{Member, reserved::ReservedZnodes};
+use super::{
+    Member,
+    stopping::{self, StopRequest},
+};
 use crate::{
-    client::{Completion, Error},
     id::NodeId,
-    node::{Consistency, Status, Waiting},
-    op::{Check, CreateMode, Guard, Lifetime, Op, Relation, Txn, reserved},
-    path::Path,
+    node::{Status, Waiting},
 };
 
 /// The liveness and readiness of an instance. Each `Err` holds the reason as text;
@@ -57,7 +60,7 @@ pub enum Unhealthy {
         entries: u64,
     },
     /// The instance hears the leader, but cannot send requests to it.
-    #[error("cannot connect to the leader, member {leader}: check DNS and outgoing connections")]
+    #[error("cannot connect to the leader: check DNS and outgoing connections")]
     LeaderUnreachable {
         /// The leader.
         leader: NodeId,
@@ -108,7 +111,8 @@ impl Member {
         let ready = self.status().and_then(|status| self.readiness(&status).map(|()| status.id));
         if let Ok(id) = ready {
             if !self.is_back.swap(true, Ordering::Relaxed) {
-                self.release_permission(id);
+                // The release continues if this gives up.
+                let _ = stopping::release(&self.client, id).wait_timeout(TIMEOUT);
             }
         }
         Health::new(ready.err(), self.controller.lock().report().warnings.clone())
@@ -118,7 +122,10 @@ impl Member {
     ///
     /// Only one voter at a time gets permission to stop. The permission ends after a minute, or
     /// when the instance has restarted and its [`health`](Self::health) is ready. Learners may
-    /// always stop. Usually returns within milliseconds, and at the latest after 6 s.
+    /// always stop.
+    ///
+    /// Usually returns after one write and one exchange with the leader. It waits for a voter that
+    /// is running but has not caught up, for at most the request timeout (10 s by default).
     ///
     /// # Errors
     ///
@@ -129,8 +136,11 @@ impl Member {
             return Ok(());
         }
         self.is_back.store(true, Ordering::Relaxed);
-        self.acquire_permission(status.id)?;
-        self.check_quorum_without_self(&status).inspect_err(|_| self.release_permission(status.id))
+        let request = StopRequest::new(&self.client, Arc::clone(&self.controller), || self.wake());
+        let timeout = request.timeout();
+        // The request keeps its own deadline, unless the node's thread hangs.
+        let result = self.client.block_on(Some(timeout + TIMEOUT), request.run(status.id));
+        result.unwrap_or_else(|| Err(stopping::timed_out(timeout)))
     }
 
     fn status(&self) -> Result<Status, Unhealthy> {
@@ -143,7 +153,7 @@ impl Member {
     fn readiness(&self, status: &Status) -> Result<(), Unhealthy> {
         let outsider = Some(Waiting::Admission).filter(|_| !status.belongs);
         if let Some(cause) = status.waiting.clone().or(outsider) {
-            let message = self.waiting().unwrap_or_else(|| cause.to_string());
+            let message = self.waiting().unwrap_or_else(|| self.controller.lock().describe(&cause));
             return Err(Unhealthy::Waiting { cause, message });
         }
         let leader = status.leader.ok_or(Unhealthy::NoLeader)?;
@@ -157,89 +167,9 @@ impl Member {
         }
         Ok(())
     }
-
-    fn acquire_permission(&self, id: NodeId) -> Result<(), String> {
-        let znodes = ReservedZnodes::new(&self.client);
-        let own = id.to_string();
-        create(znodes.create(reserved::ROOT, "", CreateMode::Persistent))?;
-        if create(znodes.create(reserved::STOPPING, &own, CreateMode::Ttl(PERMISSION)))? {
-            return Ok(());
-        }
-        let read = znodes.client().get(&stopping(), Consistency::Linearizable);
-        let (holder, stat) = wait(read)?.map_err(|error| format!("retry: {error}"))?;
-        // A client of a 0.2 member could create a znode there that never expires.
-        if stat.lifetime != Lifetime::Ttl(PERMISSION) || stat.children > 0 {
-            let unchanged = Guard { path: stopping(), check: Check::Czxid(stat.czxid) };
-            let _ =
-                wait(znodes.txn(Txn::new(Op::DeleteTree { path: stopping() }).guard(unchanged)));
-            return Err(format!("{} was not written by a member: retry", reserved::STOPPING));
-        }
-        if holder == own.as_bytes() {
-            return Ok(());
-        }
-        let holder = String::from_utf8_lossy(&holder);
-        Err(format!("member {holder} has permission to stop, and only one may at a time: retry"))
-    }
-
-    /// Releases the permission if this member has it. If that fails, the permission expires.
-    fn release_permission(&self, id: NodeId) {
-        let check = Check::Value { is: Relation::Equal, to: id.to_string().into() };
-        let delete = Txn::new(Op::Delete { path: stopping(), version: None });
-        let delete = delete.guard(Guard { path: stopping(), check });
-        let _ = wait(ReservedZnodes::new(&self.client).txn(delete));
-    }
-
-    /// Asks the leader whether the other voters that have caught up are a quorum.
-    fn check_quorum_without_self(&self, status: &Status) -> Result<(), String> {
-        let since = self.clock.now().mono;
-        self.controller.lock().refresh();
-        self.wake();
-        let synced = loop {
-            if let Some(synced) = self.controller.lock().synced(since) {
-                break synced;
-            }
-            if self.clock.now().mono >= since + TIMEOUT {
-                return Err("the leader has not reported which voters are up: retry".to_owned());
-            }
-            std::thread::park_timeout(POLL_INTERVAL);
-        };
-        let voters = status.members.iter().filter(|it| it.1.voter).map(|it| *it.0);
-        // A closed connection shows a crash an election timeout before the leader reports it.
-        let peers = self.transport.status().peers;
-        let is_connected = |id: &NodeId| peers.iter().any(|it| it.peer == *id && it.connected);
-        let up = voters.clone().filter(|id| synced.contains(id) && is_connected(id)).count();
-        let voters = voters.count();
-        if up * 2 > voters {
-            return Ok(());
-        }
-        Err(format!(
-            "only {up} of {voters} voters would remain, which is not a majority: start the ones \
-             that are down first"
-        ))
-    }
 }
 
-fn stopping() -> Path {
-    Path::new(reserved::STOPPING).expect("the constant is a valid path")
-}
-
-fn wait<T>(mut call: Completion<T>) -> Result<Result<T, Error>, String> {
-    call.wait_timeout(TIMEOUT)
-        .ok_or_else(|| format!("the cluster did not respond within {TIMEOUT:?}"))
-}
-
-/// Waits for the creation of a znode. Returns `false` if it already existed.
-fn create<T>(call: Completion<T>) -> Result<bool, String> {
-    match wait(call)? {
-        Ok(_) => Ok(true),
-        Err(error) if ReservedZnodes::already_exists(&error) => Ok(false),
-        Err(error) => Err(format!("cannot record the permission to stop: {error}")),
-    }
-}
-
-/// The time for which a probe waits for each response.
+/// The time for which a probe waits for the status of its own node, which needs no disk or peer.
 const TIMEOUT: Duration = Duration::from_secs(1);
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
-const PERMISSION: Duration = Duration::from_secs(60);
 /// The number of committed entries that a ready instance may still have to apply.
 const LAG_MAX: u64 = 1_000;

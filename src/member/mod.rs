@@ -42,6 +42,7 @@ mod runtime;
 mod service;
 mod session_file;
 mod settings;
+pub(crate) mod stopping;
 mod succession;
 mod test_cluster;
 #[cfg(test)]

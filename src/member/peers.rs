@@ -84,6 +84,13 @@ impl Peers {
         self.probes.values_mut().for_each(|probe| probe.sent_at = None);
     }
 
+    /// The same for one address.
+    pub(super) fn refresh_address(&mut self, address: &str) {
+        if let Some(probe) = self.probes.get_mut(address) {
+            probe.sent_at = None;
+        }
+    }
+
     pub(super) fn record_probe(&mut self, address: &str, responder: Responder, now: Duration) {
         let probe = self.probes.entry(address.to_owned()).or_default();
         let is_same = |last: &ProbeResult| match (&last.responder, &responder) {

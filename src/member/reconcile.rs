@@ -17,6 +17,17 @@ pub(crate) enum Change {
     HandOver(NodeId),
 }
 
+impl Change {
+    pub(super) fn member(self) -> NodeId {
+        let (Self::Add(id)
+        | Self::Promote(id)
+        | Self::Demote(id)
+        | Self::Remove(id)
+        | Self::HandOver(id)) = self;
+        id
+    }
+}
+
 /// The leader's view of its cluster.
 #[derive(Debug)]
 pub(super) struct Membership<'a> {

@@ -96,8 +96,8 @@ impl Challenges {
     }
 }
 
-/// Covers several probes of the damaged instance.
-const VALIDITY: Duration = Duration::from_secs(2);
+/// Covers two probes of the damaged instance, each of up to five round trips of 300 ms.
+const VALIDITY: Duration = Duration::from_secs(4);
 const CHALLENGES_MAX: usize = 64;
 
 #[cfg(test)]

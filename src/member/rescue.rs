@@ -25,7 +25,7 @@ use crate::{
 #[non_exhaustive]
 pub enum RescueError {
     /// The cluster is working.
-    #[error("the cluster has a leader, member {leader}, and needs no rescue")]
+    #[error("the cluster has a leader, and needs no rescue")]
     HasLeader {
         /// The leader.
         leader: NodeId,

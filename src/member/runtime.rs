@@ -111,7 +111,7 @@ impl Runtime {
                 TransportAction::Dial(id, address) => {
                     if let Err(error) = self.transport.relocate(id, &address) {
                         warn!(self.instance.logger, "cannot dial a member";
-                            "peer" => %id, "why" => %error);
+                            "peer" => %id, "address" => address, "why" => %error);
                     }
                 }
                 TransportAction::Disconnect(id) => self.transport.disconnect(id),

@@ -94,10 +94,7 @@ impl Controller {
             return warnings;
         }
         let voters = status.members.iter().filter(|it| it.1.voter);
-        let name = |id| {
-            self.directory.get(id).map_or_else(|| format!("member {id}"), |it| it.name().clone())
-        };
-        let voters = voters.map(|(id, _)| name(*id)).collect();
+        let voters = voters.map(|(id, _)| self.directory.name(&[*id])).collect();
         if voters != *founders {
             warnings.push(format!(
                 "the voters ({}) differ from the configured founders ({}): if this persists, start \

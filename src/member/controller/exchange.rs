@@ -16,7 +16,7 @@ use crate::{
         peers::Responder,
         rescue,
     },
-    node::{Role, Status},
+    node::Status,
     tcp::{Answer, ProbeError},
 };
 
@@ -73,19 +73,6 @@ impl Controller {
         };
         self.peers.record_probe(address, responder, now);
         self.report.is_idle = false;
-    }
-
-    /// Returns the members that have caught up, if the leader has reported them since `since`.
-    pub(in crate::member) fn synced(&self, since: Duration) -> Option<BTreeSet<NodeId>> {
-        let (status, at) = self.node.as_ref()?.status.as_ref()?;
-        if status.role == Role::Leader {
-            return (*at >= since)
-                .then(|| status.synced.iter().copied().chain([status.id]).collect());
-        }
-        let mut heard = self.peers.heard_since(since).filter(|it| it.may_share(self.lineage()));
-        let leader = heard.find(|it| it.id.is_some() && it.id == status.leader)?;
-        let synced = leader.peers.iter().filter(|it| it.is_synced).map(|it| it.id);
-        Some(synced.chain(leader.id).collect())
     }
 
     /// Re-evaluates this instance's own addresses, and enters them in the directory.

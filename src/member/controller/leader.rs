@@ -38,6 +38,12 @@ impl LeaderState {
 }
 
 impl Controller {
+    /// Returns the member that the change in flight concerns.
+    pub(in crate::member) fn changing(&self) -> Option<NodeId> {
+        let (change, _) = self.node.as_ref()?.leader.pending?;
+        Some(change.member())
+    }
+
     pub(in crate::member) fn change_finished(&mut self, has_succeeded: bool, now: Duration) {
         let Some(leader) = self.node.as_mut().map(|it| &mut it.leader) else { return };
         let Some((change, _)) = leader.pending.take() else { return };

@@ -9,7 +9,7 @@ use super::{Action, Controller};
 use crate::{
     id::NodeId,
     member::{directory::Location, introduction::Stage, lifecycle::Lifecycle},
-    node::Role,
+    node::{Role, Status},
 };
 
 /// The state of the transport.
@@ -44,8 +44,8 @@ impl Controller {
         let leader = status.leader.filter(is_unreachable)?;
         let address = self.dialed.get(&leader).map_or("an unknown address", String::as_str);
         Some(format!(
-            "cannot connect to the leader, member {leader}, at {address}: check that this instance \
-             can resolve that address and open connections to it"
+            "cannot connect to the leader at {address}: check that this instance can resolve that \
+             address and open connections to it"
         ))
     }
 
@@ -73,12 +73,15 @@ impl Controller {
         let Some(status) = self.status() else { return };
         let own = status.id;
         // A joining node does not know the members yet, and accepts any of them.
-        let members = status.members.keys().copied().chain(self.applicants(now)).chain([own]);
-        let members: Option<BTreeSet<_>> = (!status.members.is_empty()).then(|| members.collect());
-        let is_wanted = |id: NodeId| members.as_ref().is_none_or(|it| it.contains(&id));
-        self.directory.expire(is_wanted, now);
+        let wanted = (!status.members.is_empty()).then(|| self.possible_members(status, now));
+        self.directory.expire(|id| wanted.as_ref().is_none_or(|ids| ids.contains(&id)), now);
 
-        for (id, location) in self.directory.iter().filter(|it| it.0 != own && is_wanted(it.0)) {
+        for (id, location) in self.directory.iter().filter(|(id, _)| *id != own) {
+            // A former member is followed to a new address, so that it learns of its removal.
+            let is_wanted = wanted.as_ref().is_none_or(|ids| ids.contains(&id));
+            if !is_wanted && !self.dialed.contains_key(&id) {
+                continue;
+            }
             let verified = location.addresses().find(|it| self.peers.leads_to(it, id));
             let address = verified.unwrap_or(&location.address);
             if !self.peers.is_itself(address) && self.dialed.get(&id) != Some(address) {
@@ -92,6 +95,17 @@ impl Controller {
                 .extend((!is_known).then_some(Action::Transport(TransportAction::Disconnect(*id))));
             is_known
         });
+    }
+
+    /// Returns the ids that are or may soon be members. The node's own list is not enough: after
+    /// an absence it lacks the members that have joined since, and one of those may lead.
+    fn possible_members(&self, status: &Status, now: Duration) -> BTreeSet<NodeId> {
+        let contacts = self.peers.contacts().map(|contact| &contact.introduction);
+        let entries =
+            contacts.filter(|peer| peer.may_share(self.lineage())).flat_map(|peer| &peer.peers);
+        let reported = entries.filter(|entry| entry.is_member).map(|entry| entry.id);
+        let known = status.members.keys().copied().chain([status.id]);
+        known.chain(self.applicants(now)).chain(reported).collect()
     }
 
     fn probe_intervals(&self) -> BTreeMap<String, Duration> {

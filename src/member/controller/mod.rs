@@ -5,6 +5,7 @@ mod conflicts;
 mod exchange;
 mod leader;
 mod links;
+mod quorum;
 #[cfg(test)]
 mod tests;
 
@@ -15,6 +16,7 @@ use std::{
 
 use self::leader::LeaderState;
 pub(crate) use self::links::{Links, TransportAction};
+pub(super) use self::quorum::Remainder;
 use super::{
     directory::{Directory, Location},
     discovery::{Decision, Discovery, find_cluster},
@@ -158,6 +160,19 @@ impl Controller {
             Lifecycle::Stopped { reason, .. } => Some(reason),
             _ => self.report.waiting.as_deref(),
         }
+    }
+
+    /// Describes a wait of the node for the user of a `Member`, who knows addresses but no ids.
+    pub(super) fn describe(&self, waiting: &Waiting) -> String {
+        match waiting {
+            Waiting::Admission => "waiting for the leader to add this instance".to_owned(),
+            _ => waiting.describe(|ids| self.directory.name(ids)),
+        }
+    }
+
+    /// Returns the address by which an operator knows a member.
+    pub(super) fn name(&self, id: NodeId) -> String {
+        self.directory.name(&[id])
     }
 
     /// Returns whether turns can be skipped, as long as the node has this status.
@@ -463,8 +478,7 @@ impl Controller {
     fn node_waiting(&self) -> Option<String> {
         let Some(status) = self.status() else { return Some(STARTING.to_owned()) };
         let reason = match &status.waiting {
-            Some(Waiting::Admission) => "waiting for the leader to add this instance".to_owned(),
-            Some(waiting) => waiting.to_string(),
+            Some(waiting) => self.describe(waiting),
             None => self.unreachable_leader()?,
         };
         match self.node.as_ref().and_then(|it| it.refused_rescue.as_ref()) {

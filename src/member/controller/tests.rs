@@ -6,7 +6,7 @@ use super::*;
 use crate::{
     config::Config,
     id::{Boot, ClusterId, StoreId},
-    member::introduction::{Introduction, LogPosition},
+    member::introduction::{Introduction, LogPosition, PeerEntry},
     node::{MemberEntry, Node, Restored},
     tcp::Answer,
 };
@@ -116,6 +116,25 @@ fn another_cluster_is_reported_and_its_addresses_are_ignored() {
     controller.set_succeeded([OTHER].into());
     controller.turn(None, Links::default(), at(2));
     assert_eq!(controller.report.conflict, None, "it is a predecessor");
+}
+
+#[test]
+fn members_that_only_peers_know_of_are_dialed() {
+    let mut controller = controller();
+    let entry = |number, address, is_member| PeerEntry {
+        id: id(number),
+        location: Location::at(address),
+        is_member,
+        is_synced: false,
+    };
+    let peers = vec![entry(8, "new:1", true), entry(9, "applicant:1", false)];
+    hear(&mut controller, "b:1", &Introduction { peers, ..member(2, OWN) }, at(0));
+    let actions = controller.turn(Some(status()), Links::default(), at(0));
+    let dial = |number, address: &str| {
+        Action::Transport(TransportAction::Dial(id(number), address.into()))
+    };
+    assert!(actions.contains(&dial(8, "new:1")));
+    assert!(!actions.contains(&dial(9, "applicant:1")));
 }
 
 #[test]

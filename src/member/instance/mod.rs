@@ -188,7 +188,9 @@ impl Instance {
         let mut status = finished(&mut self.calls.status).and_then(Result::ok);
         if let Some(result) = finished(&mut self.calls.change) {
             if let Err(error) = &result {
-                info!(self.logger, "a membership change was postponed"; "why" => %error);
+                info!(self.logger, "a membership change was postponed";
+                    "address" => controller.changing().map(|id| controller.name(id)),
+                    "why" => %error);
             }
             controller.change_finished(result.is_ok(), now);
             // A status that was requested earlier may not include the change.
@@ -208,7 +210,8 @@ impl Instance {
     }
 
     fn request_change(&mut self, change: Change) {
-        info!(self.logger, "changing the membership"; "change" => ?change);
+        let address = self.controller.lock().name(change.member());
+        info!(self.logger, "changing the membership"; "change" => ?change, "address" => address);
         self.calls.change = Some(match change {
             Change::Add(id) => self.client.add_learner(id),
             Change::Promote(id) => self.client.promote(id),

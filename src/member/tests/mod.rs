@@ -172,6 +172,36 @@ fn one_of_three_that_ask_together_may_stop() {
 }
 
 #[test]
+fn a_voter_may_stop_as_soon_as_it_is_ready_after_the_bootstrap() {
+    let at: [String; 3] = addresses();
+    let world = World::new(&at);
+    let all = at.each_ref().map(|address| world.start(address, address));
+    ready(&[&all[2]]);
+    assert_eq!(all[2].may_stop(), Ok(()));
+}
+
+#[test]
+fn messages_name_peers_by_address() {
+    let at: [String; 3] = addresses();
+    let world = World::new(&at);
+    let [first, second, third] = at.each_ref().map(|address| world.start(address, address));
+    ready(&[&first, &second, &third]);
+    let ids = first.client().status().wait().expect("it runs").members.into_keys();
+    let ids: Vec<String> = ids.map(|id| id.to_string()).collect();
+    let assert_names = |message: String, named: &[String]| {
+        assert!(named.iter().all(|address| message.contains(address)), "{message}");
+        assert!(!ids.iter().any(|id| message.contains(id)), "{message}");
+    };
+    assert_eq!(second.may_stop(), Ok(()));
+    assert_names(first.may_stop().expect_err("the second has permission"), &at[1..2]);
+    drop((second, third));
+    let is_about_voters = |reason: &String| reason.contains("no leader can be elected without");
+    assert_names(until("it waits", || first.waiting().filter(is_about_voters)), &at[1..]);
+    assert_names(first.health().ready.expect_err("it is alone"), &at[1..]);
+    assert_names(first.may_stop().expect_err("it is alone"), &at[1..]);
+}
+
+#[test]
 fn the_controller_sleeps_while_idle_and_wakes_when_it_is_needed() {
     let at: [String; 3] = addresses();
     let world = World::new(&at);
@@ -181,7 +211,6 @@ fn the_controller_sleeps_while_idle_and_wakes_when_it_is_needed() {
     for _ in 0..3 {
         until("it rests", || rests().then_some(()));
         thread::sleep(Duration::from_millis(400));
-        // This call's timeout is shorter than the controller's idle sleep.
         assert_eq!(first.may_stop(), Ok(()));
     }
     let before = first.client().status().wait().expect("it runs");

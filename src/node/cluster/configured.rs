@@ -209,7 +209,7 @@ impl Node {
     }
 
     /// Returns `true` if `id` has never been a member of this cluster.
-    fn is_outsider(&self, id: NodeId) -> bool {
+    pub(super) fn is_outsider(&self, id: NodeId) -> bool {
         id != self.config.id
             && !self.membership.members.contains_key(&id)
             && !self.membership.removed.contains(&id)

@@ -149,7 +149,19 @@ impl Node {
     pub(in crate::node) fn missed(&self) -> Vec<NodeId> {
         let calls = self.leadership.is_some() || self.following.leader.is_none();
         let members = self.membership.members.keys().copied().filter(|_| calls);
-        members.filter(|id| !self.hears(*id)).collect()
+        members.filter(|id| !self.hears(*id)).chain(self.possible_newcomers()).collect()
+    }
+
+    /// Returns the connected peers that are not in this member's log, once it has long had no
+    /// leader. They may have replaced every member that it knows, and only they can then tell it
+    /// that it was removed.
+    fn possible_newcomers(&self) -> impl Iterator<Item = NodeId> {
+        let ticks = u64::from(self.config.election_ticks) * MISSED_ELECTIONS;
+        let is_stranded = !self.membership.members.is_empty()
+            && self.following.leader.is_none()
+            && self.clock.tick - self.following.led_tick >= ticks;
+        let connected = self.peers.iter().filter(move |(_, peer)| is_stranded && peer.connected);
+        connected.map(|(id, _)| *id).filter(|id| self.is_outsider(*id))
     }
 }
 

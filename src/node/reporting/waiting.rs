@@ -68,8 +68,16 @@ pub enum Waiting {
     DiskFull,
 }
 
-impl fmt::Display for Waiting {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl Waiting {
+    /// Returns the text of `Display`, with `name` in place of the ids of one or more members.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn describe(&self, name: impl Fn(&[NodeId]) -> String) -> String {
+        let mut text = String::new();
+        self.write(&mut text, name).expect("writing to a string does not fail");
+        text
+    }
+
+    fn write(&self, f: &mut impl fmt::Write, name: impl Fn(&[NodeId]) -> String) -> fmt::Result {
         match self {
             Self::Cluster(why) | Self::Told(why) => f.write_str(why),
             Self::Founders(ids) => write!(
@@ -77,19 +85,20 @@ impl fmt::Display for Waiting {
                 "waiting for {} to bootstrap the cluster: start any founders that are down, and \
                  check that all founders can reach each other and accept each other's secret or \
                  certificates",
-                listed(ids)
+                name(ids)
             ),
             Self::OtherBootstrap(id) => write!(
                 f,
-                "member {id} is configured with other founders, intervals or limits: all founders \
-                 must use the same settings"
+                "{} is configured with other founders, intervals or limits: all founders must use \
+                 the same settings",
+                name(&[*id])
             ),
             Self::Unlisted(ids) => write!(
                 f,
                 "this member is not listed as a founder by {}: start all founders with the same \
                  list or, if their cluster is already running, join it with an empty data \
                  directory",
-                listed(ids)
+                name(ids)
             ),
             Self::Calls => f.write_str(
                 "listening for an existing cluster for a few seconds before bootstrapping a new \
@@ -97,15 +106,16 @@ impl fmt::Display for Waiting {
             ),
             Self::LivingCluster(id) => write!(
                 f,
-                "not bootstrapping, because member {id} of an existing cluster treats this member \
-                 as its peer: join that cluster with an empty data directory"
+                "not bootstrapping, because {} of an existing cluster treats this member as its \
+                 peer: join that cluster with an empty data directory",
+                name(&[*id])
             ),
             Self::Voters(ids) => write!(
                 f,
                 "no leader can be elected without {}: start any members that are down, and check \
                  that the members can reach each other and accept each other's secret or \
                  certificates",
-                listed(ids)
+                name(ids)
             ),
             Self::CatchUp => f.write_str(
                 "a damaged tail was truncated from the log: this member will vote again once it \
@@ -129,8 +139,9 @@ impl fmt::Display for Waiting {
             ),
             Self::Tree(leader) => write!(
                 f,
-                "waiting for a snapshot from member {leader}: if this persists, check that member \
-                 {leader} has this member's address and can reach it"
+                "waiting for a snapshot from {leader}: if this persists, check that {leader} has \
+                 this member's address and can reach it",
+                leader = name(&[*leader])
             ),
             Self::RestoredVoters { voters, required } => write!(
                 f,
@@ -141,8 +152,9 @@ impl fmt::Display for Waiting {
             ),
             Self::RestoredPeer(id) => write!(
                 f,
-                "member {id} has restored the cluster from a backup: this member must join it \
-                 instead of bootstrapping a new one"
+                "{} has restored the cluster from a backup: this member must join it instead of \
+                 bootstrapping a new one",
+                name(&[*id])
             ),
             Self::Conflict(conflict) => write!(
                 f,
@@ -154,5 +166,11 @@ impl fmt::Display for Waiting {
                  start the voters that are down",
             ),
         }
+    }
+}
+
+impl fmt::Display for Waiting {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.write(f, |ids| listed(ids))
     }
 }

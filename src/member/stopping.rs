@@ -1,0 +1,143 @@
+//! The permission to stop, which one voter at a time holds in `/quorate/stopping`.
+//!
+//! No step has a time limit of its own, because its duration depends on the network and the disks.
+//! All steps share one deadline.
+
+use std::{sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+
+use super::{
+    controller::{Controller, Remainder},
+    reserved::ReservedZnodes,
+};
+use crate::{
+    client::{Client, Completion, Error, Written, notify::unless},
+    id::NodeId,
+    node::Consistency,
+    op::{Check, CreateMode, Guard, Lifetime, Op, Relation, Txn, reserved},
+    path::Path,
+};
+
+/// One request for the permission.
+pub(crate) struct StopRequest<W> {
+    client: Client,
+    znodes: ReservedZnodes,
+    controller: Arc<Mutex<Controller>>,
+    /// Makes the controller take a turn.
+    wake: W,
+    timeout: Duration,
+    deadline: Duration,
+}
+
+impl<W: Fn()> StopRequest<W> {
+    /// Creates a request that is decided within the request timeout of `client`.
+    pub(crate) fn new(client: &Client, controller: Arc<Mutex<Controller>>, wake: W) -> Self {
+        let timeout = client.call_timeout();
+        Self {
+            client: client.clone(),
+            znodes: ReservedZnodes::new(client),
+            controller,
+            wake,
+            timeout,
+            deadline: client.now().saturating_add(timeout),
+        }
+    }
+
+    pub(super) fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    /// Obtains the permission for the voter `id`, or returns the reason why it must not stop.
+    pub(crate) async fn run(self, id: NodeId) -> Result<(), String> {
+        // Waiting for a voter with the permission in hand would keep that voter from stopping.
+        self.await_quorum(Duration::ZERO).await?;
+        let result = self.acquire_and_confirm(id).await;
+        if result.is_err() {
+            // This also follows a write that has timed out, which may still be applied.
+            let _ = self.finish(release(&self.client, id)).await;
+        }
+        result
+    }
+
+    async fn acquire_and_confirm(&self, id: NodeId) -> Result<(), String> {
+        self.acquire(id).await?;
+        // An earlier report could count the previous holder, which has stopped since.
+        self.await_quorum(self.client.now()).await
+    }
+
+    async fn acquire(&self, id: NodeId) -> Result<(), String> {
+        let own = id.to_string();
+        // The writes travel together, and the second fails if the first has not had its effect.
+        let _root = self.znodes.create(reserved::ROOT, "", CreateMode::Persistent);
+        let create = self.znodes.create(reserved::STOPPING, &own, CreateMode::Ttl(PERMISSION));
+        match self.finish(create).await? {
+            Ok(_) => return Ok(()),
+            Err(error) if ReservedZnodes::already_exists(&error) => {}
+            Err(error) => return Err(format!("cannot record the permission to stop: {error}")),
+        }
+        let read = self.znodes.client().get(&stopping(), Consistency::Linearizable);
+        let (holder, stat) = self.finish(read).await?.map_err(|error| format!("retry: {error}"))?;
+        // A client of a 0.2 member could create a znode there that never expires.
+        if stat.lifetime != Lifetime::Ttl(PERMISSION) || stat.children > 0 {
+            let unchanged = Guard { path: stopping(), check: Check::Czxid(stat.czxid) };
+            let delete = Txn::new(Op::DeleteTree { path: stopping() }).guard(unchanged);
+            let _ = self.finish(self.znodes.txn(delete)).await;
+            return Err(format!("{} was not written by a member: retry", reserved::STOPPING));
+        }
+        if holder == own.as_bytes() {
+            return Ok(());
+        }
+        let holder = String::from_utf8_lossy(&holder).parse().ok().and_then(NodeId::new);
+        let holder =
+            holder.map_or("another member".to_owned(), |id| self.controller.lock().name(id));
+        Err(format!("{holder} has permission to stop, and only one member may at a time: retry"))
+    }
+
+    /// Waits until a report that the leader has made since `reported_since` shows a quorum without
+    /// this instance. Fails as soon as too many voters are known to be down.
+    async fn await_quorum(&self, reported_since: Duration) -> Result<(), String> {
+        let start = self.client.now();
+        let mut next_probes = start;
+        loop {
+            let now = self.client.now();
+            let remainder = self.controller.lock().remainder(reported_since, start);
+            match remainder {
+                Remainder::Quorum => return Ok(()),
+                Remainder::Undecided(_) if now < self.deadline && !self.client.is_stopped() => {}
+                Remainder::Undecided(reason) | Remainder::NoQuorum(reason) => return Err(reason),
+            }
+            if now >= next_probes {
+                next_probes = now + PROBE_INTERVAL;
+                self.controller.lock().probe_voters();
+                (self.wake)();
+            }
+            self.client.sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn finish<T>(&self, call: Completion<T>) -> Result<Result<T, Error>, String> {
+        let expiry = self.client.sleep(self.deadline.saturating_sub(self.client.now()));
+        unless(expiry, call).await.map_err(|()| timed_out(self.timeout))
+    }
+}
+
+/// Releases the permission if the member `id` has it. If that fails, the permission expires.
+pub(crate) fn release(client: &Client, id: NodeId) -> Completion<Written> {
+    let check = Check::Value { is: Relation::Equal, to: id.to_string().into() };
+    let delete = Txn::new(Op::Delete { path: stopping(), version: None });
+    ReservedZnodes::new(client).txn(delete.guard(Guard { path: stopping(), check }))
+}
+
+pub(super) fn timed_out(timeout: Duration) -> String {
+    format!("the cluster did not respond within {timeout:?}: retry")
+}
+
+fn stopping() -> Path {
+    Path::new(reserved::STOPPING).expect("the constant is a valid path")
+}
+
+const PERMISSION: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The shortest interval between probes of a voter. A probe in flight is never repeated.
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
