@@ -203,12 +203,14 @@ struct Waiter<'a> {
     path: &'a Path,
     start: Instant,
     limit: Option<Duration>,
+    /// The time that each step gets, however short `limit` is.
+    response_time: Duration,
     signals: &'a mut Signals,
 }
 
 impl<'a> Waiter<'a> {
     fn new(path: &'a Path, limit: Option<Duration>, signals: &'a mut Signals) -> Self {
-        Self { path, start: Instant::now(), limit, signals }
+        Self { path, start: Instant::now(), limit, response_time: FIRST_RESPONSE_TIME_MIN, signals }
     }
 
     fn time_left(&self) -> Option<Duration> {
@@ -224,7 +226,9 @@ impl<'a> Waiter<'a> {
                 Some(Err(Error::from(RequestError::NoLeader).into()))
             }
             Err(error) => Some(Err(error.into())),
-        })
+        })?;
+        self.response_time = RESPONSE_TIME_MIN;
+        Ok(())
     }
 
     fn complete<T>(&mut self, mut request: Completion<T>) -> Result<T, Failure> {
@@ -236,7 +240,7 @@ impl<'a> Waiter<'a> {
     }
 
     /// Repeats `step` until it has a result. However short the `allowed` time is, the cluster gets
-    /// [`RESPONSE_TIME_MIN`] to respond.
+    /// `response_time` to respond.
     fn poll_for<T>(
         &mut self,
         allowed: Option<Duration>,
@@ -247,7 +251,7 @@ impl<'a> Waiter<'a> {
             // Read the clock first, so that `step` is the first to see an expired limit.
             let is_late = allowed
                 .zip(step_start)
-                .is_some_and(|(allowed, start)| start.elapsed() >= allowed.max(RESPONSE_TIME_MIN));
+                .is_some_and(|(allowed, start)| start.elapsed() >= allowed.max(self.response_time));
             if self.signals.is_stopping() {
                 let path = self.path;
                 return Err(Failure::not_held(format!("interrupted waiting for lock {path}")));
@@ -290,8 +294,11 @@ fn exit_code(status: ExitStatus) -> ExitCode {
 }
 
 const LOST_EARLY: &str = "lost the lock before the command was started";
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// This allows for one address that does not respond, which the client gives up after 2 s.
-const RESPONSE_TIME_MIN: Duration = Duration::from_millis(2_500);
+/// Covers the release and the close, at round trips and commits of 300 ms.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(4);
+/// Covers a connection with TLS and a secret and then a read, at round trips of 300 ms.
+const FIRST_RESPONSE_TIME_MIN: Duration = Duration::from_secs(4);
+/// A later step can consist of several writes, each of three round trips and two commits.
+const RESPONSE_TIME_MIN: Duration = Duration::from_secs(10);
 /// The delay between terms, so that a command that fails immediately does not overload the cluster.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -63,10 +63,30 @@ struct PeerConnection {
     from: NodeId,
     reader: FrameReader,
     last_received: Duration,
-    /// The frames to return on this connection, newest first. `None` if the peer accepts none.
-    answers: Option<VecDeque<Bytes>>,
+    /// The time at which the peer was last sent a sign of life.
+    last_signed: Duration,
+    /// The frames to return on this connection. `None` if the peer accepts none.
+    answers: Option<Answers>,
     /// The bytes that remain to be written.
     out: Vec<u8>,
+}
+
+/// The frames that wait for the next sign of life, oldest first.
+#[derive(Debug, Default)]
+struct Answers {
+    frames: VecDeque<Bytes>,
+    bytes: usize,
+}
+
+impl Answers {
+    /// Adds a frame, and drops the oldest ones that no longer fit.
+    fn push(&mut self, frame: Bytes) {
+        self.bytes += frame.len();
+        self.frames.push_back(frame);
+        while self.bytes > ANSWERS_BYTES_MAX || self.frames.len() > ANSWERS_MAX {
+            self.bytes -= self.frames.pop_front().map_or(0, |oldest| oldest.len());
+        }
+    }
 }
 
 /// A new connection from a member.
@@ -140,16 +160,17 @@ impl Inbound {
         Ok(())
     }
 
-    /// Queues a frame for a member that dials this one but is not dialed itself. Only the newest
-    /// few small frames are kept, because this path is for diagnostics and not for replication.
+    /// Queues a small frame for a member that dials this one but is not dialed itself.
+    ///
+    /// This carries refusals, and the acknowledgements with which a member catches up with a leader
+    /// whose address it has yet to learn. It is too slow for a member to lead over it.
     pub(super) fn answer(&mut self, to: NodeId, frame: Bytes) {
         let connection = self.members.get(&to).and_then(|number| self.connections.get_mut(number));
         if let Some(Connection { phase: Phase::PeerConnection(peer_connection), .. }) = connection {
             let answers =
                 peer_connection.answers.as_mut().filter(|_| frame.len() <= ANSWER_BYTES_MAX);
             if let Some(answers) = answers {
-                answers.truncate(ANSWERS_MAX - 1);
-                answers.push_front(frame);
+                answers.push(frame);
             }
         }
     }
@@ -214,7 +235,8 @@ impl Inbound {
                 from,
                 reader: FrameReader::new(options.frame_bytes_max),
                 last_received: now,
-                answers: hello.hears.then(VecDeque::new),
+                last_signed: now,
+                answers: hello.hears.then(Answers::default),
                 out: welcome,
             }))
         };
@@ -300,12 +322,16 @@ impl PeerConnection {
             let mut frames = Vec::new();
             let ended = loop {
                 match self.reader.next() {
-                    Ok(Some(frame)) if frame.is_empty() => self.sign(),
+                    Ok(Some(frame)) if frame.is_empty() => self.sign(now),
                     Ok(Some(frame)) => frames.push(frame),
                     Ok(None) => break Ok(()),
                     Err(fault) => break Err(End::Fault(fault)),
                 }
             };
+            // On a saturated link, the peer's probes wait behind its frames.
+            if now.saturating_sub(self.last_signed) >= local.options.probe_interval {
+                self.sign(now);
+            }
             let count = frames.len();
             status.received_frames += count as u64;
             status.received_bytes += frames.iter().map(Bytes::len).sum::<usize>() as u64;
@@ -318,14 +344,15 @@ impl PeerConnection {
         Ok(())
     }
 
-    /// Answers a liveness probe, and appends the frames queued for the peer.
-    fn sign(&mut self) {
+    /// Sends a sign of life, and appends the frames queued for the peer.
+    fn sign(&mut self, now: Duration) {
+        self.last_signed = now;
         if self.out.len() > OUT_BYTES_MAX {
             // The peer is not reading its responses.
             return;
         }
         self.out.push(SIGN);
-        for frame in self.answers.iter_mut().flat_map(|it| it.drain(..).rev()) {
+        for frame in self.answers.iter_mut().flat_map(|answers| std::mem::take(answers).frames) {
             self.out.push(ANSWER);
             self.out.put_u32_le(u32::try_from(frame.len()).unwrap_or(0));
             self.out.put_slice(&frame);
@@ -364,7 +391,10 @@ const SIGN: u8 = 1;
 /// The tag of a returned frame. The length (4 bytes) and the frame follow it.
 pub(super) const ANSWER: u8 = 2;
 pub(super) const ANSWER_BYTES_MAX: usize = 4 << 10;
-const ANSWERS_MAX: usize = 4;
+/// The limits of the returned frames of one probe interval. If only a few were kept, the responses
+/// to heartbeats would displace all others.
+const ANSWERS_MAX: usize = 1_024;
+const ANSWERS_BYTES_MAX: usize = 48 << 10;
 /// The output buffer limit for a peer that does not read.
 const OUT_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of blocks read from one member in a turn.

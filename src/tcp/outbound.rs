@@ -42,6 +42,8 @@ pub(super) struct Peer {
     away: Option<(Duration, bool)>,
     /// Whether this attempt omits TLS, because the peer may have no certificates yet.
     in_clear: bool,
+    /// Whether the peer has made contact during this attempt.
+    was_contacted: bool,
     /// The `queued_*` fields include the batch that is being written.
     status: PeerStatus,
     /// The member that refused the last hello as addressed to another id.
@@ -69,6 +71,7 @@ struct Connection {
     batch: FrameBatch,
     /// The bytes received from the peer: probe responses and small frames.
     returned: BytesMut,
+    established_at: Duration,
     /// The time of the last liveness probe. `sign` is the time of the last received byte.
     probed: Duration,
     sign: Duration,
@@ -88,6 +91,7 @@ impl Peer {
             attempt: 0,
             away: None,
             in_clear: false,
+            was_contacted: false,
             status: PeerStatus::new(peer, address),
             answerer: None,
             answer: None,
@@ -115,8 +119,9 @@ impl Peer {
         // With `accept_unproven`, try both with and without TLS.
         let tries = 1 + u64::from(local.options.accept_unproven);
         let gives_up = self.status.failures >= tries;
-        let is_late = matches!(self.state, State::Connected(_))
-            && now.saturating_sub(self.began) >= DISCOVERY_TIMEOUT;
+        // The lookup and the handshake may have taken long, and have their own limits.
+        let is_late = matches!(&self.state, State::Connected(connection)
+            if now.saturating_sub(connection.established_at) >= DISCOVERY_TIMEOUT);
         (gives_up || is_late).then(|| {
             let why =
                 self.status.last_failure.take().unwrap_or("the discovery request timed out".into());
@@ -173,12 +178,7 @@ impl Peer {
             // The backoff is kept, so that a peer that cannot be dialed does not speed it up.
             State::Pausing { .. } => self.state = State::Due,
             State::Connected(_) if has_moved => self.restart(local, now),
-            // The attempt is probably waiting for an address that the peer has left.
-            State::Connecting(ref connecting)
-                if connecting.stream.is_some() && now >= self.began + STALE_ATTEMPT =>
-            {
-                self.restart(local, now);
-            }
+            State::Connecting(_) => self.was_contacted = true,
             _ => {}
         }
     }
@@ -245,6 +245,7 @@ impl Peer {
             State::Pausing { until } if now < *until => return Ok(Next::At(*until)),
             State::Due | State::Pausing { .. } => {
                 self.began = now;
+                self.was_contacted = false;
                 self.fallback.begin();
                 let connecting = Connecting::to(
                     &self.status.address,
@@ -259,8 +260,21 @@ impl Peer {
                 if let Some(address) = connecting.address {
                     self.fallback.dialing(address);
                 }
-                if let Some(next) = next {
-                    return Ok(next);
+                match next {
+                    // The attempt is probably waiting for an address that the peer has left, but
+                    // a distant peer must have had time to respond.
+                    Some(Next::At(timeout))
+                        if self.was_contacted && connecting.stream.is_some() =>
+                    {
+                        let stale_at = self.began + STALE_ATTEMPT;
+                        if now < stale_at {
+                            return Ok(Next::At(timeout.min(stale_at)));
+                        }
+                        self.restart(local, now);
+                        return Ok(Next::Step);
+                    }
+                    Some(next) => return Ok(next),
+                    None => {}
                 }
                 if let Some(stream) = connecting.stream.take() {
                     self.start_handshake(stream, local, now)?;
@@ -328,6 +342,7 @@ impl Peer {
             stream: handshake.stream,
             batch: FrameBatch::default(),
             returned: BytesMut::new(),
+            established_at: now,
             probed: now,
             sign: now,
             is_suspect: false,
@@ -476,8 +491,9 @@ fn backoff(options: &TcpOptions, id: NodeId, peer: NodeId, attempt: u32) -> Dura
 
 /// The time after which an unreachable peer is logged as a warning. A restart takes less.
 const UNREACHABLE_WARNING_DELAY: Duration = Duration::from_secs(30);
-/// The age at which an unanswered connection attempt is repeated if the peer makes contact.
-const STALE_ATTEMPT: Duration = Duration::from_millis(250);
+/// The age at which an unanswered connection attempt is repeated if the peer has made contact:
+/// twice the longest supported round trip.
+const STALE_ATTEMPT: Duration = Duration::from_millis(600);
 /// Enough reads for the largest response.
 const READS_PER_TURN: usize = 1 + PROBE_BYTES_MAX / ANSWER_BYTES_MAX;
 /// The timeout of a discovery request whose connection is established.

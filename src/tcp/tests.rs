@@ -7,6 +7,7 @@
 
 mod addresses;
 mod authentication;
+mod distance;
 mod many_clients;
 mod refusals;
 mod setup;

@@ -65,7 +65,7 @@ pub struct ListenerOptions {
     /// connections. Above it, the connections that use the most are closed. Default: 1 GiB.
     pub held_bytes_max: usize,
     /// The maximum time that [`Listener::stop`](crate::zookeeper::Listener::stop) waits for
-    /// requests in flight. Default: 1 s.
+    /// requests in flight. Default: 3 s.
     pub drain_max: Duration,
     /// The enabled four-letter words. Others are refused. Default: all.
     pub words: BTreeSet<Word>,
@@ -118,7 +118,7 @@ impl Default for ListenerOptions {
             connections_max: 10_000,
             connections_of_address_max: 10_000,
             held_bytes_max: 1 << 30,
-            drain_max: Duration::from_secs(1),
+            drain_max: Duration::from_secs(3),
             words: Word::ALL.iter().copied().collect(),
             servers: BTreeMap::new(),
             #[cfg(feature = "tls-no-provider")]

@@ -88,7 +88,9 @@ fn a_dialer_learns_why_it_is_refused() {
 /// refused.
 #[test]
 fn a_peer_that_is_not_dialed_gets_small_responses_on_its_own_connection() {
-    let (dialer, mut other) = (member(1, quick()), member(2, quick()));
+    let options = || TcpOptions { silence_max: WAIT, ..quick() };
+    let dialer = member(1, options());
+    let mut other = member(2, options());
     dialer.dial(&other);
     until("connected", || other.inbound().members == [node(1)]);
     other.send(1, vec![7; 8 << 10]);
@@ -101,7 +103,13 @@ fn a_peer_that_is_not_dialed_gets_small_responses_on_its_own_connection() {
     while came.last().is_some_and(|it| it[0] != 200) {
         came.push(dialer.next());
     }
-    assert!(came.is_sorted() && came.len() < 100, "the newest few wait: {came:?}");
+    assert!(came.is_sorted() && came.len() == 200, "none displaces another: {came:?}");
+    for _ in 0..1_000 {
+        other.send(1, vec![7; 4 << 10]);
+    }
+    other.send(1, "last");
+    let kept = std::iter::repeat_with(|| dialer.next()).take_while(|frame| frame != "last").count();
+    assert!(kept < 1_000, "the queue is bounded");
     assert!(dialer.peer(2).connected);
 }
 

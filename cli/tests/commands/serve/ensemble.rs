@@ -35,6 +35,42 @@ fn every_disk_is_replaced_in_turn_without_a_command() {
 }
 
 #[test]
+fn a_server_catches_up_with_a_leader_that_its_configuration_does_not_list() {
+    let mut servers = Servers::new();
+    let lines = servers.lines(&[0, 1, 2]);
+    (0..3).for_each(|n| servers.start(n, &lines, &[]));
+    servers.wait_for_voters(&[0, 1, 2]);
+    servers.wait_for(2, &["get", "/zookeeper/config"], "server.2=");
+    servers.kill(2);
+    let join = format!("1={}", servers.peers[1]);
+    servers.start(3, &servers.lines(&[0, 1, 2, 3]), &["--join", &join]);
+    servers.wait_for(1, &["members", "add", "3", &servers.peers[3]], "");
+    servers.wait_for(1, &["members", "promote", "3"], "");
+    servers.wait_for(1, &["transfer-leader", "3"], "");
+    servers.start(2, &lines, &[]);
+    servers.wait_for_mode(2, &["follower"]);
+    servers.wait_for(3, &["transfer-leader", "2"], "");
+}
+
+#[test]
+fn a_removed_server_is_told_so_after_all_others_have_new_ids() {
+    let mut servers = Servers::new();
+    let lines = servers.lines(&[0, 1, 2, 3]);
+    (0..4).for_each(|n| servers.start(n, &lines, &[]));
+    servers.wait_for_voters(&[0, 1, 2, 3]);
+    servers.kill(3);
+    servers.wait_for(1, &["members", "remove", "3"], "");
+    for n in 0..3 {
+        servers.kill(n);
+        fs::remove_dir_all(servers.path(n)).unwrap();
+        servers.start(n, &lines, &[]);
+        servers.wait_for_voters(&[n]);
+        servers.wait_for(n, &["status"], "3, of which 3 vote");
+    }
+    assert!(servers.refused(3, &lines).contains("was removed from the cluster"));
+}
+
+#[test]
 fn a_second_process_with_the_same_myid_does_not_replace_a_running_member() {
     let mut servers = Servers::new();
     let lines = servers.lines(&[1, 2]);

@@ -1,0 +1,98 @@
+//! Links with a long round trip or little bandwidth.
+
+use std::{net::Shutdown, sync::mpsc};
+
+use super::*;
+
+/// The properties of a link in each direction.
+#[derive(Clone, Copy)]
+struct Link {
+    delay: Duration,
+    /// The pause after each block of up to 16 KiB.
+    pause: Duration,
+}
+
+/// Returns an address that leads to `member` over `link`, for one connection.
+fn relay(member: &Member, link: Link) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has a port");
+    let address = listener.local_addr().expect("it is bound");
+    let target = member.transport.local_addr();
+    thread::spawn(move || {
+        let (near, _) = listener.accept().expect("the member dials");
+        let far = TcpStream::connect(target).expect("the member listens");
+        carry(&near, &far, link);
+        carry(&far, &near, link);
+    });
+    address
+}
+
+fn carry(source: &TcpStream, sink: &TcpStream, link: Link) {
+    let mut source = source.try_clone().expect("a descriptor");
+    let mut sink = sink.try_clone().expect("a descriptor");
+    let (sender, blocks) = mpsc::channel();
+    thread::spawn(move || {
+        let mut block = [0; 16 << 10];
+        while let Ok(count @ 1..) = source.read(&mut block) {
+            let _ = sender.send((Instant::now() + link.delay, block[..count].to_vec()));
+            thread::sleep(link.pause);
+        }
+    });
+    thread::spawn(move || {
+        for (arrival, block) in blocks {
+            thread::sleep(arrival.saturating_duration_since(Instant::now()));
+            let _ = sink.write_all(&block);
+        }
+        let _ = sink.shutdown(Shutdown::Both);
+    });
+}
+
+#[test]
+fn a_snapshot_window_crosses_a_saturated_link_without_loss() {
+    // The transfer takes several times the silence limit, and the probes wait behind it.
+    let options =
+        || TcpOptions { silence_max: Duration::from_secs(1), handshake_timeout: WAIT, ..quick() };
+    let mut sender = member(1, options());
+    let receiver = member(2, options());
+    let link = Link { delay: Duration::ZERO, pause: Duration::from_millis(5) };
+    sender.transport.connect(node(2), relay(&receiver, link)).expect("a valid address");
+    until("connected", || sender.peer(2).connected);
+    for number in 0..160 {
+        sender.send(2, vec![number; 64 << 10]);
+    }
+    for number in 0..160 {
+        assert_eq!(receiver.next()[0], number);
+    }
+    assert_eq!(sender.peer(2).failures, 0);
+}
+
+#[test]
+#[cfg(feature = "tls")]
+fn the_longest_handshake_and_a_discovery_request_succeed_at_300_ms() {
+    use crate::tls::{Certificates, MemberCertificates};
+
+    let authority = testkit::certificates::Authority::new();
+    let options = |name| {
+        let certificates = Certificates::sample(&authority, &["member.tests"], name, 2040);
+        TcpOptions {
+            certificates: MemberCertificates::new(certificates, "tests").ok(),
+            secret: ClusterSecret::new("0123456789abcdef").ok(),
+            ..TcpOptions::default()
+        }
+    };
+    let mut near = member(1, options("near"));
+    let far = member(2, options("far"));
+    answer_requests(&far);
+    let (sender, responses) = mpsc::channel();
+    near.transport.handle().receive(DiscoveryHandler {
+        answer: Box::new(|_, _| Vec::new()),
+        on_response: Box::new(move |_, response| drop(sender.send(response))),
+    });
+
+    let link = Link { delay: Duration::from_millis(150), pause: Duration::ZERO };
+    near.transport.connect(node(2), relay(&far, link)).expect("a valid address");
+    near.send(2, "frame");
+    near.transport.handle().probe(relay(&far, link).to_string(), vec![1]);
+    assert_eq!(far.next(), "frame");
+    let response = responses.recv_timeout(WAIT).expect("every request has a result");
+    assert_eq!(response.map(|answer| answer.bytes), Ok(vec![1]));
+}
