@@ -135,6 +135,7 @@ mutants! {
     TakenBack, "taken-back", "remote", "a client reclaims a session that has moved";
     ClosesFirst, "closes-first", "remote", "a close does not wait for earlier responses";
     AnsweredBeforeWatch, "answered-before-watch", "remote", "failover puts replies before events";
+    DialsOneByOne, "dials-one-by-one", "remote", "a client dials a stale list, one at a time";
     // Recipes.
     OrderOfNames, "order-of-names", "recipes", "contenders queue by name, not by number";
     HeldPastLease, "held-past-lease", "recipes", "a holder ignores its lease deadline";

@@ -1944,7 +1944,7 @@ pub struct PlacedRecord {
     pub node: ::core::option::Option<NodeOutcome>,
 }
 /// The state of a member. It is the first message to a client, and is sent again when the member
-/// loses contact with the leader.
+/// loses contact with the leader, or the members' addresses change.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberState {
     #[prost(uint64, tag = "1")]
@@ -1969,4 +1969,7 @@ pub struct MemberState {
     /// Since release 0.3. The reason why the member refuses clients; empty if it does not.
     #[prost(bytes = "bytes", tag = "8")]
     pub refusal: ::prost::bytes::Bytes,
+    /// Since release 0.4. The number of leading addresses that belong to voters.
+    #[prost(uint32, tag = "9")]
+    pub voters: u32,
 }

@@ -98,6 +98,8 @@ pub(crate) struct MemberState {
     pub(crate) version: u32,
     /// The addresses of the other members.
     pub(crate) addresses: Vec<String>,
+    /// The number of leading `addresses` that belong to voters. It is 0 before release 0.4.
+    pub(crate) voters: usize,
     /// The id of the cluster. Members before release 0.3 do not report it.
     pub(crate) cluster: Option<ClusterId>,
     /// The lineages that `lineage` continues.
@@ -198,6 +200,7 @@ impl ServerPayload {
                 led: state.led,
                 version: state.version,
                 addresses: text(&state.addresses.join("\n")),
+                voters: u32::try_from(state.voters).unwrap_or(u32::MAX),
                 cluster: state
                     .cluster
                     .map_or(Bytes::new(), |it| Bytes::copy_from_slice(it.as_bytes())),
@@ -260,6 +263,7 @@ impl ServerPayload {
                     .lines()
                     .map(str::to_owned)
                     .collect(),
+                voters: usize::try_from(it.voters).ok()?,
                 cluster: it.cluster[..].try_into().ok().map(ClusterId::from_bytes),
                 predecessors: Lineage::decode_list(&it.predecessors)?,
                 refusal: (!it.refusal.is_empty())

@@ -1,7 +1,6 @@
 //! The run loop of a remote client, which has a link in place of a node.
 //!
-//! It owns no socket. The owner of the connection passes in received frames and sends outgoing
-//! ones.
+//! It owns no socket. The owner of the sockets exchanges frames with the link.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -17,9 +16,7 @@ use crate::{
         HostContext,
         dispatcher::{Dispatcher, Entropy},
     },
-    id::ClusterId,
     node::{Image, Status},
-    remote::ProtocolError,
     remote_client::{Link, LinkEvent, LinkOptions, NO_VIEW},
     request::{AdminRequest, SubmitError, Ticket},
     time::with_margin,
@@ -27,7 +24,7 @@ use crate::{
 
 /// A client's handles, and the link that serves them.
 pub(crate) struct RemoteHost {
-    link: Link,
+    pub(crate) link: Link,
     shared: Arc<Shared>,
     dispatcher: Dispatcher,
     arrivals: Arrivals,
@@ -70,59 +67,6 @@ impl RemoteHost {
             next_tick: Duration::ZERO,
             ticked: Duration::ZERO,
         }
-    }
-
-    /// Sets the user and password that are sent first on each connection.
-    pub(crate) fn log_in(&mut self, user: String, password: String) {
-        self.link.log_in(user, password);
-    }
-
-    /// Accepts only a member of this cluster at first contact.
-    pub(crate) fn expect_cluster(&mut self, cluster: ClusterId) {
-        self.link.expect_cluster(cluster);
-    }
-
-    /// Accepts an image from a member without a leader.
-    pub(crate) fn allow_stale_images(&mut self) {
-        self.link.allow_stale_images();
-    }
-
-    /// Reports that a connection was established.
-    pub(crate) fn connected(&mut self) {
-        self.link.connected();
-    }
-
-    /// Reports that there is no connection. If no member was reachable, `why` lists each address
-    /// with its error.
-    pub(crate) fn disconnected(&mut self, why: Option<String>) {
-        self.link.disconnected();
-        self.link.tried(why);
-    }
-
-    /// Processes a frame from the member.
-    pub(crate) fn receive(&mut self, frame: Bytes) -> Result<(), ProtocolError> {
-        self.link.receive(frame)
-    }
-
-    /// Returns the next frame to send, of roughly `bytes_max` bytes at most.
-    pub(crate) fn send(&mut self, bytes_max: usize) -> Option<Bytes> {
-        self.link.send(bytes_max)
-    }
-
-    /// Returns the reason to fail over to another member, if there is one.
-    pub(crate) fn leaves(&self) -> Option<&str> {
-        self.link.leaves()
-    }
-
-    /// Returns the addresses that a member has reported.
-    pub(crate) fn addresses(&self) -> &[String] {
-        self.link.addresses()
-    }
-
-    /// Returns the link, for the owner of the socket to exchange signs of life with.
-    #[cfg(any(feature = "tcp", feature = "sim"))]
-    pub(crate) fn link(&mut self) -> &mut Link {
-        &mut self.link
     }
 
     /// Sets the current time for the input that follows.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::{
-    id::{ClusterId, LeaseId, Lineage, Secret, SessionId, Zxid},
+    id::{ClusterId, LeaseId, Lineage, NodeId, Secret, SessionId, Zxid},
     namespace::View,
     request::{AdminRequest, Chunks, Read, Request, SubmitError, Ticket, Watch, WatchId},
 };
@@ -68,6 +68,11 @@ pub(crate) trait Endpoint {
     /// Returns the id of the cluster, if this is a member.
     fn cluster(&self) -> Option<ClusterId> {
         None
+    }
+
+    /// Returns the members, each with whether it is a voter, if this is a member.
+    fn members(&self) -> Vec<(NodeId, bool)> {
+        Vec::new()
     }
 
     /// Returns the reason why this member refuses clients even if it has a leader.

@@ -25,7 +25,7 @@ use crate::{
         load::Load,
         member::{Member, Process, State, TurnOutput},
         network::Network,
-        remote_client::{Connection, Direction, Environment},
+        remote_client::{Connection, Direction, Environment, Presence},
         rng::mix,
     },
     wal::WalError,
@@ -216,8 +216,12 @@ impl Cluster {
         else {
             return;
         };
-        let running = self.members.iter().filter(|it| it.process().is_some());
-        let running: Vec<(NodeId, u64)> = running.map(|it| (it.id, it.lives)).collect();
+        let presence = |member: &Member| match member.state {
+            State::Up(_) => (member.id, Presence::Running(member.lives)),
+            State::Down(_) => (member.id, Presence::Refusing),
+            State::Dead(_) => (member.id, Presence::Silent),
+        };
+        let machines: Vec<(NodeId, Presence)> = self.members.iter().map(presence).collect();
         let Self { members, network, .. } = self;
         let clock = members[at].clock.clone();
         let passes = |to: NodeId, way| match way {
@@ -235,8 +239,9 @@ impl Cluster {
             own,
             shown: clock.show(now).mono,
             when: &|mono| clock.when(mono),
-            running: &running,
+            machines: &machines,
             passes: &passes,
+            latency: &|to| network.latency((own, to)),
             connection_event: &mut connection_event,
         });
         if let Some(process) = self.members[at].process_mut() {

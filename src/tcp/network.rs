@@ -260,7 +260,8 @@ impl Network {
                 peer.contacted(contact.has_moved, &self.local, now);
             }
         }
-        let addresses = || self.peers.values().map(|it| it.status().address.clone()).collect();
+        let addresses =
+            || self.peers.iter().map(|(&id, peer)| (id, peer.status().address.clone())).collect();
         let (more, look_at) = self.clients.turn(&self.local, addresses, now);
         let peers = self.peers.values_mut().map(|peer| peer.turn(&self.local, now));
         let next = peers.fold(turn.next.min(look_at), Duration::min).min(self.advance_probes(now));

@@ -4,7 +4,7 @@
 //! connection holds no large buffer. A connection that stays silent is closed.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::{BTreeMap, HashMap, VecDeque},
     io::{self, Read as _, Write as _},
     mem,
     net::SocketAddr,
@@ -23,6 +23,7 @@ use super::{
 };
 use crate::{
     client::state::remote_queue::{ConnectionEvent, RemoteQueue},
+    id::NodeId,
     net::{Registration, Stream},
     op::{DigestId, Identities, Identity},
     remote::{ClientMessage, ClientPayload, ServerMessage, ServerPayload},
@@ -43,6 +44,8 @@ pub(super) struct RemoteConnections {
     /// The read buffer that all connections share.
     buffer: Vec<u8>,
     next_check: Duration,
+    /// Whether the node's copy of the peers' addresses is to be refreshed.
+    needs_addresses: bool,
 }
 
 #[derive(Debug)]
@@ -129,18 +132,19 @@ impl RemoteConnections {
         };
         connection.touch(number, &mut self.touched);
         self.connections.insert(number, connection);
+        self.needs_addresses = true;
         self.connection_events.push((number as u64, ConnectionEvent::Connected(all(who, local))));
     }
 
     /// Reads requests and writes responses, a bounded amount. Returns whether work remains, and the
-    /// time at which a turn is due even without an event.
+    /// time at which a turn is due even without an event. `addresses` returns those of the peers.
     pub(super) fn turn(
         &mut self,
         local: &LocalContext,
-        addresses: impl Fn() -> Vec<String>,
+        addresses: impl Fn() -> BTreeMap<NodeId, String>,
         now: Duration,
     ) -> (bool, Duration) {
-        self.take_responses(local, addresses);
+        self.take_responses(local);
         if self.buffer.is_empty() && !self.connections.is_empty() {
             self.buffer = vec![0; READ_BYTES];
         }
@@ -163,20 +167,20 @@ impl RemoteConnections {
         if now >= self.next_check {
             self.next_check = now.saturating_add(CHECK_INTERVAL);
             self.check_timeouts(local, now);
+            self.needs_addresses = true;
         }
-        self.hand_over(local);
+        self.hand_over(local, addresses);
         let next = if self.connections.is_empty() { Duration::MAX } else { self.next_check };
         (!self.touched.is_empty(), next)
     }
 
-    fn take_responses(&mut self, local: &LocalContext, addresses: impl Fn() -> Vec<String>) {
+    fn take_responses(&mut self, local: &LocalContext) {
         let Some(remote_queue) = self.remote_queue.clone() else { return };
         remote_queue.take(&mut self.responses);
-        for (number, mut message) in self.responses.drain(..) {
+        for (number, message) in self.responses.drain(..) {
             let Some(number) = usize::try_from(number).ok() else { continue };
             let Some(connection) = self.connections.get_mut(&number) else { continue };
-            match &mut message.what {
-                ServerPayload::State(state) => state.addresses = addresses(),
+            match &message.what {
                 ServerPayload::Reply { .. }
                 | ServerPayload::Found { .. }
                 | ServerPayload::Attached(_)
@@ -230,9 +234,13 @@ impl RemoteConnections {
             "address" => %connection.address, "why" => why);
     }
 
-    /// Passes the connection events to the node.
-    fn hand_over(&mut self, local: &LocalContext) {
-        if self.connection_events.is_empty() {
+    /// Passes the peers' addresses and the connection events to the node.
+    fn hand_over(
+        &mut self,
+        local: &LocalContext,
+        addresses: impl Fn() -> BTreeMap<NodeId, String>,
+    ) {
+        if self.connection_events.is_empty() && self.connections.is_empty() {
             return;
         }
         let remote_queues = &mut self.remote_queues;
@@ -241,7 +249,12 @@ impl RemoteConnections {
             let service_waker = local.registration.service_waker().clone();
             Arc::new(RemoteQueue::new(*remote_queues, move || service_waker.wake()))
         });
-        local.inbox.connection_events(remote_queue, mem::take(&mut self.connection_events));
+        if mem::take(&mut self.needs_addresses) {
+            *remote_queue.addresses.lock() = addresses();
+        }
+        if !self.connection_events.is_empty() {
+            local.inbox.connection_events(remote_queue, mem::take(&mut self.connection_events));
+        }
     }
 }
 

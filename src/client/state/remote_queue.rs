@@ -3,6 +3,7 @@
 //! Requests go to the member's run loop in batches, and responses come back in the member's order.
 
 use std::{
+    collections::BTreeMap,
     fmt, mem,
     sync::atomic::{AtomicBool, Ordering},
 };
@@ -11,6 +12,7 @@ use parking_lot::Mutex;
 
 use crate::{
     client::completion::guarded,
+    id::NodeId,
     op::Identities,
     remote::{ClientMessage, ServerMessage},
 };
@@ -30,6 +32,8 @@ pub(crate) enum ConnectionEvent {
 pub(crate) struct RemoteQueue {
     pub(crate) id: u64,
     outgoing: Mutex<Vec<(u64, ServerMessage)>>,
+    /// The address at which the transport dials each peer.
+    pub(crate) addresses: Mutex<BTreeMap<NodeId, String>>,
     over: AtomicBool,
     wake: Mutex<Box<dyn Fn() + Send + Sync>>,
 }
@@ -38,7 +42,13 @@ impl RemoteQueue {
     /// Creates a queue. `wake` is called on the member's thread when messages become available.
     pub(crate) fn new(id: u64, wake: impl Fn() + Send + Sync + 'static) -> Self {
         let wake = Mutex::new(Box::new(wake) as Box<_>);
-        Self { id, outgoing: Mutex::default(), over: AtomicBool::new(false), wake }
+        Self {
+            id,
+            outgoing: Mutex::default(),
+            addresses: Mutex::default(),
+            over: AtomicBool::new(false),
+            wake,
+        }
     }
 
     /// Replaces the waker, for a new consumer.

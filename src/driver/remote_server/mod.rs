@@ -5,6 +5,7 @@
 //! through a [`RemoteQueue`]. A connection can use only the sessions that it has attached.
 
 mod admin;
+mod state;
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -15,6 +16,7 @@ use std::{
 
 use foldhash::fast::FixedState;
 
+use self::state::{AddressList, Announcer};
 use crate::{
     client::state::remote_queue::{ConnectionEvent, RemoteQueue},
     driver::{
@@ -26,10 +28,7 @@ use crate::{
     namespace::Contents,
     op::{Filter, Identities, OpError, Outcome, Rights},
     path::Path,
-    remote::{
-        ClientMessage, ClientPayload, MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload,
-        ZnodeEntry,
-    },
+    remote::{ClientMessage, ClientPayload, ServerMessage, ServerPayload, ZnodeEntry},
     request::{
         Attachment, Caller, Chunks, Detach, Endpoint, Output, Read, ReadOutcome, Request,
         RequestError, SubmitError, Watch, WatchId,
@@ -40,12 +39,7 @@ use crate::{
 pub(super) struct RemoteServer {
     remote_queues: BTreeMap<u64, OpenQueue>,
     clients: HashMap<RemoteId, RemoteClient, FixedState>,
-    /// The last time at which there was a leader, or at which clients were notified of its absence.
-    led_at: Duration,
-    /// Whether the clients have been told that this member has lost its quorum.
-    told_of_isolation: bool,
-    /// The time at which the clients were told that this member is stopping.
-    stopping_since: Option<Duration>,
+    announcer: Announcer,
 }
 
 #[derive(Debug)]
@@ -53,6 +47,8 @@ struct OpenQueue {
     remote_queue: Arc<RemoteQueue>,
     /// The messages that were not yet passed to the queue.
     outgoing: Vec<(u64, ServerMessage)>,
+    /// The addresses that all of its clients have been sent, if that is the same list.
+    announced: Option<AddressList>,
 }
 
 #[derive(Debug)]
@@ -92,7 +88,11 @@ impl RemoteServer {
         endpoint: &mut dyn Endpoint,
         routes: &mut Routes,
     ) {
-        let open = || OpenQueue { remote_queue: Arc::clone(remote_queue), outgoing: Vec::new() };
+        let open = || OpenQueue {
+            remote_queue: Arc::clone(remote_queue),
+            outgoing: Vec::new(),
+            announced: None,
+        };
         self.remote_queues.entry(remote_queue.id).or_insert_with(open);
         for (connection, connection_event) in connection_events {
             let id = RemoteId { remote_queue: remote_queue.id, connection };
@@ -101,7 +101,7 @@ impl RemoteServer {
                     let (sessions, watches, contents, chunks) = Default::default();
                     let client = RemoteClient { who, sessions, watches, contents, chunks };
                     self.clients.insert(id, client);
-                    self.send(id, 0, self.state(endpoint));
+                    self.greet(id, endpoint);
                 }
                 ConnectionEvent::Authenticated(who) => {
                     if let Some(client) = self.clients.get_mut(&id) {
@@ -115,45 +115,6 @@ impl RemoteServer {
                 ConnectionEvent::Disconnected => self.gone(id, endpoint, routes),
             }
         }
-    }
-
-    /// Notifies the clients if this member has lost its quorum or has had no leader for a while, so
-    /// that they try another.
-    pub(super) fn tick(&mut self, endpoint: &dyn Endpoint, now: Duration) {
-        let is_isolated = endpoint.has_lost_quorum();
-        let was_isolated = mem::replace(&mut self.told_of_isolation, is_isolated);
-        if endpoint.has_leader() && endpoint.refusal().is_none() {
-            self.led_at = now;
-        } else if now.saturating_sub(self.led_at) >= LEADERLESS_MAX || is_isolated && !was_isolated
-        {
-            self.led_at = now;
-            self.send_state_to_all(endpoint);
-        }
-    }
-
-    /// Tells the clients, once, that this member is stopping. Returns `true` while some of them
-    /// may still be waiting for responses before they move.
-    pub(super) fn dismiss_clients(&mut self, endpoint: &dyn Endpoint, now: Duration) -> bool {
-        if self.clients.is_empty() {
-            return false;
-        }
-        let is_first = self.stopping_since.is_none();
-        let since = *self.stopping_since.get_or_insert(now);
-        if is_first {
-            self.send_state_to_all(endpoint);
-        }
-        now.saturating_sub(since) < DISMISSAL_MAX
-    }
-
-    fn send_state_to_all(&mut self, endpoint: &dyn Endpoint) {
-        for id in self.clients.keys().copied().collect::<Vec<_>>() {
-            self.send(id, 0, self.state(endpoint));
-        }
-    }
-
-    fn state(&self, endpoint: &dyn Endpoint) -> ServerPayload {
-        let stopping = self.stopping_since.map(|_| "it is stopping".to_owned());
-        state(endpoint, stopping.or_else(|| endpoint.refusal()))
     }
 
     /// Passes the outgoing messages to the transport.
@@ -468,20 +429,6 @@ fn found_at(zxid: Zxid, found: ReadOutcome) -> ServerPayload {
     ServerPayload::Reply { zxid, result: Ok(Some(outcome)) }
 }
 
-fn state(endpoint: &dyn Endpoint, refusal: Option<String>) -> ServerPayload {
-    ServerPayload::State(MemberState {
-        zxid: endpoint.zxid(),
-        lineage: endpoint.lineage(),
-        // Clients of release 0.2 ignore the refusal, but leave a member without a leader.
-        led: endpoint.has_leader() && refusal.is_none(),
-        version: PROTOCOL_VERSION,
-        addresses: Vec::new(),
-        cluster: endpoint.cluster(),
-        predecessors: endpoint.predecessors().to_vec(),
-        refusal,
-    })
-}
-
 fn not_attached(session: SessionId, epoch: u64) -> SubmitError {
     SubmitError::NotAttached { session, epoch }
 }
@@ -495,10 +442,6 @@ impl Owner {
     }
 }
 
-/// The time without a leader after which clients are notified.
-const LEADERLESS_MAX: Duration = Duration::from_secs(2);
-/// The time for which a member that is stopping waits for its clients to move.
-const DISMISSAL_MAX: Duration = Duration::from_millis(300);
 /// The maximum number of uncommitted keep-alives tracked per session.
 const RENEWALS_MAX: usize = 64;
 /// The size limits of one chunk of initial content.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::{
-    id::{ClusterId, LeaseId, Lineage, Secret, SessionId, Zxid},
+    id::{ClusterId, LeaseId, Lineage, NodeId, Secret, SessionId, Zxid},
     namespace::View,
     node::Node,
     request::{AdminRequest, Chunks, Endpoint, Read, Request, SubmitError, Ticket, Watch, WatchId},
@@ -77,6 +77,10 @@ impl Endpoint for Node {
 
     fn cluster(&self) -> Option<ClusterId> {
         Some(self.config.cluster)
+    }
+
+    fn members(&self) -> Vec<(NodeId, bool)> {
+        self.membership.members.iter().map(|(&id, member)| (id, member.voter)).collect()
     }
 
     fn refusal(&self) -> Option<String> {

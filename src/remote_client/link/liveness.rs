@@ -22,6 +22,8 @@ pub(super) struct Liveness {
     pub(super) unusable: u32,
     /// Whether the client knows of no other member.
     has_no_choice: bool,
+    /// The time that it took to establish the connection, which is two round trips or more.
+    dial_time: Duration,
     /// The time for which the last attach or keep-alive was in flight.
     pub(super) commit_time: Duration,
 }
@@ -29,7 +31,7 @@ pub(super) struct Liveness {
 impl Liveness {
     /// Returns the time that a member gets to answer a ping.
     fn timeout(&self) -> Duration {
-        (PING_TIMEOUT * (1 << self.timeouts)).min(SILENCE_MAX)
+        ((PING_TIMEOUT + self.dial_time) * (1 << self.timeouts)).min(SILENCE_MAX)
     }
 
     /// Returns the time that a member gets to report its state on a new connection.
@@ -63,6 +65,11 @@ impl Link {
     /// Sets whether the client knows of several members. If not, leaving one early gains nothing.
     pub(crate) fn set_has_choice(&mut self, has_choice: bool) {
         self.liveness.has_no_choice = !has_choice;
+    }
+
+    /// Sets the time that it took to establish the current connection.
+    pub(crate) fn set_dial_time(&mut self, dial_time: Duration) {
+        self.liveness.dial_time = dial_time.min(DIAL_TIME_MAX);
     }
 
     /// Returns the longest random delay before the client reconnects. The delay spreads the load
@@ -115,6 +122,8 @@ impl Link {
 /// The time without data after which a member that owes a response is pinged.
 const PING_AFTER: Duration = Duration::from_millis(200);
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
+/// A longer dial includes a lost packet or a slow name server, and says little about the distance.
+const DIAL_TIME_MAX: Duration = Duration::from_millis(600);
 const SLOW_COMMIT: Duration = Duration::from_secs(1);
 const SLACK_MAX: Duration = Duration::from_secs(6);
 const DOUBLINGS_MAX: u32 = 3;

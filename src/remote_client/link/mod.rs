@@ -102,8 +102,8 @@ pub(crate) struct Link {
     /// The messages to send to the member.
     out: VecDeque<ClientMessage>,
     link_events: VecDeque<LinkEvent>,
-    /// The members' addresses, as reported by the last member.
-    addresses: Vec<String>,
+    /// The addresses that the member has reported, until the dialer takes them.
+    addresses: Option<ReportedAddresses>,
     /// The addresses that failed, each with its error.
     tried_members: Option<String>,
 }
@@ -133,6 +133,16 @@ enum ConnectionState {
     Draining { until: Duration },
     /// The member was abandoned for this reason.
     Left(&'static str),
+}
+
+/// The addresses of the other members, as one member knows them.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct ReportedAddresses {
+    pub(crate) addresses: Vec<String>,
+    /// The number of leading addresses that are known to be those of voters.
+    pub(crate) voters: usize,
+    /// Whether the member is in contact with a leader, and so knows the current members.
+    pub(crate) is_complete: bool,
 }
 
 /// An event from a link to its host.
@@ -191,7 +201,7 @@ impl Link {
             rejection: None,
             out: VecDeque::new(),
             link_events: VecDeque::new(),
-            addresses: Vec::new(),
+            addresses: None,
             tried_members: None,
         }
     }
@@ -239,8 +249,8 @@ impl Link {
     }
 
     /// Records the addresses that failed since the last connection, each with its error.
-    pub(crate) fn tried(&mut self, members: Option<String>) {
-        self.tried_members = members.or(self.tried_members.take());
+    pub(crate) fn tried(&mut self, members: String) {
+        self.tried_members = Some(members);
     }
 
     /// Returns the reason to close the connection and fail over, if there is one.
@@ -258,9 +268,14 @@ impl Link {
         self.connection == ConnectionState::Left(LEADERLESS)
     }
 
-    /// Returns the addresses that a member has reported.
-    pub(crate) fn addresses(&self) -> &[String] {
-        &self.addresses
+    /// Returns whether the connected member has reported its state, and the link stays with it.
+    pub(crate) fn has_accepted_member(&self) -> bool {
+        matches!(self.connection, ConnectionState::Up { .. } | ConnectionState::Leaderless { .. })
+    }
+
+    /// Takes the addresses that the member has reported since the last call.
+    pub(crate) fn take_addresses(&mut self) -> Option<ReportedAddresses> {
+        self.addresses.take()
     }
 
     /// Processes a frame from the member.
@@ -412,16 +427,19 @@ impl Link {
         // A member that refuses clients may be a restored copy of a cluster that is still running.
         self.rejection = state.refusal;
         let has_history = state.lineage != Lineage::NONE;
-        if self.rejection.is_none() {
-            if has_history && state.lineage != self.affinity.lineage() {
-                // Zxids of different lineages are not comparable.
-                (self.affinity, self.seen) = (Affinity::Pinned(state.lineage), Zxid::ZERO);
-            }
-            // A member without a history may be about to join any cluster.
-            let is_own = state.lineage == self.affinity.lineage();
-            if is_own && !state.addresses.is_empty() {
-                self.addresses = state.addresses;
-            }
+        if self.rejection.is_none() && has_history && state.lineage != self.affinity.lineage() {
+            // Zxids of different lineages are not comparable.
+            (self.affinity, self.seen) = (Affinity::Pinned(state.lineage), Zxid::ZERO);
+        }
+        // A member without a history may be about to join any cluster.
+        let is_own = state.lineage == self.affinity.lineage();
+        let is_ignored = self.is_up() && Mutant::DialsOneByOne.active();
+        if is_own && (self.rejection.is_none() || self.is_up()) && !is_ignored {
+            self.addresses = Some(ReportedAddresses {
+                addresses: state.addresses,
+                voters: state.voters,
+                is_complete: state.led && has_history || self.is_up(),
+            });
         }
         self.member_version = state.version;
         let has_state = has_history && self.rejection.is_none();

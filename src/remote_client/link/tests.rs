@@ -101,7 +101,7 @@ fn a_client_accepts_only_its_own_lineage_and_its_successors() {
         assert!(why.contains("another cluster"), "{why}");
     }
     assert!(contact(&mut link, member("billing", 0, &[])).is_err());
-    assert_eq!(link.addresses(), ["orders-1:1"]);
+    assert_eq!(link.take_addresses().expect("reported").addresses, ["orders-1:1"]);
 
     assert_eq!(contact(&mut link, member("renamed", 4, &[3, 1])), Ok(()));
     assert!(contact(&mut link, member("orders", 1, &[])).is_err(), "a predecessor");
@@ -115,7 +115,7 @@ fn a_client_does_not_follow_a_restored_copy_that_is_not_in_service() {
     let refusal = Some("it waits for voters".to_owned());
     let copy = MemberState { led: false, refusal: refusal.clone(), ..member("orders", 2, &[1]) };
     assert_eq!(contact(&mut link, copy).err(), refusal);
-    assert_eq!(link.addresses(), ["orders-1:1"]);
+    assert_eq!(link.take_addresses().expect("reported").addresses, ["orders-1:1"]);
     assert_eq!(contact(&mut link, member("orders", 1, &[])), Ok(()));
 }
 

@@ -105,7 +105,7 @@ impl RemoteClient {
     pub(super) fn disconnect(&mut self) {
         if let Some(line) = self.line.take() {
             self.connection_events(&line, vec![ConnectionEvent::Disconnected]);
-            self.host.disconnected(None);
+            self.host.link.disconnected();
         }
     }
 
@@ -118,7 +118,7 @@ impl RemoteClient {
         let remote_queue = Arc::new(RemoteQueue::new(self.lines, || {}));
         let line = Connection { member, number: self.lines, remote_queue };
         self.connection_events(&line, vec![ConnectionEvent::Connected(self.who.clone())]);
-        self.host.connected();
+        self.host.link.connected();
         self.line = Some(line);
     }
 
@@ -129,7 +129,7 @@ impl RemoteClient {
         let is_over = |it: &Connection| {
             it.remote_queue.is_over() || self.trio.hosts[it.member as usize - 1].is_none()
         };
-        if self.line.as_ref().is_some_and(is_over) || self.host.leaves().is_some() {
+        if self.line.as_ref().is_some_and(is_over) || self.host.link.leaves().is_some() {
             self.disconnect();
         }
         if self.line.is_none() {
@@ -142,14 +142,14 @@ impl RemoteClient {
                 if number == line.number && !self.is_black_hole && !(self.loses)(&tell) {
                     let mut frame = bytes::BytesMut::new();
                     tell.put(&mut frame);
-                    self.host.receive(frame.freeze()).expect("it was written by a member");
+                    self.host.link.receive(frame.freeze()).expect("it was written by a member");
                     self.told.push(tell);
                 }
             }
             self.line = Some(line);
         }
         while self.host.turn(now).more {}
-        while let Some(frame) = self.host.send(1 << 20) {
+        while let Some(frame) = self.host.link.send(1 << 20) {
             let asks = ClientMessage::all(frame).map(|it| {
                 ConnectionEvent::Message(Box::new(it.expect("it was written by a link")))
             });
@@ -521,7 +521,7 @@ fn a_client_that_reaches_no_member_lists_the_addresses_tried() {
     let mut out = RemoteClient::new();
     out.trio.hosts.iter_mut().for_each(|host| drop(host.take()));
     out.step();
-    out.host.disconnected(Some("10.0.0.1:7001: nobody listens there".into()));
+    out.host.link.tried("10.0.0.1:7001: nobody listens there".into());
     let read = out.client.exists(&path("/a"), Consistency::Local);
     let error = out.wait(read).expect_err("nobody is there");
     assert!(error.to_string().contains("10.0.0.1:7001") && error.is_retryable(), "{error}");
