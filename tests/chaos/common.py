@@ -3,6 +3,8 @@
 import subprocess
 from time import monotonic as now, sleep
 
+TIMEOUT_SECONDS = 120
+
 
 class Failure(Exception):
     """A guarantee was violated, or a step of a test did not complete."""
@@ -19,6 +21,13 @@ def until(seconds, condition, interval=0.1):
     deadline = now() + seconds
     while not (result := condition()) and now() < deadline:
         sleep(interval)
+    return result
+
+
+def wait_for(what, condition):
+    """Returns the value of `condition` once it is true. Fails if that takes too long."""
+    result = until(TIMEOUT_SECONDS, condition, interval=0.05)
+    require(result, f"timed out after {TIMEOUT_SECONDS} s waiting for {what}")
     return result
 
 

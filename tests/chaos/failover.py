@@ -4,10 +4,16 @@
     failover.py                                 all scenarios and systems, five runs each
     failover.py kill partition --systems member --runs 1
     failover.py jobs_kept --runs 50
+    failover.py kill --round-trip-ms 100 250 --systems member --runs 100 --clusters 10
+    failover.py steady snapshot --round-trip-ms 100 250
 
 A cluster has three voters with default settings. `member` is a `Member`, `serve` is `quorate serve`
 with a ZooKeeper client, and `remote` is a `Client::connect` that was connected to the leader. The
 pause of writes is the longest time between two responses to a client of a follower.
+
+With --round-trip-ms, all machines are that far apart, on links of 100 Mbit/s. Only the remote client
+has a machine of its own; the other clients are beside their servers. `steady` and `snapshot` run
+only with latency. A second table then compares the results with the targets in distance.py.
 
 Needs what run.py needs, kazoo, Debian's zookeeper and etcd-server, and the programs that this
 command builds:
@@ -32,36 +38,22 @@ import shutil
 import statistics
 import subprocess
 import tempfile
-import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from time import monotonic as now, sleep
+from typing import NamedTuple
 
-from common import Failure, require, until
+import distance
+from common import TIMEOUT_SECONDS, Failure, wait_for
+from link import require_link_tools
 from machine import MEMBER_PORT
 from run import ISOLATE, require_tools
-from systems import PACE_SECONDS, SYSTEMS, ZOOKEEPER_JAR
+from systems import PACE_SECONDS, SYSTEMS, ZOOKEEPER_JAR, Writers, settled_leader
 from world import World
 
 PROGRAMS = {"worker": "examples/chaos_worker", "quorate": "quorate"}
-TIMEOUT_SECONDS = 120
 SLOW_SYNC_MS = 1200
-
-
-def wait_for(what, condition):
-    result = until(TIMEOUT_SECONDS, condition, interval=0.05)
-    require(result, f"timed out after {TIMEOUT_SECONDS} s waiting for {what}")
-    return result
-
-
-def settled_leader(world, system):
-    """Waits until all voters are serving, also after a pause, and returns their leader."""
-    def find():
-        roles = [system.role(it) for it in world.founders]
-        return all(roles) and roles.count("leader") == 1 and world.founders[roles.index("leader")]
-
-    wait_for("a leader", find)
-    sleep(2)
-    return wait_for("a leader", find)
+KILLED = "writes, leader killed"
 
 
 def start_members(world, workloads, **counts):
@@ -80,37 +72,31 @@ def write_pauses(world, name, row, fault, sync_ms=0):
         system.start(machine)
     while True:
         leader = settled_leader(world, system)
-        writers = {name: random.choice([it for it in world.founders if it is not leader])}
+        machines = {name: random.choice([it for it in world.founders if it is not leader])}
         for client in world.clients:
             client.spawn(world.program("worker"), client.name, f"{leader.ip}:{MEMBER_PORT}")
-            writers["remote"] = client
-        writes = {writer: [] for writer in writers}
-        ended = threading.Event()
-        threads = [
-            threading.Thread(target=system.write, args=(it, writes[writer], ended), daemon=True)
-            for writer, it in writers.items()
-        ]
-        for thread in threads:
-            thread.start()
-        wait_for("writes", lambda: all(len(it) > 20 for it in writes.values()))
-        for machine in world.founders:
-            machine.set_sync_delay(sync_ms)
-        sleep(random.random() + 5 * sync_ms / 1000)
+            machines["remote"] = client
+        with Writers(system, machines) as writers:
+            writers.await_count(2 if world.round_trip else 21)
+            for machine in world.founders:
+                machine.set_sync_delay(sync_ms)
+            sleep(random.random() + 5 * sync_ms / 1000)
 
-        began = now()
-        fault(leader)
-        failed = now()
-        wait_for("writes after the fault", lambda: all(it[-1][0] > failed for it in writes.values()))
-        # The first write after the fault does not always end the outage.
-        resumed = now()
-        wait_for("further writes", lambda: all(it[-1][0] > resumed + 0.5 for it in writes.values()))
-        ended.set()
-        for thread in threads:
-            thread.join(30)
-        yield [
-            (row, writer, max(b - a for (_, a), (_, b) in itertools.pairwise(it) if b > began))
-            for writer, it in writes.items()
-        ]
+            began = now()
+            fault(leader)
+            writers.await_write_after(now())
+            # The first write after the fault does not always end the outage.
+            writers.await_write_after(now() + 0.5)
+
+        samples = []
+        for writer, writes in writers.writes.items():
+            responses = itertools.pairwise(ended for _, ended in writes)
+            pause, resumed = max((b - a, b) for a, b in responses if b > began)
+            samples.append((row, writer, pause))
+            if row == KILLED and world.round_trip:
+                # The pause also includes a part of the last write before the kill.
+                samples.append((distance.RESUMED, writer, resumed - began))
+        yield samples
 
         for machine in [leader, *world.clients]:
             machine.kill()
@@ -119,7 +105,7 @@ def write_pauses(world, name, row, fault, sync_ms=0):
 
 
 def kill(world, name):
-    return write_pauses(world, name, "writes, leader killed", lambda it: it.kill())
+    return write_pauses(world, name, KILLED, lambda it: it.kill())
 
 
 def stop(world, name):
@@ -226,8 +212,11 @@ SCENARIOS = {
     job_restart: ["member"],
     new_address: ["member"],
     jobs_kept: ["member"],
+    distance.steady: SYSTEMS,
+    distance.snapshot: ["member"],
 }
 BY_NAME = {it.__name__: it for it in SCENARIOS}
+NEED_LATENCY = {"steady", "snapshot"}
 
 
 def parse_arguments():
@@ -237,6 +226,14 @@ def parse_arguments():
                         help=f"default: all of {', '.join(BY_NAME)}")
     parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=list(SYSTEMS))
     parser.add_argument("--runs", type=int, default=5, metavar="N")
+    parser.add_argument("--round-trip-ms", type=int, nargs="+", default=[0], metavar="MS",
+                        help="repeat everything at each of these round trips (default: 0)")
+    parser.add_argument("--clusters", type=int, default=1, metavar="N",
+                        help="divide the runs of each measurement among this many clusters")
+    parser.add_argument("--jobs", type=int, metavar="N",
+                        help="simultaneous clusters (default: as --clusters)")
+    parser.add_argument("--snapshot-mib", type=int, default=100, metavar="MIB",
+                        help="the size of the tree in `snapshot` (default: %(default)s)")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write all samples there")
     parser.add_argument("--keep", action="store_true", help="keep the logs of the machines")
     target = Path(os.environ.get("CARGO_TARGET_DIR", Path(__file__).parents[2] / "target"))
@@ -244,14 +241,19 @@ def parse_arguments():
         parser.add_argument(f"--{name}", type=os.path.abspath, metavar="PATH",
                             default=os.environ.get(name.upper(), str(target / "release" / file)),
                             help=f"default: ${name.upper()}, or target/release/{file}")
-    # The scenario, the system and the directory, for the child process.
-    parser.add_argument("--child", nargs=3, help=argparse.SUPPRESS)
+    # The task and the directory, for the child process.
+    parser.add_argument("--child", nargs=2, help=argparse.SUPPRESS)
 
     arguments = parser.parse_args()
     if unknown := set(arguments.scenarios) - set(BY_NAME):
         parser.error(f"unknown scenarios {sorted(unknown)}; --help lists them")
-    if arguments.runs < 1:
-        parser.error(f"--runs must be at least 1, not {arguments.runs}")
+    for option in ("runs", "clusters", "jobs", "snapshot_mib"):
+        if (value := getattr(arguments, option)) is not None and value < 1:
+            parser.error(f"--{option.replace('_', '-')} must be at least 1, not {value}")
+    if (least := min(arguments.round_trip_ms)) < 0:
+        parser.error(f"--round-trip-ms must be at least 0, not {least}")
+    if (needy := NEED_LATENCY & set(arguments.scenarios)) and not any(arguments.round_trip_ms):
+        parser.error(f"the scenarios {sorted(needy)} need --round-trip-ms")
     return arguments
 
 
@@ -264,52 +266,85 @@ def require_systems(names):
         sys.exit("missing: kazoo\ninstall: pip install kazoo")
 
 
-def measure_all(arguments):
-    """Runs each scenario and system in its own namespaces. Returns whether all have completed."""
-    require_tools()
-    selected = [
-        (scenario, system)
+class Task(NamedTuple):
+    """The runs of one cluster."""
+
+    scenario: str
+    system: str
+    round_trip_ms: int
+    runs: int
+
+    def __str__(self) -> str:
+        return distance.label(f"{self.scenario}, {self.system}", self.round_trip_ms)
+
+
+def selected_tasks(arguments) -> list[Task]:
+    clusters = min(arguments.clusters, arguments.runs)
+    shares = [len(range(first, arguments.runs, clusters)) for first in range(clusters)]
+    return [
+        Task(scenario, system, round_trip_ms, runs)
         for scenario in arguments.scenarios or BY_NAME
         for system in SCENARIOS[BY_NAME[scenario]] if system in arguments.systems
+        for round_trip_ms in arguments.round_trip_ms if round_trip_ms or scenario not in NEED_LATENCY
+        for runs in shares
     ]
-    require_systems({system for _, system in selected})
-    samples = collections.defaultdict(lambda: collections.defaultdict(list))
-    is_complete = True
-    for scenario, system in selected:
-        directory = Path(tempfile.mkdtemp(prefix=f"quorate-failover-{scenario}-{system}-"))
+
+
+def measure_all(arguments):
+    """Runs each task in its own namespaces. Returns whether all have completed."""
+    require_tools()
+    if any(arguments.round_trip_ms):
+        require_link_tools()
+    tasks = selected_tasks(arguments)
+    require_systems({task.system for task in tasks})
+
+    def run_isolated(task: Task) -> tuple[bool, list[str]]:
+        directory = Path(tempfile.mkdtemp(prefix=f"quorate-failover-{task.scenario}-{task.system}-"))
         results = directory / "results.jsonl"
         results.touch()
-        command = [*ISOLATE, sys.executable, *sys.argv, "--child", scenario, system, directory]
+        command = [*ISOLATE, sys.executable, *sys.argv, "--child", json.dumps(task), directory]
         has_failed = subprocess.run(command).returncode != 0
-        for row, writer, value in map(json.loads, results.read_text().splitlines()):
-            samples[row][writer].append(value)
+        lines = results.read_text().splitlines()
         if has_failed or arguments.keep:
-            print(f"{scenario}, {system}: {'FAILED, ' * has_failed}logs in {directory}", flush=True)
+            print(f"{task}: {'FAILED, ' * has_failed}logs in {directory}", flush=True)
         else:
             shutil.rmtree(directory)
-        is_complete &= not has_failed
+        return not has_failed, lines
+
+    with ThreadPoolExecutor(arguments.jobs or arguments.clusters) as pool:
+        outcomes = list(pool.map(run_isolated, tasks))
+    samples = collections.defaultdict(lambda: collections.defaultdict(list))
+    for _, lines in outcomes:
+        for row, writer, value in map(json.loads, lines):
+            samples[row][writer].append(value)
     print_table(samples)
+    distance.print_targets(samples, arguments.round_trip_ms)
     if arguments.json:
         arguments.json.write_text(json.dumps(samples, indent=2) + "\n")
-    return is_complete
+    return all(has_completed for has_completed, _ in outcomes)
 
 
-def measure_one(arguments, scenario, system, directory):
-    """Runs one scenario and system in the current namespaces. Returns whether it has completed."""
+def measure_one(arguments, task: Task, directory: Path) -> bool:
+    """Runs one task in the current namespaces. Returns whether it has completed."""
     if os.getpid() != 1:
         sys.exit("--child must run in the namespaces that failover.py creates")
     # kazoo logs every lost connection.
     logging.disable(logging.CRITICAL)
     programs = {program: getattr(arguments, program) for program in PROGRAMS}
-    world = World(directory, programs, round(PACE_SECONDS * 1000), print)
+    world = World(directory, programs, round(PACE_SECONDS * 1000), print, task.round_trip_ms)
+    # Elections depend on the ids of the members, so each cluster gets other ones.
+    world.domain = f"{random.getrandbits(32):x}.test"
+    world.environment["FILL_MIB"] = str(arguments.snapshot_mib)
     try:
-        runs = itertools.islice(BY_NAME[scenario](world, system), arguments.runs)
+        runs = itertools.islice(BY_NAME[task.scenario](world, task.system), task.runs)
         with open(directory / "results.jsonl", "a") as results:
             for row, writer, value in itertools.chain.from_iterable(runs):
-                print(f"{row}, {writer}: {value:.3f}", flush=True)
+                row = distance.label(row, task.round_trip_ms)
+                # One write, so that the lines of simultaneous clusters do not mix.
+                print(f"{row}, {writer}: {value:.3f}\n", end="", flush=True)
                 print(json.dumps([row, writer, value]), file=results, flush=True)
     except Failure as failure:
-        print(f"{scenario}, {system}: {failure}", flush=True)
+        print(f"{task}: {failure}", flush=True)
         return False
     finally:
         world.close()
@@ -317,7 +352,7 @@ def measure_one(arguments, scenario, system, directory):
 
 
 def print_table(samples):
-    """Prints a Markdown table with the median and the range of each pause, in seconds."""
+    """Prints a Markdown table with the median and the range of each row, by default in seconds."""
     def cell(values):
         if not values:
             return ""
@@ -325,7 +360,8 @@ def print_table(samples):
             return f"{sum(values)} of {len(values)}"
         return f"{statistics.median(values):.2f} ({min(values):.2f} to {max(values):.2f})"
 
-    columns = [it for it in [*SYSTEMS, "remote"] if any(it in row for row in samples.values())]
+    known = [*SYSTEMS, "remote", distance.PLAIN_TCP]
+    columns = [it for it in known if any(it in row for row in samples.values())]
     print(f"\n| pause in seconds | {' | '.join(columns)} |\n|{'---|' * (len(columns) + 1)}")
     for name, row in samples.items():
         print(f"| {name} | {' | '.join(cell(row.get(it)) for it in columns)} |")
@@ -334,8 +370,8 @@ def print_table(samples):
 def main():
     arguments = parse_arguments()
     if arguments.child:
-        scenario, system, directory = arguments.child
-        return measure_one(arguments, scenario, system, Path(directory))
+        task, directory = arguments.child
+        return measure_one(arguments, Task(*json.loads(task)), Path(directory))
     return measure_all(arguments)
 
 

@@ -18,7 +18,7 @@ operation is recorded after its response has arrived.
     values VALUE...             the final read of all appended values
     put BEGAN                   a write was acknowledged
     living ID...                the registered processes
-    health, status, log, error, stopping, stopped, exit
+    filled, health, status, log, error, stopping, stopped, exit
 
 Each check takes the events of all machines, sorted by time, and yields a message per violation.
 """

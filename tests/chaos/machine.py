@@ -4,13 +4,26 @@ import http.client
 import os
 import shutil
 import subprocess
+import sys
+from pathlib import Path
 from time import monotonic as now
 
 from common import Failure, require, run, until
 from history import Event
+from link import INTERFACE, Link
 
 MEMBER_PORT = 7001
 PROBE_PORT = 8080
+
+# Reserved for documentation (RFC 5737). The bridges have no route to any other network.
+SUBNET = "192.0.2"
+BRIDGE_IP = f"{SUBNET}.1"
+MACHINE_IPS = [f"{SUBNET}.{number}" for number in range(2, 255)]
+
+
+def mac_of(ip: str) -> str:
+    """The MAC address follows from the IP address, so that no ARP cache becomes stale."""
+    return f"02:00:00:00:00:{int(ip.split('.')[-1]):02x}"
 
 
 class Machine:
@@ -19,7 +32,7 @@ class Machine:
     def __init__(self, world, name):
         self.world = world
         self.name = name
-        self.host = f"{name}.test"
+        self.host = f"{name}.{world.domain}"
         self.data = world.directory / name
         self.process = None
         self.started = None
@@ -48,11 +61,16 @@ class Machine:
         run("ip", "-batch", "-", stdin=f"""
             link add v{name} type veth peer name eth0 netns {self._holder.pid}
             link set v{name} master br0 up""")
+        self._link = None
+        if world.round_trip_ms:
+            self._link = Link(name, self.nsenter, world.directory, world.round_trip_ms)
         self.move()
 
     def close(self):
         if self.process:
             self.kill()
+        if self._link:
+            self._link.close()
         self._holder.kill()
         self._holder.wait()
 
@@ -61,13 +79,40 @@ class Machine:
     def move(self, ip=None):
         """Replaces the address by `ip`, or by an unused one."""
         self.ip = ip or self.world.unused_ip()
-        # The MAC address follows from the IP address, so that no ARP cache becomes stale.
-        mac = f"02:00:00:00:00:{int(self.ip.split('.')[-1]):02x}"
-        run(*self.nsenter, "ip", "-batch", "-", stdin=f"""
-            addr flush eth0
-            link set lo up
-            link set eth0 address {mac} up
-            addr add {self.ip}/24 dev eth0""")
+        commands = ["link set lo up", "addr flush eth0", f"link set eth0 address {mac_of(self.ip)} up"]
+        if self._link:
+            # Only the other machines are distant. The test's own clients and its DNS server are
+            # not, and neither is a router that would answer ARP requests.
+            commands += [
+                f"addr add {self.ip} peer {BRIDGE_IP} dev eth0",
+                f"addr flush {INTERFACE}",
+                f"link set {INTERFACE} address {mac_of(self.ip)}",
+                f"addr add {self.ip}/24 dev {INTERFACE}",
+                *(f"neigh replace {ip} lladdr {mac_of(ip)} dev {INTERFACE}" for ip in MACHINE_IPS),
+            ]
+        else:
+            commands.append(f"addr add {self.ip}/24 dev eth0")
+        run(*self.nsenter, "ip", "-batch", "-", stdin="\n".join(commands))
+
+    def bypass_link(self, is_bypassed: bool) -> None:
+        """Sends packets to the other machines without latency, or through the link again."""
+        # These routes are more specific than the one through the link.
+        for half in (f"{SUBNET}.0/25", f"{SUBNET}.128/25"):
+            run(*self.nsenter, "ip", "route", "add" if is_bypassed else "del", half, "dev", "eth0")
+
+    def plain_tcp(self, *arguments: object) -> list[str]:
+        """Returns the command that runs plain_tcp.py on this machine."""
+        program = Path(__file__).with_name("plain_tcp.py")
+        return [str(word) for word in (*self.nsenter, sys.executable, program, *arguments)]
+
+    def round_trip_to(self, other: "Machine") -> float:
+        """Measures the round trip, in seconds."""
+        return float(subprocess.check_output(self.plain_tcp("round-trip", other.ip)))
+
+    def received_bytes(self) -> int:
+        """Returns the number of bytes that have arrived from distant machines."""
+        counters = Path(f"/proc/{self._holder.pid}/net/dev").read_text()
+        return int(counters.partition(f"{INTERFACE}:")[2].split()[0])
 
     def set_firewall(self, hook, rules, chain_type="filter"):
         """Replaces all nftables rules of this machine by one chain."""

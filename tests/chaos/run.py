@@ -4,6 +4,7 @@
     run.py --seed 1 --seconds 600       random faults for ten minutes
     run.py --seed 1 2 3 --seconds 600   three seeds at the same time
     run.py --faults wipe isolate        these faults, once each
+    run.py --round-trip-ms 250          every fault once, with distant machines
     run.py --scenarios                  all scenarios
     run.py --scenarios deploying slow_dns
 
@@ -11,8 +12,8 @@ A seed determines the faults, their durations and the roles of their victims, bu
 the processes. Each run has its own network, mount and PID namespaces, so runs do not interfere, and
 no process outlives its run. A run that fails keeps its logs and data directories.
 
-Needs root, Linux, iproute2, nftables, util-linux, curl, a C compiler, and the programs that this
-command builds:
+Needs root, Linux, iproute2, nftables, util-linux, curl, a C compiler, vde-switch and vde-wirefilter
+for latency, and the programs that this command builds:
 
     cargo build --release --workspace --all-features \\
         --example chaos_worker --example zookeeper_server --bin service
@@ -37,7 +38,8 @@ from time import monotonic as now
 import deploying
 import faults
 import regressions
-from common import Failure
+from common import Failure, require
+from link import require_link_tools
 from world import World
 
 GROUPS = {"deploying": deploying.SCENARIOS, "regressions": regressions.SCENARIOS}
@@ -80,6 +82,8 @@ def parse_arguments():
     group.add_argument("--clients", type=int, default=2, metavar="N")
     group.add_argument("--addresses", action="store_true",
                        help="list the founders by IP address instead of by name")
+    group.add_argument("--round-trip-ms", type=int, default=0, metavar="MS",
+                       help="the round trip between any two machines, on links of 100 Mbit/s")
 
     group = parser.add_argument_group("scenarios")
     group.add_argument("--scenarios", nargs="*", metavar="NAME",
@@ -102,6 +106,10 @@ def parse_arguments():
     arguments = parser.parse_args()
     if unknown := set(arguments.scenarios or []) - {*GROUPS, *SCENARIOS}:
         parser.error(f"unknown scenarios {sorted(unknown)}; --help lists them")
+    if arguments.round_trip_ms < 0:
+        parser.error(f"--round-trip-ms must be at least 0, not {arguments.round_trip_ms}")
+    if arguments.round_trip_ms and arguments.scenarios is not None:
+        parser.error("--round-trip-ms applies only to random faults, not to --scenarios")
     return arguments
 
 
@@ -127,6 +135,8 @@ def require_tools():
 def run_all(arguments):
     """Starts each run in its own namespaces, and returns whether all have passed."""
     require_tools()
+    if arguments.round_trip_ms:
+        require_link_tools()
 
     def run_isolated(name):
         directory = tempfile.mkdtemp(prefix=f"quorate-chaos-{name}-")
@@ -161,7 +171,7 @@ def run_one(arguments, name, directory):
     began = now()
     log(f"logs in {directory}")
     programs = {program: getattr(arguments, program) for program in PROGRAMS}
-    world = World(directory, programs, arguments.pace_ms, log)
+    world = World(directory, programs, arguments.pace_ms, log, arguments.round_trip_ms)
     failures = []
     try:
         if name in SCENARIOS:
@@ -187,6 +197,10 @@ def run_seed(world, arguments, seed):
     world.uses_dns = not arguments.addresses
     world.start_cluster(
         founders=arguments.founders, learners=arguments.learners, clients=arguments.clients)
+    if world.round_trip:
+        measured = world.founders[0].round_trip_to(world.founders[1])
+        world.log(f"round trip: {measured * 1000:.0f} ms")
+        require(measured > 0.95 * world.round_trip, "the links do not delay packets")
     rng = random.Random(seed)
     faults.inject(world, rng, arguments.faults, arguments.seconds, arguments.longest)
 

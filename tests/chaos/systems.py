@@ -8,7 +8,10 @@ import contextlib
 import http.client
 import json
 import socket
-from time import monotonic as now
+import threading
+from time import monotonic as now, sleep
+
+from common import wait_for
 
 PACE_SECONDS = 0.02
 ZOOKEEPER_JAR = "/usr/share/java/zookeeper.jar"
@@ -65,7 +68,7 @@ class Serve(ZooKeeper):
 
 
 class Etcd:
-    """etcd through its HTTP gateway. A write is repeated after 200 ms."""
+    """etcd through its HTTP gateway. A write is repeated when it is 200 ms late."""
 
     def start(self, machine):
         peer_url = f"http://{machine.ip}:2380"
@@ -89,7 +92,8 @@ class Etcd:
                 writes.append((began, now()))
 
     def _request(self, machine, path, body):
-        connection = http.client.HTTPConnection(machine.ip, 2379, timeout=0.2)
+        timeout = 0.2 + 2 * machine.world.round_trip
+        connection = http.client.HTTPConnection(machine.ip, 2379, timeout=timeout)
         with contextlib.suppress(OSError, http.client.HTTPException):
             with contextlib.closing(connection):
                 connection.request("POST", f"/v3/{path}", json.dumps(body))
@@ -115,3 +119,47 @@ class Member:
 
 
 SYSTEMS = {"zookeeper": ZooKeeper(), "etcd": Etcd(), "serve": Serve(), "member": Member()}
+
+
+class Writers:
+    """Writes through some machines for the duration of a `with` block.
+
+    `writes` has the start and end times of the acknowledged writes, under the keys of `machines`.
+    """
+
+    def __init__(self, system, machines: dict) -> None:
+        self.writes: dict[str, list[tuple[float, float]]] = {key: [] for key in machines}
+        self._ended = threading.Event()
+        self._threads = [
+            threading.Thread(
+                target=system.write, args=(machine, self.writes[key], self._ended), daemon=True)
+            for key, machine in machines.items()
+        ]
+
+    def __enter__(self) -> "Writers":
+        for thread in self._threads:
+            thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._ended.set()
+        for thread in self._threads:
+            thread.join(30)
+
+    def await_count(self, count: int) -> None:
+        wait_for("writes", lambda: all(len(writes) >= count for writes in self.writes.values()))
+
+    def await_write_after(self, time: float) -> None:
+        """Waits until every writer has completed a write that began after `time`."""
+        wait_for("later writes", lambda: all(writes[-1][0] > time for writes in self.writes.values()))
+
+
+def settled_leader(world, system):
+    """Waits until all voters are serving, also after a pause, and returns their leader."""
+    def find():
+        roles = [system.role(it) for it in world.founders]
+        return all(roles) and roles.count("leader") == 1 and world.founders[roles.index("leader")]
+
+    wait_for("a leader", find)
+    sleep(2)
+    return wait_for("a leader", find)

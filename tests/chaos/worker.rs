@@ -7,7 +7,8 @@
 //! | variable | effect |
 //! |---|---|
 //! | `PACE_MS` | the pause between two writes of a workload; 500 by default |
-//! | `WORKLOADS` | the workloads to run, separated by commas; all by default |
+//! | `WORKLOADS` | the workloads to run, separated by commas; by default all but `fill` |
+//! | `FILL_MIB` | the amount of data that `fill` writes |
 //! | `TTL_MS`, `RECLAIM` | for a member, `session_ttl` and `reclaim_session` |
 //! | `LEAVE` | if set, a member leaves the cluster when it stops |
 //! | `SECRET_FILE`, `PROBES` | for a member, as in `examples/service` |
@@ -20,6 +21,7 @@
 mod probes;
 
 use std::{
+    collections::VecDeque,
     env,
     error::Error as StdError,
     fmt::{Arguments, Write as _},
@@ -33,7 +35,7 @@ use std::{
 };
 
 use quorate::{
-    CreateMode, List, Member, Path,
+    Bytes, CreateMode, List, Member, Path,
     client::{Client, Error},
     node::Consistency,
     service::{Assignment, Partitioning, Service, Term},
@@ -59,6 +61,8 @@ static COUNTERS_STOPPED: AtomicBool = AtomicBool::new(false);
 /// The same as in `history.py`.
 const PARTITIONS: u32 = 8;
 const HELD_INTERVAL: Duration = Duration::from_millis(50);
+const FILL_VALUE_BYTES: usize = 64 << 10;
+const FILL_WRITES_IN_FLIGHT: usize = 16;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
@@ -88,10 +92,16 @@ async fn run() -> Result<(), Box<dyn StdError>> {
         (None, Service::new(Client::connect(founders.split(',')).logger(logger).start()?))
     };
     let worker = Worker { service: service.clone(), id, pace };
+    let selected = env::var("WORKLOADS").ok();
+    let is_selected =
+        |workload| selected.as_ref().map(|all| all.split(',').any(|name| name == workload));
     for workload in ["lead", "lock", "append", "put", "read", "follow", "own", "route"] {
-        if env::var("WORKLOADS").ok().is_none_or(|all| all.split(',').any(|it| it == workload)) {
+        if is_selected(workload).unwrap_or(true) {
             spawn(worker.clone().run(workload));
         }
+    }
+    if is_selected("fill").unwrap_or(false) {
+        fill(&service, env::var("FILL_MIB")?.parse()?).await?;
     }
 
     loop {
@@ -137,6 +147,24 @@ fn start_member(
     let monitored = Arc::clone(&member);
     thread::spawn(move || monitor(&monitored));
     Ok(member)
+}
+
+/// Adds this much data to the tree.
+async fn fill(service: &Service, mebibytes: usize) -> Result<(), Error> {
+    service.ready().await?;
+    let value = Bytes::from(vec![b'x'; FILL_VALUE_BYTES]);
+    let mut in_flight = VecDeque::new();
+    for number in 0..(mebibytes << 20) / FILL_VALUE_BYTES {
+        if in_flight.len() == FILL_WRITES_IN_FLIGHT {
+            in_flight.pop_front().expect("it is full").await?;
+        }
+        in_flight.push_back(service.put(format!("/fill/{number}"), value.clone()));
+    }
+    for write in in_flight {
+        write.await?;
+    }
+    record!("filled");
+    Ok(())
 }
 
 /// Records each change of the member's health and status.

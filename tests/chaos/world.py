@@ -13,13 +13,10 @@ from pathlib import Path
 from time import monotonic as now, sleep
 
 import history
+import link
 from common import Failure, require, run, until
 from dns import DnsServer
-from machine import MEMBER_PORT, Machine
-
-# Reserved for documentation (RFC 5737). The bridge has no route to any other network.
-SUBNET = "192.0.2"
-BRIDGE_IP = f"{SUBNET}.1"
+from machine import BRIDGE_IP, MACHINE_IPS, MEMBER_PORT, Machine
 
 RECOVERY_SECONDS = 60
 # The supervisor restarts a process at most this often.
@@ -33,11 +30,16 @@ class World:
 
     `founders`, `learners` and `clients` are the machines that are expected to be running.
     `machines` also has those that were retired, or have not been started.
+
+    With `round_trip_ms`, any two machines are that far apart, on links of limited bandwidth.
     """
 
-    def __init__(self, directory, programs, pace_ms, log):
+    def __init__(self, directory, programs, pace_ms, log, round_trip_ms=0):
         self.directory = directory
         self.log = log
+        self.round_trip_ms = round_trip_ms
+        # The suffix of the host names, from which the founders derive their ids.
+        self.domain = "test"
         self.machines = []
         self.founders = []
         self.learners = []
@@ -45,7 +47,7 @@ class World:
         # Whether the list of founders has host names or IP addresses.
         self.uses_dns = True
         self._programs = programs
-        self._addresses = itertools.cycle(f"{SUBNET}.{number}" for number in range(2, 255))
+        self._addresses = itertools.cycle(MACHINE_IPS)
         self._final_read = []
 
         run("ip", "-batch", "-", stdin=f"""
@@ -53,6 +55,8 @@ class World:
             link add br0 address 02:00:00:00:00:01 type bridge
             addr add {BRIDGE_IP}/24 dev br0
             link set br0 up""")
+        if round_trip_ms:
+            run("ip", "link", "add", link.BRIDGE, "up", "type", "bridge")
         self.dns = DnsServer(BRIDGE_IP, self._resolve)
         resolver = {"resolv.conf": f"nameserver {BRIDGE_IP}", "nsswitch.conf": "hosts: files dns"}
         for name, line in resolver.items():
@@ -68,6 +72,11 @@ class World:
             machine.close()
 
     # Setting up
+
+    @property
+    def round_trip(self) -> float:
+        """The round trip in seconds."""
+        return self.round_trip_ms / 1000
 
     @property
     def members(self):
