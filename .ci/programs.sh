@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# .ci/programs.sh 0.1|0.2
+# .ci/programs.sh 0.1|0.2|0.3
 #
 # Compiles the examples, integration tests, benchmarks and packages of that release against this
 # tree, and runs the tests and examples. The benchmarks are only compiled.
@@ -26,22 +26,33 @@ cd "$workspace/programs"
 # The root package of the release loses its library and depends on the new one instead. Its other
 # sources stay, because some tests include or read them.
 rm src/lib.rs
-features=$(toml_list metrics sim tls tracing zookeeper)
+features=$(toml_list metrics serde sim tls tracing zookeeper)
 sed -i -e 's/^name = "quorate"$/name = "programs"/' \
     -e "/^\[dependencies\]$/a quorate = { path = \"..\", features = $features }" Cargo.toml
 for package in "${packages[@]}"; do
-    sed -i '/^quorate = /s|path = "|path = "../|' "$package/Cargo.toml"
+    sed -i -e '/^quorate = /s|path = "|path = "../|' -e '/^quorate = /s|version = "[^"]*", ||' \
+        "$package/Cargo.toml"
 done
 # It checks the style of that release's own files.
 rm -r tests/tidy
-# The helper that builds examples for the tests must select the same packages as this script.
-sed -e 's/"--workspace",/& "--exclude", "quorate", "--exclude", "testkit",/' \
-    -e 's/^pub fn/pub(crate) fn/' "$tree/testkit/src/example.rs" >tests/processes/example.rs
 
-# A repeated boot nonce made a node acknowledge writes that never happened, and is now refused.
-sed -i 's/let mut entry = restored(1);/& entry.boot.nonce += 1;/' tests/known_bugs.rs
-# The test must set its watch before it closes the session, or the znode may be gone already.
-sed -i '53{h;d};54G' tests/zookeeper/sessions.rs
+# The helper that builds examples for the tests must select the same packages as this script.
+select_packages='s/"--workspace",/& "--exclude", "quorate", "--exclude", "testkit",/'
+if [ "$release" = 0.3 ]; then
+    sed -i "$select_packages" testkit/src/example.rs
+    # A workspace has one root, and one package of each name.
+    sed -i '/^\[workspace\./,/^$/d' Cargo.toml
+    sed -i -e 's/^name = "testkit"$/name = "released-testkit"/' -e '/^\[lib\]$/a name = "testkit"' \
+        testkit/Cargo.toml
+    sed -i 's/^testkit = { /&package = "released-testkit", /' Cargo.toml "${packages[@]/%//Cargo.toml}"
+else
+    sed -e "$select_packages" -e 's/^pub fn/pub(crate) fn/' "$tree/testkit/src/example.rs" \
+        >tests/processes/example.rs
+    # A repeated boot nonce made a node acknowledge writes that never happened, and is now refused.
+    sed -i 's/let mut entry = restored(1);/& entry.boot.nonce += 1;/' tests/known_bugs.rs
+    # The test must set its watch before it closes the session, or the znode may be gone already.
+    sed -i '53{h;d};54G' tests/zookeeper/sessions.rs
+fi
 
 skipped=()
 if [ "$release" = 0.1 ]; then
@@ -57,7 +68,7 @@ if [ "$release" = 0.1 ]; then
     # The first checks that release's own files. The example of the second can crash in glibc,
     # when threads exit while they are being detached.
     skipped=(--skip the_index_names_tests_that_exist --skip kills::)
-else
+elif [ "$release" = 0.2 ]; then
     # The command is killed within the TTL of 4 s, and `lock` then waits 1 s to close its session.
     # The original bound holds only if the session was requested before the server had a leader.
     sed -i '/lost.elapsed() </s/from_secs(4)/from_secs(5)/' cli/tests/commands.rs

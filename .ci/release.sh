@@ -1,5 +1,6 @@
 # Sourced at the root of the repository by the checks against an earlier release. `$1` is that
-# release. Sets `$release`, `$tree` (this checkout) and `$target` (Cargo's target directory).
+# release. Sets `$release`, its `$commit`, `$tree` (this checkout) and `$target` (Cargo's target
+# directory).
 #
 # The checks build in the usual target directory, with the lock file and the profiles of this tree,
 # so they reuse the builds of the other steps.
@@ -15,8 +16,12 @@ case $release in
         commit=eba4ec5d8d3dca9a7678ac89b302647e70080053
         packages=(cli examples/service tests/zookeeper)
         ;;
+    0.3)
+        commit=da81dbd0f1c53f0c2f23b4caae65532c7fe9ccf6
+        packages=(cli examples/embedding examples/service testkit tests/zookeeper)
+        ;;
     *)
-        echo "usage: $0 0.1|0.2" >&2
+        echo "usage: $0 0.1|0.2|0.3" >&2
         exit 2
         ;;
 esac

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# .ci/upgrade.sh 0.1|0.2
+# .ci/upgrade.sh 0.1|0.2|0.3
 #
 # Replaces the members of a running cluster of that release by members of this tree, one by one, and
 # then rolls them back. From 0.2 on, also does so with `Member`s (examples/service), and runs remote
@@ -21,7 +21,8 @@ sed -i 's/^version = "\(.*\)"$/version = "\1+released"/' "$work/source/Cargo.tom
 targets=(--example member)
 programs=(examples/member)
 if [ "$release" != 0.1 ]; then
-    cp tests/upgrade/client.rs "$work/source/examples/upgrade_client.rs"
+    # Later releases have the client themselves.
+    [ "$release" != 0.2 ] || cp tests/upgrade/client.rs "$work/source/examples/upgrade_client.rs"
     targets+=(--bin service --example upgrade_client)
     programs+=(service examples/upgrade_client)
 fi

@@ -8,7 +8,8 @@ the earlier release, such as 0.2. Exits with 0 if:
 - the leader's job keeps counting, and no count is acknowledged twice;
 - both clients pass their checks on old members, on every mix, and on a new cluster with the new rules;
 - a lock, a watch and a follower of each client survive the upgrade and the rollback;
-- in every mix, the other two members serve while one is killed, also if it was the Raft leader.
+- in every mix, the other two members serve while one is killed, also if it was the Raft leader;
+- if the earlier release has the newest rules, it can take over a cluster that new members bootstrapped.
 """
 import itertools
 import os
@@ -21,6 +22,8 @@ import time
 import urllib.request
 
 TIMEOUT = 60
+# As `Release::NEWEST_RULES`.
+NEWEST_RULES = "0.3"
 MEMBERS = range(3)
 ROOTS = (f"/checks/{number}" for number in itertools.count())
 
@@ -173,13 +176,20 @@ def main(old_rules, old, new):
 
     with Cluster(new) as cluster:
         cluster.wait_healthy()
-        wait_until("the new rules", lambda: cluster.rules() not in ("0.1", old_rules))
+        wait_until(f"the rules of {NEWEST_RULES}", lambda: cluster.rules() == NEWEST_RULES)
         cluster.check_clients([old, new])
         holders = [cluster.hold(old), cluster.hold(new)]
         cluster.replace(0, new)
         cluster.wait_healthy()
         release(holders)
-        print(f"both clients work with new members under the rules of {cluster.rules()}")
+        print(f"both clients work with new members under the rules of {cluster.rules()}", flush=True)
+
+        if old_rules == NEWEST_RULES:
+            for index in MEMBERS:
+                cluster.replace(index, old)
+                cluster.wait_healthy()
+                cluster.check_clients([old, new])
+            print("a cluster that new members bootstrapped is rolled back")
 
 
 if __name__ == "__main__":
