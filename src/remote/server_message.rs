@@ -163,7 +163,8 @@ impl ServerPayload {
                     Detach::Closed => 1,
                     Detach::Expired => 2,
                     Detach::Moved => 3,
-                    Detach::NodeEnded => 4,
+                    // Only a client concludes that there was a rollback.
+                    Detach::NodeEnded | Detach::RolledBack => 4,
                 },
             }),
             Self::Events { zxid, events } => Record::Events(proto::EventsRecord {
@@ -180,7 +181,9 @@ impl ServerPayload {
                 }
                 WatchEnd::Fired => proto::WatchEndRecord { cause: 2, resume_at: 0 },
                 WatchEnd::Detached => proto::WatchEndRecord { cause: 3, resume_at: 0 },
-                WatchEnd::NodeEnded => proto::WatchEndRecord { cause: 4, resume_at: 0 },
+                WatchEnd::NodeEnded | WatchEnd::RolledBack => {
+                    proto::WatchEndRecord { cause: 4, resume_at: 0 }
+                }
             }),
             Self::Armed { zxid, lineage } => Record::Armed(proto::ArmedRecord {
                 zxid: zxid.as_u64(),

@@ -530,6 +530,10 @@ pub enum Detach {
     /// the attachment.
     #[error("the node that it was attached to has stopped")]
     NodeEnded,
+    /// The cluster has lost changes that this remote client had seen, because the members' data
+    /// directories were replaced with older copies. Open a new session.
+    #[error("the cluster was rolled back to an earlier state; open a new session")]
+    RolledBack,
 }
 
 /// The reason why a watch ended.
@@ -552,4 +556,9 @@ pub enum WatchEnd {
     /// The node has stopped. Its status gives the reason.
     #[error("the node has stopped")]
     NodeEnded,
+    /// The cluster has lost changes that this remote client had seen, because the members' data
+    /// directories were replaced with older copies. Discard what was read, read the tree again and
+    /// watch from there. Fencing tokens and versions from before may be issued again.
+    #[error("the cluster was rolled back to an earlier state; read the tree again")]
+    RolledBack,
 }

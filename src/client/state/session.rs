@@ -106,6 +106,7 @@ impl SessionCell {
             Detach::Expired => 2,
             Detach::Moved => 3,
             Detach::NodeEnded => 4,
+            Detach::RolledBack => 5,
         };
         let _ = self.over.compare_exchange(0, code, Ordering::AcqRel, Ordering::Acquire);
         self.expiry.notify();
@@ -117,7 +118,8 @@ impl SessionCell {
             1 => Some(Detach::Closed),
             2 => Some(Detach::Expired),
             3 => Some(Detach::Moved),
-            _ => Some(Detach::NodeEnded),
+            4 => Some(Detach::NodeEnded),
+            _ => Some(Detach::RolledBack),
         }
     }
 

@@ -97,7 +97,13 @@ impl Dispatcher {
         match self.routes.watch_ended(watch) {
             Some(Watching::Handle(stream)) if cause == WatchEnd::Fired => stream.finish(),
             Some(Watching::Handle(stream)) => stream.end(Error::WatchEnded(cause)),
-            Some(Watching::Recipe(id)) => self.recipes.watch_ended(id, watch),
+            Some(Watching::Recipe(id)) => {
+                self.recipes.watch_ended(id, watch);
+                if cause == WatchEnd::RolledBack {
+                    let error = Error::WatchEnded(cause);
+                    self.recipes.end_observer(id, error, endpoint, &mut self.routes);
+                }
+            }
             Some(Watching::Gateway(id)) => {
                 let why = Error::WatchEnded(cause);
                 self.gateways.end_one(id, why, endpoint, &mut self.routes);

@@ -74,13 +74,25 @@ impl Recipes {
                     self.run(id, Machine::Orphan(Box::new(contender), session));
                 }
             }
-            Machine::Observer(_, _, stream) => {
-                stream.end(error);
-                self.remove(id, endpoint, routes);
-            }
+            Machine::Observer(..) => self.end_observer(id, error, endpoint, routes),
             // It fails on any refusal, and its contenders then list the queue themselves.
             Machine::Queue(..) => self.feed(id, retry),
             Machine::Orphan(..) => recipe.at_next_sweep.push(retry),
+        }
+    }
+
+    /// Ends the recipe `id` with `error`, if it is an observer.
+    pub(in crate::driver) fn end_observer(
+        &mut self,
+        id: u64,
+        error: Error,
+        endpoint: &mut dyn Endpoint,
+        routes: &mut Routes,
+    ) {
+        let machine = self.running.get(&id).map(|recipe| &recipe.machine);
+        if let Some(Machine::Observer(_, _, stream)) = machine {
+            stream.end(error);
+            self.remove(id, endpoint, routes);
         }
     }
 }

@@ -24,14 +24,15 @@ pub(super) struct Liveness {
     has_no_choice: bool,
     /// The time that it took to establish the connection, which is two round trips or more.
     dial_time: Duration,
-    /// The time for which the last attach or keep-alive was in flight.
+    /// The time that a request which needs a quorum takes, as last measured.
     pub(super) commit_time: Duration,
 }
 
 impl Liveness {
     /// Returns the time that a member gets to answer a ping.
     fn timeout(&self) -> Duration {
-        ((PING_TIMEOUT + self.dial_time) * (1 << self.timeouts)).min(SILENCE_MAX)
+        let latency = self.dial_time.max(self.commit_time).min(LATENCY_MAX);
+        ((PING_TIMEOUT + latency) * (1 << self.timeouts)).min(SILENCE_MAX)
     }
 
     /// Returns the time that a member gets to report its state on a new connection.
@@ -42,7 +43,13 @@ impl Liveness {
     /// Returns the extra time for requests that need a quorum. If commits are slow, they are so on
     /// every member, and a client that kept moving would complete nothing.
     pub(super) fn slack(&self) -> Duration {
-        (2 * self.commit_time.saturating_sub(SLOW_COMMIT)).min(SLACK_MAX)
+        (self.dial_time.min(LATENCY_MAX).max(self.commit_time) / 2 * 3).min(SLACK_MAX)
+    }
+
+    /// Corrects the commit time with that of a keep-alive, which also includes an unknown wait for
+    /// the leader's next batch.
+    pub(super) fn renewed_in(&mut self, time: Duration) {
+        self.commit_time = self.commit_time.clamp(time.saturating_sub(BATCH_WAIT_MAX), time);
     }
 
     pub(super) fn timed_out(&mut self, now: Duration) {
@@ -69,7 +76,7 @@ impl Link {
 
     /// Sets the time that it took to establish the current connection.
     pub(crate) fn set_dial_time(&mut self, dial_time: Duration) {
-        self.liveness.dial_time = dial_time.min(DIAL_TIME_MAX);
+        self.liveness.dial_time = dial_time;
     }
 
     /// Returns the longest random delay before the client reconnects. The delay spreads the load
@@ -102,7 +109,11 @@ impl Link {
 
     fn expects_prompt_response(&self) -> bool {
         let ConnectionState::Up { probe, .. } = self.connection else { return false };
-        let is_waiting = probe.is_some() || !self.pending.is_empty() || !self.attempts.is_empty();
+        let is_waiting = probe.is_some()
+            || !self.pending.is_empty()
+            || !self.attempts.is_empty()
+            // The slack is for slow commits, and does not excuse silence.
+            || self.has_overdue_keep_alive(Duration::ZERO);
         // The ping would queue behind the requests.
         let has_backlog =
             self.pending.len() > BACKLOG_MAX || self.pending_bytes > BACKLOG_BYTES_MAX;
@@ -122,9 +133,11 @@ impl Link {
 /// The time without data after which a member that owes a response is pinged.
 const PING_AFTER: Duration = Duration::from_millis(200);
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
-/// A longer dial includes a lost packet or a slow name server, and says little about the distance.
-const DIAL_TIME_MAX: Duration = Duration::from_millis(600);
-const SLOW_COMMIT: Duration = Duration::from_secs(1);
+/// The most that a measurement adds to that timeout. A longer one includes a lost packet or an
+/// election, and says little about the distance.
+const LATENCY_MAX: Duration = Duration::from_millis(600);
+/// The default renewal interval and two ticks.
+const BATCH_WAIT_MAX: Duration = Duration::from_millis(600);
 const SLACK_MAX: Duration = Duration::from_secs(6);
 const DOUBLINGS_MAX: u32 = 3;
 /// The time without a timeout after which the doubling is undone.

@@ -8,8 +8,11 @@
 
 mod admin;
 mod affinity;
+mod keep_alives;
 mod liveness;
+mod refusals;
 mod requests;
+mod rollback;
 mod sessions;
 #[cfg(test)]
 mod tests;
@@ -26,9 +29,11 @@ use bytes::{Bytes, BytesMut};
 use self::{
     admin::PendingAdminRequest,
     affinity::Affinity,
+    keep_alives::Renewal,
     liveness::Liveness,
     requests::Pending,
-    sessions::{Attempt, LinkSession, Renewal},
+    rollback::RollbackCheck,
+    sessions::{Attempt, LinkSession},
     watches::LinkWatch,
 };
 use crate::{
@@ -87,7 +92,7 @@ pub(crate) struct Link {
     reloads: Vec<u64>,
     /// The protocol version of the connected member.
     member_version: u32,
-    /// The shortest TTL of any session, updated at each tick.
+    /// The shortest TTL of any session or lease, updated at each tick.
     ttl_min: Duration,
     admin_requests: BTreeMap<u64, PendingAdminRequest>,
     /// Whether a member without a leader may provide an image.
@@ -96,6 +101,7 @@ pub(crate) struct Link {
     early: Vec<u64>,
     /// The highest zxid that was reported to the application. Later reads are at least as new.
     seen: Zxid,
+    rollback_check: Option<RollbackCheck>,
     affinity: Affinity,
     /// The reason why the connected member is unusable, if that is not just the lack of a leader.
     rejection: Option<String>,
@@ -197,6 +203,7 @@ impl Link {
             stale_images: false,
             early: Vec::new(),
             seen: Zxid::ZERO,
+            rollback_check: None,
             affinity: Affinity::Any,
             rejection: None,
             out: VecDeque::new(),
@@ -235,6 +242,7 @@ impl Link {
         }
         self.connection = ConnectionState::Down;
         self.rejection = None;
+        self.rollback_check = None;
         self.out.clear();
         self.attempts.clear();
         self.renewals.clear();
@@ -354,20 +362,24 @@ impl Link {
         self.check_liveness();
         self.finish_draining();
         self.arm_early();
-        self.maintain_sessions();
+        self.maintain_leases();
+        self.time_out_attempts();
+        self.send_throttled();
     }
 
     /// Returns the time until the next tick is needed.
     pub(crate) fn rest(&self) -> Duration {
         let is_idle = self.is_up()
             && self.pending.is_empty()
+            && self.attempts.is_empty()
             && !self.liveness.is_pinging()
             && self.early.is_empty()
             && self.arming.is_empty();
         if is_idle { (self.ttl_min / 16).min(REST_MAX) } else { REST_MIN }
     }
 
-    fn handle_message(&mut self, ServerMessage { number, what }: ServerMessage) {
+    fn handle_message(&mut self, message: ServerMessage) {
+        let Some(ServerMessage { number, what }) = self.defer_during_check(message) else { return };
         if matches!(self.connection, ConnectionState::Left(_) | ConnectionState::Draining { .. })
             && !self.is_needed_while_leaving(number, &what)
         {
@@ -385,6 +397,9 @@ impl Link {
                 ServerPayload::Refused(error) => self.refuse_admin_request(number, error),
                 _ => self.leave("it sent an unexpected response"),
             };
+        }
+        if self.discard_if_superseded(number) {
+            return;
         }
         match what {
             ServerPayload::Chunk { .. } => {}
@@ -429,7 +444,9 @@ impl Link {
         let has_history = state.lineage != Lineage::NONE;
         if self.rejection.is_none() && has_history && state.lineage != self.affinity.lineage() {
             // Zxids of different lineages are not comparable.
-            (self.affinity, self.seen) = (Affinity::Pinned(state.lineage), Zxid::ZERO);
+            self.affinity = Affinity::Pinned(state.lineage);
+            self.seen = Zxid::ZERO;
+            self.sessions.values_mut().for_each(|its| its.applied_seq = 0);
         }
         // A member without a history may be about to join any cluster.
         let is_own = state.lineage == self.affinity.lineage();
@@ -452,7 +469,7 @@ impl Link {
             self.connection = ConnectionState::Up { led: self.now, probe: None };
             self.liveness.unusable = 0;
             self.tried_members = None;
-            self.resume();
+            self.resume(state.zxid);
         }
     }
 
@@ -469,7 +486,9 @@ impl Link {
             // The member repeats its state while an image is being transferred.
             ConnectionState::Leaderless { images: true, .. } if images => {}
             ConnectionState::Up { .. } if self.rejection.is_some() => {
-                self.connection = ConnectionState::Draining { until: self.now + DRAIN_MAX };
+                // No keep-alives are sent meanwhile.
+                let until = self.now + (self.ttl_min / 4).clamp(DRAIN_MIN, DRAIN_MAX);
+                self.connection = ConnectionState::Draining { until };
             }
             _ => self.connection = ConnectionState::Left(LEADERLESS),
         }
@@ -493,15 +512,14 @@ impl Link {
         }
     }
 
-    /// Resends all unanswered requests, once a member is usable again.
-    fn resume(&mut self) {
+    /// Resends all unanswered requests, once a member that has applied `zxid` is usable.
+    fn resume(&mut self, zxid: Zxid) {
         self.send_login();
+        self.check_for_rollback(zxid);
         for session in self.sessions.keys().copied().collect::<Vec<_>>() {
             self.attach_again(session);
         }
-        for watch in self.watches.keys().copied().collect::<Vec<_>>() {
-            self.arm(watch);
-        }
+        self.resume_watches();
         self.send_admin_requests();
         self.send_all();
     }
@@ -683,8 +701,9 @@ const PENDING_BYTES_MAX: usize = 64 << 20;
 const QUIET_MAX: Duration = Duration::from_secs(3);
 const UNUSED_QUIET_MAX: Duration = Duration::from_secs(10);
 const SILENCE_MAX: Duration = Duration::from_secs(3);
-/// The time for which a member that is stopping may still answer requests in flight.
-const DRAIN_MAX: Duration = Duration::from_millis(300);
+/// The limits of the time for which a member that is stopping may still answer requests in flight.
+const DRAIN_MIN: Duration = Duration::from_millis(300);
+const DRAIN_MAX: Duration = Duration::from_secs(2);
 const LEADERLESS: &str = "it has no leader";
 /// The error for a remote client that requests a view.
 pub(crate) const NO_VIEW: SubmitError = SubmitError::NotHere {

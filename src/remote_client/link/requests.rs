@@ -29,13 +29,17 @@ pub(super) struct Pending {
     /// Whether it was sent to the current member, or is queued for it.
     pub(super) in_flight: bool,
     /// Whether an unknown outcome was reported. The write keeps its position in its session.
-    given_up: bool,
+    pub(super) given_up: bool,
     /// Whether the request timeout applies.
     pub(super) times_out: bool,
     /// Whether this opens a session and may use a new secret on retry.
     pub(super) draws_again: bool,
     /// The number of members that rejected it for lack of capacity.
-    refusals: u32,
+    pub(super) refusals: u32,
+    /// Whether it has waited in the link, and so may reach the member in a burst.
+    pub(super) is_delayed: bool,
+    /// Whether it is in flight behind a refused request, and has to be sent again after that one.
+    pub(super) is_superseded: bool,
 }
 
 impl Pending {
@@ -58,7 +62,7 @@ pub(super) enum Operation {
 
 impl Operation {
     /// Returns the session and sequence number, if this is a session's write.
-    fn place(&self) -> Option<(SessionId, u64)> {
+    pub(super) fn place(&self) -> Option<(SessionId, u64)> {
         match self {
             Self::Request(Request::SessionTxn { seq, .. } | Request::CloseSession { seq }) => {
                 Some((seq.session, seq.seq))
@@ -67,7 +71,7 @@ impl Operation {
         }
     }
 
-    fn session(&self) -> Option<SessionId> {
+    pub(super) fn session(&self) -> Option<SessionId> {
         match self {
             Self::Read(read) => read.caller.session(),
             Self::Request(_) => self.place().map(|(session, _)| session),
@@ -90,7 +94,7 @@ impl Link {
                 return self.keep_alive(*session, *epoch, *acked);
             }
             Request::KeepLeaseAlive { session, epoch, lease } => {
-                return self.keep_lease_alive(*session, *epoch, *lease);
+                return self.renew(*session, *epoch, Some(*lease));
             }
             Request::SetLimits(_) => {
                 let (what, instead) = ("way to change the limits", "change them through a member");
@@ -163,22 +167,31 @@ impl Link {
             times_out: true,
             draws_again: false,
             refusals: 0,
+            is_delayed: false,
+            is_superseded: false,
         };
         self.pending.insert(number, pending);
         self.send_request(number);
+        self.pending.entry(number).and_modify(|pending| pending.is_delayed = !pending.in_flight);
         Ok(Ticket(number))
+    }
+
+    /// Returns whether the member may be sent requests, whose responses could overtake events.
+    pub(super) fn may_send(&self) -> bool {
+        self.is_up() && !self.catches_up() && self.rollback_check.is_none()
     }
 
     /// Sends a request, unless it must wait for a connection or for its session.
     pub(super) fn send_request(&mut self, number: u64) {
-        let may_ask = self.is_up() && !self.catches_up();
+        let may_ask = self.may_send();
         let Some(pending) = self.pending.get(&number).filter(|it| may_ask && !it.in_flight) else {
             return;
         };
         if let Some(session) = pending.what.session() {
             // Rule 7: no request overtakes a waiting close.
-            let may_ask = |it: &LinkSession| {
-                it.is_attached() && it.closed_by.is_none_or(|close| number <= close)
+            let may_ask = |its: &LinkSession| {
+                let is_open = its.closed_by.is_none_or(|close| number <= close);
+                its.is_attached() && is_open && its.throttle.is_none()
             };
             if !self.sessions.get(&session).is_some_and(may_ask) {
                 return;
@@ -241,14 +254,33 @@ impl Link {
 
     /// Sends a session's unanswered requests, in order.
     pub(super) fn send_all_of(&mut self, session: SessionId) {
-        let its = self.pending.iter().filter(|(_, it)| it.what.session() == Some(session));
-        let its: Vec<u64> = its.map(|(&number, _)| number).collect();
-        its.into_iter().for_each(|number| self.send_request(number));
+        let numbers: Vec<u64> = self.requests_of(session).map(|(number, _)| number).collect();
+        numbers.into_iter().for_each(|number| self.send_request(number));
+    }
+
+    /// Returns a session's unanswered requests with their numbers, in order.
+    pub(super) fn requests_of(&self, session: SessionId) -> impl Iterator<Item = (u64, &Pending)> {
+        let all = self.pending.iter().map(|(&number, pending)| (number, pending));
+        all.filter(move |(_, pending)| pending.what.session() == Some(session))
+    }
+
+    /// Returns the position of a request in its session, if it is a session's write.
+    pub(super) fn seq_mut(&mut self, number: u64) -> Option<&mut Seq> {
+        match &mut self.pending.get_mut(&number)?.what {
+            Operation::Request(Request::SessionTxn { seq, .. } | Request::CloseSession { seq }) => {
+                Some(seq)
+            }
+            Operation::Request(_) | Operation::Read(_) => None,
+        }
     }
 
     /// Handles a lost connection by failing the sent requests that are unsafe to retry.
     pub(super) fn mark_in_doubt(&mut self) {
-        self.pending.values_mut().for_each(|it| it.in_flight = false);
+        for pending in self.pending.values_mut() {
+            pending.in_flight = false;
+            pending.is_superseded = false;
+            pending.is_delayed = true;
+        }
         let lost = self.pending.iter().filter(|(_, it)| it.sent && !it.is_repeatable());
         for number in lost.map(|(&number, _)| number).collect::<Vec<_>>() {
             self.fail(number, RequestError::Unknown(Unknown::ConnectionLost));
@@ -344,7 +376,13 @@ impl Link {
             (Operation::Request(_), result) if pending.what.place().is_some() => {
                 self.write_answered(number, zxid, result);
             }
-            (_, Err(error)) => self.fail(number, error),
+            (_, Err(error)) => {
+                // An error such as a missing znode reveals the state just as a result does.
+                if matches!(error, RequestError::Op(_)) {
+                    self.saw(zxid);
+                }
+                self.fail(number, error);
+            }
             (Operation::Request(_), Ok(outcome)) => {
                 self.saw(zxid);
                 self.remove(number);
@@ -376,7 +414,10 @@ impl Link {
         }
         self.saw(zxid);
         let Some(pending) = self.remove(number) else { return };
-        let Some((session, _)) = pending.what.place() else { return };
+        let Some((session, seq)) = pending.what.place() else { return };
+        if let (Ok(_), Some(its)) = (&result, self.sessions.get_mut(&session)) {
+            its.applied_seq = its.applied_seq.max(seq);
+        }
         if let Ok(Some(Outcome::Granted { lease, ttl })) = &result {
             self.learn_lease(session, *lease, *ttl);
         }
@@ -394,7 +435,7 @@ impl Link {
 
     pub(super) fn found(&mut self, number: u64, zxid: Zxid, outcome: ReadOutcome) {
         if self.is_probed(number) {
-            return;
+            return self.finish_rollback_check(zxid);
         }
         let Some(Pending { what: Operation::Read(read), .. }) = self.pending.get(&number) else {
             return;
@@ -407,79 +448,9 @@ impl Link {
         self.emit(Output::Read { ticket: Ticket(number), zxid, result: Ok(outcome) });
     }
 
-    pub(super) fn refused(&mut self, number: u64, error: SubmitError) {
-        if self.watches.contains_key(&number) {
-            return self.watch_refused(number, error);
-        }
-        let Some(pending) = self.pending.get_mut(&number) else {
-            self.renewal_refused(number, &error);
-            return self.attach_refused(number, &error);
-        };
-        match error {
-            // The member's state of the session differs from ours. Attaching to the next resolves
-            // it.
-            SubmitError::NotAttached { .. } | SubmitError::OutOfSequence { .. } => {
-                return self.leave("its state of the session differs");
-            }
-            SubmitError::Misuse(_) | SubmitError::Ended(_) => {
-                return self.leave("its node has stopped");
-            }
-            SubmitError::DiskFull | SubmitError::DiskHangs { .. } | SubmitError::Quarantined
-                if pending.refusals < REFUSALS_MAX =>
-            {
-                pending.refusals += 1;
-                return self.leave("it is not accepting requests");
-            }
-            _ => {}
-        }
-        let Some((session, seq)) = pending.what.place() else {
-            self.remove(number);
-            return self.link_events.push_back(LinkEvent::Refused(Ticket(number), error));
-        };
-        if pending.given_up {
-            // The caller was promised that it applies, before later writes, unless the session
-            // ends.
-            return self.session_over(session, Detach::Moved);
-        }
-        let closes = matches!(pending.what, Operation::Request(Request::CloseSession { .. }));
-        self.remove(number);
-        self.link_events.push_back(LinkEvent::Refused(Ticket(number), error));
-        if closes {
-            // The session is no longer being renewed.
-            return self.session_over(session, Detach::Moved);
-        }
-        self.withhold(session, seq);
-    }
-
-    /// Withholds a session's writes that follow a rejected one. Only a close is kept, and takes the
-    /// freed sequence number.
-    fn withhold(&mut self, session: SessionId, free: u64) {
-        let its = self.pending.iter_mut().filter(|(_, it)| it.what.session() == Some(session));
-        let (mut behind, mut close) = (Vec::new(), None);
-        for (&number, pending) in its {
-            match &mut pending.what {
-                Operation::Request(Request::CloseSession { seq }) if close.is_none() => {
-                    if self.awaited.remove(&(session, seq.seq)) {
-                        self.awaited.insert((session, free));
-                    }
-                    seq.seq = free;
-                    close = Some(number);
-                }
-                it if it.place().is_some_and(|(_, seq)| seq > free) => behind.push(number),
-                _ => {}
-            }
-        }
-        for number in behind {
-            self.remove(number);
-            self.link_events.push_back(LinkEvent::Withheld(Ticket(number)));
-        }
-        close.into_iter().for_each(|close| self.send_request(close));
-    }
-
     /// Fails the requests of an ended session. The outcome of its writes is unknown.
     pub(super) fn end_requests_of(&mut self, session: SessionId, cause: Detach) {
-        let its = self.pending.iter().filter(|(_, it)| it.what.session() == Some(session));
-        for number in its.map(|(&number, _)| number).collect::<Vec<_>>() {
+        for number in self.requests_of(session).map(|(number, _)| number).collect::<Vec<_>>() {
             let Some(pending) = self.remove(number).filter(|it| !it.given_up) else { continue };
             let (ticket, zxid) = (Ticket(number), self.seen);
             let ended = OpError::SessionEnded { session };
@@ -560,11 +531,8 @@ fn check_txn(txn: &crate::op::Txn) -> Result<usize, SubmitError> {
         return Err(SubmitError::Limit { limit, value, max });
     }
     let (value, max) = (txn.bytes() as u64, PENDING_BYTES_MAX as u64);
-    match value > max {
-        true => Err(SubmitError::Limit { limit: LimitName::TxnBytes, value, max }),
-        false => Ok(txn.bytes()),
+    if value > max {
+        return Err(SubmitError::Limit { limit: LimitName::TxnBytes, value, max });
     }
+    Ok(txn.bytes())
 }
-
-/// The number of members that may reject a request for lack of capacity before it fails.
-const REFUSALS_MAX: u32 = 2;

@@ -1,8 +1,8 @@
 //! Sessions that are attached to the current member again on each new connection.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
-use super::Link;
+use super::{Link, keep_alives::KeptLease, refusals::Throttle};
 use crate::{
     id::{LeaseId, Secret, SessionId},
     mutant::Mutant,
@@ -20,15 +20,18 @@ pub(super) struct LinkSession {
     pub(super) secret: Secret,
     /// The epoch of the last confirmed attachment.
     pub(super) epoch: u64,
-    ttl: Duration,
     /// Whether the session is attached to the current member.
     attached: bool,
-    /// The send time of the last acknowledged keep-alive or attach request.
-    answered: Duration,
+    /// The highest sequence number that is known to have been applied.
+    pub(super) applied_seq: u64,
+    /// The sequence number up to which keep-alives acknowledge the replies.
+    pub(super) acked: u64,
     /// The number of the pending close request.
     pub(super) closed_by: Option<u64>,
-    /// The TTLs of the session's leases.
-    leases: Vec<(LeaseId, Duration)>,
+    /// The session's own lease under `None`, and its additional leases.
+    pub(super) leases: BTreeMap<Option<LeaseId>, KeptLease>,
+    /// Set while the current member takes the session's requests more slowly than they are ready.
+    pub(super) throttle: Option<Throttle>,
 }
 
 /// An open or attach request in flight.
@@ -40,14 +43,6 @@ pub(super) struct Attempt {
     requested_at: Duration,
 }
 
-/// A keep-alive in flight.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Renewal {
-    session: SessionId,
-    lease: Option<LeaseId>,
-    sent: Duration,
-}
-
 impl LinkSession {
     pub(super) fn is_attached(&self) -> bool {
         self.attached
@@ -55,21 +50,19 @@ impl LinkSession {
 
     /// Returns the epoch that the handles see. It is the last that this link can use, so the next
     /// holder's attachment supersedes all of this link's.
-    fn reported_epoch(&self) -> u64 {
+    pub(super) fn reported_epoch(&self) -> u64 {
         self.epoch | ((1 << HOLDER_SHIFT) - 1)
     }
 
-    pub(super) fn ttl(&self) -> Duration {
-        self.ttl
+    /// Returns whether the current member is expected to renew the session.
+    pub(super) fn is_renewed(&self) -> bool {
+        self.attached && self.closed_by.is_none()
     }
 
     pub(super) fn disconnected(&mut self) {
         self.attached = false;
-    }
-
-    /// Returns how long keep-alives may go unanswered while leaving time to fail over (rule 3).
-    fn silence_max(&self) -> Duration {
-        (self.ttl / 2).max((self.ttl / 3 + RENEWAL_MAX).min(self.ttl * 3 / 4))
+        self.throttle = None;
+        self.leases.values_mut().for_each(KeptLease::disconnected);
     }
 }
 
@@ -83,10 +76,10 @@ impl Link {
     }
 
     pub(super) fn check_attached(&self, session: SessionId, epoch: u64) -> Result<(), SubmitError> {
-        match self.sessions.contains_key(&session) {
-            true => Ok(()),
-            false => Err(SubmitError::NotAttached { session, epoch }),
+        if !self.sessions.contains_key(&session) {
+            return Err(SubmitError::NotAttached { session, epoch });
         }
+        Ok(())
     }
 
     /// Attaches a session to the new member.
@@ -131,21 +124,28 @@ impl Link {
             return;
         };
         self.liveness.commit_time = self.now.saturating_sub(requested_at);
-        let Attachment { session, epoch, ttl, .. } = attachment;
+        let Attachment { session, epoch, ttl, last_seq, .. } = attachment;
         let until = self.earliest_end(requested_at, ttl);
         if let Some(its) = self.sessions.get_mut(&session) {
-            (its.epoch, its.attached, its.answered) = (epoch, true, requested_at);
+            if last_seq < its.applied_seq {
+                self.end_rolled_back();
+                return self.send_all();
+            }
+            its.epoch = epoch;
+            its.attached = true;
+            its.leases.entry(None).and_modify(|own| own.attached(requested_at));
             let epoch = its.reported_epoch();
             self.emit(Output::Renewed { session, epoch, until });
         } else if self.remove(number).is_some() {
             let its = LinkSession {
                 secret,
                 epoch,
-                ttl,
                 attached: true,
-                answered: requested_at,
+                applied_seq: last_seq,
+                acked: 0,
                 closed_by: None,
-                leases: vec![],
+                leases: BTreeMap::from([(None, KeptLease::new(ttl, self.now))]),
+                throttle: None,
             };
             let epoch = its.reported_epoch();
             self.sessions.insert(session, its);
@@ -154,6 +154,7 @@ impl Link {
                 Attachment { epoch, until, lineage: self.affinity.lineage(), ..attachment };
             self.emit(Output::Session { ticket: Ticket(number), result: Ok(attachment) });
         }
+        self.send_due_keep_alives(session);
         self.arm_all_of(session);
         self.send_all_of(session);
     }
@@ -170,12 +171,11 @@ impl Link {
             RequestError::Op(OpError::Moved { epoch, .. }) if holder(epoch) == holder(tried) => {
                 // An earlier attempt of this link succeeded, but its response was lost.
                 self.tried.insert(session, epoch.max(tried));
-                match is_asked_for {
-                    true => {
-                        self.put_back(number);
-                        self.send_request(number);
-                    }
-                    false => self.attach_again(session),
+                if is_asked_for {
+                    self.put_back(number);
+                    self.send_request(number);
+                } else {
+                    self.attach_again(session);
                 }
             }
             RequestError::Op(error) if is_asked_for => {
@@ -201,94 +201,10 @@ impl Link {
         }
     }
 
-    /// Renews a session, and acknowledges its replies up to `acked`.
-    pub(super) fn keep_alive(
-        &mut self,
-        session: SessionId,
-        epoch: u64,
-        acked: u64,
-    ) -> Result<Ticket, SubmitError> {
-        self.renew(session, None, |epoch| Request::KeepAlive { session, epoch, acked }, epoch)
-    }
-
-    pub(super) fn keep_lease_alive(
-        &mut self,
-        session: SessionId,
-        epoch: u64,
-        lease: LeaseId,
-    ) -> Result<Ticket, SubmitError> {
-        let keep = |epoch| Request::KeepLeaseAlive { session, epoch, lease };
-        self.renew(session, Some(lease), keep, epoch)
-    }
-
-    /// Sends a numbered keep-alive. The new deadline is counted from now (rule 4).
-    fn renew(
-        &mut self,
-        session: SessionId,
-        lease: Option<LeaseId>,
-        request: impl FnOnce(u64) -> Request,
-        epoch: u64,
-    ) -> Result<Ticket, SubmitError> {
-        let not_attached = SubmitError::NotAttached { session, epoch };
-        let its = self.sessions.get(&session).ok_or(not_attached)?;
-        let (attached, epoch) = (its.attached, its.epoch);
-        let number = self.next_number();
-        if attached && self.is_up() {
-            self.renewals.insert(number, Renewal { session, lease, sent: self.now });
-            self.out
-                .push_back(ClientMessage { number, what: ClientPayload::Request(request(epoch)) });
-        }
-        Ok(Ticket(number))
-    }
-
-    pub(super) fn renewed(&mut self, number: u64) {
-        let Some(Renewal { session, lease, sent }) = self.renewals.remove(&number) else { return };
-        self.liveness.commit_time = self.now.saturating_sub(sent);
-        let sent = if Mutant::CountsFromAnswer.active() { self.now } else { sent };
-        let Some(its) = self.sessions.get_mut(&session) else { return };
-        let epoch = its.reported_epoch();
-        let Some(lease) = lease else {
-            its.answered = its.answered.max(sent);
-            let ttl = its.ttl;
-            let until = self.earliest_end(sent, ttl);
-            return self.emit(Output::Renewed { session, epoch, until });
-        };
-        if let Some(&(_, ttl)) = its.leases.iter().find(|(id, _)| *id == lease) {
-            let until = self.earliest_end(sent, ttl);
-            self.emit(Output::LeaseRenewed { session, epoch, lease, until });
-        }
-    }
-
-    /// Handles the refusal of a keep-alive. That is the only notice of a lease that has ended while
-    /// the client was not connected.
-    pub(super) fn renewal_refused(&mut self, number: u64, error: &SubmitError) {
-        if let (Some(Renewal { session, lease: Some(lease), .. }), SubmitError::NoLease { .. }) =
-            (self.renewals.remove(&number), error)
-        {
-            self.lease_ended(session, lease);
-        }
-    }
-
     /// Records a close request, which stops the session's keep-alives.
     pub(super) fn closes(&mut self, session: SessionId, request: u64) {
         if let Some(its) = self.sessions.get_mut(&session) {
             its.closed_by.get_or_insert(request);
-        }
-    }
-
-    /// Records a session's lease and its TTL.
-    pub(super) fn learn_lease(&mut self, session: SessionId, lease: LeaseId, ttl: Duration) {
-        if let Some(its) = self.sessions.get_mut(&session) {
-            its.leases.retain(|(id, _)| *id != lease);
-            its.leases.push((lease, ttl));
-        }
-    }
-
-    pub(super) fn lease_ended(&mut self, session: SessionId, lease: LeaseId) {
-        if let Some(its) = self.sessions.get_mut(&session) {
-            its.leases.retain(|(id, _)| *id != lease);
-            let epoch = its.reported_epoch();
-            self.emit(Output::LeaseEnded { session, epoch, lease });
         }
     }
 
@@ -322,28 +238,14 @@ impl Link {
         self.forget_watches_of(session);
     }
 
-    /// Abandons a member that does not renew sessions, before they expire (rule 3).
-    pub(super) fn maintain_sessions(&mut self) {
-        self.ttl_min = self.sessions.values().map(LinkSession::ttl).min().unwrap_or(Duration::MAX);
-        if !self.is_up() {
-            return;
-        }
-        let now = self.now;
-        let slack = self.liveness.slack();
-        let silent = |it: &LinkSession| {
-            let is_kept = it.attached && it.closed_by.is_none();
-            is_kept && now.saturating_sub(it.answered) >= (it.silence_max() + slack).min(it.ttl)
-        };
-        let late = |it: &Attempt| now.saturating_sub(it.requested_at) >= ATTACH_MAX + slack;
-        if self.sessions.values().any(silent) {
-            self.leave("a keep-alive timed out");
-        } else if self.attempts.values().any(late) {
-            self.liveness.commit_time = ATTACH_MAX + slack;
+    /// Abandons a member that does not attach or open a session (rule 3).
+    pub(super) fn time_out_attempts(&mut self) {
+        let timeout = ATTACH_MAX + self.liveness.slack();
+        let is_late = |attempt: &Attempt| self.now.saturating_sub(attempt.requested_at) >= timeout;
+        if self.is_up() && self.attempts.values().any(is_late) {
+            self.liveness.commit_time = timeout;
             self.leave("it did not attach a session");
         }
-        // Drop old keep-alives whose responses were superseded by later ones.
-        let oldest = now.saturating_sub(RENEWALS_KEPT);
-        self.renewals.retain(|_, it| it.sent >= oldest);
     }
 }
 
@@ -354,7 +256,4 @@ fn holder(epoch: u64) -> u64 {
 }
 
 const HOLDER_SHIFT: u32 = 20;
-/// The timeout of a keep-alive, if the TTL allows it. It is long because members batch keep-alives.
-const RENEWAL_MAX: Duration = Duration::from_millis(800);
 const ATTACH_MAX: Duration = Duration::from_secs(2);
-const RENEWALS_KEPT: Duration = Duration::from_secs(60);

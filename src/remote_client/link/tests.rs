@@ -12,7 +12,7 @@ use crate::{
         ClientMessage, ClientPayload, MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload,
     },
     request::{
-        AdminRequest, Attachment, Caller, Consistency, Endpoint as _, Output, Read, ReadOp,
+        AdminRequest, Attachment, Caller, Consistency, Detach, Endpoint as _, Output, Read, ReadOp,
         Request, Seq, SubmitError, Ticket, Watch, WatchEnd, WatchId,
     },
 };
@@ -40,6 +40,7 @@ fn nothing_waits_for_a_history_that_is_gone() {
         let mut frame = BytesMut::new();
         ServerMessage { number: 0, what: ServerPayload::State(state) }.put(&mut frame);
         link.receive(frame.freeze()).expect("valid");
+        answer_probe(&mut link, 60);
         let op = ReadOp::Exists(path("/a"));
         let caller = Caller::world();
         let read = Read { caller, op, consistency: Consistency::Local };
@@ -59,6 +60,19 @@ fn nothing_waits_for_a_history_that_is_gone() {
     assert_eq!(asked_after(1, 40), Consistency::AtLeast(Zxid::new(50)));
     assert_eq!(asked_after(2, 7), Consistency::Local);
     assert_eq!(asked_after(2, 7), Consistency::AtLeast(Zxid::new(7)));
+}
+
+/// Answers the linearizable read that the link has sent, if any. Returns its other messages.
+fn answer_probe(link: &mut Link, zxid: u64) -> Vec<ClientMessage> {
+    let sent = ClientMessage::all(link.send(1 << 20).unwrap_or_default()).flatten();
+    let (probes, others): (Vec<_>, Vec<_>) = sent.partition(|message| {
+        matches!(message.what, ClientPayload::Read(Read { op: ReadOp::Barrier, .. }))
+    });
+    for probe in probes {
+        let outcome = crate::request::ReadOutcome::Barrier;
+        tell(link, probe.number, ServerPayload::Found { zxid: Zxid::new(zxid), outcome });
+    }
+    others
 }
 
 /// Returns the state of a serving member. The lineages are given by their repeated byte.
@@ -279,7 +293,9 @@ fn a_one_shot_watch_that_has_fired_is_not_resumed() {
     let (zxid, lineage) = (Zxid::new(9), Lineage::from_bytes([1; 16]));
     tell(&mut link, watch.0, ServerPayload::Armed { zxid, lineage });
     tell(&mut link, watch.0, ServerPayload::Events { zxid, events: Vec::new() });
-    assert!(fail_over(&mut link).is_empty());
+    link.connected();
+    tell(&mut link, 0, ServerPayload::State(MemberState { zxid, ..member("orders", 1, &[]) }));
+    assert_eq!(link.send(1 << 20), None);
     let ended = LinkEvent::Output(Output::WatchEnded { watch, cause: WatchEnd::Fired });
     assert_eq!(std::iter::from_fn(|| link.next_event()).last(), Some(ended));
 }
@@ -291,7 +307,7 @@ fn slow_commits_get_more_time_until_one_is_fast_again() {
     let secret = Secret::from_bytes([1; 16]);
     let attach = Request::Attach { session, secret, epoch: 1, identities: Identities::none() };
     let Ticket(number) = link.submit(attach).expect("there is room");
-    for expected in [2_000, 4_000] {
+    for expected in [2_000, 5_000] {
         fail_over(&mut link);
         assert_eq!(time_to_leave(&mut link, true), expected);
     }
@@ -302,7 +318,7 @@ fn slow_commits_get_more_time_until_one_is_fast_again() {
     let (until, lineage) = (Duration::ZERO, Lineage::NONE);
     let attachment = Attachment { session, epoch: 1, ttl, until, last_seq: 0, lineage };
     tell(&mut link, number, ServerPayload::Attached(attachment));
-    assert_eq!(link.liveness.slack(), Duration::from_millis(2_800));
+    assert_eq!(link.liveness.slack(), Duration::from_millis(3_600));
 
     let Ticket(number) = link.keep_alive(session, 1, 0).expect("it is attached");
     tell(&mut link, number, ServerPayload::Renewed);
@@ -321,7 +337,7 @@ fn a_stopping_member_is_left_once_it_has_answered_the_writes_without_a_session()
             tell(&mut link, number, ServerPayload::Reply { zxid: Zxid::ZERO, result });
             assert!(link.next_event().is_some());
         }
-        assert_eq!(time_to_leave(&mut link, false), if is_answered { 0 } else { 300 });
+        assert_eq!(time_to_leave(&mut link, false), if is_answered { 0 } else { 2_000 });
         assert_eq!(link.leaves(), Some("it is stopping"));
     }
 }
@@ -396,4 +412,46 @@ fn a_timeout_does_not_acknowledge_an_earlier_write_that_still_waits() {
     let sent = ClientMessage::all(link.send(1 << 20).expect("it is sent")).flatten().last();
     let expected = Request::KeepAlive { session, epoch: 1, acked: 0 };
     assert_eq!(sent.map(|it| it.what), Some(ClientPayload::Request(expected)));
+}
+
+/// Lets a session write at zxid 50, and moves it to a member that has applied `zxid`. That member
+/// attaches it with `last_seq`, before it answers a linearizable read at zxid 60.
+fn move_after_a_write(zxid: u64, last_seq: u64) -> Vec<LinkEvent> {
+    let ttl = Duration::from_secs(60);
+    let mut link = link();
+    let session = open_session(&mut link, ttl, Duration::ZERO);
+    let seq = Seq { session, epoch: 1, seq: 1, acked: 0 };
+    let txn = Op::Get { path: path("/a") }.into();
+    let write = link.submit(Request::SessionTxn { seq, txn }).expect("there is room");
+    let result = Ok(Some(Outcome::Exists(None)));
+    tell(&mut link, write.0, ServerPayload::Reply { zxid: Zxid::new(50), result });
+    while link.next_event().is_some() {}
+
+    link.connected();
+    let state = MemberState { zxid: Zxid::new(zxid), ..member("orders", 1, &[]) };
+    tell(&mut link, 0, ServerPayload::State(state));
+    let attach = link.last;
+    let attachment =
+        Attachment { session, epoch: 2, ttl, until: ttl, last_seq, lineage: Lineage::NONE };
+    tell(&mut link, attach, ServerPayload::Attached(attachment));
+    assert_eq!(link.link_events.is_empty(), zxid < 50, "the response waits for the check");
+    answer_probe(&mut link, 60);
+    std::iter::from_fn(|| link.next_event()).collect()
+}
+
+#[test]
+fn a_member_that_lags_is_not_taken_for_a_rollback() {
+    let events = move_after_a_write(40, 1);
+    assert!(matches!(events[..], [LinkEvent::Output(Output::Renewed { .. })]), "{events:?}");
+}
+
+#[test]
+fn a_session_that_has_lost_a_write_proves_a_rollback_at_any_zxid() {
+    for zxid in [40, 55] {
+        let events = move_after_a_write(zxid, 0);
+        let [LinkEvent::Output(Output::Detached { cause, .. })] = events[..] else {
+            panic!("{events:?}")
+        };
+        assert_eq!(cause, Detach::RolledBack);
+    }
 }

@@ -8,7 +8,7 @@ use crate::{
     mutant::Mutant,
     op::Event,
     remote::{ClientMessage, ClientPayload, ZnodeEntry},
-    request::{Caller, Output, SubmitError, Watch, WatchEnd, WatchId},
+    request::{Caller, Disposition, Output, SubmitError, Watch, WatchEnd, WatchId},
 };
 
 /// A watch of this client.
@@ -30,8 +30,10 @@ pub(super) struct LinkWatch {
     known: bool,
     /// The zxid and lineage up to which all events were delivered.
     cursor: Option<(Zxid, Lineage)>,
-    /// Whether the application has requested a progress notification.
-    wants_progress: bool,
+    /// Whether the member may be sending events from its history.
+    is_replaying: bool,
+    /// The zxid up to which the application has requested a progress notification.
+    wanted_progress: Option<Zxid>,
 }
 
 /// The progress of loading a follower's znodes.
@@ -49,10 +51,14 @@ impl LinkWatch {
         self.content == Some(Load::Pending)
     }
 
-    /// Returns the credit that the member should have. A follower consumes its events at once, and
-    /// responses would overtake them if its credit ran out.
+    /// Returns the credit that the member should have. Responses overtake the events for which it
+    /// has none, so it gets all of the application's, except for a replay.
     fn window(&self) -> u32 {
-        if self.content.is_some() { u32::MAX } else { self.watch.credit.min(GRANT) }
+        if self.content.is_some() {
+            // A follower consumes its events at once.
+            return u32::MAX;
+        }
+        if self.is_replaying { self.watch.credit.min(REPLAY_WINDOW) } else { self.watch.credit }
     }
 
     pub(super) fn is_requested(&self) -> bool {
@@ -90,25 +96,40 @@ impl Link {
             is_requested: false,
             known: false,
             cursor: None,
-            wants_progress: content,
+            is_replaying: false,
+            wanted_progress: content.then_some(Zxid::ZERO),
         };
         self.watches.insert(number, watch);
         self.arm(number);
         Ok(WatchId(number))
     }
 
+    /// Requests all watches from a new member.
+    pub(super) fn resume_watches(&mut self) {
+        for number in self.watches.keys().copied().collect::<Vec<_>>() {
+            self.arm(number);
+        }
+    }
+
     /// Requests the watch from the member, resuming at its cursor.
     pub(super) fn arm(&mut self, number: u64) {
-        let is_up = self.is_up();
+        let is_up = self.is_up() && self.rollback_check.is_none();
         let Some(its) = self.watches.get_mut(&number).filter(|it| is_up && !it.is_requested) else {
             return;
         };
+        // Requests are held back even while the watch waits for its session.
+        let lags = its.known && its.window() > 0;
+        if lags {
+            self.lagging.insert(number);
+        }
         if let Some(session) = its.watch.caller.session() {
-            if !self.sessions.get(&session).is_some_and(|it| it.is_attached()) {
+            if !self.sessions.get(&session).is_some_and(|session| session.is_attached()) {
                 return;
             }
         }
         its.is_requested = true;
+        let is_large = its.watch.credit > REPLAY_WINDOW;
+        its.is_replaying = its.known || its.watch.from.is_some() && is_large;
         its.granted = its.window();
         its.content_floor = self.seen;
         let mut watch = Watch { credit: its.granted, ..its.watch.clone() };
@@ -122,13 +143,9 @@ impl Link {
         if matches!(watch.caller, Caller::Plain(_)) {
             watch.caller = Caller::world();
         }
-        let lags = its.known && its.granted > 0;
         let what = ClientPayload::Watch { watch, content: its.needs_content() };
         self.out.push_back(ClientMessage { number, what });
-        if lags {
-            self.lagging.insert(number);
-        }
-        if lags || its.wants_progress {
+        if its.is_replaying || its.wanted_progress.is_some() {
             self.out.push_back(ClientMessage { number, what: ClientPayload::Progress });
         }
     }
@@ -202,6 +219,7 @@ impl Link {
         its.cursor.get_or_insert((its.watch.from.unwrap_or(zxid), lineage));
         if !its.known {
             its.known = true;
+            self.saw(zxid);
             self.link_events.push_back(LinkEvent::Armed { watch: WatchId(number), zxid, lineage });
         }
     }
@@ -231,7 +249,7 @@ impl Link {
         let is_full = its.watch.credit == 0;
         let has_fired = its.watch.once;
         self.saw(zxid);
-        self.grant(number);
+        self.grant(number, u32::MAX);
         self.emit(Output::Events { watch: WatchId(number), zxid, events });
         if has_fired {
             // The member reports this too, but the connection may end before that arrives.
@@ -252,19 +270,34 @@ impl Link {
             None => {}
         }
         self.arming.remove(&number);
-        let is_wanted = its.wants_progress || its.watch.progress_ticks.is_some();
-        its.wants_progress = false;
-        self.saw(zxid);
+        let is_wanted = its.wanted_progress.is_some() || its.watch.progress_ticks.is_some();
+        // This may be the response to an earlier request, in which case another one follows.
+        its.wanted_progress.take_if(|wanted| *wanted <= zxid);
+        its.is_replaying = false;
+        its.granted = its.granted.saturating_sub(1);
         if is_wanted {
-            if let Some(its) = self.watches.get_mut(&number) {
-                its.watch.credit = its.watch.credit.saturating_sub(1);
-                its.granted = its.granted.saturating_sub(1);
-            }
+            its.watch.credit = its.watch.credit.saturating_sub(1);
             self.emit(Output::Progress { watch: WatchId(number), zxid });
-        } else {
-            self.out.push_back(ClientMessage { number, what: ClientPayload::Credit(1) });
         }
+        self.saw(zxid);
+        self.grant(number, 1);
         self.caught_up(number);
+    }
+
+    /// Ends the watches that have a position in a history that was rolled back. Followers are
+    /// loaded again instead.
+    pub(super) fn end_rolled_back_watches(&mut self) {
+        let all = self.watches.iter();
+        let placed = all.filter(|(_, its)| its.cursor.is_some() || its.watch.from.is_some());
+        let (followers, others): (Vec<_>, Vec<_>) = placed
+            .map(|(&number, its)| (number, its.content.is_some()))
+            .partition(|(_, is_follower)| *is_follower);
+        followers.into_iter().for_each(|(number, _)| self.reload_watch(number));
+        for (number, _) in others {
+            let watch = WatchId(number);
+            self.end_watch(watch);
+            self.emit(Output::WatchEnded { watch, cause: WatchEnd::RolledBack });
+        }
     }
 
     pub(super) fn watch_ended(&mut self, number: u64, cause: WatchEnd) {
@@ -302,47 +335,47 @@ impl Link {
             SubmitError::Behind { .. } => self.early.push(number),
             // Another member would limit the rate just as this one does.
             SubmitError::RateLimited { .. } if its.known => self.early.push(number),
-            SubmitError::NotAttached { .. } => self.leave("its state of the session differs"),
             SubmitError::Compacted { resume_at, .. } if its.known => {
                 self.watch_ended(number, WatchEnd::Compacted { resume_at });
             }
-            SubmitError::Quarantined | SubmitError::Misuse(_) | SubmitError::Ended(_) => {
-                self.leave("it rejected a watch");
-            }
-            // This member has no capacity for the watch, but another one may.
-            _ if its.known => {
-                self.leave("it rejected a watch");
-            }
-            error => {
-                self.remove_watch(number);
-                self.link_events.push_back(LinkEvent::Unarmed(WatchId(number), error));
-            }
+            SubmitError::Misuse(_) => self.leave("it rejected a watch"),
+            error => match error.disposition() {
+                Disposition::Retry | Disposition::Permanent if !its.known => {
+                    self.remove_watch(number);
+                    self.link_events.push_back(LinkEvent::Unarmed(WatchId(number), error));
+                }
+                // An established watch has to go on, and another member may have room for it.
+                Disposition::Retry
+                | Disposition::Permanent
+                | Disposition::Elsewhere
+                | Disposition::SessionLost => self.leave("it rejected a watch"),
+            },
         }
     }
 
     pub(super) fn give_credit(&mut self, watch: WatchId, events: u32) {
         if let Some(its) = self.watches.get_mut(&watch.0) {
             its.watch.credit = its.watch.credit.saturating_add(events);
-            self.grant(watch.0);
+            self.grant(watch.0, u32::MAX);
         }
     }
 
-    /// Grants the member more credit, up to a bounded part of the application's.
-    fn grant(&mut self, number: u64) {
-        let Some(its) = self.watches.get_mut(&number).filter(|it| it.is_requested) else { return };
-        let wanted = its.window();
-        if its.granted <= wanted / 2 {
-            let more = wanted - its.granted;
-            its.granted = wanted;
-            if more > 0 {
-                self.out.push_back(ClientMessage { number, what: ClientPayload::Credit(more) });
-            }
+    /// Fills the member's window, if at least `least` events or half of it are missing.
+    fn grant(&mut self, number: u64, least: u32) {
+        let Some(its) = self.watches.get_mut(&number).filter(|its| its.is_requested) else {
+            return;
+        };
+        let window = its.window();
+        let missing = window.saturating_sub(its.granted);
+        if missing > 0 && missing >= least.min(window / 2) {
+            its.granted = window;
+            self.out.push_back(ClientMessage { number, what: ClientPayload::Credit(missing) });
         }
     }
 
     pub(super) fn request_progress(&mut self, watch: WatchId) {
         if let Some(its) = self.watches.get_mut(&watch.0) {
-            its.wants_progress = true;
+            its.wanted_progress = Some(self.seen);
             if its.is_requested {
                 self.out
                     .push_back(ClientMessage { number: watch.0, what: ClientPayload::Progress });
@@ -381,8 +414,9 @@ impl Link {
     }
 }
 
-/// The maximum number of events in flight for one watch.
-const GRANT: u32 = 1_024;
+/// The maximum number of events in flight for a watch that replays history. A member could produce
+/// those faster than the connection carries them.
+const REPLAY_WINDOW: u32 = 1_024;
 const WATCHES_MAX: usize = 65_536;
 /// The ticks after which an idle watch sends a progress notification.
 const PROGRESS_TICKS: Option<NonZeroU32> = NonZeroU32::new(100);

@@ -1,5 +1,7 @@
 //! Tests of remote clients while members fail and restart (docs/design/remote.md).
 
+mod failover;
+
 use std::{sync::Arc, time::Duration};
 
 use bytes::BytesMut;

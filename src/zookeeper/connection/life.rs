@@ -122,7 +122,9 @@ impl Connection {
         match cause {
             // The response to the close is the last output.
             Detach::Closed => self.phase = Phase::Closing,
-            Detach::Expired | Detach::Moved | Detach::NodeEnded => self.abort(),
+            Detach::Expired | Detach::Moved | Detach::NodeEnded | Detach::RolledBack => {
+                self.abort()
+            }
         }
     }
 

@@ -1,0 +1,196 @@
+//! The keep-alives of sessions and of their leases (rules 3 and 4).
+//!
+//! Invariant: a keep-alive that the handles have requested is sent to each member in turn, until one
+//! confirms it. Waiting for the next one instead would use up a third of the TTL.
+
+use std::time::Duration;
+
+use super::Link;
+use crate::{
+    id::{LeaseId, SessionId},
+    mutant::Mutant,
+    remote::{ClientMessage, ClientPayload},
+    request::{Endpoint as _, Output, Request, SubmitError, Ticket},
+};
+
+/// The renewal state of a session, or of one of its additional leases.
+#[derive(Debug)]
+pub(super) struct KeptLease {
+    ttl: Duration,
+    /// The time at which the handles last requested a keep-alive.
+    requested_at: Duration,
+    /// Whether a keep-alive has yet to be sent to the current member.
+    is_due: bool,
+    /// The send time of the newest keep-alive.
+    sent_at: Duration,
+    /// The time since which the current member owes a confirmation.
+    waiting_since: Option<Duration>,
+}
+
+/// A keep-alive in flight.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Renewal {
+    session: SessionId,
+    lease: Option<LeaseId>,
+    sent_at: Duration,
+}
+
+impl KeptLease {
+    pub(super) fn new(ttl: Duration, now: Duration) -> Self {
+        Self { ttl, requested_at: now, is_due: false, sent_at: now, waiting_since: None }
+    }
+
+    pub(super) fn disconnected(&mut self) {
+        self.is_due |= self.waiting_since.take().is_some();
+    }
+
+    /// Records a renewal by an attach request that was sent at `sent_at`.
+    pub(super) fn attached(&mut self, sent_at: Duration) {
+        self.is_due &= self.requested_at > sent_at;
+    }
+
+    /// Returns whether the handles still renew the lease. They do not say when they stop.
+    fn is_kept(&self, now: Duration) -> bool {
+        now.saturating_sub(self.requested_at) < self.ttl
+    }
+
+    /// Returns whether a confirmation is so late that the time to fail over is running out.
+    fn is_overdue(&self, now: Duration, slack: Duration) -> bool {
+        let patience = (self.ttl / 6).max(RENEWAL_MAX.min(self.ttl / 12 * 5));
+        self.waiting_since.is_some_and(|since| now.saturating_sub(since) >= patience + slack)
+    }
+}
+
+impl Link {
+    /// Renews a session, and acknowledges its replies up to `acked`.
+    pub(super) fn keep_alive(
+        &mut self,
+        session: SessionId,
+        epoch: u64,
+        acked: u64,
+    ) -> Result<Ticket, SubmitError> {
+        if let Some(its) = self.sessions.get_mut(&session) {
+            its.acked = acked;
+        }
+        self.renew(session, epoch, None)
+    }
+
+    /// Renews a session or one of its leases, now or as soon as the session is attached.
+    pub(super) fn renew(
+        &mut self,
+        session: SessionId,
+        epoch: u64,
+        lease: Option<LeaseId>,
+    ) -> Result<Ticket, SubmitError> {
+        let its = self.sessions.get_mut(&session);
+        let its = its.ok_or(SubmitError::NotAttached { session, epoch })?;
+        let no_lease = SubmitError::NoLease { session, lease: lease.unwrap_or(session.lease()) };
+        let kept = its.leases.get_mut(&lease).ok_or(no_lease)?;
+        kept.requested_at = self.now;
+        kept.is_due = true;
+        self.ttl_min = self.ttl_min.min(kept.ttl);
+        Ok(Ticket(self.send_keep_alive(session, lease)))
+    }
+
+    /// Sends the keep-alives of a session that could not be sent, or were lost or refused.
+    pub(super) fn send_due_keep_alives(&mut self, session: SessionId) {
+        let Some(its) = self.sessions.get(&session).filter(|its| its.is_renewed()) else { return };
+        let due = its.leases.iter().filter(|(_, kept)| kept.is_due && kept.is_kept(self.now));
+        for lease in due.map(|(&lease, _)| lease).collect::<Vec<_>>() {
+            self.send_keep_alive(session, lease);
+        }
+    }
+
+    /// Sends a keep-alive if its session is attached, and returns its number. The new deadline is
+    /// counted from now (rule 4).
+    fn send_keep_alive(&mut self, session: SessionId, lease: Option<LeaseId>) -> u64 {
+        let number = self.next_number();
+        let is_up = self.is_up();
+        let its = self.sessions.get_mut(&session).filter(|its| is_up && its.is_attached());
+        let Some(its) = its else { return number };
+        let Some(kept) = its.leases.get_mut(&lease) else { return number };
+        kept.is_due = false;
+        kept.sent_at = self.now;
+        kept.waiting_since.get_or_insert(self.now);
+        let request = match lease {
+            Some(lease) => Request::KeepLeaseAlive { session, epoch: its.epoch, lease },
+            None => Request::KeepAlive { session, epoch: its.epoch, acked: its.acked },
+        };
+        self.renewals.insert(number, Renewal { session, lease, sent_at: self.now });
+        self.out.push_back(ClientMessage { number, what: ClientPayload::Request(request) });
+        number
+    }
+
+    pub(super) fn renewed(&mut self, number: u64) {
+        let Some(Renewal { session, lease, sent_at }) = self.renewals.remove(&number) else {
+            return;
+        };
+        self.liveness.renewed_in(self.now.saturating_sub(sent_at));
+        let Some(its) = self.sessions.get_mut(&session) else { return };
+        let epoch = its.reported_epoch();
+        let Some(kept) = its.leases.get_mut(&lease) else { return };
+        kept.waiting_since = (kept.sent_at > sent_at).then_some(kept.sent_at);
+        let ttl = kept.ttl;
+        let from = if Mutant::CountsFromAnswer.active() { self.now } else { sent_at };
+        let until = self.earliest_end(from, ttl);
+        self.emit(match lease {
+            Some(lease) => Output::LeaseRenewed { session, epoch, lease, until },
+            None => Output::Renewed { session, epoch, until },
+        });
+    }
+
+    /// Handles the refusal of a keep-alive. That is the only notice of a lease that has ended while
+    /// the client was not connected.
+    pub(super) fn renewal_refused(&mut self, number: u64, error: &SubmitError) {
+        let Some(Renewal { session, lease, .. }) = self.renewals.remove(&number) else { return };
+        if let (Some(lease), SubmitError::NoLease { .. }) = (lease, error) {
+            return self.lease_ended(session, lease);
+        }
+        let kept = self.sessions.get_mut(&session).and_then(|its| its.leases.get_mut(&lease));
+        if let Some(kept) = kept {
+            kept.is_due = true;
+        }
+    }
+
+    /// Records a session's lease and its TTL.
+    pub(super) fn learn_lease(&mut self, session: SessionId, lease: LeaseId, ttl: Duration) {
+        if let Some(its) = self.sessions.get_mut(&session) {
+            its.leases.entry(Some(lease)).or_insert(KeptLease::new(ttl, self.now));
+        }
+    }
+
+    pub(super) fn lease_ended(&mut self, session: SessionId, lease: LeaseId) {
+        if let Some(its) = self.sessions.get_mut(&session) {
+            its.leases.remove(&Some(lease));
+            let epoch = its.reported_epoch();
+            self.emit(Output::LeaseEnded { session, epoch, lease });
+        }
+    }
+
+    /// Returns whether the member has taken too long to confirm a keep-alive, even with `slack`.
+    pub(super) fn has_overdue_keep_alive(&self, slack: Duration) -> bool {
+        let sessions = self.sessions.values().filter(|its| its.is_renewed());
+        sessions.flat_map(|its| its.leases.values()).any(|kept| kept.is_overdue(self.now, slack))
+    }
+
+    /// Abandons a member that does not renew sessions or leases, before they expire (rule 3).
+    pub(super) fn maintain_leases(&mut self) {
+        let now = self.now;
+        let leases = self.sessions.values().flat_map(|its| its.leases.values());
+        let ttls = leases.filter(|kept| kept.is_kept(now)).map(|kept| kept.ttl);
+        self.ttl_min = ttls.min().unwrap_or(Duration::MAX);
+        if self.has_overdue_keep_alive(self.liveness.slack()) {
+            self.leave("a keep-alive timed out");
+        }
+        for session in self.sessions.keys().copied().collect::<Vec<_>>() {
+            self.send_due_keep_alives(session);
+        }
+        // Drop old keep-alives whose responses were superseded by later ones.
+        let oldest = now.saturating_sub(RENEWALS_KEPT);
+        self.renewals.retain(|_, renewal| renewal.sent_at >= oldest);
+    }
+}
+
+/// The least timeout of a keep-alive, if the TTL allows it. Members batch keep-alives.
+const RENEWAL_MAX: Duration = Duration::from_millis(800);
+const RENEWALS_KEPT: Duration = Duration::from_secs(60);

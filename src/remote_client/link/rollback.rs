@@ -1,0 +1,74 @@
+//! Detection of a cluster that has lost changes which this client has seen (docs/design/remote.md,
+//! "A cluster that was rolled back").
+
+use super::{ConnectionState, Link};
+use crate::{
+    id::Zxid,
+    remote::{ServerMessage, ServerPayload},
+    request::Detach,
+};
+
+/// The check of a member that is behind the client. It either lags, or its cluster was rolled back.
+/// Until a linearizable read has told which, no watch resumes and no request is sent.
+#[derive(Debug, Default)]
+pub(super) struct RollbackCheck {
+    /// The messages that have arrived meanwhile. Sessions are attached at once, because they may be
+    /// about to expire, but they must not count as held.
+    deferred: Vec<ServerMessage>,
+}
+
+impl Link {
+    /// Starts the check if the member that has just reported `zxid` needs one.
+    pub(super) fn check_for_rollback(&mut self, zxid: Zxid) {
+        if zxid < self.seen {
+            self.rollback_check = Some(RollbackCheck::default());
+            self.probe();
+        }
+    }
+
+    /// Returns the message, unless it has to wait for the end of the check.
+    pub(super) fn defer_during_check(&mut self, message: ServerMessage) -> Option<ServerMessage> {
+        let is_probe = matches!(
+            self.connection,
+            ConnectionState::Up { probe: Some((number, _)), .. } if number == message.number
+        );
+        let is_exempt = is_probe
+            || matches!(message.what, ServerPayload::State(_))
+            || self.admin_requests.contains_key(&message.number);
+        let Some(check) = self.rollback_check.as_mut().filter(|_| !is_exempt) else {
+            return Some(message);
+        };
+        if check.deferred.len() < DEFERRED_MAX {
+            check.deferred.push(message);
+        } else {
+            self.leave("it sent an unexpected response");
+        }
+        None
+    }
+
+    /// Ends the check, if there is one, with the zxid of a linearizable read.
+    pub(super) fn finish_rollback_check(&mut self, zxid: Zxid) {
+        let Some(check) = self.rollback_check.take() else { return };
+        // Such a read reflects everything that was committed before it was sent.
+        if zxid < self.seen {
+            self.seen = zxid;
+            self.end_rolled_back();
+        }
+        self.resume_watches();
+        check.deferred.into_iter().for_each(|message| self.handle_message(message));
+        self.send_all();
+    }
+
+    /// Ends the watches and sessions, which belong to a history that no longer exists.
+    pub(super) fn end_rolled_back(&mut self) {
+        // Otherwise the end of a watch could release the requests of a session.
+        self.sessions.values_mut().for_each(|its| its.disconnected());
+        self.end_rolled_back_watches();
+        for session in self.sessions.keys().copied().collect::<Vec<_>>() {
+            self.session_over(session, Detach::RolledBack);
+        }
+    }
+}
+
+/// Far more than the responses to all attach requests and pings.
+const DEFERRED_MAX: usize = 1 << 18;

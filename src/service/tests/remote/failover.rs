@@ -1,0 +1,186 @@
+//! Tests of the leases, queued writes and watches of a client that loses its connection.
+
+use std::time::Duration;
+
+use super::{RemoteClient, path};
+use crate::{
+    CreateMode, Filter, List, Path,
+    client::{Error, LeaseState, Watcher},
+    driver::tests::Trio,
+    node::{Consistency, Detach, Watch, WatchEnd},
+    remote::ServerPayload,
+    service::Service,
+};
+
+impl RemoteClient {
+    /// Breaks the connection, and lets no new one be made.
+    fn go_offline(&mut self) {
+        self.members.clear();
+        self.disconnect();
+    }
+
+    fn go_online(&mut self) {
+        self.members = vec![1, 2, 3];
+    }
+}
+
+/// Takes the changes that a watcher has received, and returns the number of their events.
+fn take_events(watcher: &mut Watcher) -> usize {
+    let changes = std::iter::from_fn(|| watcher.next_timeout(Duration::ZERO));
+    changes.map(|changes| changes.expect("it goes on").events.len()).sum()
+}
+
+#[test]
+fn a_short_lease_of_a_long_session_outlives_a_silent_member() {
+    for phase_ms in [0, 600, 1_200, 1_600] {
+        let mut out = RemoteClient::new();
+        let session = out.session(60);
+        let lease = out.wait(session.grant_lease(Duration::from_secs(5))).expect("there is room");
+        out.run(Duration::from_millis(phase_ms));
+        let silent_connection = out.lines;
+        let end = out.now() + Duration::from_secs(7);
+        while out.now() < end {
+            out.is_black_hole = out.lines == silent_connection && out.host.link.leaves().is_none();
+            out.step();
+            assert!(matches!(lease.state(), LeaseState::Held { .. }), "phase {phase_ms}");
+        }
+        assert_eq!(out.lines, silent_connection + 1);
+    }
+}
+
+#[test]
+fn a_lease_is_renewed_as_soon_as_its_session_is_attached_again() {
+    let mut out = RemoteClient::new();
+    let session = out.session(60);
+    let lease = out.wait(session.grant_lease(Duration::from_secs(6))).expect("there is room");
+    let first_deadline = lease.until();
+    out.go_offline();
+    // Two keep-alives become due, and the third would be too late.
+    out.run(Duration::from_millis(4_500));
+    out.go_online();
+    out.run(Duration::from_millis(500));
+    assert!(lease.until() > first_deadline);
+}
+
+/// The first writes time out during the outage, and the others are still awaited after it.
+#[test]
+fn requests_that_were_queued_in_an_outage_pass_the_limits_of_their_session_in_order() {
+    let rate_limited = Trio::configured(|config| config.session_rate(200, 10));
+    for (trio, per_second) in [(rate_limited, 20), (Trio::new(), 250)] {
+        let mut out = RemoteClient::of(trio);
+        let session = out.session(60);
+        out.wait(session.create(&path("/n"), "", CreateMode::Persistent)).expect("a leader");
+        out.go_offline();
+        let mut calls = Vec::new();
+        for _ in 0..12 {
+            for _ in 0..per_second {
+                let version = calls.len().try_into().expect("small");
+                let write = session.set(&path("/n"), "", Some(version));
+                let read = session.exists(&path("/n"), Consistency::Local);
+                calls.push((write, read));
+            }
+            out.run(Duration::from_secs(1));
+        }
+        out.go_online();
+        let count = calls.len();
+        for (number, (write, read)) in calls.into_iter().enumerate().skip(count - per_second) {
+            out.wait(write).expect("all earlier writes were applied");
+            let stat = out.wait(read).expect("it is served").expect("it exists");
+            assert!(stat.version as usize > number, "the read has overtaken its write");
+        }
+        assert_eq!(session.over(), None);
+    }
+}
+
+#[test]
+fn a_watch_goes_on_after_any_number_of_progress_notifications() {
+    let mut out = RemoteClient::new();
+    let client = out.client.clone();
+    let from = out.wait(client.create(&path("/a"), "", CreateMode::Persistent)).expect("a leader");
+    let watch = Watch { from: Some(from.zxid), ..Watch::of(Filter::Node(path("/a")), 10_000) };
+    let mut watcher = out.wait(client.watch_with(watch)).expect("there is room");
+    for _ in 0..1_100 {
+        watcher.ask_progress();
+        out.until("progress", |_| watcher.next_timeout(Duration::ZERO)).expect("it goes on");
+    }
+    out.wait(client.set(&path("/a"), "1", None)).expect("a leader");
+    assert_eq!(take_events(&mut watcher), 1);
+}
+
+#[test]
+fn no_response_overtakes_a_watch_that_has_room_in_its_buffer() {
+    let mut out = RemoteClient::new();
+    let client = out.client.clone();
+    out.wait(client.create(&path("/a"), "", CreateMode::Persistent)).expect("a leader");
+    let watch = Watch::of(Filter::Node(path("/a")), 10_000);
+    let mut watcher = out.wait(client.watch_with(watch)).expect("there is room");
+    for _ in 0..2 {
+        let last = (0..3_000).map(|_| client.set(&path("/a"), "", None)).last();
+        out.wait(last.expect("there are some")).expect("a leader");
+        assert_eq!(take_events(&mut watcher), 3_000);
+        out.disconnect();
+        out.run(Duration::from_secs(1));
+    }
+}
+
+#[test]
+fn no_read_overtakes_the_watch_of_a_session_after_a_move() {
+    let mut out = RemoteClient::new();
+    let client = out.client.clone();
+    let session = out.session(60);
+    let mut watcher = out.wait(session.watch(Filter::Node(path("/a")), None)).expect("it lives");
+    out.go_offline();
+    let write = out.trio.client(1).create(&path("/a"), "", CreateMode::Persistent);
+    out.wait(write).expect("a leader");
+    let read = client.exists(&path("/a"), Consistency::Local);
+    out.run(Duration::from_millis(100));
+    out.told.clear();
+    out.go_online();
+    assert!(out.wait(read).expect("it is served").is_some());
+    assert_eq!(take_events(&mut watcher), 1);
+    let told = |is_wanted: fn(&ServerPayload) -> bool| {
+        out.told.iter().position(|message| is_wanted(&message.what)).expect("it was sent")
+    };
+    let events = told(|what| matches!(what, ServerPayload::Events { .. }));
+    assert!(events < told(|what| matches!(what, ServerPayload::Reply { .. })));
+}
+
+#[test]
+fn a_rollback_ends_sessions_and_watches_and_reloads_followers() {
+    let mut out = RemoteClient::new();
+    let client = out.client.clone();
+    let service = Service::new(client.clone());
+    let session = out.session(60);
+    let lock = out.lock(&session);
+    for name in ["/a", "/b", "/c", "/d"] {
+        out.wait(client.create(&path(name), "1", CreateMode::Persistent)).expect("a leader");
+    }
+    let mut following = service.follow("/a");
+    let followed = out.until("the value", |_| following.try_take()).expect("it is loaded");
+    let watches = [
+        client.watch(Filter::Node(path("/a")), None),
+        session.watch(Filter::Node(path("/a")), None),
+    ];
+    let watchers = watches.map(|watch| out.wait(watch).expect("there is room"));
+    let mut observation = client.observe(&path("/election"));
+    out.run(Duration::from_millis(200));
+
+    // Each trio has the same beginning, so a new one is a copy from before all of the above.
+    out.disconnect();
+    let copy = Trio::new();
+    out.trio.hosts = copy.hosts;
+    out.trio.board = copy.board;
+
+    let root = out.wait(client.list(List::of(Path::root()), Consistency::Local));
+    assert_eq!(root.expect("the client goes on").children, []);
+    assert_eq!(followed.get(), None);
+    assert_eq!(session.over(), Some(Detach::RolledBack));
+    assert!(!super::held(lock.state()));
+    let ended = Error::WatchEnded(WatchEnd::RolledBack);
+    for mut watcher in watchers {
+        assert_eq!(watcher.next_timeout(Duration::ZERO).and_then(Result::err), Some(ended.clone()));
+    }
+    let mut observed = std::iter::from_fn(|| observation.next_timeout(Duration::ZERO));
+    assert_eq!(observed.find_map(Result::err), Some(ended));
+    out.session(60);
+}
