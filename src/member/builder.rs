@@ -469,10 +469,7 @@ fn discovery_handler(
 }
 
 fn random() -> Result<[u8; 16], MemberError> {
-    let mut bytes = [0; 16];
-    let filled = getrandom::fill(&mut bytes);
-    filled.map_err(|error| MemberError::NoRandomness { why: error.to_string() })?;
-    Ok(bytes)
+    crate::random::bytes().map_err(|why| MemberError::NoRandomness { why })
 }
 
 /// More voters slow down every write, and add little safety.
