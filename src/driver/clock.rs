@@ -6,6 +6,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use slog::Logger;
 
 use crate::{
     client::{Clock, Pauses},
@@ -73,35 +74,84 @@ impl SystemClock {
 
 /// The handles' clock of a host whose caller supplies the time.
 ///
-/// Lease deadlines are computed from the caller's readings, whose origin is arbitrary. This clock
-/// reads zero until the first turn. From then on it is never behind the time of a turn, and it
-/// advances with the machine's clock, so a lease also runs out while the host is not turned.
-#[derive(Clone, Debug, Default)]
-pub(super) struct TurnClock(Arc<Mutex<Option<SystemClock>>>);
+/// The origin of the caller's readings is arbitrary, so this clock reads zero until the first turn.
+/// From then on it is never behind the time of a turn, and it advances with the machine's clock, so
+/// a lease also runs out while the host is not turned.
+///
+/// If the caller's clock falls behind, the host runs on this one instead (docs/embedding.md,
+/// "The clock"). This clock is never set back, so the lost time counts against every
+/// earlier lease.
+#[derive(Debug)]
+pub(super) struct TurnClock {
+    clock: Arc<Mutex<Option<SystemClock>>>,
+    logger: Logger,
+    /// The lag in the last warning, or a smaller one that was seen since.
+    reported_lag: Duration,
+    next_report: Duration,
+}
 
 impl TurnClock {
-    /// Advances the clock to `now`, if it is behind.
-    pub(super) fn align(&self, now: Duration) {
-        let mut clock = self.0.lock();
+    pub(super) fn new(logger: Logger) -> Self {
+        Self {
+            clock: Arc::default(),
+            logger,
+            reported_lag: Duration::ZERO,
+            next_report: Duration::ZERO,
+        }
+    }
+
+    /// Advances the clock to the caller's reading `now`, if it is behind. Returns the time to add
+    /// to `now` for this turn. The sum is never ahead of this clock.
+    pub(super) fn align(&mut self, now: Duration) -> Duration {
+        let mut clock = self.clock.lock();
         let start = monotonic();
-        if clock.is_none_or(|clock| clock.reading(start) < now) {
+        let lag = clock.and_then(|clock| clock.reading(start).checked_sub(now));
+        if lag.is_none() {
             *clock = Some(SystemClock { start, origin: now });
         }
+        drop(clock);
+        // The lag is measured anew for each turn. One that was remembered from a stale reading
+        // would make the time run fast afterwards.
+        let lag = lag.filter(|lag| *lag > LAG_IGNORED).unwrap_or_default();
+        self.report(lag, now.saturating_add(lag));
+        lag
+    }
+
+    fn report(&mut self, lag: Duration, now: Duration) {
+        self.reported_lag = self.reported_lag.min(lag);
+        if lag - self.reported_lag < LAG_REPORTED || now < self.next_report {
+            return;
+        }
+        self.reported_lag = lag;
+        self.next_report = now.saturating_add(REPORT_INTERVAL);
+        slog::warn!(
+            self.logger,
+            "the time passed to `Host::turn` has fallen behind this machine's clock by {:?}, as \
+             after a suspend; the host follows the machine's clock, and the lost time counts \
+             against earlier leases: pass `Host::now`, or use `Host::simulated` for virtual time",
+            lag
+        );
     }
 
     /// Returns a clock that continues this one, and needs no further alignment.
     pub(super) fn into_system(self) -> SystemClock {
-        *self.0.lock().get_or_insert_with(SystemClock::start)
+        *self.clock.lock().get_or_insert_with(SystemClock::start)
     }
 
     pub(super) fn handle(&self) -> Clock {
-        let for_time = Arc::clone(&self.0);
-        let for_pauses = Arc::clone(&self.0);
+        let for_time = Arc::clone(&self.clock);
+        let for_pauses = Arc::clone(&self.clock);
         let read = move || for_time.lock().map_or(Duration::ZERO, |it| it.reading(monotonic()));
         let paused = move |at| for_pauses.lock().map_or(Duration::ZERO, |it| it.paused_since(at));
         Clock::new(read).with_pauses(paused).with_wall(wall)
     }
 }
+
+/// A smaller lag of the caller's clock may just be the age of its reading.
+const LAG_IGNORED: Duration = Duration::from_millis(100);
+/// The growth of the lag that is logged, and the shortest time between two warnings.
+const LAG_REPORTED: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A smaller jump may just be the delay between the two readings.
 const JUMP_MIN: Duration = Duration::from_millis(100);

@@ -196,7 +196,7 @@ impl Host {
         transport: impl Transport + 'static,
         inbox: Inbox,
     ) -> Result<Self, HostError> {
-        let turn_clock = TurnClock::default();
+        let turn_clock = TurnClock::new(config.logger.clone());
         let shared = Arc::new(Shared::new(Arc::clone(&inbox.mailbox), turn_clock.handle()));
         let host_context = HostContext { inbox, shared, clock: SystemClock::start() };
         let mut host = Self::with_context(config, log, restored, transport, &host_context)?;
@@ -298,17 +298,20 @@ impl Host {
     /// with [disk threads](Self::with_disk_threads).
     ///
     /// [`Now::mono`] may have any origin: the handles' clock ([`Client::now`]) adopts it. It must
-    /// keep pace with real time, as [`now`](Self::now) does. If it falls behind, handles report
-    /// their leases as suspended early. For virtual time, use [`simulated`](Self::simulated).
+    /// keep pace with real time, as [`now`](Self::now) does. If it falls behind, as `Instant` does
+    /// during a suspend, the host logs a warning and follows the machine's clock. The lost time
+    /// counts against the leases that were obtained before it, and [`Client::now`] stays ahead by
+    /// that much. For virtual time, use [`simulated`](Self::simulated).
     #[doc(alias = "poll")]
     pub fn turn(&mut self, now: Now) -> Turn {
-        if self.is_manual() { self.manual_turn(now) } else { self.run_turn(now) }
+        let lag = self.turn_clock.as_mut().map_or(Duration::ZERO, |clock| clock.align(now.mono));
+        let now = Now { mono: now.mono.saturating_add(lag), ..now };
+        let mut turn = if self.is_manual() { self.manual_turn(now) } else { self.run_turn(now) };
+        turn.next_tick = turn.next_tick.saturating_sub(lag);
+        turn
     }
 
     fn run_turn(&mut self, now: Now) -> Turn {
-        if let Some(clock) = &self.turn_clock {
-            clock.align(now.mono);
-        }
         self.shared.mailbox.begin_turn(now.mono);
         self.dispatcher.begin_turn(now.mono);
         if !self.over {
@@ -392,7 +395,8 @@ impl Host {
     /// guard or session, is in progress.
     ///
     /// For a graceful shutdown, [close](crate::service::Service::close) the services first. Then
-    /// keep turning the host while this returns `true`, for at most about a second, and drop it.
+    /// keep turning the host while this returns `true`, and drop it. Give up after a second, or
+    /// after several if the members are far apart or their disks are slow.
     #[doc(alias = "shutdown")]
     pub fn prepare_to_stop(&mut self) -> bool {
         let calls = &self.arrivals.calls;

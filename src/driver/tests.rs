@@ -8,6 +8,7 @@ mod idle;
 mod leases;
 mod outages;
 mod resource_exhaustion;
+mod slow_clock;
 mod threads;
 
 use std::{

@@ -1,0 +1,92 @@
+//! A host whose caller supplies a time that falls behind the machine's clock.
+
+use std::thread;
+
+use super::*;
+use crate::{
+    Limits,
+    client::{Completion, LeaseState},
+    net::log_capture::LogCapture,
+    store::MemoryStore,
+};
+
+const TICK: Duration = Duration::from_millis(10);
+const TTL: Duration = Duration::from_secs(1);
+
+/// A sole voter, whose caller counts one tick for each turn, however long that takes.
+struct Laptop {
+    host: Host,
+    mono: Duration,
+    log: LogCapture,
+}
+
+impl Laptop {
+    fn new() -> Self {
+        let log = LogCapture::default();
+        let config = Config::founding(ClusterId::named("laptop"), id(1), [id(1)])
+            .found_at_once(true)
+            .tick_interval(TICK)
+            .renewal_interval(10 * TICK)
+            .limits(Limits { session_ttl_min: TTL, ..Limits::default() })
+            .logger(log.logger());
+        let host = Host::manual(config.build().expect("valid"), MemoryStore::new());
+        Self { host: host.expect("it opens"), mono: Duration::from_secs(1_000), log }
+    }
+
+    fn turn(&mut self) {
+        thread::sleep(TICK);
+        self.mono += TICK;
+        let turn = self.host.turn(Now { mono: self.mono, wall_ms: 7 });
+        assert!(turn.next_tick <= self.mono + TICK, "it must be on the caller's clock");
+    }
+
+    fn until<T>(&mut self, mut done: impl FnMut() -> Option<T>) -> T {
+        let result = (0..3_000).find_map(|_| {
+            self.turn();
+            done()
+        });
+        result.expect("it happens within 30 s")
+    }
+
+    fn wait<T>(&mut self, mut completion: Completion<T>) -> T {
+        self.until(|| completion.try_take()).expect("a sole voter has a quorum")
+    }
+}
+
+#[test]
+fn lost_time_counts_against_earlier_leases_and_not_against_later_ones() {
+    let mut laptop = Laptop::new();
+    let client = laptop.host.client();
+    let session = laptop.wait(client.open_session(TTL));
+    // This request is made before the suspend, and answered after it.
+    let straddling = session.grant_lease(TTL);
+    laptop.turn();
+    let suspended_at = client.now();
+    thread::sleep(TTL + TTL / 5);
+    assert_eq!(session.state(), LeaseState::Suspended);
+    let lease = laptop.wait(straddling);
+    assert!(lease.until() <= suspended_at + TTL && lease.state() == LeaseState::Suspended);
+    assert!(laptop.log.text().contains("has fallen behind"), "{}", laptop.log.text());
+
+    // The cluster's clock stood still too, so later keep-alives renew both.
+    laptop.until(|| matches!(lease.state(), LeaseState::Held { .. }).then_some(()));
+    assert!(lease.until() <= client.now() + TTL);
+    let later = laptop.wait(client.open_session(TTL));
+    let mut locking = later.lock(&path("/lock"));
+    let _guard = laptop.until(|| locking.try_take()).expect("it is free");
+    assert_eq!(laptop.log.text().matches("has fallen behind").count(), 1);
+}
+
+/// Otherwise a leader would expire leases early.
+#[test]
+fn stale_readings_do_not_make_the_time_run_fast() {
+    let mut laptop = Laptop::new();
+    let client = laptop.host.client();
+    let hour = Duration::from_secs(3_600);
+    for _ in 0..10 {
+        let now = Now { mono: laptop.host.now().mono + 2 * hour, wall_ms: 7 };
+        laptop.host.turn(now);
+        laptop.host.turn(Now { mono: now.mono - hour, ..now });
+    }
+    assert!(client.now() < 3 * hour && laptop.host.next_due() <= client.now() + TICK);
+}
