@@ -13,7 +13,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::client::{Completion, Shared, call::Call, state::services::CLOSE_WAIT};
+use crate::client::{Completion, Shared, call::Call};
 
 static CLIENTS: Mutex<Vec<Weak<Shared>>> = Mutex::new(Vec::new());
 
@@ -47,7 +47,7 @@ impl Drop for ExitHook {
             let start = shared.clock.now();
             let (mut flushed, promise) = Completion::pair();
             shared.mailbox.call(Call::Flush(promise));
-            flushed.wait_timeout(CLOSE_WAIT.saturating_sub(waited));
+            flushed.wait_timeout(shared.close_wait().saturating_sub(waited));
             waited += shared.clock.now().saturating_sub(start);
         }
     }

@@ -15,7 +15,7 @@ use crate::client::{
     parker::Parker,
     state::{
         expiry::Expiry,
-        services::{CLOSE_WAIT, Shutdown},
+        services::Shutdown,
         tasks::Tasks,
         timers::{HOST_SLEEP_MAX, Timer},
     },
@@ -108,7 +108,7 @@ impl Client {
     /// Closes every service of this host. Must not be called on the host's thread.
     ///
     /// Blocks for the time that jobs get to end, and then until the sessions are closed or no write
-    /// has completed for [`CLOSE_WAIT`].
+    /// has completed for [`Shared::close_wait`].
     pub(crate) fn close_services(&self) {
         let _closing = self.shared.services.closing.lock();
         let services = std::mem::take(&mut *self.shared.services.open.lock());
@@ -130,7 +130,9 @@ impl Client {
         let queued = || services.iter().map(|service| service.queued_writes()).sum::<usize>();
         loop {
             let before = queued();
-            if self.block_on(Some(CLOSE_WAIT), &mut closed).is_some() || queued() >= before {
+            if self.block_on(Some(self.shared.close_wait()), &mut closed).is_some()
+                || queued() >= before
+            {
                 return;
             }
         }

@@ -16,7 +16,13 @@ use crate::{
     client::{
         Clock, NodeGone,
         mailbox::Mailbox,
-        state::{followed::FollowedCell, services::Services, tasks::Tasks, timers::Timers},
+        state::{
+            followed::FollowedCell,
+            latency::WriteLatency,
+            services::{CLOSE_WAIT, Services},
+            tasks::Tasks,
+            timers::Timers,
+        },
     },
     id::Zxid,
     namespace::View,
@@ -34,6 +40,7 @@ pub(crate) struct Shared {
     pub(crate) followed: Mutex<BTreeMap<u64, Arc<FollowedCell>>>,
     /// The time after which a request fails. Set by the host.
     pub(crate) request_timeout: Mutex<Duration>,
+    pub(crate) write_latency: WriteLatency,
     pub(super) next_id: AtomicU64,
     /// The number of handles of a remote client, or `None` for a member.
     pub(super) handles: Option<AtomicUsize>,
@@ -48,6 +55,7 @@ impl Shared {
             timers: Arc::default(),
             services: Services::default(),
             request_timeout: Mutex::new(Duration::from_secs(10)),
+            write_latency: WriteLatency::default(),
             tasks: Tasks::default(),
             followed: Mutex::default(),
             next_id: AtomicU64::new(1),
@@ -70,6 +78,12 @@ impl Shared {
     #[cfg(any(feature = "sim", feature = "tcp"))]
     pub(crate) fn has_handles(&self) -> bool {
         self.handles.as_ref().is_none_or(|it| it.load(Ordering::Acquire) > 0)
+    }
+
+    /// Returns the time that a stopping host waits for a write or the closing of a session to
+    /// commit.
+    pub(super) fn close_wait(&self) -> Duration {
+        CLOSE_WAIT + self.write_latency.allowance(1)
     }
 
     /// Fails all pending waits, because the member has stopped.

@@ -391,13 +391,14 @@ impl Dispatcher {
     }
 
     fn answer(&mut self, ticket: Ticket, output: Output, endpoint: &mut dyn Endpoint) {
-        let Some(waiter) = self.routes.answered(ticket) else {
+        let Some((waiter, waited)) = self.routes.answered(ticket) else {
             return;
         };
         if matches!(
             output,
             Output::Reply { result: Ok(_), .. } | Output::Session { result: Ok(_), .. }
         ) {
+            self.shared.write_latency.record(waited);
             self.follows.set_caught_up(endpoint, &mut self.routes);
         }
         let wakers = &mut self.wakers;

@@ -109,13 +109,14 @@ impl Routes {
         self.requests.values().any(|it| matches!(it.waiter, Waiter::Closed(_)))
     }
 
-    /// Takes the recipient of a response. The session acknowledges the response from now on.
-    pub(super) fn answered(&mut self, ticket: Ticket) -> Option<Waiter> {
-        let Expected { waiter, write, .. } = self.requests.remove(&ticket)?;
+    /// Takes the recipient of a response, and the time that it has waited. The session acknowledges
+    /// the response from now on.
+    pub(super) fn answered(&mut self, ticket: Ticket) -> Option<(Waiter, Duration)> {
+        let Expected { waiter, write, requested_at } = self.requests.remove(&ticket)?;
         if let Some(write) = write {
             self.sessions.replied(write);
         }
-        Some(waiter)
+        Some((waiter, self.now.saturating_sub(requested_at)))
     }
 
     /// Takes the recipient of a late refusal, and the sequence number of the write.

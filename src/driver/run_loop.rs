@@ -172,7 +172,9 @@ impl RunLoop {
         if self.spawner.mailbox.poll_stopped() {
             let now = self.clock.now().mono;
             let waited = now.saturating_sub(*stopped_at.get_or_insert(now));
-            if waited >= SHUTDOWN_TIMEOUT || !host.prepare_to_stop() {
+            // The releases commit first. The transfer takes about as long as two further writes.
+            let timeout = SHUTDOWN_TIMEOUT + host.client().shared().write_latency.allowance(2);
+            if waited >= timeout || !host.prepare_to_stop() {
                 self.loop_status.lock().ended = None;
                 return None;
             }
@@ -267,5 +269,6 @@ impl fmt::Debug for RunLoop {
     }
 }
 
-/// The time for which a stopping node may finish releases and the leadership transfer.
+/// The time for which a stopping node may finish releases and the leadership transfer, beyond
+/// what the latest write suggests.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);

@@ -52,5 +52,5 @@ impl Services {
 
 /// The time that a closing service waits for its jobs to end.
 pub(crate) const JOB_GRACE: Duration = Duration::from_secs(5);
-/// The time that a stopping host waits for a write or the closing of a session to commit.
+/// The time that a stopping host waits for a commit, beyond what the latest write suggests.
 pub(crate) const CLOSE_WAIT: Duration = Duration::from_secs(1);

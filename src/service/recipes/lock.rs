@@ -224,7 +224,10 @@ impl Recipe for Queue {
     fn acquire<'a>(&'a self, attempt: &'a Attempt) -> BoxFuture<'a, Result<Claim, Error>> {
         Box::pin(async move {
             // Callers that give up at once must not queue, or their znodes would refuse each other.
-            if attempt.timeout.is_some_and(|it| it < BRIEF) && self.is_taken(attempt).await? {
+            let brief = BRIEF.max(attempt.inner().client.shared().write_latency.allowance(1));
+            if attempt.timeout.is_some_and(|timeout| timeout < brief)
+                && self.is_taken(attempt).await?
+            {
                 attempt.report_blocked().await;
             }
             let mut place = attempt.join(self.role, &self.path);
@@ -246,5 +249,6 @@ impl Recipe for Queue {
     }
 }
 
-/// A timeout below this may be over before a contender has joined the queue.
+/// A timeout below this may be over before a contender has joined the queue, even where writes
+/// are fast.
 const BRIEF: Duration = Duration::from_millis(100);

@@ -137,7 +137,8 @@ impl Schedule {
     }
 
     /// Skips the times that are overdue by more than `delay`, instead of catching up with all of
-    /// them after a long outage. A run can start up to a second later than that.
+    /// them after a long outage. A run can start later than that by a second, plus the time of
+    /// two writes.
     pub fn max_delay(self, delay: Duration) -> Self {
         Self { max_delay: delay, ..self }
     }
@@ -245,11 +246,13 @@ impl Scheduler {
             while let Some(left) = due.checked_sub(self.now()).filter(|left| *left > 0) {
                 self.service.sleep(Duration::from_millis(left).min(SLEEP_MAX)).await?;
             }
+            // Read before the record, whose delay in an outage must not extend the limit.
+            let slack = SLACK + self.service.client().shared().write_latency.allowance(1);
             if records_first {
                 self.record(term, due).await?;
             }
             if self.now().saturating_sub(due)
-                <= as_millis(self.schedule.max_delay.saturating_add(SLACK))
+                <= as_millis(self.schedule.max_delay.saturating_add(slack))
             {
                 job(system_time(due), term.clone()).await;
             }
@@ -313,7 +316,7 @@ fn system_time(unix_ms: u64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms)
 }
 
-/// The time allowed between choosing a due time and starting its run.
+/// The time allowed between choosing a due time and starting its run, beyond that for a write.
 const SLACK: Duration = Duration::from_secs(1);
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 /// A record that is ahead by less than this is due to clock skew, and only delays the next run.

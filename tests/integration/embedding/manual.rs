@@ -269,3 +269,35 @@ fn a_driver_refuses_a_manual_host() {
     let host = Host::manual(config(1, 1).build().unwrap(), MemoryStore::new()).unwrap();
     assert_eq!(Driver::spawn(host).unwrap_err().kind(), std::io::ErrorKind::InvalidInput);
 }
+
+#[test]
+fn a_stopping_driver_waits_for_a_write_as_slow_as_the_one_before() {
+    struct Slow(MemoryStore, Arc<AtomicBool>);
+    impl Store for Slow {
+        fn load(&mut self) -> Result<BTreeMap<u64, Bytes>, BoxError> {
+            self.0.load()
+        }
+
+        fn commit(&mut self, batch: Batch) -> Result<(), BoxError> {
+            if self.1.swap(false, Ordering::SeqCst) {
+                thread::sleep(Duration::from_millis(1_300));
+            }
+            self.0.commit(batch)
+        }
+    }
+    let next_is_slow = Arc::new(AtomicBool::new(false));
+    let store = Slow(MemoryStore::new(), Arc::clone(&next_is_slow));
+    let config = config(1, 1).build().unwrap();
+    let inbox = Inbox::new();
+    let transport = MemoryNetwork::new().connect(config.id(), inbox.clone());
+    let driver =
+        Driver::spawn(Host::with_storage(config, store, transport, inbox).unwrap()).unwrap();
+    let service = Service::new(driver.client().clone());
+    wait::until_ok("a write", || service.put("/value", "1").wait());
+    next_is_slow.store(true, Ordering::SeqCst);
+    service.put("/value", "2").wait().unwrap();
+    next_is_slow.store(true, Ordering::SeqCst);
+    let last = service.put("/value", "3");
+    driver.stop();
+    last.wait().unwrap();
+}
