@@ -103,6 +103,7 @@ use crate::{
         replication::log::AppliedLog,
         reporting::mistakes::Mistakes,
         reporting::readiness::Freshness,
+        requests::early::EarlyRequests,
         requests::following::Following,
         requests::pending::{PendingCommands, refuse_if},
         requests::reads::Reads,
@@ -154,6 +155,7 @@ pub struct Node {
     /// Snapshots that are being written, sent or received.
     transfers: Transfers,
     integrity: Integrity,
+    early: EarlyRequests,
     pending: PendingCommands,
     reads: Reads,
     freshness: Freshness,
@@ -161,6 +163,9 @@ pub struct Node {
     #[cfg(feature = "metrics")]
     counts: reporting::counts::Counts,
     ended: Option<Ended>,
+    /// The error with which a test makes the node refuse all requests.
+    #[cfg(test)]
+    pub(crate) forced_refusal: Option<SubmitError>,
 }
 
 impl Node {
@@ -501,6 +506,8 @@ impl Node {
     }
 
     fn check_running(&self) -> Result<(), SubmitError> {
+        #[cfg(test)]
+        self.forced_refusal.clone().map_or(Ok(()), Err)?;
         self.disk.check(self.clock.tick)?;
         match &self.ended {
             Some(ended) => Err(SubmitError::Ended(ended.to_string())),

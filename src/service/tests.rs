@@ -1,9 +1,13 @@
 //! Tests of services on manually driven hosts, in virtual time.
 
 #[cfg(all(feature = "sim", feature = "tcp"))]
+mod early;
+#[cfg(all(feature = "sim", feature = "tcp"))]
 mod leaks;
 #[cfg(all(feature = "sim", feature = "tcp"))]
 mod queues;
+#[cfg(all(feature = "sim", feature = "tcp"))]
+mod refusals;
 #[cfg(all(feature = "sim", feature = "tcp"))]
 mod remote;
 #[cfg(all(feature = "sim", feature = "tcp"))]

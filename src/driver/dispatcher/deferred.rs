@@ -1,4 +1,4 @@
-//! Results that a node returns at once, but that a remote client receives later.
+//! Results that a node usually returns at once, but that a remote client receives later.
 
 use crate::{
     client::Error,
@@ -8,7 +8,7 @@ use crate::{
     },
     id::{Lineage, Zxid},
     namespace::View,
-    remote::ZnodeEntry,
+    remote::{ServerPayload, ZnodeEntry},
     request::{Endpoint, SubmitError, Ticket, WatchId},
 };
 
@@ -60,6 +60,9 @@ impl Dispatcher {
                 self.follows.barrier_done(ticket, Err(error.into()), endpoint, &mut self.routes);
             }
             Waiter::Recipe(id, recipe_request) => self.recipes.refused(id, recipe_request, error),
+            Waiter::Remote(client, number) => {
+                self.remote_server.send(client, number, ServerPayload::Refused(error));
+            }
             waiter => waiter.refuse(error.into(), adopt),
         }
     }

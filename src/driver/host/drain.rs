@@ -46,6 +46,10 @@ impl Host {
                     self.background.push(BackgroundTask::drop(ready.garbage));
                 }
             }
+            for (ticket, error) in self.node.take_late_refusals() {
+                self.told = true;
+                self.dispatcher.refused(ticket, error, &mut self.node);
+            }
             if self.node.is_blocked() || !self.dispatcher.pump(&mut self.node) {
                 return false;
             }

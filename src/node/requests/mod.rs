@@ -1,5 +1,6 @@
 //! Requests of local clients, from submission to response.
 
+pub(super) mod early;
 #[cfg(feature = "driver")]
 pub(super) mod endpoint;
 pub(super) mod following;

@@ -8,7 +8,7 @@ use crate::{
     consensus::MembershipChange,
     id::Origin as OriginId,
     mutant::Mutant,
-    node::{Misuse, Node, Request, Seq, SubmitError, Ticket},
+    node::{Misuse, Node, Request, Seq, SubmitError, Ticket, cluster::changes::DEMOTION},
     op::{LimitName, Op, OpError, Txn},
     release::Release,
     request::{Output, RequestError},
@@ -22,6 +22,10 @@ impl Node {
     /// [`ready`](Self::ready) returns the response, with the same ticket, once this member has
     /// applied the command. Later reads on this member see its effect.
     ///
+    /// A request that needs the rules of a later release waits until this member has caught up with
+    /// a leader. If the cluster does not have those rules, it then fails with
+    /// [`RequestError::NoLeader`], and a retry is rejected with [`SubmitError::NeedsRelease`].
+    ///
     /// # Errors
     ///
     /// Returns a [`SubmitError`] if the request was rejected. It then has no effect and never will.
@@ -31,12 +35,27 @@ impl Node {
             self.check_no_conflict()?;
         }
         let ticket = self.pending.next_ticket();
+        match self.awaited_rules(&request) {
+            Some(needed) => self.hold_early(ticket, request, needed)?,
+            None => self.submit_as(ticket, request)?,
+        }
+        self.drain.is_due = true;
+        Ok(self.pending.take_ticket())
+    }
+
+    /// Validates a request, and queues its command under `ticket`.
+    pub(super) fn submit_as(
+        &mut self,
+        ticket: Ticket,
+        request: Request,
+    ) -> Result<(), SubmitError> {
         match request {
             Request::SessionTxn { seq, .. } | Request::CloseSession { seq }
                 if !(Mutant::LimitsFirst.active() && self.disk.usage.is_full)
                     && self.answer_again(ticket, &seq) => {}
             Request::SessionTxn { seq, txn } => {
                 self.check_txn(&txn)?;
+                self.check_release(txn.min_release())?;
                 self.submit_seq(ticket, seq, true, |numbered| Command::SessionTxn {
                     session: numbered.session,
                     epoch: numbered.epoch,
@@ -54,6 +73,7 @@ impl Node {
             }
             Request::Txn { identities, txn } => {
                 self.check_txn(&txn)?;
+                self.check_release(txn.min_release())?;
                 let origin = self.origin_id(ticket);
                 self.submit_plain(ticket, false, &Command::PlainTxn { origin, identities, txn })?;
             }
@@ -85,7 +105,7 @@ impl Node {
             }
             Request::Promote(id) => self.take_change(ticket, MembershipChange::Promote(id), false),
             Request::Demote(id) => {
-                self.check_release(crate::node::cluster::changes::DEMOTION)?;
+                self.check_release(DEMOTION)?;
                 self.take_change(ticket, MembershipChange::Demote(id), false);
             }
             Request::Remove(id) => self.take_change(ticket, MembershipChange::Remove(id), false),
@@ -99,8 +119,7 @@ impl Node {
                 self.submit_plain(ticket, false, &Command::RaiseRelease { origin, release })?;
             }
         }
-        self.drain.is_due = true;
-        Ok(self.pending.take_ticket())
+        Ok(())
     }
 
     /// Answers a duplicate command from the session's cached replies, bypassing the checks for new
@@ -179,7 +198,8 @@ impl Node {
         refuse_above(self.config.limits.pending_bytes_max, command.len())
     }
 
-    fn check_txn(&self, txn: &Txn) -> Result<(), SubmitError> {
+    /// Checks a transaction, except for the release that it needs.
+    pub(super) fn check_txn(&self, txn: &Txn) -> Result<(), SubmitError> {
         if self.disk.usage.is_full && txn.ops().any(grows) {
             return Err(SubmitError::DiskFull);
         }
@@ -191,13 +211,32 @@ impl Node {
             return Err(SubmitError::Limit { limit, value, max });
         }
         // Check before encoding, because one long path may be repeated many times.
-        refuse_above(COMMAND_NAMES_MAX, txn.bytes())?;
-        self.check_release(txn.min_release())
+        refuse_above(COMMAND_NAMES_MAX, txn.bytes())
     }
 
     fn origin_id(&self, ticket: Ticket) -> OriginId {
         let boot_nonce = self.identity.own.boot.nonce;
         OriginId { node: self.config.id, boot_nonce, counter: ticket.0 }
+    }
+}
+
+/// Returns the release whose rules a request needs, if it has no session and may need a later one.
+pub(super) fn sessionless_release(request: &Request) -> Option<Release> {
+    match request {
+        Request::Txn { txn, .. } => Some(txn.min_release()),
+        Request::SetLimits(_) => Some(LIMITS_CHANGE),
+        Request::Demote(_) => Some(DEMOTION),
+        Request::SessionTxn { .. }
+        | Request::CloseSession { .. }
+        | Request::OpenSession { .. }
+        | Request::Attach { .. }
+        | Request::KeepAlive { .. }
+        | Request::KeepLeaseAlive { .. }
+        | Request::AddLearner(_)
+        | Request::Promote(_)
+        | Request::Remove(_)
+        | Request::ForceRemove(_)
+        | Request::FinishUpgrade => None,
     }
 }
 

@@ -56,6 +56,7 @@ impl Node {
         if let Some(write) = self.disk.hand_out(tick) {
             return Some(Ready { write: Some(write), ..Ready::default() });
         }
+        self.release_early();
         if !self.is_out() {
             self.answer_from_snapshot();
             self.follow_leader();
@@ -83,7 +84,7 @@ impl Node {
         let garbage = mem::take(&mut self.drain.garbage);
         let quiet =
             messages.is_empty() && write.is_none() && outputs.is_empty() && garbage.is_empty();
-        if quiet && !went_ahead && !self.may_answer_from_snapshot() {
+        if quiet && !went_ahead && !self.may_answer_from_snapshot() && !self.may_release_early() {
             self.drain.is_due = false;
             self.watches.caught_up = 0;
             return None;
@@ -192,6 +193,7 @@ impl Node {
         self.ended = Some(ended);
         self.leadership = None;
         let zxid = self.namespace.zxid();
+        self.end_early();
         self.pending.fail_all(zxid, &mut self.drain.outputs);
         for waiting in self.reads.drain_all() {
             let result = Err(RequestError::Unknown(Unknown::NodeEnded));

@@ -30,7 +30,8 @@ use crate::{
         reporting::readiness::Freshness,
         requests::rounds::ReadRounds,
         requests::{
-            following::Following, pending::PendingCommands, reads::Reads, watches::Watches,
+            early::EarlyRequests, following::Following, pending::PendingCommands, reads::Reads,
+            watches::Watches,
         },
         run_loop::{
             clock::Clock,
@@ -206,6 +207,7 @@ impl Node {
             log: AppliedLog::new(snapshot.index, snapshot_bytes, log_bytes),
             transfers: Transfers::default(),
             integrity: Integrity::new(digests, identity.diverged_at()),
+            early: EarlyRequests::default(),
             pending: PendingCommands::default(),
             reads: Reads::new(ReadRounds::new(&config, identity.own.boot.nonce)),
             freshness: Freshness::new(&config),
@@ -213,6 +215,8 @@ impl Node {
             #[cfg(feature = "metrics")]
             counts: crate::node::reporting::counts::Counts::default(),
             ended: None,
+            #[cfg(test)]
+            forced_refusal: None,
             identity,
             config,
         })

@@ -8,6 +8,7 @@ mod changes;
 mod configured_peers;
 mod cut_tail;
 mod divergence;
+mod early;
 mod elections;
 mod entries;
 mod founding;

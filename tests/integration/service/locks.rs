@@ -174,3 +174,20 @@ fn every_call_ends_in_time_without_a_majority() {
 fn taken<T: 'static>(answer: Completion<T>) -> Box<dyn FnMut() -> bool> {
     Box::new(move || answer.is_done())
 }
+
+#[test]
+fn a_recipe_on_a_reserved_path_fails_instead_of_waiting() {
+    on_member_and_remote(|mut sim| {
+        let service = sim.service(sim.local);
+        for path in ["/quorate/my-lock", "/quorate/stopping"] {
+            let results = [
+                sim.wait(service.with_lock(path, |_| ready(()))),
+                sim.wait(service.lead(path, |_| ready(()))),
+                sim.wait(service.semaphore(format!("{path}/nested"), 2).run(|_| ready(()))),
+            ];
+            for error in results.map(Result::unwrap_err) {
+                assert!(!error.is_transient() && error.to_string().contains("reserved"), "{error}");
+            }
+        }
+    });
+}

@@ -1,0 +1,221 @@
+//! Every refusal, against writes, locks and observers, on a member and on a remote client.
+
+use std::{collections::HashSet, future::ready, mem::discriminant, pin::pin, time::Duration};
+
+use super::{id, path, poll, remote::RemoteClient};
+use crate::{
+    client::{Client, Error},
+    config::Config,
+    id::{ClusterId, LeaseId, SessionId, Zxid},
+    op::{Identities, LimitName, List, OpError, Rights},
+    path::Path,
+    recipes::{Action, Failure, Input, Layout, Lock, State},
+    release::Release,
+    request::{Consistency, MembershipError, Misuse, SubmitError},
+    service::Service,
+};
+
+/// The result of a call that is refused for a while.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Fate {
+    /// It succeeds once the refusals end.
+    Waits,
+    Fails,
+}
+
+/// The fates of a write, a lock and an observer.
+type Fates = [Fate; 3];
+
+const WAIT: Fates = [Fate::Waits; 3];
+const FAIL: Fates = [Fate::Fails; 3];
+
+/// Returns one refusal of each kind.
+fn refusals() -> Vec<SubmitError> {
+    let session = SessionId::new(1).unwrap();
+    let second = Duration::from_secs(1);
+    let invalid = Config::founding(ClusterId::named("trio"), id(1), []).build().unwrap_err();
+    vec![
+        SubmitError::NotAttached { session, epoch: 1 },
+        SubmitError::NoLease { session, lease: LeaseId::new(2).unwrap() },
+        SubmitError::OutOfSequence { expected: 1, actual: 2 },
+        SubmitError::Limit { limit: LimitName::PathBytes, value: 2, max: 1 },
+        Path::new("relative").unwrap_err().into(),
+        SubmitError::Reserved { path: "/quorate".into() },
+        SubmitError::Overloaded { what: "pending_count_max", max: 1 },
+        SubmitError::RateLimited { session, what: "operations", max: 1, retry_after: second / 10 },
+        SubmitError::DiskFull,
+        SubmitError::DiskHangs { waited: second },
+        SubmitError::Quarantined,
+        SubmitError::Conflict { address: "peer".into() },
+        SubmitError::NoLeader,
+        SubmitError::Membership(MembershipError::UnderWay),
+        SubmitError::Behind { from: Zxid::new(2), applied: Zxid::new(1) },
+        SubmitError::Compacted { from: Zxid::new(1), resume_at: Zxid::new(2) },
+        invalid.into(),
+        SubmitError::NeedsRelease { needed: Release::V0_2, held_back_by: [id(3)].into() },
+        SubmitError::NotHere { what: "view", instead: "read" },
+        SubmitError::Refused { why: "unknown".into() },
+        SubmitError::Unreachable { tried: "peer".into() },
+        Misuse::ForeignToken.into(),
+        SubmitError::Ended("removed".into()),
+    ]
+}
+
+/// Returns the fates on a member and on a remote client. A new kind of refusal must be added here
+/// and to [`refusals`].
+fn expected(refusal: &SubmitError) -> (Fates, Fates) {
+    use Fate::{Fails, Waits};
+    match refusal {
+        SubmitError::Overloaded { .. }
+        | SubmitError::RateLimited { .. }
+        | SubmitError::DiskHangs { .. }
+        | SubmitError::Quarantined
+        | SubmitError::Conflict { .. }
+        | SubmitError::NoLeader
+        | SubmitError::Membership(_)
+        | SubmitError::Behind { .. } => (WAIT, WAIT),
+        // A write that waited would hold up the deletes that free space. A remote client moves on.
+        SubmitError::DiskFull => ([Fails, Waits, Waits], WAIT),
+        // A service goes on in its next session. A remote client attaches its session again.
+        SubmitError::NotAttached { .. } | SubmitError::Ended(_) => ([Waits, Waits, Fails], WAIT),
+        SubmitError::OutOfSequence { .. } => (FAIL, WAIT),
+        // No member sends this, so the protocol carries it as an unknown refusal.
+        SubmitError::Unreachable { .. } => (WAIT, FAIL),
+        SubmitError::NoLease { .. }
+        | SubmitError::Limit { .. }
+        | SubmitError::Path(_)
+        | SubmitError::Reserved { .. }
+        | SubmitError::Compacted { .. }
+        | SubmitError::Limits(_)
+        | SubmitError::NeedsRelease { .. }
+        | SubmitError::NotHere { .. }
+        | SubmitError::Refused { .. }
+        | SubmitError::Misuse(_) => (FAIL, FAIL),
+    }
+}
+
+fn refuse(world: &mut RemoteClient, refusal: Option<&SubmitError>) {
+    for host in world.trio.hosts.iter_mut().flatten() {
+        host.node_mut().forced_refusal = refusal.cloned();
+    }
+}
+
+/// Starts a write, a lock and an observer while all members refuse everything for a while.
+fn call(world: &mut RemoteClient, service: &Service, refusal: &SubmitError) -> [Option<Error>; 3] {
+    world.wait(service.put("/value", "")).unwrap();
+    refuse(world, Some(refusal));
+    let mut write = service.put("/value", "");
+    let mut lock = pin!(service.with_lock("/lock", |_| ready(())));
+    let mut observation = service.client().observe(&path("/election"));
+    let mut results = [None, None, None];
+    let mut steps = 0;
+    world.until("the calls end", |world| {
+        steps += 1;
+        if steps == REFUSED_STEPS {
+            refuse(world, None);
+        }
+        let [written, locked, observed] = &mut results;
+        *written = written.take().or_else(|| write.try_take());
+        *locked = locked.take().or_else(|| poll(&mut lock));
+        let mut observe = || observation.next_timeout(Duration::ZERO);
+        *observed = observed.take().or_else(|| Some(observe()?.map(drop)));
+        results.iter().all(Option::is_some).then_some(())
+    });
+    refuse(world, None);
+    results.map(|result| result.unwrap().err())
+}
+
+/// Checks the table for `client`. `is_exact` is set if each refusal reaches it unchanged.
+fn check_table(mut world: RemoteClient, client: Client, is_exact: bool) {
+    let leader = world.trio.client(2).open_session(Duration::from_secs(60));
+    let leader = world.wait(leader).unwrap();
+    let mut campaign = leader.campaign(&path("/election"), "");
+    let _guard = world.until("a leader", |_| campaign.try_take()).unwrap();
+    let service = Service::with_ttl(client, Duration::from_secs(60));
+    for refusal in refusals() {
+        // No node returns this. A remote client gets it in place of those that have no code.
+        if !is_exact && matches!(refusal, SubmitError::Refused { .. }) {
+            continue;
+        }
+        let errors = call(&mut world, &service, &refusal);
+        let fates =
+            errors.each_ref().map(|error| error.as_ref().map_or(Fate::Waits, |_| Fate::Fails));
+        let (on_member, on_remote) = expected(&refusal);
+        assert_eq!(fates, if is_exact { on_member } else { on_remote }, "{refusal:?}: {errors:?}");
+        for error in errors.iter().flatten() {
+            assert!(!error.outcome_unknown(), "{refusal:?}: {error}");
+            if is_exact {
+                assert_eq!(error.to_string(), refusal.to_string());
+            } else {
+                assert!(!error.is_transient(), "{refusal:?}: {error}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_refusal_on_a_member_is_retried_or_reported() {
+    let kinds: HashSet<_> = refusals().iter().map(discriminant).collect();
+    assert_eq!(kinds.len(), refusals().len());
+    let world = RemoteClient::new();
+    let client = world.trio.client(1);
+    check_table(world, client, true);
+}
+
+#[test]
+fn a_refusal_on_a_remote_client_is_retried_or_reported() {
+    let world = RemoteClient::new();
+    let client = world.client.clone();
+    check_table(world, client, false);
+}
+
+#[test]
+fn an_observer_that_a_remote_client_cannot_serve_ends() {
+    let mut world = RemoteClient::new();
+    let client = world.client.with_identities(Identities::superuser());
+    let mut observation = client.observe(&path("/election"));
+    let ended = world.until("the observer ends", |_| observation.next_timeout(Duration::ZERO));
+    assert!(matches!(ended, Err(Error::Submit(SubmitError::NotHere { .. }))), "{ended:?}");
+}
+
+#[test]
+fn a_waiter_that_is_refused_permanently_leaves_the_queue_and_the_holder_stays() {
+    let mut world = RemoteClient::new();
+    let session = world.trio.session(1);
+    let guard = world.lock(&session);
+    let other = world.trio.session(2);
+    let mut waiter = other.lock(&path("/lock"));
+    // Its znode is on the way, and the listing that follows is refused.
+    world.trio.hosts[1]
+        .as_mut()
+        .unwrap()
+        .turn(crate::Now { mono: other.client().now(), wall_ms: 7 });
+    let refusal = SubmitError::Refused { why: "unknown".into() };
+    refuse(&mut world, Some(&refusal));
+    let error = world.until("the wait ends", |_| waiter.try_take()).unwrap_err();
+    assert_eq!(error, refusal.into());
+    world.run(Duration::from_millis(100));
+    refuse(&mut world, None);
+    let contenders = |world: &mut RemoteClient| {
+        let list = other.list(List::of(path("/lock")), Consistency::Linearizable);
+        world.wait(list).unwrap().children.len()
+    };
+    assert_eq!(contenders(&mut world), 2, "its delete was refused, too");
+    world.run(Duration::from_secs(6));
+    assert_eq!(contenders(&mut world), 1);
+    assert!(matches!(guard.state(), State::Held { .. }));
+}
+
+#[test]
+fn a_bare_recipe_fails_on_a_reserved_path() {
+    let mut lock = Lock::new(Layout::Curator, path("/quorate/stopping"));
+    lock.acquire([7; 16], "".into());
+    assert!(matches!(lock.action(), Some(Action::Submit(_))));
+    let failure = Failure::from(SubmitError::Reserved { path: "/quorate/stopping/".into() });
+    lock.handle(Input::Replied { zxid: Zxid::ZERO, result: Err(failure) });
+    let denied = OpError::NoAuth { path: path("/quorate/stopping"), right: Rights::CREATE };
+    assert_eq!(lock.state(Duration::ZERO), State::Failed(denied));
+}
+
+/// The duration of the refusals. It covers the tick of a remote client's recipes, and their retry.
+const REFUSED_STEPS: u32 = 40;
