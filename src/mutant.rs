@@ -107,6 +107,7 @@ mutants! {
     ExpiryUnchecked, "expiry-unchecked", "sessions", "an expiry is not checked again at apply";
     OwnedStays, "owned-stays", "sessions", "ephemeral znodes outlive their session";
     NoClockEntries, "no-clock-entries", "sessions", "the clock of an idle cluster stops";
+    DropsKeepAlive, "drops-keep-alive", "sessions", "a refused or lost keep-alive is not retried";
     // Reads and watches.
     ReadUnconfirmed, "read-unconfirmed", "requests", "a read skips the leader's quorum check";
     OwnWriteUnread, "own-write-unread", "requests", "a read overtakes its session's writes";

@@ -329,7 +329,7 @@ impl Gateways {
         };
         if matches!(request, GatewayRequest::KeepAlive) {
             if let Some(session) = client.session {
-                routes.sessions.keep_alive(endpoint, session);
+                routes.sessions.keep_alive(endpoint, session, routes.now);
             }
             return;
         }

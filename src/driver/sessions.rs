@@ -22,7 +22,8 @@ use crate::{
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
     attached: HashMap<SessionId, AttachedSession, FixedState>,
-    /// The due time of the next keep-alive of each session and lease that has a handle.
+    /// The due time of the next keep-alive of each session and lease that has a handle, and of
+    /// the retry for any other session.
     keep_alives: BTreeSet<(Duration, SessionId, Option<LeaseId>)>,
 }
 
@@ -30,10 +31,13 @@ pub(super) struct Sessions {
 struct AttachedSession {
     id: SessionId,
     epoch: u64,
+    ttl: Duration,
     /// The sequence number of the last write that the endpoint accepted.
     last_seq: u64,
     /// Every reply up to this number has reached its client.
     acked: u64,
+    /// The due time of its entry in `Sessions::keep_alives`, if it has one.
+    keep_alive_at: Option<Duration>,
     owner: Owner,
 }
 
@@ -55,7 +59,6 @@ pub(super) struct HandleSession {
     generation: u64,
     /// Whether a write was refused and no result for the application reports that yet.
     has_unreported_gap: bool,
-    keep_alive_at: Duration,
     leases: BTreeMap<LeaseId, KeptLease>,
 }
 
@@ -89,18 +92,26 @@ impl Sessions {
     ) -> Option<Owner> {
         let keep_alive_at = first_keep_alive(attachment.until, cell.ttl);
         let leases = BTreeMap::new();
-        let handle =
-            HandleSession { cell, generation: 0, has_unreported_gap: false, keep_alive_at, leases };
+        let handle = HandleSession { cell, generation: 0, has_unreported_gap: false, leases };
         let before = self.attach(attachment, Owner::Handle(handle));
-        self.keep_alives.insert((keep_alive_at, attachment.session, None));
+        self.schedule_keep_alive(attachment.session, Some(keep_alive_at));
         before
     }
 
     /// Registers an attached session. Returns the previous local owner.
     pub(super) fn attach(&mut self, attachment: &Attachment, owner: Owner) -> Option<Owner> {
-        let &Attachment { session: id, epoch, last_seq, .. } = attachment;
+        let &Attachment { session: id, epoch, ttl, last_seq, .. } = attachment;
         let before = self.remove(id);
-        self.attached.insert(id, AttachedSession { id, epoch, last_seq, acked: last_seq, owner });
+        let session = AttachedSession {
+            id,
+            epoch,
+            ttl,
+            last_seq,
+            acked: last_seq,
+            keep_alive_at: None,
+            owner,
+        };
+        self.attached.insert(id, session);
         before
     }
 
@@ -223,11 +234,21 @@ impl Sessions {
         }
     }
 
-    /// Submits a keep-alive. If it is refused or lost, the next one replaces it.
-    pub(super) fn keep_alive(&self, endpoint: &mut dyn Endpoint, id: SessionId) {
-        if let Some(session) = self.attached.get(&id) {
-            session.keep_alive(endpoint);
+    /// Submits a session's keep-alive, and schedules its retry or, for a handle, the next one.
+    pub(super) fn keep_alive(&mut self, endpoint: &mut dyn Endpoint, id: SessionId, now: Duration) {
+        let Some(session) = self.attached.get(&id) else { return };
+        let &AttachedSession { epoch, ttl, acked, .. } = session;
+        let submitted = endpoint.submit(Request::KeepAlive { session: id, epoch, acked });
+        let regular = session.handle().map(|_| next_keep_alive(now, ttl));
+        self.schedule_keep_alive(id, retry_at(&submitted, now, ttl).or(regular));
+    }
+
+    fn schedule_keep_alive(&mut self, id: SessionId, at: Option<Duration>) {
+        let Some(session) = self.attached.get_mut(&id) else { return };
+        if let Some(before) = std::mem::replace(&mut session.keep_alive_at, at) {
+            self.keep_alives.remove(&(before, id, None));
         }
+        self.keep_alives.extend(at.map(|at| (at, id, None)));
     }
 
     /// Sends keep-alives for a lease from `first` on, while it has handles.
@@ -263,26 +284,19 @@ impl Sessions {
         self.keep_alives.first().map(|(at, ..)| *at)
     }
 
-    /// Submits the keep-alives of handles that are due.
+    /// Submits the keep-alives that are due.
     pub(super) fn tick(&mut self, endpoint: &mut dyn Endpoint, now: Duration) {
         // Collect first, so that each is sent once even if its successor is already due.
         let due = self.keep_alives.iter().take_while(|(at, ..)| *at <= now);
         for (at, id, lease) in due.copied().collect::<Vec<_>>() {
             self.keep_alives.remove(&(at, id, lease));
-            let Some(session) = self.attached.get_mut(&id) else {
+            let Some(lease) = lease else {
+                self.keep_alive(endpoint, id, now);
                 continue;
             };
-            let next = match lease {
-                Some(lease) => session.keep_lease_alive(endpoint, lease, now),
-                None => {
-                    session.keep_alive(endpoint);
-                    session.handle_mut().map(|handle| {
-                        handle.keep_alive_at = next_keep_alive(now, handle.cell.ttl);
-                        handle.keep_alive_at
-                    })
-                }
-            };
-            self.keep_alives.extend(next.map(|at| (at, id, lease)));
+            let session = self.attached.get_mut(&id);
+            let next = session.and_then(|session| session.keep_lease_alive(endpoint, lease, now));
+            self.keep_alives.extend(next.map(|at| (at, id, Some(lease))));
         }
     }
 
@@ -329,12 +343,6 @@ impl AttachedSession {
         Ok((ticket, SessionWrite { session, seq }))
     }
 
-    fn keep_alive(&self, endpoint: &mut dyn Endpoint) {
-        let &Self { id: session, epoch, acked, .. } = self;
-        // If it is refused or lost, the next one replaces it.
-        let _ = endpoint.submit(Request::KeepAlive { session, epoch, acked });
-    }
-
     /// Submits a lease's keep-alive. Returns the time of the next one, if the lease has handles.
     fn keep_lease_alive(
         &mut self,
@@ -348,9 +356,9 @@ impl AttachedSession {
         if let Some(cell) = kept.cell.upgrade().filter(|cell| !cell.is_over()) {
             match endpoint.submit(Request::KeepLeaseAlive { session, epoch, lease }) {
                 Err(SubmitError::NoLease { .. }) => cell.end(),
-                // If it is refused or lost, the next one replaces it.
-                _ => {
-                    kept.keep_alive_at = next_keep_alive(now, cell.ttl);
+                submitted => {
+                    kept.keep_alive_at = retry_at(&submitted, now, cell.ttl)
+                        .unwrap_or_else(|| next_keep_alive(now, cell.ttl));
                     return Some(kept.keep_alive_at);
                 }
             }
@@ -361,8 +369,10 @@ impl AttachedSession {
 
     /// Cancels the keep-alives of the session and its leases.
     fn forget_keep_alives(&self, due: &mut BTreeSet<(Duration, SessionId, Option<LeaseId>)>) {
+        if let Some(at) = self.keep_alive_at {
+            due.remove(&(at, self.id, None));
+        }
         if let Some(handle) = self.handle() {
-            due.remove(&(handle.keep_alive_at, self.id, None));
             for (&lease, kept) in &handle.leases {
                 due.remove(&(kept.keep_alive_at, self.id, Some(lease)));
             }
@@ -373,6 +383,18 @@ impl AttachedSession {
 /// Returns the error for a write of a session that is not attached here.
 pub(super) fn over(cell: &SessionCell) -> Error {
     cell.over_error().unwrap_or(Error::SessionOver { session: cell.id, cause: Detach::Moved })
+}
+
+/// Returns the time at which to repeat a keep-alive, if it was refused. Whatever the reason, the
+/// lease ends unless one is accepted, so it is repeated at ten times the regular rate for as long as
+/// the session is attached.
+fn retry_at(
+    submitted: &Result<Ticket, SubmitError>,
+    now: Duration,
+    ttl: Duration,
+) -> Option<Duration> {
+    let retries = submitted.is_err() && !Mutant::DropsKeepAlive.active();
+    retries.then(|| now.saturating_add(ttl / 30))
 }
 
 /// Returns the time of the next keep-alive, which is a third of the TTL away to tolerate losses.

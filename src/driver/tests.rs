@@ -5,6 +5,8 @@ pub(crate) mod failures;
 mod gateways;
 mod handles;
 mod idle;
+#[cfg(feature = "sim")]
+mod keep_alives;
 mod leases;
 mod outages;
 mod resource_exhaustion;

@@ -205,6 +205,7 @@ impl Node {
             }
         }
         self.tick_waiting();
+        self.tick_keep_alives();
         self.tick_leaderless();
         self.tick_divergence();
         self.tick_transfers();

@@ -6,7 +6,7 @@
 use std::{mem, time::Duration};
 
 use super::Host;
-use crate::{client::state::timers::HOST_SLEEP_MAX, request::Endpoint, time::Now};
+use crate::{client::state::timers::HOST_SLEEP_MAX, mutant::Mutant, request::Endpoint, time::Now};
 
 impl Host {
     /// Returns the wakeup time for a caller that also turns the host on any input. This is the
@@ -58,7 +58,11 @@ impl Host {
             due if due > now.mono => due,
             _ => now.mono.saturating_add(self.tick_interval),
         };
-        self.dispatcher.tick(&mut self.node);
+        // A tick can pause the node, which would then refuse everything that is due. The next tick
+        // follows as soon as the pause ends.
+        if !self.node.is_blocked() || Mutant::DropsKeepAlive.active() {
+            self.dispatcher.tick(&mut self.node);
+        }
         if now.mono >= self.next_peers {
             self.next_peers = now.mono.saturating_add(PEERS_INTERVAL);
             self.node.set_peers(self.transport.peers());

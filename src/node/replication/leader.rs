@@ -36,6 +36,8 @@ pub(crate) struct Leadership {
     pub(in crate::node) since_renewal_us: u64,
     /// Whether keep-alives may arrive that have already waited for the previous leader.
     expects_resent: bool,
+    /// Whether a whole tick has passed since the held keep-alives were last queued.
+    has_ticked_since_queueing: bool,
     pub(in crate::node) reaper: Reaper,
     /// The release to which this leader has proposed to upgrade the cluster.
     raised: Option<Release>,
@@ -64,6 +66,7 @@ impl Leadership {
         }
         self.waiting_us += delta_us;
         self.since_renewal_us += delta_us;
+        self.has_ticked_since_queueing = true;
         self.reaper.tick();
         match &mut self.since_commit_us {
             Some(since) => *since += delta_us,
@@ -139,15 +142,17 @@ impl Leadership {
     }
 
     /// Queues the keep-alives that were resent to this new leader, without waiting for its first
-    /// renewal. It does so once, after a whole tick in which the members could resend them.
-    fn renew_resent(&mut self) {
-        if self.expects_resent && self.since_renewal_us > 0 && !self.held.is_empty() {
+    /// renewal. Those of distant members arrive later than others, so it does so once per tick until
+    /// one renewal interval after its first commit.
+    fn renew_resent(&mut self, renewal_us: u64) {
+        self.expects_resent &= self.since_commit_us.is_none_or(|since| since < renewal_us);
+        if self.expects_resent && self.has_ticked_since_queueing && !self.held.is_empty() {
             self.queue_held(Vec::new());
         }
     }
 
     fn queue_held(&mut self, due: Vec<LeaseId>) {
-        self.expects_resent = false;
+        self.has_ticked_since_queueing = false;
         let mut commands = Vec::new();
         if !self.held.is_empty() {
             let held: Vec<KeepAlive> = std::mem::take(&mut self.held).into_values().collect();
@@ -241,7 +246,7 @@ impl Node {
             }
             leadership.renew(due);
         }
-        leadership.renew_resent();
+        leadership.renew_resent(renewal_us);
         // Removals queue behind the client commands that already wait.
         for command in leadership.reaper.next_batch(&self.namespace, clock_us, &self.config.limits)
         {

@@ -4,7 +4,8 @@
 //! time at which that keep-alive was first submitted (docs/design/sessions.md, "Keep-alives").
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    mem,
     time::Duration,
 };
 
@@ -12,6 +13,7 @@ use crate::{
     command::KeepAlive,
     id::{LeaseId, SessionId},
     mutant::Mutant,
+    node::Node,
 };
 
 /// Keep-alives of the sessions that are attached here, and of their leases.
@@ -20,6 +22,10 @@ pub(crate) struct KeepAlives {
     renewals: BTreeMap<(SessionId, Option<LeaseId>), Renewals>,
     /// The keep-alives to send to the leader.
     pub(in crate::node) outbox: BTreeMap<(SessionId, Option<LeaseId>), KeepAlive>,
+    /// Invariant: has the `resend_at` of each entry of `renewals` that has one.
+    resends: BTreeSet<(Duration, SessionId, Option<LeaseId>)>,
+    /// The time within which a keep-alive commits, unless it is lost.
+    commit_timeout: Duration,
 }
 
 /// The keep-alives of one session or lease.
@@ -31,6 +37,20 @@ struct Renewals {
     number: u64,
     /// The number and submission time of each uncommitted keep-alive.
     sent: VecDeque<(u64, Duration)>,
+    /// The acknowledgement in the newest keep-alive.
+    acked: u64,
+    /// The time at which the newest keep-alive is sent again, unless it has committed.
+    resend_at: Option<Duration>,
+}
+
+impl Node {
+    /// Resends the keep-alives that may have been lost on their way to the leader.
+    pub(in crate::node) fn tick_keep_alives(&mut self) {
+        let renewal_interval = Duration::from_micros(self.namespace.parameters().renewal_us);
+        let keep_alives = &mut self.pending.keep_alives;
+        keep_alives.commit_timeout = renewal_interval + self.config.election_timeout();
+        keep_alives.resend_due(self.clock.now.mono);
+    }
 }
 
 impl KeepAlives {
@@ -42,7 +62,8 @@ impl KeepAlives {
         epoch: u64,
         ttl_us: u64,
     ) {
-        let renewals = Renewals { epoch, ttl_us, number: 0, sent: VecDeque::new() };
+        let renewals =
+            Renewals { epoch, ttl_us, number: 0, sent: VecDeque::new(), acked: 0, resend_at: None };
         self.renewals.entry((session, lease)).or_insert(renewals);
     }
 
@@ -63,9 +84,44 @@ impl KeepAlives {
             renewals.sent.remove(1);
         }
         renewals.sent.push_back((renewals.number, now));
-        let (epoch, number) = (renewals.epoch, renewals.number);
-        let keep_alive = KeepAlive { session, lease, epoch, number, acked };
-        self.outbox.insert((session, lease), keep_alive);
+        renewals.acked = acked;
+        self.send_newest(session, lease, now);
+    }
+
+    /// Queues the keep-alives again that have not committed in time. Each keeps its number, so the
+    /// earlier copy stays valid.
+    fn resend_due(&mut self, now: Duration) {
+        while let Some(&(_, session, lease)) = self.resends.first().filter(|(at, ..)| *at <= now) {
+            self.send_newest(session, lease, now);
+        }
+    }
+
+    /// Queues the newest keep-alive, and schedules its next copy.
+    fn send_newest(&mut self, session: SessionId, lease: Option<LeaseId>, now: Duration) {
+        let renewals = &self.renewals[&(session, lease)];
+        let &Renewals { epoch, number, acked, .. } = renewals;
+        self.outbox.insert((session, lease), KeepAlive { session, lease, epoch, number, acked });
+        let ttl = Duration::from_micros(renewals.ttl_us);
+        let next = now.saturating_add(self.commit_timeout.min(ttl / 6).max(RESEND_DELAY_MIN));
+        // A client that is alive has submitted another one by then. The lease of one that has died
+        // must not be renewed long afterwards.
+        let is_useful =
+            renewals.sent.back().is_some_and(|&(_, asked)| next.saturating_sub(asked) < ttl / 2);
+        let resend_at = (is_useful && !Mutant::DropsKeepAlive.active()).then_some(next);
+        self.schedule_resend(session, lease, resend_at);
+    }
+
+    fn schedule_resend(
+        &mut self,
+        session: SessionId,
+        lease: Option<LeaseId>,
+        at: Option<Duration>,
+    ) {
+        let Some(renewals) = self.renewals.get_mut(&(session, lease)) else { return };
+        if let Some(before) = mem::replace(&mut renewals.resend_at, at) {
+            self.resends.remove(&(before, session, lease));
+        }
+        self.resends.extend(at.map(|at| (at, session, lease)));
     }
 
     /// Queues the newest uncommitted keep-alive of each session and lease for a new leader.
@@ -94,19 +150,27 @@ impl KeepAlives {
             asked = Some(at);
             renewals.sent.pop_front();
         }
-        asked.map(|at| (at, renewals.ttl_us))
+        let ttl_us = renewals.ttl_us;
+        if renewals.sent.is_empty() {
+            self.schedule_resend(keep_alive.session, keep_alive.lease, None);
+        }
+        asked.map(|at| (at, ttl_us))
     }
 
     pub(crate) fn end_lease(&mut self, session: SessionId, lease: LeaseId) {
-        self.renewals.remove(&(session, Some(lease)));
-        self.outbox.remove(&(session, Some(lease)));
+        self.end(session, Some(lease));
     }
 
     pub(crate) fn end_session(&mut self, session: SessionId) {
         let leases: Vec<LeaseId> = self.leases_of(session).collect();
         leases.into_iter().for_each(|lease| self.end_lease(session, lease));
-        self.renewals.remove(&(session, None));
-        self.outbox.remove(&(session, None));
+        self.end(session, None);
+    }
+
+    fn end(&mut self, session: SessionId, lease: Option<LeaseId>) {
+        self.schedule_resend(session, lease, None);
+        self.renewals.remove(&(session, lease));
+        self.outbox.remove(&(session, lease));
     }
 
     /// Returns the tracked leases of a session.
@@ -118,3 +182,5 @@ impl KeepAlives {
 
 /// The maximum number of uncommitted keep-alives tracked per session or lease.
 const SENT_MAX: usize = 32;
+/// Keeps the next copy of a keep-alive out of the current tick, however short the TTL is.
+const RESEND_DELAY_MIN: Duration = Duration::from_millis(1);

@@ -10,6 +10,7 @@
     reason = "some of these tests use real time, threads and sockets"
 )]
 
+mod distance;
 mod embedding;
 mod fixture;
 mod followers;

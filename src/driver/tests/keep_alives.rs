@@ -1,0 +1,129 @@
+//! A keep-alive that is refused or lost is repeated long before the next regular one.
+
+use super::*;
+use crate::{
+    Identities, Secret,
+    client::{GatewayAnswer, GatewayEvent, GatewayRequest, Lease},
+    store::MemoryStore,
+};
+
+const TTL: Duration = Duration::from_secs(3);
+const STEP: Duration = Duration::from_millis(10);
+/// The least guarantee that may be left. After a dropped keep-alive, less than a third is.
+const LEFT_MIN: Duration = Duration::from_millis(1_100);
+
+/// Returns a session and a lease of it whose keep-alives are due in the same tick, or nearly so.
+fn leased(trio: &mut Trio, n: u64) -> Lease {
+    let session = trio.session(n);
+    trio.wait(session.grant_lease(TTL)).expect("granted")
+}
+
+/// Runs the hosts for `time`, and asserts that the lease and its session are renewed in time.
+fn run_renewed(trio: &mut Trio, lease: &Lease, time: Duration) {
+    let client = lease.session().client();
+    let end = client.now() + time;
+    while client.now() < end {
+        trio.step();
+        let left = lease.until().saturating_sub(client.now());
+        assert!(left > LEFT_MIN, "{left:?} are left at {:?}", client.now());
+    }
+}
+
+#[test]
+fn a_keep_alive_that_is_due_when_a_commit_stalls_follows_the_stall() {
+    let now = Arc::new(Mutex::new(Duration::ZERO));
+    let config = Config::founding(ClusterId::named("stall"), id(1), [id(1)])
+        .found_at_once(true)
+        .tick_interval(STEP)
+        .renewal_interval(10 * STEP);
+    let clock = Arc::clone(&now);
+    let host = Host::manual(config.build().expect("valid"), MemoryStore::new()).expect("it opens");
+    let mut host = host.simulated(Clock::new(move || *clock.lock().unwrap()), || [7; 16]);
+    let mut writer = host.simulated_writer().expect("it has a store");
+    let client = host.client();
+    let mut step = |is_stalled: bool| {
+        *now.lock().unwrap() += STEP;
+        for _ in 0..4 {
+            host.turn(Now { mono: client.now(), wall_ms: 7 });
+            if !is_stalled {
+                writer.work();
+                writer.publish_results();
+            }
+        }
+        host.node().is_blocked()
+    };
+    let opening = client.open_session(TTL);
+    (0..30).for_each(|_| assert!(!step(false) || !opening.is_done()));
+    let session = opening.wait().expect("opened");
+    let granting = session.grant_lease(TTL);
+    step(false);
+    let lease = granting.wait().expect("granted");
+    // The stalls repeat after 101 ticks and the keep-alives after 100, so each phase occurs.
+    for _ in 0..110 {
+        drop(client.set(&Path::root(), "", None));
+        for tick in 0..101 {
+            let is_paused = step(tick < 13);
+            assert!(is_paused || tick != 12, "the stall must pause the member");
+            let left = lease.until().saturating_sub(client.now());
+            assert!(left > LEFT_MIN, "{left:?} are left at {:?}", client.now());
+        }
+    }
+}
+
+#[test]
+fn a_refused_keep_alive_is_repeated() {
+    let mut trio = Trio::new();
+    let lease = leased(&mut trio, 1);
+    run_renewed(&mut trio, &lease, TTL / 3 - 10 * STEP);
+    trio.hosts[0].as_mut().unwrap().node_mut().forced_refusal = Some(SubmitError::Quarantined);
+    run_renewed(&mut trio, &lease, 20 * STEP);
+    trio.hosts[0].as_mut().unwrap().node_mut().forced_refusal = None;
+    run_renewed(&mut trio, &lease, TTL);
+}
+
+#[test]
+fn a_keep_alive_that_is_lost_on_its_way_to_the_leader_is_repeated() {
+    let mut trio = Trio::new();
+    let leader = trio.leader();
+    let follower = leader % 3 + 1;
+    let lease = leased(&mut trio, follower);
+    run_renewed(&mut trio, &lease, TTL / 3 - 10 * STEP);
+    trio.board.cut_one_way(id(follower), id(leader));
+    run_renewed(&mut trio, &lease, 20 * STEP);
+    trio.board.heal();
+    run_renewed(&mut trio, &lease, TTL);
+    assert_eq!(trio.leader(), leader, "a new leader would have been sent it anyway");
+}
+
+#[test]
+fn a_refused_keep_alive_of_a_gateway_client_is_repeated_until_it_is_accepted() {
+    let mut trio = Trio::new();
+    let gateway = trio.client(1).gateway(|| {});
+    let open = GatewayRequest::Open {
+        secret: Secret::from_bytes([1; 16]),
+        ttl: TTL,
+        identities: Identities::none(),
+        seen: Zxid::ZERO,
+    };
+    gateway.send(vec![(7, open)]);
+    trio.run(10 * STEP);
+    trio.hosts[0].as_mut().unwrap().node_mut().forced_refusal = Some(SubmitError::Quarantined);
+    gateway.send(vec![(7, GatewayRequest::KeepAlive)]);
+    trio.run(10 * STEP);
+    trio.hosts[0].as_mut().unwrap().node_mut().forced_refusal = None;
+    trio.run(2 * TTL);
+    let mut events = Vec::new();
+    gateway.take(&mut events);
+    events.retain(|event| matches!(event, GatewayEvent::Guest(..)));
+    assert!(
+        matches!(
+            events[..],
+            [
+                GatewayEvent::Guest(7, GatewayAnswer::Session(Ok(_))),
+                GatewayEvent::Guest(7, GatewayAnswer::Renewed(_)),
+                GatewayEvent::Guest(7, GatewayAnswer::Over(Detach::Expired)),
+            ]
+        ),
+        "{events:?}"
+    );
+}

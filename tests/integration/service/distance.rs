@@ -1,0 +1,92 @@
+//! Leases and jobs on long round trips and slow disks (docs/design/sessions.md, "The margin for an
+//! election").
+
+use std::{
+    future::ready,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use quorate::{client::LeaseState, service::Schedule};
+
+use super::fixture::{Access, SECOND, Sim, concurrently};
+
+#[derive(Clone, Copy, Debug)]
+struct Latency {
+    round_trip: Duration,
+    commit: Duration,
+}
+
+const WORST: Latency = Latency::of_ms(300, 300);
+const LATENCIES: [Latency; 4] =
+    [Latency::of_ms(0, 0), Latency::of_ms(300, 0), Latency::of_ms(0, 300), WORST];
+
+impl Latency {
+    const fn of_ms(round_trip: u64, commit: u64) -> Self {
+        Self {
+            round_trip: Duration::from_millis(round_trip),
+            commit: Duration::from_millis(commit),
+        }
+    }
+
+    /// Starts a cluster whose disks are always busy.
+    fn start(self, seed: u64) -> Sim {
+        let mut sim = Sim::built(Access::Member, |builder| {
+            let builder = builder.seed(seed).disk_thread(true).commit_latency(self.commit);
+            builder.round_trips(move |_, _| self.round_trip)
+        });
+        sim.cluster.set_load(10);
+        sim
+    }
+}
+
+/// Holds a lock on a follower while `disturb` runs, and asserts that it is never suspended.
+fn assert_held(mut sim: Sim, ttl: Duration, disturb: impl FnOnce(&mut Sim)) {
+    let service = sim.service_with_ttl(sim.local, ttl);
+    let (term, job) = sim.hold(&service, "/lock");
+    disturb(&mut sim);
+    sim.run_for(ttl + SECOND);
+    assert!(matches!(term.state(), LeaseState::Held { .. }) && !job.is_finished(), "{ttl:?}");
+}
+
+#[test]
+fn the_shortest_ttl_for_a_steady_leader_keeps_its_job() {
+    concurrently(LATENCIES, |latency| {
+        let ttl = SECOND + 4 * latency.round_trip + 6 * latency.commit;
+        assert_held(latency.start(1), ttl.max(2 * SECOND), |sim| sim.run_for(10 * SECOND));
+    });
+}
+
+#[test]
+fn the_shortest_ttl_for_an_election_keeps_its_job() {
+    concurrently(LATENCIES, |latency| {
+        let ttl = 27 * SECOND / 10 + 10 * latency.round_trip + 11 * latency.commit;
+        assert!(ttl < quorate::Service::TTL);
+        // The leader falls silent at different points between two keep-alives.
+        for phase in 0..PHASES {
+            assert_held(latency.start(phase.into()), ttl, |sim| {
+                sim.run_for(ttl / 3 * phase / PHASES);
+                let leader = sim.cluster.leader().unwrap();
+                sim.cluster.pause(leader, 60 * SECOND);
+            });
+        }
+    });
+}
+
+#[test]
+fn a_schedule_skips_no_run_because_recording_it_is_slow() {
+    let mut sim = WORST.start(1);
+    let service = sim.service(sim.local);
+    let runs = Arc::new(Mutex::new(Vec::new()));
+    let recorded = Arc::clone(&runs);
+    let schedule = Schedule::every(3 * SECOND).at_most_once().max_delay(Duration::ZERO);
+    let _task = sim.spawn(service.schedule("/schedule", schedule, move |due, _| {
+        recorded.lock().unwrap().push(due);
+        ready(())
+    }));
+    sim.run_until(|| runs.lock().unwrap().len() == 6);
+    let runs = runs.lock().unwrap();
+    assert!(runs.windows(2).all(|pair| pair[0] + 3 * SECOND == pair[1]), "{runs:?}");
+}
+
+const PHASES: u32 = 4;
