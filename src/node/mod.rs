@@ -187,9 +187,10 @@ impl Node {
             return Ok(());
         }
         self.consensus.missed_ticks(self.clock.missed_ticks(now, self.config.tick_interval));
+        let previous = self.clock.now.mono;
         let passed_us = self.clock.advance(now, self.config.tick_interval);
         self.clock.last_index = self.consensus.last_index();
-        self.freshness.tick(self.clock.now.mono, self.consensus.commit(), self.clock.last_index);
+        self.tick_freshness(previous);
         self.drain.is_due = true;
         self.warn_of_stalled_write();
         self.refusals.told.clear();

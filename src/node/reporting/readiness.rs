@@ -4,7 +4,7 @@
 //! leader, with a read round: once it has applied the index in the response, its tree has all that
 //! was committed when the round began.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{collections::VecDeque, mem, time::Duration};
 
 use thiserror::Error;
 
@@ -127,6 +127,21 @@ impl Node {
         facts.check().is_ok()
     }
 
+    /// Updates the evidence at a tick. `previous` is the time of the tick before.
+    pub(in crate::node) fn tick_freshness(&mut self, previous: Duration) {
+        let commit = self.consensus.commit();
+        let has_advanced = mem::replace(&mut self.freshness.commit, commit) < commit;
+        if has_advanced && self.consensus.committed_in_term() {
+            // A quorum has followed this leader since then.
+            self.freshness.confirmed(commit, previous);
+        }
+        // Only a standstill counts against readiness, so a backlog of writes does not.
+        let is_moving = has_advanced || commit == self.consensus.last_index();
+        if is_moving || self.freshness.committed_at.is_none() {
+            self.freshness.committed_at = Some(self.clock.now.mono);
+        }
+    }
+
     pub(in crate::node) fn lag(&self) -> Option<Lag> {
         let lag = self.freshness.lag(self.clock.now.mono, self.log.applied);
         lag.filter(|_| !Mutant::ReadyWhileBehind.active())
@@ -171,7 +186,11 @@ impl Freshness {
         if self.awaited.back().is_none_or(|&(_, last)| last < began) {
             self.awaited.push_back((index, began));
         }
-        while self.awaited.front().is_some_and(|&(_, first)| began - first > self.limit) {
+        while self
+            .awaited
+            .front()
+            .is_some_and(|&(_, first)| began.saturating_sub(first) > self.limit)
+        {
             self.awaited.pop_front();
         }
     }
@@ -182,15 +201,6 @@ impl Freshness {
             self.current_at = Some(began);
             self.awaited.pop_front();
         }
-    }
-
-    /// Records the state of the log at a tick. Only a standstill counts against readiness, so a
-    /// backlog of writes does not.
-    pub(in crate::node) fn tick(&mut self, now: Duration, commit: u64, last_index: u64) {
-        if commit > self.commit || commit == last_index || self.committed_at.is_none() {
-            self.committed_at = Some(now);
-        }
-        self.commit = commit;
     }
 
     /// Returns `true` if the member is not known to be current, or soon will not be.

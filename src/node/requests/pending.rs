@@ -46,6 +46,10 @@ pub(crate) struct PendingCommands {
     outbox: Vec<CommandKey>,
     /// The tickets of sessionless commands whose frames must be retransmitted.
     retransmits: BTreeSet<u64>,
+    /// The highest frame from which a sessionless command was answered.
+    answered_frame: u64,
+    /// The tick of the last such answer.
+    answered_tick: u64,
     pub(in crate::node) keep_alives: KeepAlives,
     /// The last ticket issued.
     last_ticket: u64,
@@ -270,6 +274,12 @@ impl PendingCommands {
 
     /// Removes and returns a sessionless command.
     pub(crate) fn take_plain(&mut self, ticket: u64) -> Option<PlainCommand> {
+        let plain = self.remove_plain(ticket)?;
+        self.note_answer(plain.sent);
+        Some(plain)
+    }
+
+    fn remove_plain(&mut self, ticket: u64) -> Option<PlainCommand> {
         let plain = self.plain.remove(&ticket)?;
         self.count -= 1;
         self.bytes -= plain.command.len();
@@ -333,7 +343,7 @@ impl PendingCommands {
     }
 
     fn fail_plain(&mut self, ticket: u64, error: RequestError, zxid: Zxid, out: &mut Vec<Output>) {
-        let Some(plain) = self.take_plain(ticket) else {
+        let Some(plain) = self.remove_plain(ticket) else {
             return;
         };
         let ticket = plain.ticket;

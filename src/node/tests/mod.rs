@@ -19,6 +19,7 @@ mod leases;
 mod limits;
 mod members;
 mod mistakes;
+mod readiness;
 mod reads;
 mod reaping;
 mod releases;

@@ -231,3 +231,33 @@ fn rule_11_a_lost_offer_and_a_lost_answer_cost_an_election_timeout_each() {
     cluster.run(35);
     assert!(cluster.exists(lagging, "/missed-99"), "{:?}", cluster.nodes[&lagging].status());
 }
+
+/// Delivers the frames in flight in reverse order, and lets a tick pass before their responses.
+fn exchange_in_reverse(cluster: &mut Cluster) {
+    for (from, to, bytes) in std::mem::take(&mut cluster.network).into_iter().rev() {
+        let _ = cluster.node(to).step(from, bytes);
+        cluster.drain(to);
+    }
+    cluster.now += TICK;
+    cluster.tick_all();
+}
+
+#[test]
+fn rule_11_chunks_and_pulls_that_overtake_each_other_are_not_sent_again() {
+    let mut cluster = cluster();
+    let (_, lagging) = lagging(&mut cluster);
+    cluster.record = true;
+    cluster.start(lagging);
+    for _ in 0..100 {
+        exchange_in_reverse(&mut cluster);
+    }
+    assert!(cluster.exists(lagging, "/missed-99"));
+    let frames = cluster.sent.iter().map(|bytes| Frame::decode(bytes, usize::MAX).expect("ours"));
+    let offsets: Vec<u64> = frames
+        .filter_map(|frame| match frame.body {
+            Body::SnapshotChunk(chunk) => Some(chunk.offset),
+            _ => None,
+        })
+        .collect();
+    assert!(offsets.len() > 5 && offsets.is_sorted_by(|one, next| one < next), "{offsets:?}");
+}

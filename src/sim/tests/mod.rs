@@ -1,5 +1,6 @@
 //! Tests of the simulator itself: determinism, detection of violations, and past findings.
 
+mod distance;
 mod failover;
 mod faults;
 #[cfg(feature = "tcp")]

@@ -126,6 +126,14 @@ impl PendingCommands {
         }
     }
 
+    /// Records that a sessionless command has been answered.
+    pub(super) fn note_answer(&mut self, sent: Option<Sent>) {
+        if let Some(sent) = sent {
+            self.answered_frame = self.answered_frame.max(sent.frame);
+            self.answered_tick = self.tick;
+        }
+    }
+
     /// Schedules a resend of all unanswered commands, which the leader may have rejected or never
     /// received.
     pub(crate) fn resend_all(&mut self) {
@@ -164,7 +172,13 @@ impl PendingCommands {
                 self.resend.insert(*session);
             }
         }
-        let is_overdue = |sent: Sent| is_due(tick, resend_ticks, (sent.tick, sent.repeats));
+        let is_overdue = |sent: Sent| {
+            // While earlier frames are being answered, this one is probably queued behind them, and
+            // a copy would only lengthen the queue.
+            let is_queued = sent.frame >= self.answered_frame;
+            let since = if is_queued { sent.tick.max(self.answered_tick) } else { sent.tick };
+            is_due(tick, resend_ticks, (since, sent.repeats))
+        };
         let repeated = self.plain.iter().filter(|(_, it)| it.sent.is_some_and(is_overdue));
         if !Mutant::PlainNotRepeated.active() {
             self.retransmits.extend(repeated.map(|(&ticket, _)| ticket));
@@ -286,6 +300,22 @@ mod tests {
         assert!(pending.take_retransmits(2).is_empty());
         pending.earlier_terms_ended(2);
         assert_eq!(pending.take_outbox(2, true).plain, [(0, 2), (1, 3)]);
+    }
+
+    #[test]
+    fn rule_9_a_backlog_that_moves_is_not_repeated_but_a_frame_that_it_has_skipped_is() {
+        let (mut pending, _) = attached();
+        for ticket in 1..=30 {
+            pending.push_plain(Ticket(ticket), None, Bytes::new());
+            let outbox = pending.take_outbox(1, true);
+            pending.sent_in(ticket, &outbox.plain);
+        }
+        for ticket in (1..=30).filter(|&ticket| ticket != 28) {
+            tick(&mut pending, 2 * ticket);
+            let repeated: Vec<u64> = pending.take_retransmits(1).into_keys().collect();
+            assert_eq!(repeated, if ticket == 30 { vec![28] } else { Vec::new() }, "{ticket}");
+            pending.take_plain(ticket);
+        }
     }
 
     #[test]

@@ -1,0 +1,103 @@
+//! Tests of readiness (docs/design/requests.md, "Readiness").
+
+use super::*;
+use crate::wire::Body;
+
+/// The ticks after which a member that has fallen behind must have noticed.
+const LIMIT_TICKS: usize = 102;
+
+fn readiness(cluster: &Cluster, at: NodeId) -> Result<(), NotReady> {
+    cluster.nodes[&at].status().check_ready()
+}
+
+fn has_entries(frame: &Frame) -> bool {
+    matches!(&frame.body, Body::Raft(message) if !message.entries.is_empty())
+}
+
+#[test]
+fn idle_members_stay_ready_with_one_round_of_the_leader_per_second() {
+    let mut cluster = Cluster::elected(5);
+    let leader = cluster.leader().expect("elected");
+    cluster.record = true;
+    for _ in 0..200 {
+        cluster.run(1);
+        assert!((1..=5).all(|member| readiness(&cluster, id(member)).is_ok()));
+    }
+    let frames = cluster.sent.iter().map(|bytes| Frame::decode(bytes, usize::MAX).expect("ours"));
+    let contexts =
+        frames.filter(|frame| frame.from == leader).filter_map(|frame| match frame.body {
+            Body::Raft(message) if !message.context.is_empty() => Some(message.context),
+            _ => None,
+        });
+    let rounds = contexts.collect::<BTreeSet<_>>().len();
+    assert!((9..=11).contains(&rounds), "{rounds}");
+}
+
+#[test]
+fn a_member_that_gets_only_heartbeats_is_lagging() {
+    let mut cluster = Cluster::elected(3);
+    let leader = cluster.leader().expect("elected");
+    let at = follower(&cluster);
+    cluster.lose = Box::new(move |frame| frame.to == at && has_entries(frame));
+    cluster.write(leader, create("/missed")).expect("written");
+    cluster.run(LIMIT_TICKS);
+    assert!(matches!(readiness(&cluster, at), Err(NotReady::Lagging { entries: 1, .. })));
+    assert_eq!(readiness(&cluster, leader), Ok(()));
+
+    // A restart must not make it forget that.
+    cluster.restart(at);
+    for _ in 0..20 {
+        cluster.run(1);
+        assert!(readiness(&cluster, at).is_err());
+    }
+    cluster.lose = Box::new(|_| false);
+    cluster.run(3);
+    assert_eq!(readiness(&cluster, at), Ok(()));
+}
+
+#[test]
+fn a_member_that_cannot_send_is_not_ready() {
+    let mut cluster = Cluster::elected(3);
+    let at = follower(&cluster);
+    cluster.lose = Box::new(move |frame| frame.from == at);
+    cluster.run(LIMIT_TICKS);
+    assert!(matches!(readiness(&cluster, at), Err(NotReady::Unconfirmed { .. })));
+}
+
+#[test]
+fn a_leader_that_cannot_commit_is_not_ready() {
+    let mut cluster = Cluster::elected(3);
+    let leader = cluster.leader().expect("elected");
+    cluster.lose = Box::new(has_entries);
+    cluster.submit(leader, plain(create("/stuck")));
+    cluster.run(LIMIT_TICKS);
+    assert!(matches!(readiness(&cluster, leader), Err(NotReady::Unconfirmed { .. })));
+    cluster.lose = Box::new(|_| false);
+    cluster.run(3);
+    assert_eq!(readiness(&cluster, leader), Ok(()));
+}
+
+#[test]
+fn a_member_with_a_full_disk_is_not_ready() {
+    let mut cluster = Cluster::elected(3);
+    let at = follower(&cluster);
+    cluster.node(at).set_disk(DiskUse { is_full: true, ..DiskUse::default() });
+    assert_eq!(readiness(&cluster, at), Err(NotReady::DiskFull));
+    cluster.node(at).set_disk(DiskUse::default());
+    assert_eq!(readiness(&cluster, at), Ok(()));
+}
+
+#[test]
+fn a_remote_client_sees_the_same_readiness() {
+    let mut cluster = Cluster::elected(3);
+    let at = follower(&cluster);
+    cluster.lose = Box::new(move |frame| frame.from == at);
+    for is_ready in [true, false] {
+        let chunks = cluster.node(at).admin_request(crate::request::AdminRequest::Status);
+        let (piece, _) = chunks.expect("a status").take();
+        let status = Status::from_pieces(vec![piece]).expect("valid");
+        assert_eq!(status.check_ready(), readiness(&cluster, at));
+        assert_eq!(status.check_ready().is_ok(), is_ready);
+        cluster.run(LIMIT_TICKS);
+    }
+}
