@@ -37,10 +37,10 @@ impl Node {
         told.map(|(member, _)| *member).chain(own).collect()
     }
 
-    /// Warns when a write has taken an election timeout. A write that waits for space was already
+    /// Warns when a write has stalled. A write that waits for space was already
     /// reported by [`set_disk`](Self::set_disk).
     pub(in crate::node) fn warn_of_stalled_write(&self) {
-        let is_due = self.disk.waited(self.clock.tick) == u64::from(self.config.election_ticks);
+        let is_due = self.disk.waited(self.clock.tick) == self.disk.stall_ticks();
         if is_due && !self.disk.is_out_of_space() {
             slog::warn!(
                 self.config.logger,

@@ -473,8 +473,9 @@ impl Node {
     }
 
     fn disk_hangs(&self) -> bool {
-        let ticks = u64::from(self.config.election_ticks);
-        let is_stalled = self.disk.blocked_for() >= self.config.election_timeout();
+        let ticks = self.disk.stall_ticks();
+        let limit = self.config.tick_interval.saturating_mul(ticks.try_into().unwrap_or(u32::MAX));
+        let is_stalled = self.disk.blocked_for() >= limit;
         is_stalled || self.disk.waited(self.clock.tick) >= ticks
     }
 

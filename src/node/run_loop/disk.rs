@@ -33,8 +33,9 @@ pub(in crate::node) struct Disk {
     pub(in crate::node) stages_at: u64,
     /// The member and boot whose tokens are valid.
     owner: (NodeId, Boot),
-    /// The number of ticks after which a write in flight blocks the node.
-    write_ticks_max: u64,
+    election_ticks: u64,
+    /// The ticks that the last commits took, newest first.
+    commit_ticks: VecDeque<u64>,
     /// The writes in flight. Invariant: oldest first, and only the last one can be a barrier.
     out: VecDeque<InFlightWrite>,
     /// A write held back until the next `Ready`, so that earlier outputs do not wait for it.
@@ -50,6 +51,8 @@ struct InFlightWrite {
     number: u64,
     /// The tick at which it was issued, or at which the write before it completed.
     tick: u64,
+    /// Whether it was issued behind another write, and so may share its fsync.
+    was_queued: bool,
     /// The size of its entries.
     bytes: usize,
     effects: Effects,
@@ -60,7 +63,7 @@ struct InFlightWrite {
 pub(in crate::node) struct Effects {
     /// The node accepts no input until the write is durable.
     pub(in crate::node) barrier: bool,
-    /// The write extends this member's own snapshot, which does not block the node.
+    /// The write extends or installs this member's own snapshot, which does not block the node.
     pub(in crate::node) own_snapshot: bool,
     /// Raft must be notified once the write is durable.
     pub(in crate::node) raft: bool,
@@ -71,13 +74,14 @@ pub(in crate::node) struct Effects {
 }
 
 impl Disk {
-    pub(in crate::node) fn new(owner: (NodeId, Boot), write_ticks_max: u32, next: Write) -> Self {
+    pub(in crate::node) fn new(owner: (NodeId, Boot), election_ticks: u32, next: Write) -> Self {
         Self {
             next,
             usage: DiskUse::default(),
             stages_at: 0,
             owner,
-            write_ticks_max: write_ticks_max.into(),
+            election_ticks: election_ticks.into(),
+            commit_ticks: VecDeque::new(),
             out: VecDeque::new(),
             held: None,
             last_number: 0,
@@ -108,7 +112,8 @@ impl Disk {
         self.last_number += 1;
         let number = self.last_number;
         let bytes = write.entries.iter().map(|entry| entry.data.len()).sum();
-        self.out.push_back(InFlightWrite { number, tick, bytes, effects });
+        let was_queued = !self.out.is_empty();
+        self.out.push_back(InFlightWrite { number, tick, was_queued, bytes, effects });
         let (node, boot) = self.owner;
         Some((write, Token::new(node, boot, number, self.token_dropped.clone())))
     }
@@ -126,6 +131,14 @@ impl Disk {
             token.spend();
         }
         let oldest = if matches { self.out.pop_front() } else { None };
+        // The clock stands still during a barrier.
+        if let Some(done) = oldest.as_ref().filter(|done| done.bytes > 0 && !done.effects.barrier) {
+            let ticks = tick - done.tick;
+            if ticks > 0 || !done.was_queued {
+                self.commit_ticks.push_front(ticks);
+                self.commit_ticks.truncate(COMMITS_KEPT);
+            }
+        }
         if let Some(next) = self.out.front_mut().filter(|_| matches) {
             // Time in the queue does not show that the disk has stalled.
             next.tick = tick;
@@ -156,9 +169,25 @@ impl Disk {
 
     pub(in crate::node) fn is_blocked(&self, tick: u64) -> bool {
         let barrier = self.out.back().is_some_and(|out| out.effects.barrier);
-        barrier
-            || self.out.len() >= WRITES_IN_FLIGHT_MAX
-            || self.waited(tick) >= self.write_ticks_max
+        barrier || self.out.len() >= WRITES_IN_FLIGHT_MAX || self.is_stalled(tick)
+    }
+
+    fn is_stalled(&self, tick: u64) -> bool {
+        // The first comparison is the cheaper one, and this runs for every input.
+        let waited = self.waited(tick);
+        waited >= self.election_ticks && waited >= self.stall_ticks()
+    }
+
+    /// Returns the ticks after which a write counts as stalled, and blocks the node.
+    ///
+    /// A write that starts a segment or completes a snapshot needs several fsyncs, which is no
+    /// stall on a disk that is always slow. A disk whose commits take an election timeout gets no
+    /// such allowance, because its member should not lead.
+    pub(in crate::node) fn stall_ticks(&self) -> u64 {
+        let usual = self.commit_ticks.iter().min().copied().unwrap_or(0);
+        // However short a commit is, it may span a tick.
+        let allowance = if usual < self.election_ticks { usual.saturating_sub(1) } else { 0 };
+        self.election_ticks + SYNCS_PER_WRITE_MAX * allowance
     }
 
     /// Returns `true` if the disk is full and the log has no room left, so that writes wait.
@@ -223,5 +252,9 @@ const RESERVED_LOG_BYTES: u64 = 16 << 10;
 /// The maximum number of writes in flight. A leader stops proposing long before it is reached,
 /// and by default sends a follower with a slow disk fewer messages than this.
 const WRITES_IN_FLIGHT_MAX: usize = 2_048;
+/// The number of commits whose fastest counts as the usual time for one fsync.
+const COMMITS_KEPT: usize = 8;
+/// The fsyncs of a write that installs a snapshot and starts a segment.
+const SYNCS_PER_WRITE_MAX: u64 = 8;
 /// The number of writes in flight at which a leader stops proposing.
 const PROPOSALS_AHEAD: usize = 2;

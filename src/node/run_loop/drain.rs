@@ -213,11 +213,11 @@ impl Node {
     /// Returns `true` if the node accepts no input and produces no output until a write is durable.
     ///
     /// A limited number of writes may be in flight without blocking the node, if they contain only
-    /// log entries or bytes of its own snapshot. Any other write blocks it: a term, a vote, a
-    /// received snapshot, the installation of a snapshot, or the local record.
+    /// log entries or its own snapshot. Any other write blocks it: a term, a vote, a received
+    /// snapshot or its installation, or the local record.
     ///
-    /// A write that has taken an election timeout also blocks the node, because a member with such
-    /// a slow disk should not be the leader.
+    /// A write that has taken an election timeout also blocks the node, because a member with a
+    /// stalled disk should not be the leader. A disk that is always slow gets more time.
     pub fn is_blocked(&self) -> bool {
         self.disk.is_blocked(self.clock.tick)
     }
@@ -282,8 +282,7 @@ impl Node {
         let record = self.identity.take_record();
         let local_record = record.is_some();
         write.local = record.or(write.local);
-        let writes_local = self.transfers.local.is_some() && !write.snapshot.is_empty();
-        let own_snapshot = writes_local && write.only_stages();
+        let own_snapshot = self.transfers.incoming.is_none() && write.only_takes_snapshot();
         let barrier = !(write.is_empty() || own_snapshot);
         let (raft_waits, install) = (raft.is_some(), None);
         let mut effects =

@@ -95,6 +95,16 @@ impl Write {
         self.local.is_none() && self.compact_to.is_none() && self.snapshot.iter().all(stages)
     }
 
+    /// Returns `true` if the write has steps of a snapshot that the log already covers, and nothing
+    /// on which a message could depend.
+    pub(in crate::node) fn only_takes_snapshot(&self) -> bool {
+        let keeps_log = |step: &SnapshotWrite| {
+            !matches!(step, SnapshotWrite::Install { reset_log: true, .. } | SnapshotWrite::Discard)
+        };
+        let has_state = self.local.is_some() || self.hard_state.is_some();
+        !has_state && !self.snapshot.is_empty() && self.snapshot.iter().all(keeps_log)
+    }
+
     /// Returns `true` if [`append`](Self::append) may merge `next` into this write.
     ///
     /// Both writes must consist of entries and an optional hard state, the entries must be

@@ -167,7 +167,8 @@ fn rule_5_bytes_of_its_own_snapshot_delay_nothing() {
             break last;
         }
     };
-    assert!(node.is_blocked() && write.compact_to.is_some(), "the log is cut for it");
+    assert!(write.compact_to.is_some(), "the log is cut for it");
+    assert!(!node.is_blocked(), "heartbeats continue during its several fsyncs");
     disk.persist(&write);
     node.confirm_and_take(token).expect("its own token");
     assert!(disk.snapshot.is_some());

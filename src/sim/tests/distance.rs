@@ -143,10 +143,13 @@ fn a_distant_learner_under_load_is_synced_and_promoted() {
 
 #[test]
 fn slow_disks_under_load_leave_all_members_ready_and_allow_a_transfer() {
+    // The log starts several segments, and each member takes a snapshot.
+    let limits = Limits { snapshot_log_bytes: 30_000, ..Limits::default() };
+    let builder = apart(300 * MILLISECOND).commit_latency(300 * MILLISECOND);
     let (mut cluster, leader, follower) =
-        ready(apart(300 * MILLISECOND).commit_latency(300 * MILLISECOND));
+        ready(builder.config(move |config| config.limits(limits.clone())));
     cluster.set_load(100);
-    for _ in 0..100 {
+    for _ in 0..200 {
         cluster.run_for(70 * MILLISECOND).expect("nothing breaks");
         for node in cluster.nodes() {
             assert_eq!(readiness(&cluster, node), Ok(()), "at {:?}", cluster.now());
