@@ -70,6 +70,8 @@ pub(crate) struct Arrivals {
     pub(crate) frames: VecDeque<(NodeId, Bytes)>,
     /// The peers whose connections have closed after their last frame.
     pub(crate) disconnected: Vec<NodeId>,
+    /// The peers from which a part of a slow frame has arrived.
+    pub(crate) sending: Vec<NodeId>,
     /// Each call with its arrival time, as of the host's last clock reading.
     pub(crate) calls: VecDeque<(Duration, Call)>,
 }
@@ -147,6 +149,17 @@ impl Mailbox {
         if state.closed.is_none() && peers.len() < MEMBERS_MAX && !peers.contains(&peer) {
             state.arrivals.disconnected.push(peer);
             self.wake(state);
+        }
+    }
+
+    /// Records that `peer` is in the middle of a frame that takes long to arrive.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn partial_frame(&self, peer: NodeId) {
+        let mut state = self.state.lock();
+        let peers = &state.arrivals.sending;
+        // The host takes this with its next turn, which is at the latest the one of its next tick.
+        if state.closed.is_none() && peers.len() < MEMBERS_MAX && !peers.contains(&peer) {
+            state.arrivals.sending.push(peer);
         }
     }
 

@@ -4,6 +4,8 @@
 //! raft limits a vote, a leader's first quorum check and a leadership transfer to an election
 //! timeout, which is replicated and so cannot be raised locally. This holds raft's timer instead.
 
+use crate::id::NodeId;
+
 use super::{Consensus, Role};
 
 /// The ticks for which raft's election timer stays at zero.
@@ -26,6 +28,20 @@ impl Grace {
 }
 
 impl Consensus {
+    /// Counts `peer` as alive although no Raft message of it has arrived, because those wait behind
+    /// a large frame.
+    pub(crate) fn note_alive(&mut self, peer: NodeId) {
+        if self.is_blocked() {
+            return;
+        }
+        if self.leader() == Some(peer) {
+            self.raw.raft.election_elapsed = 0;
+        } else if let Some(progress) = self.raw.raft.mut_prs().get_mut(peer.as_u64()) {
+            // Only a leader uses this, and it starts its term afresh.
+            progress.recent_active = true;
+        }
+    }
+
     /// Holds the timer back for the tick that raft has just counted.
     pub(super) fn tick_grace(&mut self) {
         if let Some(ticks_left) = self.grace.ticks_left.checked_sub(1) {

@@ -467,6 +467,7 @@ impl Host {
         if self.arrivals.frames.is_empty() && self.arrivals.calls.is_empty() {
             self.shared.mailbox.take(&mut self.arrivals);
         }
+        self.arrivals.sending.drain(..).for_each(|peer| self.node.partial_frame(peer));
         let frames = self.arrivals.frames.len().min(FRAMES_PER_TURN);
         for (from, bytes) in self.arrivals.frames.drain(..frames) {
             // The node counts and logs the frames that it rejects.

@@ -215,6 +215,12 @@ impl Inbox {
         self.mailbox.disconnected(peer);
     }
 
+    /// Reports that `peer` is in the middle of a frame that takes long to arrive.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn partial_frame(&self, peer: NodeId) {
+        self.mailbox.partial_frame(peer);
+    }
+
     /// Delivers events from the connections of remote clients.
     #[cfg(feature = "tcp")]
     pub(crate) fn connection_events(

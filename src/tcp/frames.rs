@@ -52,6 +52,11 @@ impl FrameReader {
         Ok(Some(frame))
     }
 
+    /// Returns `true` if bytes have been read that [`next`](Self::next) has not returned.
+    pub(super) fn has_remainder(&self) -> bool {
+        self.filled > 0
+    }
+
     fn length(&self) -> Result<Option<usize>, StreamFault> {
         if self.filled < PREFIX_BYTES {
             return Ok(None);

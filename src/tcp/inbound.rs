@@ -63,6 +63,8 @@ struct PeerConnection {
     from: NodeId,
     reader: FrameReader,
     last_received: Duration,
+    /// The time at which the inbox was last given a frame, or told of a partial one.
+    last_reported: Duration,
     /// The time at which the peer was last sent a sign of life.
     last_signed: Duration,
     /// The frames to return on this connection. `None` if the peer accepts none.
@@ -235,6 +237,7 @@ impl Inbound {
                 from,
                 reader: FrameReader::new(options.frame_bytes_max),
                 last_received: now,
+                last_reported: now,
                 last_signed: now,
                 answers: hello.hears.then(Answers::default),
                 out: welcome,
@@ -338,6 +341,12 @@ impl PeerConnection {
             if count > 0 {
                 let taken = local.inbox.deliver_all(self.from, frames);
                 status.undelivered_frames += (count - taken) as u64;
+                self.last_reported = now;
+            } else if self.reader.has_remainder()
+                && now.saturating_sub(self.last_reported) >= PARTIAL_FRAME_INTERVAL
+            {
+                local.inbox.partial_frame(self.from);
+                self.last_reported = now;
             }
             ended?;
         }
@@ -399,3 +408,6 @@ const ANSWERS_BYTES_MAX: usize = 48 << 10;
 const OUT_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of blocks read from one member in a turn.
 const READS_PER_TURN: usize = 16;
+/// The interval at which a frame that is still arriving is reported in place of the heartbeats
+/// behind it. It is that of the default heartbeats.
+const PARTIAL_FRAME_INTERVAL: Duration = Duration::from_millis(100);

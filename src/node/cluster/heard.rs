@@ -37,6 +37,22 @@ impl PeerActivity {
 }
 
 impl Node {
+    /// Reports that `peer` is in the middle of a frame that takes long to arrive
+    /// (docs/design/elections.md, "Large frames").
+    #[cfg(feature = "driver")]
+    pub(crate) fn partial_frame(&mut self, peer: NodeId) {
+        if self.is_out() || !self.heard.last.contains_key(&peer) {
+            return;
+        }
+        self.heard.note(peer, self.clock.tick);
+        self.consensus.note_alive(peer);
+        if self.following.leader == Some(peer) {
+            // There is no heartbeat to answer, so a read round tells the leader that it is heard.
+            self.drain.is_due = true;
+            self.reads.rounds.repeat();
+        }
+    }
+
     /// Returns `true` if `member` is this member or has sent a frame within an election timeout.
     pub(in crate::node) fn hears(&self, member: NodeId) -> bool {
         let ticks = u64::from(self.config.election_ticks);

@@ -324,6 +324,7 @@ impl Node {
             }
             Body::ReadIndex { context, is_deferrable } => {
                 if self.leadership.is_some() {
+                    self.consensus.note_alive(from);
                     self.reads.rounds.push_remote(from, RoundRequest { context, is_deferrable });
                 }
             }

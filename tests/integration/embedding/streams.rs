@@ -2,12 +2,13 @@
 
 use std::{
     collections::BTreeMap,
-    io,
+    io::{self, Read as _, Write as _},
     net::Shutdown,
     os::unix::net::UnixStream,
     path::Path,
     sync::{Arc, Mutex},
     thread,
+    time::Duration,
 };
 
 use quorate::{
@@ -19,31 +20,45 @@ use testkit::wait;
 
 /// The members by their names, which no resolver knows.
 #[derive(Clone, Default)]
-struct Overlay(Arc<Mutex<BTreeMap<String, Streams>>>);
+struct Overlay {
+    members: Arc<Mutex<BTreeMap<String, Streams>>>,
+    /// The time that each byte occupies a connection.
+    byte_time: Duration,
+}
 
 impl Overlay {
     fn streams(&self) -> Streams {
         let overlay = self.clone();
         Streams::new(move |address, socket| {
-            let peer = overlay.0.lock().unwrap().get(&address).cloned();
+            let peer = overlay.members.lock().unwrap().get(&address).cloned();
             if let Some(Ok(accepted)) = peer.map(|it| it.accept(None)) {
-                forward(socket.try_clone().unwrap(), accepted.try_clone().unwrap());
-                forward(accepted, socket);
+                forward(
+                    socket.try_clone().unwrap(),
+                    accepted.try_clone().unwrap(),
+                    overlay.byte_time,
+                );
+                forward(accepted, socket, overlay.byte_time);
             }
         })
     }
 
     fn member(&self, name: &str, data: &Path) -> Builder {
         let (address, streams) = (format!("{name}.invalid:1"), self.streams());
-        self.0.lock().unwrap().insert(address.clone(), streams.clone());
+        self.members.lock().unwrap().insert(address.clone(), streams.clone());
         let builder = Member::builder("overlay").data(data).advertise(address).streams(streams);
         builder.founders(["a.invalid:1", "b.invalid:1", "c.invalid:1"]).secret(secret(1))
     }
 }
 
-fn forward(mut from: UnixStream, mut to: UnixStream) {
+fn forward(mut from: UnixStream, mut to: UnixStream, byte_time: Duration) {
     thread::spawn(move || {
-        let _ = io::copy(&mut from, &mut to);
+        let mut block = [0; 8 << 10];
+        while let Ok(count @ 1..) = from.read(&mut block) {
+            thread::sleep(byte_time * count as u32);
+            if to.write_all(&block[..count]).is_err() {
+                break;
+            }
+        }
         let _ = to.shutdown(Shutdown::Both);
     });
 }
@@ -79,6 +94,21 @@ fn members_discover_authenticate_heal_and_serve_remote_clients() {
         let members = b.client().status().wait().unwrap().members;
         let id = newcomers[0].client().status().wait().unwrap().id;
         members.len() == 4 && members.get(&id).is_some_and(|it| it.voter)
+    });
+}
+
+#[test]
+fn a_frame_that_takes_four_election_timeouts_does_not_depose_the_leader() {
+    let overlay = Overlay { byte_time: Duration::from_micros(2), ..Overlay::default() };
+    let dir = tempfile::tempdir().unwrap();
+    let start = |name| overlay.member(name, &dir.path().join(name)).found_at_once(true).start();
+    let members = ["a", "b", "c"].map(|name| start(name).unwrap());
+    let term = || members[0].client().status().wait().unwrap().term;
+    // A busy machine can cause an election too, so one success is enough.
+    wait::until("a large write within one term", || {
+        wait::until_ok("a small write", || members[0].put("/value", "").wait());
+        let before = term();
+        members[0].put("/value", vec![1; 1_000_000]).wait().is_ok() && term() == before
     });
 }
 
