@@ -30,10 +30,12 @@ impl Health {
         let troubles = current.as_ref().ok().or(local.as_ref()).map(status::troubles);
         let troubles = troubles.unwrap_or_default();
         let leader = current.as_ref().ok().and_then(|status| status.leader);
+        let is_ready = current.as_ref().is_ok_and(|status| status.check_ready().is_ok());
         if cluster.json {
             let line = json!({
                 "healthy": leader.is_some(),
                 "leader": leader.map(NodeId::as_u64),
+                "ready": is_ready,
                 "troubles": troubles,
             });
             // A closed pipe must not turn a failure into a success.

@@ -10,7 +10,7 @@ use clap::Args;
 use quorate::{
     NodeId, Path,
     client::Client,
-    node::{self, Consistency},
+    node::{self, Consistency, NotReady},
 };
 use serde_json::json;
 
@@ -118,6 +118,11 @@ pub(crate) fn troubles(status: &node::Status) -> Vec<String> {
     troubles.extend(status.waiting.as_ref().map(|it| it.to_string()));
     if status.leader.is_none() {
         troubles.push("no leader: nothing can be written".to_owned());
+    }
+    if let Err(cause @ (NotReady::Lagging { .. } | NotReady::Unconfirmed { .. })) =
+        status.check_ready()
+    {
+        troubles.push(cause.to_string());
     }
     let silent = status.peers.iter().filter(|(id, it)| {
         let is_member = status.members.contains_key(id);

@@ -9,11 +9,12 @@ use thiserror::Error;
 
 use super::{
     Member,
+    controller::Controller,
     stopping::{self, StopRequest},
 };
 use crate::{
     id::NodeId,
-    node::{Status, Waiting},
+    node::{NotReady, Status, Waiting},
 };
 
 /// The liveness and readiness of an instance. Each `Err` holds the reason as text;
@@ -24,7 +25,8 @@ use crate::{
 pub struct Health {
     /// For a liveness probe. If this fails, restart the process.
     pub alive: Result<(), String>,
-    /// For a readiness probe: the instance is a member, has caught up, and can reach the leader.
+    /// For a readiness probe: the instance can read and write now, and its tree is at most 5 s
+    /// behind the leader's. See [`Status::check_ready`].
     pub ready: Result<(), String>,
     /// Problems that need an operator but do not affect the probes, such as another cluster with
     /// the same name, or voters that differ from the founders. Each is also logged.
@@ -53,10 +55,10 @@ pub enum Unhealthy {
     /// An election is in progress.
     #[error("no leader is known: an election usually takes about a second")]
     NoLeader,
-    /// The instance has too many committed entries left to apply.
+    /// The instance's tree is too far behind the leader's.
     #[error("the instance is catching up, and is {entries} entries behind")]
     Lagging {
-        /// The number of those entries.
+        /// The number of entries that it is known to lack.
         entries: u64,
     },
     /// The instance hears the leader, but cannot send requests to it.
@@ -65,6 +67,9 @@ pub enum Unhealthy {
         /// The leader.
         leader: NodeId,
     },
+    /// The node is not ready for another reason, such as a full disk.
+    #[error(transparent)]
+    NotReady(NotReady),
 }
 
 impl Health {
@@ -108,7 +113,11 @@ impl Member {
     /// # }
     /// ```
     pub fn health(&self) -> Health {
-        let ready = self.status().and_then(|status| self.readiness(&status).map(|()| status.id));
+        let ready = self.status().and_then(|status| {
+            let peers = self.transport.status().peers;
+            let is_connected = |id| peers.iter().any(|peer| peer.peer == id && peer.connected);
+            readiness(&status, &self.controller.lock(), is_connected).map(|()| status.id)
+        });
         if let Ok(id) = ready {
             if !self.is_back.swap(true, Ordering::Relaxed) {
                 // The release continues if this gives up.
@@ -149,27 +158,29 @@ impl Member {
             Unhealthy::Stopped(self.waiting().unwrap_or_else(|| error.to_string()))
         })
     }
+}
 
-    fn readiness(&self, status: &Status) -> Result<(), Unhealthy> {
-        let outsider = Some(Waiting::Admission).filter(|_| !status.belongs);
-        if let Some(cause) = status.waiting.clone().or(outsider) {
-            let message = self.waiting().unwrap_or_else(|| self.controller.lock().describe(&cause));
-            return Err(Unhealthy::Waiting { cause, message });
+/// Applies the node's rule, and adds what only the instance knows: the addresses of the members,
+/// and whether the connection to the leader is open at this moment.
+pub(crate) fn readiness(
+    status: &Status,
+    controller: &Controller,
+    is_connected: impl Fn(NodeId) -> bool,
+) -> Result<(), Unhealthy> {
+    let unreachable = status.leader.filter(|leader| *leader != status.id && !is_connected(*leader));
+    Err(match (status.check_ready(), unreachable) {
+        (Ok(()), None) => return Ok(()),
+        (Err(NotReady::Waiting(cause)), _) => {
+            let message =
+                controller.waiting().map_or_else(|| controller.describe(&cause), str::to_owned);
+            Unhealthy::Waiting { cause, message }
         }
-        let leader = status.leader.ok_or(Unhealthy::NoLeader)?;
-        let entries = status.commit.saturating_sub(status.applied);
-        if entries > LAG_MAX {
-            return Err(Unhealthy::Lagging { entries });
-        }
-        let peers = self.transport.status().peers;
-        if leader != status.id && !peers.iter().any(|it| it.peer == leader && it.connected) {
-            return Err(Unhealthy::LeaderUnreachable { leader });
-        }
-        Ok(())
-    }
+        (Err(NotReady::NoLeader), _) => Unhealthy::NoLeader,
+        (_, Some(leader)) => Unhealthy::LeaderUnreachable { leader },
+        (Err(NotReady::Lagging { entries, .. }), None) => Unhealthy::Lagging { entries },
+        (Err(cause), None) => Unhealthy::NotReady(cause),
+    })
 }
 
 /// The time for which a probe waits for the status of its own node, which needs no disk or peer.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// The number of committed entries that a ready instance may still have to apply.
-const LAG_MAX: u64 = 1_000;

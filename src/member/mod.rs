@@ -72,6 +72,7 @@ pub use self::{
 pub(crate) use self::{
     controller::{Links, TransportAction},
     data_dir::DataDir,
+    health::readiness,
     instance::Instance,
     settings::Settings,
 };

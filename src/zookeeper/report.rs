@@ -14,7 +14,7 @@ use foldhash::fast::FixedState;
 use crate::{
     id::{LeaseId, SessionId},
     namespace::View,
-    node::{Role, Status},
+    node::{NotReady, Role, Status},
     op::LeaseStat,
     zookeeper::{
         client_socket::ClientSocket,
@@ -50,10 +50,21 @@ pub(super) fn serves(status: &Status) -> bool {
     status.leader.is_some() && status.ended.is_none() && status.waiting.is_none()
 }
 
-/// Returns the reason that the member is not serving, if known.
+/// Returns whether the member answers `word`, instead of reporting that it does not serve.
+///
+/// The words that scripts use as probes require readiness. The others help to find out why a member
+/// lags or has a full disk, so they do not.
+pub(super) fn answers(word: Word, status: &Status) -> bool {
+    match word {
+        Word::Isro | Word::Srvr | Word::Stat => status.check_ready().is_ok(),
+        _ => serves(status),
+    }
+}
+
+/// Returns the reason that the member is not serving, unless it only lacks a leader.
 pub(super) fn waits(status: &Status) -> Option<String> {
-    let ended = status.ended.as_ref().map(ToString::to_string);
-    ended.or_else(|| status.waiting.as_ref().map(ToString::to_string))
+    let cause = status.check_ready().err().filter(|cause| *cause != NotReady::NoLeader);
+    cause.map(|cause| cause.to_string())
 }
 
 /// Returns the response to a word that does not need the member's status.

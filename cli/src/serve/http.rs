@@ -68,7 +68,10 @@ impl Endpoints {
     pub(super) fn observe(&self, status: Option<&Status>) {
         // Without this, samples accumulate until the next scrape, which may never come.
         self.metrics.run_upkeep();
-        let observation = status.map(|it| Observation { at: Instant::now(), ready: readiness(it) });
+        let observation = status.map(|status| Observation {
+            at: Instant::now(),
+            ready: status.check_ready().map_err(|cause| cause.to_string()),
+        });
         *self.observation.lock().unwrap_or_else(PoisonError::into_inner) = observation;
     }
 
@@ -125,22 +128,16 @@ impl Endpoints {
 
     /// Returns the readiness. Fails if the member does not respond.
     fn health(&self) -> Result<Result<(), String>, String> {
-        match &*self.observation.lock().unwrap_or_else(PoisonError::into_inner) {
-            None => Ok(Err("the server is starting".to_owned())),
-            Some(it) if it.at.elapsed() > SILENCE_MAX => {
-                Err(format!("the member has not responded for {} s", it.at.elapsed().as_secs()))
-            }
-            Some(it) => Ok(it.ready.clone()),
+        let observation = self.observation.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(Observation { at, ready }) = &*observation else {
+            return Ok(Err("the server is starting".to_owned()));
+        };
+        let age = at.elapsed();
+        let silent = || format!("the member has not responded for {} s", age.as_secs());
+        if age > SILENCE_MAX {
+            return Err(silent());
         }
-    }
-}
-
-fn readiness(status: &Status) -> Result<(), String> {
-    match (&status.ended, &status.waiting, status.leader) {
-        (Some(why), ..) => Err(why.to_string()),
-        (_, Some(why), _) => Err(why.to_string()),
-        (.., None) => Err("there is no leader".to_owned()),
-        _ => Ok(()),
+        Ok(if age > READY_AGE_MAX { Err(silent()) } else { ready.clone() })
     }
 }
 
@@ -178,4 +175,6 @@ const HEADERS_MAX: usize = 64;
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The age of the last status at which the member counts as hung.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// The age up to which a status shows that the member is ready: several turns of the main loop.
+const READY_AGE_MAX: Duration = Duration::from_secs(2);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

@@ -12,7 +12,8 @@ fn health_and_watch_report_the_loss_of_the_quorum() {
     let mut servers = Servers::start();
     let watch = Background::start(&mut servers.command(&["watch", "/a"]), servers.path("watch"));
     watch.wait_for("does not exist yet");
-    assert!(servers.succeed(&["health", "--json"]).contains(r#""healthy":true"#));
+    let health = servers.succeed(&["health", "--json"]);
+    assert!(health.contains(r#""healthy":true"#) && health.contains(r#""ready":true"#), "{health}");
 
     servers.kill(2);
     servers.kill(3);

@@ -253,7 +253,7 @@ impl Controller {
         self.refresh();
     }
 
-    pub(super) fn is_leaving(&self) -> bool {
+    pub(crate) fn is_leaving(&self) -> bool {
         self.is_leaving
     }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::Server;
 use crate::zookeeper::{
-    report::{self, NOT_SERVING, Report, serves},
+    report::{self, NOT_SERVING, Report},
     status_query::QueryResult,
     traffic::Traffic,
     words::Word,
@@ -20,16 +20,16 @@ impl Server {
         };
         let status = status.ok();
         let waits = status.as_ref().and_then(report::waits);
-        let status = status.filter(serves);
         // Render each word only once.
         let mut texts: BTreeMap<Word, Bytes> = BTreeMap::new();
         for (id, word) in words {
+            let status = status.as_ref().filter(|status| report::answers(word, status));
             if matches!(word, Word::Crst | Word::Srst) && status.is_some() {
                 texts.clear();
                 self.reset_stats(word);
             }
             let text = texts.entry(word).or_insert_with(|| {
-                let report = status.as_ref().map(|status| Report {
+                let report = status.map(|status| Report {
                     status,
                     view: view.as_ref(),
                     options: &self.options,

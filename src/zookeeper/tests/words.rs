@@ -14,8 +14,9 @@ use super::listener::{
 };
 use crate::{
     ClusterId, Config,
-    driver::MemoryNetwork,
+    driver::{Driver, Host, Inbox, Log, MemoryNetwork},
     id::{NodeId, Secret},
+    wal::{MemoryFs, Wal, WalOptions},
     zookeeper::{record::*, *},
 };
 
@@ -179,6 +180,36 @@ fn without_a_leader_only_those_are_answered_that_ask_nobody() {
         let not = "This ZooKeeper instance is not currently serving requests\n";
         assert!(word(at, asked).starts_with(not), "{asked}");
     }
+}
+
+#[test]
+fn with_a_full_disk_the_probes_fail_and_monitoring_continues() {
+    let id = NodeId::new(1).expect("not 0");
+    let cluster = ClusterId::named("zk");
+    let config = Config::founding(cluster, id, [id]).found_at_once(true).build().expect("valid");
+    let disk = MemoryFs::new();
+    let opened = Wal::open_with(
+        Arc::new(disk.clone()),
+        "/data".as_ref(),
+        cluster,
+        id,
+        WalOptions::default(),
+    );
+    let (wal, restored) = opened.expect("an empty disk");
+    let inbox = Inbox::new();
+    let network = MemoryNetwork::new().connect(id, inbox.clone());
+    let host = Host::new(config, Log::Wal(Box::new(wal)), restored, network, inbox);
+    let driver = Driver::spawn(host.expect("it opens")).expect("there are threads");
+    let listener = listener(&driver, ListenerOptions::default());
+    let at = listener.local_addr();
+    testkit::wait::until("it is ready", || word(at, "isro") == "rw");
+
+    disk.set_capacity(0);
+    testkit::wait::until("the reason", || {
+        word(at, "srvr").contains("Waits: the disk is nearly full")
+    });
+    assert_eq!(word(at, "isro"), "null");
+    assert_eq!(value(&word(at, "mntr"), "server_state"), "standalone");
 }
 
 #[test]

@@ -76,9 +76,10 @@ impl<'a> LimitUpdater<'a> {
             // `status` may predate the update.
             return;
         }
-        let is_current = status.leader.is_some() && status.applied == status.commit;
+        // Under load, a member with a slow disk has never applied all committed entries.
+        let is_current = status.check_ready().is_ok();
         let wanted = self.wanted(status);
-        if status.belongs && status.waiting.is_none() && is_current && wanted != status.limits {
+        if is_current && wanted != status.limits {
             self.update = Some(self.client.set_limits(wanted));
         }
     }

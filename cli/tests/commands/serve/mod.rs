@@ -170,6 +170,30 @@ fn the_http_port_serves_metrics_and_probes() {
 }
 
 #[test]
+fn a_restarted_server_is_ready_only_once_it_has_what_it_missed() {
+    let mut servers = Servers::new();
+    let lines = servers.lines(&[0, 1, 2]);
+    (0..3).for_each(|n| servers.start(n, &lines, &[]));
+    servers.wait_for_voters(&[0, 1, 2]);
+    servers.kill(2);
+    let value = servers.path("value");
+    fs::write(&value, vec![b'x'; 512 << 10]).unwrap();
+    (0..20)
+        .for_each(|_| servers.wait_for(0, &["set", "/a", "--file", value.to_str().unwrap()], ""));
+    let clients = servers.clients;
+    // `hash` reports the local state whether or not the server is ready.
+    let zxid =
+        |n: usize| u64::from_str_radix(exchange(clients[n], "hash").split_once(':')?.0, 16).ok();
+    let missed = wait::until_some("the last zxid", || zxid(0));
+
+    let port = ports::port();
+    servers.start(2, &lines, &["--http", &format!("127.0.0.1:{port}")]);
+    let probe = || exchange(port, "GET /ready HTTP/1.1\r\nHost: a\r\n\r\n");
+    wait::until("readiness", || probe().starts_with("HTTP/1.1 200"));
+    assert!(wait::until_some("the zxid", || zxid(2)) >= missed);
+}
+
+#[test]
 fn errors_name_the_flag_the_variable_or_the_key() {
     let flag = quorate().args(["serve", "--tick-ms", "soon"]).output().unwrap();
     assert!(flag.status.code() == Some(1) && stderr(&flag).contains("--tick-ms takes"), "{flag:?}");

@@ -1,0 +1,82 @@
+//! `Member::health` of instances that lag, have a full disk, or are busy.
+
+use super::*;
+use crate::{member::builder::InProcess, node::NotReady, tcp::Streams, wal::MemoryFs};
+
+/// Three founders in this process, with their disks in memory.
+struct Founders {
+    places: Vec<InProcess>,
+    disks: [MemoryFs; 3],
+}
+
+impl Founders {
+    fn new() -> Self {
+        let founders = ["a:1", "b:1", "c:1"].map(str::to_owned).to_vec();
+        let place = |(address, streams): (&String, Streams)| InProcess {
+            address: address.clone(),
+            founders: founders.clone(),
+            streams,
+        };
+        let places = founders.iter().zip(Streams::in_process(&founders)).map(place).collect();
+        Self { places, disks: [(); 3].map(|()| MemoryFs::new()) }
+    }
+
+    fn start(&self, at: usize) -> Member {
+        let builder = Builder::in_process("tests", self.places[at].clone(), self.disks[at].clone());
+        builder.start().expect("the options are right")
+    }
+
+    fn start_all(&self) -> [Member; 3] {
+        let all = [0, 1, 2].map(|at| self.start(at));
+        ready(&all.each_ref());
+        all
+    }
+}
+
+#[test]
+fn a_restarted_instance_is_ready_only_once_it_has_what_it_missed() {
+    let founders = Founders::new();
+    let [first, _second, third] = founders.start_all();
+    drop(third);
+    for number in 0..40 {
+        first.put("/bulk", vec![number; 256 << 10]).wait().expect("two are a quorum");
+    }
+    first.put("/price", "new").wait().expect("two are a quorum");
+    let third = founders.start(2);
+    ready(&[&third]);
+    let path = "/price".parse().expect("a path");
+    let price = third.client().get(&path, Consistency::Local).wait();
+    assert_eq!(price.map(|(data, _)| data), Ok("new".into()));
+}
+
+#[test]
+fn an_instance_with_a_full_disk_is_alive_but_not_ready_until_it_has_space() {
+    let founders = Founders::new();
+    let [first, second, third] = founders.start_all();
+    founders.disks[2].set_capacity(0);
+    let is_full = || third.health().check_ready() == Err(Unhealthy::NotReady(NotReady::DiskFull));
+    until("it reports its disk", || is_full().then_some(()));
+    assert_eq!(third.health().alive, Ok(()));
+    ready(&[&first, &second]);
+    founders.disks[2].set_capacity(1 << 40);
+    ready(&[&third]);
+}
+
+#[test]
+fn a_burst_of_writes_leaves_the_instances_ready() {
+    let all = Founders::new().start_all();
+    let path = "/a".parse().expect("a path");
+    all[0].put("/a", "").wait().expect("all is well");
+    let write = |member: &Member| member.client().set(&path, "", None);
+    let mut writes: Vec<_> = all.iter().cycle().take(9_000).map(write).collect();
+    while !writes.is_empty() {
+        for member in &all {
+            // A starved test process may miss a probe or hold an election.
+            let cause = member.health().check_ready();
+            let is_behind =
+                matches!(cause, Err(Unhealthy::Lagging { .. } | Unhealthy::NotReady(_)));
+            assert!(!is_behind, "{cause:?}");
+        }
+        writes.retain_mut(|write| write.try_take().is_none());
+    }
+}
