@@ -43,6 +43,15 @@ impl World {
         learner_interval: None,
     };
 
+    /// The limits of the supported round trip and commit latency, on all links and disks.
+    #[cfg(all(test, feature = "tcp"))]
+    pub(super) const FARTHEST: Self = Self {
+        topology: Topology::Uniform(LATENCY_MAX),
+        commit_latency: LATENCY_MAX,
+        load: LOAD_MIN,
+        ..Self::IDEAL
+    };
+
     /// Returns the world of a seed.
     pub(super) fn draw(seed: u64) -> Self {
         let mut rng = Rng::stream(seed, STREAM);

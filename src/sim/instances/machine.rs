@@ -1,7 +1,7 @@
 //! A machine with one instance: its disk, its clock and its process.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     mem,
     net::Ipv4Addr,
     path::{Path, PathBuf},
@@ -12,13 +12,14 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use super::process::{Outgoing, Process, SharedTransport, run_host};
 use crate::{
     config::{Config, ConfigBuilder},
     driver::{Host, HostContext, HostError, Inbox, Log, MemoryNetwork, PlaceholderEndpoint},
     id::{ClusterId, NodeId},
-    member::{Controller, DataDir, Instance, Links, MemberError, Settings, TransportAction},
-    node::{Ended, Message, Node},
-    sim::{Rng, clock::LocalClock, disk::Disk, network::SimTransport, rng::mix},
+    member::{Controller, DataDir, Instance, MemberError, Settings},
+    node::Node,
+    sim::{Rng, clock::LocalClock, disk::Disk, rng::mix},
     time::Now,
     wal::{Wal, WalOptions},
 };
@@ -35,6 +36,7 @@ pub(super) struct Machine {
     /// The number of times that the process has started.
     pub(super) starts: u64,
     pub(super) disk: Disk,
+    commit_latency: Duration,
     clock: LocalClock,
     pub(super) process: Option<Process>,
     /// While the process is down, the time at which it starts.
@@ -42,40 +44,14 @@ pub(super) struct Machine {
     pub(super) paused_until: Duration,
 }
 
-pub(super) struct Process {
-    pub(super) instance: Instance,
-    pub(super) host_context: HostContext,
-    inbox: Inbox,
-    placeholder: PlaceholderEndpoint,
-    host: Option<Host>,
-    ended: Option<Ended>,
-    /// The member id of the transport, and the frames that the node has sent.
-    outbox: Arc<Mutex<Option<(NodeId, SimTransport)>>>,
-    /// The address that the transport dials for each member.
-    pub(super) dials: BTreeMap<NodeId, String>,
-    pub(super) connections: BTreeMap<NodeId, Connection>,
-    pub(super) links: Links,
-    /// The index up to which its log has been checked.
-    pub(super) checked: u64,
-    host_due: Duration,
-    pub(super) controller_due: Duration,
-}
-
-/// An established connection to one process.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Connection {
-    pub(super) machine: usize,
-    pub(super) start: u64,
-}
-
-#[derive(Debug)]
-pub(super) enum Outgoing {
-    Frame(NodeId, Message),
-    Probe(String, Vec<u8>),
-}
-
 impl Machine {
-    pub(super) fn new(number: usize, ip: Ipv4Addr, founders: usize, seed: u64) -> Self {
+    pub(super) fn new(
+        number: usize,
+        ip: Ipv4Addr,
+        founders: usize,
+        commit_latency: Duration,
+        seed: u64,
+    ) -> Self {
         let name = |number| format!("machine-{number}:{PORT}");
         Self {
             number,
@@ -85,7 +61,8 @@ impl Machine {
             advertises: false,
             seed,
             starts: 0,
-            disk: Disk::new(),
+            disk: Disk::new().with_commit_latency(commit_latency),
+            commit_latency,
             clock: LocalClock::start(Duration::ZERO),
             process: None,
             starts_at: Duration::ZERO,
@@ -99,7 +76,7 @@ impl Machine {
 
     /// Puts in an empty disk, and returns the old one. The process must be down.
     pub(super) fn take_disk(&mut self) -> Disk {
-        mem::replace(&mut self.disk, Disk::new())
+        mem::replace(&mut self.disk, Disk::new().with_commit_latency(self.commit_latency))
     }
 
     /// Kills the process.
@@ -131,15 +108,14 @@ impl Machine {
             cluster,
             random: Box::new(move || Ok(random.bytes())),
         };
-        let outbox = Arc::new(Mutex::new(None));
-        let (disk, host_seat, host_outbox) =
-            (self.disk.clone(), host_context.clone(), Arc::clone(&outbox));
+        let transport = SharedTransport::default();
+        let host_transport = transport.clone();
+        let context = host_context.clone();
         let mut secrets = Rng::new(rng.next());
         let make_host = Box::new(move |config: Config, log, restored| {
-            let line = SimTransport::new(disk.clone());
-            *host_outbox.lock() = Some((config.id(), line.clone()));
+            host_transport.set_id(config.id());
             let mut own = Rng::new(secrets.next());
-            let host = Host::with_context(config, log, restored, line, &host_seat)?;
+            let host = Host::with_context(config, log, restored, host_transport.clone(), &context)?;
             Ok(host.drawing(move || own.bytes()))
         });
         let node_seed = rng.next();
@@ -152,21 +128,9 @@ impl Machine {
         let vacant = Config::joining(cluster, NodeId::new(1).expect("not 0")).build()?;
         let placeholder = PlaceholderEndpoint::new(vacant, Arc::clone(&instance.waiting))
             .map_err(HostError::from)?;
-        self.process = Some(Process {
-            instance,
-            host_context,
-            inbox,
-            placeholder,
-            host,
-            ended: None,
-            outbox,
-            dials: BTreeMap::new(),
-            connections: BTreeMap::new(),
-            links: Links::default(),
-            checked: 0,
-            host_due: now,
-            controller_due: now,
-        });
+        let mut process = Process::new(instance, host_context, inbox, placeholder, transport, now);
+        host.into_iter().for_each(|host| process.run_node(host));
+        self.process = Some(process);
         Ok(())
     }
 
@@ -196,28 +160,14 @@ impl Machine {
     pub(super) fn next_at(&self) -> Duration {
         match &self.process {
             None => self.starts_at,
-            Some(process) => process.host_due.min(process.controller_due).max(self.paused_until),
+            Some(process) => process.next_at().max(self.paused_until),
         }
     }
 
     /// Does the work that is due, and returns the messages to send.
     pub(super) fn turn(&mut self, now: Duration) -> Vec<Outgoing> {
-        let local = self.clock.show(now);
         let Some(process) = &mut self.process else { return Vec::new() };
-        let mut outgoing = Vec::new();
-        if process.host_due <= now {
-            process.host_due =
-                process.turn_host(local).map_or(now + WAKE_UP, |at| self.clock.when(at));
-        }
-        if let Some((id, line)) = &*process.outbox.lock() {
-            outgoing
-                .extend(line.take().into_iter().map(|(_, message)| Outgoing::Frame(*id, message)));
-        }
-        if process.controller_due <= now {
-            process.controller_due = now + CONTROLLER_INTERVAL;
-            process.turn_controller(local.mono, &mut outgoing);
-        }
-        outgoing
+        process.turn(now, &mut self.clock, &self.disk)
     }
 
     pub(super) fn controller(&self) -> Option<Arc<Mutex<Controller>>> {
@@ -225,12 +175,12 @@ impl Machine {
     }
 
     pub(super) fn node(&self) -> Option<&Node> {
-        Some(self.process.as_ref()?.host.as_ref()?.node())
+        self.process.as_ref()?.node()
     }
 
     /// Returns the member id that its transport accepts connections for.
     pub(super) fn id(&self) -> Option<NodeId> {
-        self.process.as_ref()?.outbox.lock().as_ref().map(|it| it.0)
+        self.process.as_ref()?.transport.id()
     }
 
     /// Returns the time on its own monotonic clock.
@@ -245,69 +195,6 @@ impl Machine {
     }
 }
 
-impl Process {
-    pub(super) fn deliver(&mut self, now: Duration, from: NodeId, message: Message) {
-        self.inbox.deliver(from, message.bytes);
-        self.host_due = self.host_due.min(now);
-    }
-
-    /// Returns the time of the next turn, or `None` if it is due at once.
-    fn turn_host(&mut self, now: Now) -> Option<Duration> {
-        let Some(host) = &mut self.host else {
-            return Some(self.placeholder.turn(&self.host_context.shared, now));
-        };
-        let mailbox = &self.host_context.shared.mailbox;
-        mailbox.poll_stopped();
-        let turn = run_host(host, now);
-        if turn.ended.is_some() {
-            self.ended = turn.ended;
-            self.host = None;
-            return None;
-        }
-        let has_mail = !host.node().is_blocked() && !mailbox.is_quiet();
-        (!turn.more && !has_mail).then(|| host.sleep_until(turn.next_tick))
-    }
-
-    fn turn_controller(&mut self, now: Duration, outgoing: &mut Vec<Outgoing>) {
-        if self.instance.controller.lock().has_left().is_some() {
-            return;
-        }
-        // After an error, the controller reports the reason.
-        let Ok(output) = self.instance.turn(self.ended.take(), self.links.clone(), now) else {
-            return;
-        };
-        if output.host.is_some() {
-            self.host = output.host;
-            self.checked = 0;
-            self.dials.clear();
-            self.connections.clear();
-        }
-        for action in output.transport {
-            match action {
-                TransportAction::Probe(address, request) => {
-                    outgoing.push(Outgoing::Probe(address, request))
-                }
-                TransportAction::Dial(id, address) => drop(self.dials.insert(id, address)),
-                TransportAction::Disconnect(id) => {
-                    self.dials.remove(&id);
-                    self.connections.remove(&id);
-                }
-            }
-        }
-    }
-}
-
-fn run_host(host: &mut Host, now: Now) -> crate::driver::Turn {
-    let mut turn = host.turn(now);
-    for task in turn.housework.drain(..) {
-        task.run().into_iter().for_each(|done| host.background_task_done(done));
-    }
-    turn
-}
-
 pub(super) const DATA: &str = "/data";
 const CLUSTER: &str = "instances";
 const PORT: u16 = 7001;
-const CONTROLLER_INTERVAL: Duration = Duration::from_millis(100);
-/// The time that a thread needs to wake up.
-const WAKE_UP: Duration = Duration::from_micros(30);

@@ -4,42 +4,67 @@ mod checks;
 mod machine;
 mod network;
 mod operator;
+mod process;
+mod progress;
+mod returns;
 mod run;
 mod scenarios;
+mod stops;
+mod workload;
 
 use std::{collections::BTreeSet, time::Duration};
 
 pub use self::run::{InstancesReport, run_instances};
-use self::{checks::Checks, machine::Machine, network::Network};
+use self::{
+    checks::Checks, machine::Machine, network::Network, progress::Progress, workload::Workload,
+};
 use crate::{
     client::Client,
     id::NodeId,
-    node::{Role, Status},
-    sim::Rng,
+    member::readiness,
+    node::Status,
+    sim::{Rng, world::World as Conditions},
 };
 
 struct World {
     now: Duration,
+    conditions: Conditions,
+    /// The permanent machines, followed by those of temporary learners.
     machines: Vec<Machine>,
+    /// The number of permanent machines.
+    size: usize,
     network: Network,
+    workload: Workload,
     checks: Checks,
+    progress: Progress,
 }
 
 impl World {
-    /// Creates `machines` machines, of which the first `founders` are the founders.
-    fn new(founders: usize, machines: usize, seed: u64) -> Self {
+    /// Creates `size` machines, of which the first `founders` are the founders.
+    fn new(founders: usize, size: usize, conditions: Conditions, seed: u64) -> Self {
         let mut rng = Rng::stream(seed, 5 << 32);
-        let mut network = Network::new(Rng::new(rng.next()));
+        let mut network = Network::new(Rng::new(rng.next()), conditions);
         let advertises = rng.below(4) == 0;
         let machine = |number| {
-            let mut machine = Machine::new(number, network.unused_ip(), founders, rng.next());
+            let ip = network.unused_ip();
+            let mut machine =
+                Machine::new(number, ip, founders, conditions.commit_latency, rng.next());
             machine.advertises = advertises;
             machine
         };
-        let machines = (0..machines).map(machine).collect();
+        let machines = (0..size).map(machine).collect();
         let mut checks = Checks::default();
         checks.voters = founders;
-        Self { now: Duration::ZERO, machines, network, checks }
+        Self {
+            now: Duration::ZERO,
+            conditions,
+            machines,
+            size,
+            network,
+            workload: Workload::new(Rng::new(rng.next())),
+            checks,
+            progress: Progress::default(),
+        }
     }
 
     /// Runs until `done` returns a value, or for at most `limit`.
@@ -53,6 +78,8 @@ impl World {
             if let Some(found) = done(self) {
                 return Ok(Some(found));
             }
+            self.run_workload();
+            self.check_progress()?;
             let until = end.min(self.now + POLL_INTERVAL);
             while self.now < until {
                 self.step(until)?;
@@ -63,6 +90,11 @@ impl World {
 
     fn run_for(&mut self, time: Duration) -> Result<(), String> {
         self.run_until(time, |_| None::<()>).map(drop)
+    }
+
+    /// Runs until the calls in flight have completed, and all members have their entries.
+    fn settle(&mut self) -> Result<(), String> {
+        self.run_for(Duration::from_secs(1) + self.call_time())
     }
 
     fn step(&mut self, end: Duration) -> Result<(), String> {
@@ -78,7 +110,11 @@ impl World {
                 let started = self.machines[at].start(self.now);
                 started.map_err(|error| format!("machine {at} does not start: {error}"))?;
             }
-            if self.machines[at].process.as_ref().is_some_and(|it| it.controller_due <= self.now) {
+            if self.machines[at]
+                .process
+                .as_ref()
+                .is_some_and(|process| process.controller_at() <= self.now)
+            {
                 self.update_links(at);
             }
             for outgoing in self.machines[at].turn(self.now) {
@@ -103,8 +139,9 @@ impl World {
     }
 
     fn leader(&self) -> Option<usize> {
-        (0..self.machines.len())
-            .find(|at| self.status(*at).is_some_and(|it| it.role == Role::Leader))
+        let leads =
+            |machine: &Machine| machine.node().is_some_and(|node| node.basic_status().leads);
+        self.machines.iter().position(leads)
     }
 
     /// Returns the reason why the instance on machine `at` is not ready, if it runs.
@@ -112,22 +149,32 @@ impl World {
         self.machines[at].controller()?.lock().waiting().map(str::to_owned)
     }
 
-    /// Returns whether all instances are ready members, and exactly the founders vote.
-    fn is_healthy(&self) -> bool {
-        let founders = self.machines.iter().filter(|it| it.is_founder());
-        let founders: BTreeSet<NodeId> = founders.filter_map(Machine::id).collect();
-        let is_healthy = |status: Status| {
-            let voters = status.members.iter().filter(|it| it.1.voter).map(|it| it.0);
-            let is_member =
-                |it: &Machine| it.id().is_some_and(|id| status.members.contains_key(&id));
-            status.belongs
-                && status.leader.is_some()
-                && status.waiting.is_none()
-                && voters.eq(&founders)
-                && self.machines.iter().all(is_member)
+    /// Returns whether the instance on machine `at` passes its readiness probe.
+    fn is_ready(&self, at: usize) -> bool {
+        let Some((process, status)) = self.machines[at].process.as_ref().zip(self.status(at))
+        else {
+            return false;
         };
-        (0..self.machines.len())
-            .all(|at| self.waiting(at).is_none() && self.status(at).is_some_and(is_healthy))
+        let is_connected = |id| process.links.connected.contains(&id);
+        readiness(&status, &process.instance.controller.lock(), is_connected).is_ok()
+    }
+
+    /// Returns whether all permanent instances are ready members, and exactly the founders vote.
+    fn is_healthy(&self) -> bool {
+        let machines = &self.machines[..self.size];
+        let founders = machines.iter().filter(|machine| machine.is_founder());
+        let founders: BTreeSet<NodeId> = founders.filter_map(Machine::id).collect();
+        let is_complete = |status: Status| {
+            let voters = status.members.iter().filter(|(_, member)| member.voter).map(|(id, _)| id);
+            let is_member =
+                |machine: &Machine| machine.id().is_some_and(|id| status.members.contains_key(&id));
+            voters.eq(&founders) && machines.iter().all(is_member)
+        };
+        (0..self.size).all(|at| {
+            self.waiting(at).is_none()
+                && self.status(at).is_some_and(is_complete)
+                && self.is_ready(at)
+        })
     }
 
     /// Describes every machine, for the report of a failure.
@@ -136,7 +183,7 @@ impl World {
             let status = self.status(at).map(|it| {
                 let members: Vec<_> =
                     it.members.iter().map(|(id, it)| (id.as_u64(), it.voter)).collect();
-                (it.role, it.term, it.applied, it.lineage, members)
+                (it.role, it.term, it.applied, it.check_ready(), it.lineage, members)
             });
             format!(
                 "{at} at {}: {:?} {:?} {status:?}\n",
@@ -145,7 +192,8 @@ impl World {
                 self.waiting(at)
             )
         };
-        self.machines.iter().enumerate().map(line).collect()
+        let machines: String = self.machines.iter().enumerate().map(line).collect();
+        format!("{}\n{machines}", self.conditions)
     }
 }
 

@@ -1,4 +1,5 @@
-//! The network between the machines: DNS with caches and delays, connections, and partitions.
+//! The network between the machines: distance and bandwidth, DNS with caches and delays,
+//! connections, and partitions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,8 +8,8 @@ use std::{
 };
 
 use super::{
-    World,
-    machine::{Connection, Outgoing},
+    Conditions, World,
+    process::{Connection, Outgoing},
 };
 use crate::{
     id::NodeId,
@@ -19,13 +20,20 @@ use crate::{
 
 pub(super) struct Network {
     rng: Rng,
+    conditions: Conditions,
+    /// The round trips before a new connection carries data: two, and one each for TLS and a secret.
+    handshake_round_trips: u32,
     /// The packets in flight, by arrival time and serial number.
     packets: BTreeMap<(Duration, u64), Packet>,
     serial: u64,
     /// The arrival time of the last packet from one machine to another, which keeps them in order.
     last_arrival: BTreeMap<(usize, usize), Duration>,
+    /// The time at which each link has transmitted the frames that were sent so far.
+    idle_at: BTreeMap<(usize, usize), Duration>,
     /// The directions in which all packets are dropped.
     pub(super) partitions: BTreeSet<(usize, usize)>,
+    /// The machines that are cut off from all others.
+    isolated: BTreeSet<usize>,
     /// A machine that can accept connections, but not open any.
     pub(super) cannot_dial: Option<usize>,
     /// A machine that receives heartbeats, but no large frames.
@@ -56,12 +64,16 @@ enum Payload {
 }
 
 impl Network {
-    pub(super) fn new(mut rng: Rng) -> Self {
+    pub(super) fn new(mut rng: Rng, conditions: Conditions) -> Self {
         Self {
+            conditions,
+            handshake_round_trips: 2 + rng.below(3) as u32,
+            idle_at: BTreeMap::new(),
             packets: BTreeMap::new(),
             serial: 0,
             last_arrival: BTreeMap::new(),
             partitions: BTreeSet::new(),
+            isolated: BTreeSet::new(),
             cannot_dial: None,
             lagging: None,
             dns_ttl: Duration::from_secs([0, 5, 30][rng.below(3) as usize]),
@@ -83,21 +95,34 @@ impl Network {
         self.packets.first_key_value().map(|it| it.0.0)
     }
 
-    pub(super) fn isolate(&mut self, machine: usize, machines: usize) {
-        let others = (0..machines).filter(|it| *it != machine);
-        self.partitions.extend(others.flat_map(|other| [(machine, other), (other, machine)]));
+    pub(super) fn isolate(&mut self, machine: usize) {
+        self.isolated.insert(machine);
     }
 
     pub(super) fn heal(&mut self) {
         self.partitions.clear();
+        self.isolated.clear();
         self.cannot_dial = None;
         self.lagging = None;
         self.stale_name = None;
     }
 
+    /// Returns whether a fault affects any link of `machine`.
+    pub(super) fn impairs(&self, machine: usize) -> bool {
+        let stale = self.stale_name.map(|(named, _)| named);
+        [self.cannot_dial, self.lagging, stale].contains(&Some(machine))
+            || self.isolated.contains(&machine)
+            || self.partitions.iter().any(|&(from, to)| from == machine || to == machine)
+    }
+
+    fn drops(&self, from: usize, to: usize) -> bool {
+        self.partitions.contains(&(from, to))
+            || self.isolated.contains(&from)
+            || self.isolated.contains(&to)
+    }
+
     fn can_connect(&self, from: usize, to: usize) -> bool {
-        let is_partitioned =
-            self.partitions.contains(&(from, to)) || self.partitions.contains(&(to, from));
+        let is_partitioned = self.drops(from, to) || self.drops(to, from);
         from == to || !(is_partitioned || self.cannot_dial == Some(from))
     }
 
@@ -106,8 +131,26 @@ impl Network {
         self.packets.insert((at, self.serial), packet);
     }
 
-    fn latency(&mut self) -> Duration {
-        self.rng.between(Duration::from_micros(100), Duration::from_millis(2))
+    fn latency(&mut self, from: usize, to: usize) -> Duration {
+        let jitter = self.rng.between(Duration::from_micros(100), Duration::from_millis(2));
+        self.conditions.round_trip(from, to) / 2 + jitter
+    }
+
+    fn handshake_time(&self, from: usize, to: usize) -> Duration {
+        self.conditions.round_trip(from, to) * self.handshake_round_trips
+    }
+
+    /// Returns the arrival time of a frame that can leave at `earliest`.
+    fn transmit(&mut self, from: usize, to: usize, bytes: usize, earliest: Duration) -> Duration {
+        let bits = bytes as u64 * 8;
+        let nanos =
+            self.conditions.bandwidth.map_or(0, |bandwidth| bits * 1_000_000_000 / bandwidth);
+        let idle_at = self.idle_at.entry((from, to)).or_default();
+        *idle_at = earliest.max(*idle_at) + Duration::from_nanos(nanos);
+        let arrival = *idle_at + self.latency(from, to);
+        let last = self.last_arrival.entry((from, to)).or_default();
+        *last = arrival.max(*last);
+        *last
     }
 }
 
@@ -116,11 +159,8 @@ impl World {
         match outgoing {
             Outgoing::Probe(address, request) => self.send_probe(from, address, request),
             Outgoing::Frame(own, message) => {
-                let Some(to) = self.route(from, own, &message) else { return };
-                let arrival = self.now + self.network.latency();
-                let last = self.network.last_arrival.entry((from, to)).or_default();
-                *last = arrival.max(*last);
-                let at = *last;
+                let Some((to, earliest)) = self.route(from, own, &message) else { return };
+                let at = self.network.transmit(from, to, message.bytes.len(), earliest);
                 self.network.post(Packet { from, to, payload: Payload::Frame(own, message) }, at);
             }
         }
@@ -146,10 +186,13 @@ impl World {
         let Some(process) = &self.machines[from].process else { return };
         let mut peers: BTreeSet<NodeId> = process.dials.keys().copied().collect();
         peers.retain(|id| {
-            self.connect(from, *id).is_some_and(|to| self.network.can_connect(from, to))
+            self.connect(from, *id).is_some_and(|connection| {
+                connection.established_at <= self.now
+                    && self.network.can_connect(from, connection.machine)
+            })
         });
         if let Some(process) = &mut self.machines[from].process {
-            process.links.connected = peers;
+            process.set_connected(peers);
         }
     }
 
@@ -171,15 +214,15 @@ impl World {
         if ip.is_loopback() { Some(from) } else { self.machines.iter().position(|it| it.ip == ip) }
     }
 
-    /// Returns the machine at the other end of the connection to member `id`, dialing if necessary.
-    fn connect(&mut self, from: usize, id: NodeId) -> Option<usize> {
+    /// Returns the connection to member `id`, dialing if necessary.
+    fn connect(&mut self, from: usize, id: NodeId) -> Option<Connection> {
         let process = self.machines[from].process.as_ref()?;
         let is_alive = |it: &&Connection| {
             let machine = &self.machines[it.machine];
             machine.starts == it.start && machine.id() == Some(id)
         };
         if let Some(connection) = process.connections.get(&id).filter(is_alive) {
-            return Some(connection.machine).filter(|_| self.network.cannot_dial != Some(from));
+            return Some(*connection).filter(|_| self.network.cannot_dial != Some(from));
         }
         let address = process.dials.get(&id)?.clone();
         let to = self.resolve(from, &address).filter(|to| self.network.can_connect(from, *to))?;
@@ -187,18 +230,27 @@ impl World {
             self.machines[to].process.as_mut()?.links.was_mistaken_for_member = true;
             return None;
         }
-        let connection = Connection { machine: to, start: self.machines[to].starts };
+        let connection = Connection {
+            machine: to,
+            start: self.machines[to].starts,
+            established_at: self.now + self.network.handshake_time(from, to),
+        };
         self.machines[from].process.as_mut()?.connections.insert(id, connection);
-        Some(to)
+        Some(connection)
     }
 
-    fn route(&mut self, from: usize, own: NodeId, message: &Message) -> Option<usize> {
+    /// Returns the machine that a frame goes to, and the time at which it can leave.
+    fn route(&mut self, from: usize, own: NodeId, message: &Message) -> Option<(usize, Duration)> {
         if self.machines[from].process.as_ref()?.dials.contains_key(&message.to) {
-            return self.connect(from, message.to);
+            let connection = self.connect(from, message.to)?;
+            return Some((connection.machine, connection.established_at.max(self.now)));
         }
-        // A member that is not dialed gets small frames back on its own connection.
-        let to = self.machines.iter().position(|it| it.id() == Some(message.to))?;
-        (message.bytes.len() <= 4 << 10 && self.connect(to, own) == Some(from)).then_some(to)
+        // A member that is not dialed gets small frames back on its own connection, with the answer
+        // to its next liveness probe.
+        let to = self.machines.iter().position(|machine| machine.id() == Some(message.to))?;
+        let connection = self.connect(to, own).filter(|connection| connection.machine == from)?;
+        let next_probe = Duration::from_secs(self.now.max(connection.established_at).as_secs() + 1);
+        (message.bytes.len() <= 4 << 10).then_some((to, next_probe))
     }
 
     fn send_probe(&mut self, from: usize, address: String, request: Vec<u8>) {
@@ -207,7 +259,10 @@ impl World {
         let sent = self.now + if is_name { self.network.dns_delay } else { Duration::ZERO };
         match self.resolve(from, &address).filter(|to| self.network.can_connect(from, *to)) {
             Some(to) => {
-                let at = sent + self.network.latency();
+                // A refusal needs no handshake.
+                let is_up = self.machines[to].process.is_some();
+                let handshake = self.network.handshake_time(from, to) * u32::from(is_up);
+                let at = sent + handshake + self.network.latency(from, to);
                 self.network.post(
                     Packet { from, to, payload: Payload::Request(address, start, request) },
                     at,
@@ -227,7 +282,7 @@ impl World {
         let mono = machine.mono(now);
         match payload {
             Payload::Frame(own, message) => {
-                let is_dropped = self.network.partitions.contains(&(from, to))
+                let is_dropped = self.network.drops(from, to)
                     || (self.network.lagging == Some(to)
                         && message.bytes.len() > SMALL_FRAME_BYTES)
                     || machine.id() != Some(message.to);
@@ -238,7 +293,7 @@ impl World {
             Payload::Request(address, start, request) => {
                 let response = machine.controller().ok_or("connection refused");
                 let response = response.map(|it| it.lock().respond(source.into(), &request, mono));
-                let at = now + self.network.latency();
+                let at = now + self.network.latency(to, from);
                 let payload = Payload::Response(address, start, response);
                 self.network.post(Packet { from: to, to: from, payload }, at);
             }
@@ -250,8 +305,7 @@ impl World {
                 let result = result.map_err(|why| ProbeError { why: why.into(), member: None });
                 process.instance.controller.lock().probe_finished(&address, result, mono);
                 // A real thread handles several results in one turn as well.
-                process.controller_due =
-                    process.controller_due.min(now + Duration::from_millis(10));
+                process.wake_controller(now + Duration::from_millis(10));
             }
         }
     }

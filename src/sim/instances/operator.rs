@@ -25,6 +25,7 @@ impl Run {
         self.write(leader, "/before")?;
         self.world.run_for(Duration::from_secs(3))?;
         let healthy = self.world.machines[healthy].id().ok_or("the healthy voter is down")?;
+        self.world.disturb();
         let mut removal = self.world.client(leader)?.remove(healthy);
         if self.wait("the removal returns", |_| removal.try_take())?.is_ok() {
             self.report.removed += 1;
@@ -39,14 +40,13 @@ impl Run {
         let founders = self.world.founders();
         let first = self.any_founder();
         let lost: Vec<usize> = (0..=founders / 2).map(|it| (first + it) % founders).collect();
-        let survivors: Vec<usize> =
-            (0..self.world.machines.len()).filter(|it| !lost.contains(it)).collect();
+        let survivors: Vec<usize> = (0..self.world.size).filter(|it| !lost.contains(it)).collect();
         let holder = self.rng.pick(&survivors).ok_or("there is no survivor")?;
         let old_lock = self.lock(holder)?;
-        self.world.run_for(Duration::from_secs(1))?;
+        self.world.settle()?;
 
         // A write that only the lost disks have may disappear.
-        let safe_until = self.world.now - Duration::from_millis(500);
+        let safe_until = self.world.now - self.world.call_time();
         lost.iter().for_each(|at| self.wipe(*at));
         if self.rng.below(2) == 0 {
             lost.iter().for_each(|at| self.shut_down(*at));
@@ -87,10 +87,8 @@ impl Run {
             self.wait("a survivor sets its store aside", |world| {
                 survivors.iter().find(|at| world.machines[**at].node().is_none())
             })?;
-            self.world.network.isolate(rescuer, self.world.machines.len());
-            (0..self.world.machines.len())
-                .filter(|at| *at != rescuer)
-                .for_each(|at| self.crash(at));
+            self.world.network.isolate(rescuer);
+            (0..self.world.size).filter(|at| *at != rescuer).for_each(|at| self.crash(at));
             self.world.run_for(Duration::from_secs(12))?;
         }
         Ok(())
@@ -98,12 +96,12 @@ impl Run {
 
     /// Declares members lost that are only slow, and leaves a request behind in the directory.
     pub(super) fn rescue_a_working_cluster(&mut self) -> Result<(), String> {
-        let machines = self.world.machines.len();
+        let machines = self.world.size;
         let names: BTreeSet<_> = (1..machines)
             .filter_map(|at| self.world.machines[at].id())
             .map(|it| it.to_string())
             .collect();
-        for machine in &mut self.world.machines[1..] {
+        for machine in &mut self.world.machines[1..machines] {
             machine.paused_until = self.world.now + Duration::from_secs(3);
         }
         self.world.run_for(Duration::from_secs(1))?;
@@ -130,9 +128,11 @@ impl Run {
         for at in 0..self.world.founders() {
             self.restore(at, &backup)?;
         }
-        self.world.machines.iter_mut().for_each(|it| it.starts_at = self.world.now);
+        self.world.machines[..self.world.size]
+            .iter_mut()
+            .for_each(|machine| machine.starts_at = self.world.now);
         self.world.run_for(Duration::from_secs(10))?;
-        for at in 1..self.world.machines.len() {
+        for at in 1..self.world.size {
             self.shut_down(at);
             self.world.machines[at].take_disk();
         }
@@ -186,7 +186,7 @@ impl Run {
     }
 
     fn lose_everything(&mut self, backup_at: Duration) {
-        for at in 0..self.world.machines.len() {
+        for at in 0..self.world.size {
             self.shut_down(at);
             self.world.machines[at].take_disk();
         }

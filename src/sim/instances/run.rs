@@ -2,7 +2,7 @@
 
 use std::{path::Path as FilePath, time::Duration};
 
-use super::{World, machine::DATA, network::SMALL_FRAME_BYTES};
+use super::{Conditions, World, machine::DATA, network::SMALL_FRAME_BYTES};
 use crate::{
     op::{CreateMode, OpError},
     path::Path,
@@ -29,6 +29,8 @@ pub struct InstancesReport {
     pub faults: u64,
     /// The time from the end of the common faults until the cluster was healthy again.
     pub recovery: Duration,
+    /// Calls on ready instances whose completion in time was checked.
+    pub(crate) timed_calls: u64,
 }
 
 impl InstancesReport {
@@ -41,11 +43,13 @@ impl InstancesReport {
         self.rescued += other.rescued;
         self.restored += other.restored;
         self.faults += other.faults;
+        self.timed_calls += other.timed_calls;
         self.recovery = self.recovery.max(other.recovery);
     }
 }
 
-/// Simulates a cluster of [`Member`](crate::Member) instances under the faults that `seed` selects.
+/// Simulates a cluster of [`Member`](crate::Member) instances under the distances, disks, load and
+/// faults that `seed` selects.
 ///
 /// # Errors
 ///
@@ -54,12 +58,15 @@ pub fn run_instances(seed: u64) -> Result<InstancesReport, String> {
     let mut rng = Rng::stream(seed, 6 << 32);
     let founders = [3, 1, 3, 5][seed as usize % 4];
     let machines = founders + rng.below(4) as usize;
-    Run::new(founders, machines, seed).execute(|run| {
+    Run::new(founders, machines, Conditions::draw(seed), seed).execute(|run| {
         run.bootstrap_under_faults()?;
+        run.world.admit_learners();
         for _ in 0..4 + run.rng.below(4) {
             run.inject_common_fault()?;
         }
         run.report.recovery = run.heal("the cluster recovers from common faults")?;
+        // A temporary learner could be given a vote in some scenarios, and then disappear.
+        run.world.dismiss_learners();
         run.any_scenario()
     })
 }
@@ -71,8 +78,8 @@ pub(super) struct Run {
 }
 
 impl Run {
-    pub(super) fn new(founders: usize, machines: usize, seed: u64) -> Self {
-        let world = World::new(founders, machines, seed);
+    pub(super) fn new(founders: usize, machines: usize, conditions: Conditions, seed: u64) -> Self {
+        let world = World::new(founders, machines, conditions, seed);
         Self { world, rng: Rng::stream(seed, 7 << 32), report: InstancesReport::default() }
     }
 
@@ -84,14 +91,14 @@ impl Run {
         let result = faults(&mut self).and_then(|()| self.check_recovery());
         result
             .map_err(|why| format!("{why}, at {:?}\n{}", self.world.now, self.world.describe()))?;
-        Ok(self.report)
+        Ok(InstancesReport { timed_calls: self.world.progress.completed, ..self.report })
     }
 
     fn check_recovery(&mut self) -> Result<(), String> {
         self.heal("the cluster recovers in the end")?;
         self.world.checks.is_quiet = true;
-        self.world.run_for(Duration::from_secs(1))?;
-        for at in 0..self.world.machines.len() {
+        self.world.settle()?;
+        for at in 0..self.world.size {
             self.write(at, &format!("/from-{at}"))?;
             self.world.check_durability(at)?;
         }
@@ -140,12 +147,17 @@ impl Run {
             3 => self.crash(at),
             4 => self.move_to_new_ip(at),
             5 => drop(self.world.network.partitions.insert((at, other))),
-            6 => self.world.network.isolate(at, self.world.machines.len()),
+            6 => self.world.network.isolate(at),
             7 => self.world.network.cannot_dial = Some(at),
             _ => self.world.machines[at].paused_until = self.world.now + time,
         }
         self.report.faults += 1;
-        self.world.run_for(time)?;
+        // Some faults last long enough for the progress check to resume during them.
+        self.world.run_for(if self.rng.below(4) == 0 {
+            time + self.world.recovery_time()
+        } else {
+            time
+        })?;
         if self.rng.below(2) == 0 {
             self.world.network.heal();
         }
@@ -158,7 +170,7 @@ impl Run {
     }
 
     pub(super) fn any(&mut self) -> usize {
-        self.rng.below(self.world.machines.len() as u64) as usize
+        self.rng.below(self.world.size as u64) as usize
     }
 
     pub(super) fn any_founder(&mut self) -> usize {
@@ -192,17 +204,18 @@ impl Run {
         let world = &mut self.world;
         let since = world.now;
         world.network.heal();
-        for machine in &mut world.machines {
+        for machine in &mut world.machines[..world.size] {
             machine.paused_until = since;
             machine.starts_at = machine.starts_at.min(since + Duration::from_secs(1));
         }
         // A member that was removed while it was down looks healthy until it hears of that.
         let mut unhealthy_at = since;
+        let stable_for = Duration::from_secs(1) + world.call_time();
         self.wait(expectation, |world| {
             if !world.is_healthy() {
                 unhealthy_at = world.now;
             }
-            (world.now >= unhealthy_at + Duration::from_secs(1)).then(|| unhealthy_at - since)
+            (world.now >= unhealthy_at + stable_for).then(|| unhealthy_at - since)
         })
     }
 

@@ -50,9 +50,15 @@ scenarios! {
     return_with_a_replaced_disk: 3, 0;
     stop_all: 1, 0;
     crash_repeatedly: 1, 0;
+    return_to_a_new_leader: 3, 1;
+    return_after_all_founders_have_changed: 3, 1;
+    return_as_the_deciding_vote: 3, 2;
+    return_without_catching_up: 3, 0;
+    restart_with_permission: 3, 0;
+    ask_to_stop_without_a_spare_voter: 3, 0;
 }
 
-/// Runs one scenario on the smallest cluster that it applies to.
+/// Runs one scenario on the smallest cluster that it applies to, first at the greatest distances.
 #[cfg(test)]
 fn check(
     name: &str,
@@ -61,7 +67,9 @@ fn check(
     scenario: fn(&mut Run) -> Result<(), String>,
 ) {
     for seed in 0..if cfg!(debug_assertions) { 1 } else { 8 } {
-        let result = Run::new(founders, founders + learners, seed).execute(|run| {
+        let conditions =
+            if seed == 0 { super::Conditions::FARTHEST } else { super::Conditions::draw(seed) };
+        let result = Run::new(founders, founders + learners, conditions, seed).execute(|run| {
             run.heal("the cluster is bootstrapped")?;
             scenario(run)
         });
@@ -72,7 +80,7 @@ fn check(
 impl Run {
     pub(super) fn any_scenario(&mut self) -> Result<(), String> {
         let founders = self.world.founders();
-        let learners = self.world.machines.len() - founders;
+        let learners = self.world.size - founders;
         let applies = |it: &&Scenario| founders >= it.founders && learners >= it.learners;
         let applicable: Vec<&Scenario> = SCENARIOS.iter().filter(applies).collect();
         let scenario = self.rng.pick(&applicable).ok_or("no scenario applies")?;
@@ -87,7 +95,7 @@ impl Run {
     /// The founders leave, so that their votes move to learners, and return with empty disks.
     fn replace_all_founders(&mut self) -> Result<(), String> {
         let founders = self.world.founders();
-        let leaving = founders.min(self.world.machines.len() - founders);
+        let leaving = founders.min(self.world.size - founders);
         for at in 0..leaving {
             let controller = self.world.machines[at].controller().ok_or("a founder is down")?;
             controller.lock().leave();
@@ -146,7 +154,7 @@ impl Run {
     /// Two instances restart, each at the other's IP address.
     fn swap_addresses(&mut self) -> Result<(), String> {
         let one = self.any();
-        let other = (one + 1) % self.world.machines.len();
+        let other = (one + 1) % self.world.size;
         let mut ip = self.world.machines[one].ip;
         mem::swap(&mut ip, &mut self.world.machines[other].ip);
         self.world.machines[one].ip = ip;
@@ -187,7 +195,7 @@ impl Run {
         }
         self.write(at, "/after-the-copy")?;
         // The other voters must have the write too, or the rollback could lose it unnoticed.
-        self.world.run_for(Duration::from_secs(1))?;
+        self.world.settle()?;
         self.crash(at);
         self.world.machines[at].disk.replace(copy);
         self.report.damaged += 1;
@@ -225,7 +233,7 @@ impl Run {
                 .for_each(|it| it.lock().leave());
         }
         self.world.run_for(Duration::from_secs(5))?;
-        (0..self.world.machines.len()).for_each(|at| self.crash(at));
+        (0..self.world.size).for_each(|at| self.crash(at));
         Ok(())
     }
 
@@ -248,7 +256,7 @@ impl Run {
         }
         let names: BTreeSet<_> =
             self.world.machines[..3].iter().map(|it| it.name.clone()).collect();
-        for at in 0..self.world.machines.len() {
+        for at in 0..self.world.size {
             self.world.machines[at].founders.clone_from(&names);
             self.crash(at);
             self.world.run_for(Duration::from_secs(2))?;
@@ -256,7 +264,7 @@ impl Run {
         self.heal("three members vote")?;
         self.world.checks.voters = 3;
         if self.rng.below(2) == 0 {
-            self.world.network.isolate(0, 3);
+            self.world.network.isolate(0);
         }
         self.wipe(0);
         self.world.run_for(Duration::from_secs(10))

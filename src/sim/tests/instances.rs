@@ -7,6 +7,6 @@ fn instances_stay_one_cluster_and_recover_from_faults() {
     let seeds = if cfg!(debug_assertions) { 1 } else { 24 };
     for seed in 0..seeds {
         let report = run_instances(seed).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
-        assert!(report.faults >= 4, "seed {seed}: {report:?}");
+        assert!(report.faults >= 4 && report.timed_calls > 0, "seed {seed}: {report:?}");
     }
 }

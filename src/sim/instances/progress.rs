@@ -1,0 +1,188 @@
+//! The progress check, which runs all the time (docs/design/testing.md, "Simulated instances").
+//!
+//! While a quorum is healthy, a read or write on a healthy, ready instance must complete within
+//! [`World::call_time`], and the instance must stay ready. A fault that begins or ends on any
+//! permanent machine suspends the check for [`World::recovery_time`]. Temporary learners never do.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use super::World;
+use crate::{
+    client::{Completion, Error, Written},
+    id::NodeId,
+    node::Consistency,
+    op::Stat,
+    path::Path,
+};
+
+#[derive(Default)]
+pub(super) struct Progress {
+    /// The state of each permanent machine, and the time at which that last changed.
+    states: Vec<MachineState>,
+    disturbed_at: Duration,
+    /// The call in flight on each machine, with its start time.
+    calls: BTreeMap<usize, (Call, Duration)>,
+    /// The machines that have been ready since the check was last resumed.
+    ready: BTreeSet<usize>,
+    next_calls: Duration,
+    rounds: usize,
+    /// The number of calls that have completed in time.
+    pub(super) completed: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct MachineState {
+    starts: u64,
+    id: Option<NodeId>,
+    /// Whether it runs a member's node, and no fault affects it.
+    is_healthy: bool,
+}
+
+enum Call {
+    Read(Completion<Option<Stat>>),
+    Write(Completion<Written>),
+}
+
+impl Call {
+    fn try_take(&mut self) -> Option<Result<(), Error>> {
+        match self {
+            Self::Read(read) => read.try_take().map(|result| result.map(drop)),
+            Self::Write(write) => write.try_take().map(|result| result.map(drop)),
+        }
+    }
+
+    fn name(&self) -> &'static str {
+        match self {
+            Self::Read(_) => "read",
+            Self::Write(_) => "write",
+        }
+    }
+}
+
+impl World {
+    /// Returns the time within which a call completes on an undisturbed cluster.
+    ///
+    /// A write takes two round trips. The leader, a follower and the caller's member each write its
+    /// entry, and may first have to finish another write, which can include a new segment.
+    pub(super) fn call_time(&self) -> Duration {
+        self.conditions.round_trip_max() * 3
+            + self.conditions.commit_latency * 9
+            + Duration::from_millis(250)
+    }
+
+    /// Returns the time for which a faulty minority may disturb the others: until a leader has
+    /// noticed that it has no quorum, and for an election with two split votes.
+    pub(super) fn recovery_time(&self) -> Duration {
+        Duration::from_secs(5)
+            + (self.conditions.round_trip_max() + self.conditions.commit_latency) * 12
+    }
+
+    /// Suspends the check, because an operator's command may move the leadership or the votes.
+    pub(super) fn disturb(&mut self) {
+        self.progress.disturbed_at = self.now;
+        self.progress.calls.clear();
+        self.progress.ready.clear();
+    }
+
+    pub(super) fn check_progress(&mut self) -> Result<(), String> {
+        let states: Vec<MachineState> = (0..self.size).map(|at| self.state(at)).collect();
+        if states != self.progress.states || self.may_hand_over() {
+            self.progress.states = states;
+            self.disturb();
+        }
+        self.check_calls()?;
+        if self.now
+            >= self.progress.next_calls.max(self.progress.disturbed_at + self.recovery_time())
+        {
+            self.progress.next_calls = self.now + CALL_INTERVAL;
+            self.progress.rounds += 1;
+            (0..self.size).try_for_each(|at| self.start_call(at))?;
+        }
+        Ok(())
+    }
+
+    fn state(&self, at: usize) -> MachineState {
+        let machine = &self.machines[at];
+        let is_running =
+            machine.paused_until <= self.now && machine.node().is_some_and(|node| node.belongs());
+        MachineState {
+            starts: machine.starts,
+            id: machine.id(),
+            is_healthy: is_running && !self.network.impairs(at),
+        }
+    }
+
+    /// Returns whether the leader is going to give up its vote, which takes an election.
+    fn may_hand_over(&self) -> bool {
+        let Some(leader) = self.leader().map(|at| &self.machines[at]) else { return false };
+        !leader.is_founder()
+            || leader.controller().is_some_and(|controller| controller.lock().is_leaving())
+    }
+
+    fn check_calls(&mut self) -> Result<(), String> {
+        let limit = self.call_time();
+        for (at, (mut call, start)) in std::mem::take(&mut self.progress.calls) {
+            let outcome = match call.try_take() {
+                None if self.now <= start + limit => {
+                    self.progress.calls.insert(at, (call, start));
+                    continue;
+                }
+                None => format!("has not completed within {limit:?}"),
+                // The response of the state machine counts, whatever it is.
+                Some(Err(error)) if error.op().is_none() => format!("has failed: {error}"),
+                Some(_) => {
+                    self.progress.completed += 1;
+                    continue;
+                }
+            };
+            return Err(format!(
+                "no progress: a {} on the ready machine {at} at {start:?} {outcome}; the last \
+                 disturbance was at {:?}",
+                call.name(),
+                self.progress.disturbed_at
+            ));
+        }
+        Ok(())
+    }
+
+    fn start_call(&mut self, at: usize) -> Result<(), String> {
+        let is_due = self.progress.states[at].is_healthy && !self.progress.calls.contains_key(&at);
+        if !(is_due && self.has_healthy_quorum(at)) {
+            return Ok(());
+        }
+        if !self.is_ready(at) {
+            if self.progress.ready.contains(&at) {
+                return Err(format!(
+                    "no progress: machine {at} has become unready without a fault"
+                ));
+            }
+            return Ok(());
+        }
+        self.progress.ready.insert(at);
+        let process = self.machines[at].process.as_mut().expect("a ready instance runs");
+        let client = process.host_context.client();
+        let call = if (self.progress.rounds + at) % 2 == 0 {
+            Call::Read(client.exists(&Path::root(), Consistency::Linearizable))
+        } else {
+            Call::Write(client.set(&Path::root(), "", None))
+        };
+        process.wake_host(self.now);
+        self.progress.calls.insert(at, (call, self.now));
+        Ok(())
+    }
+
+    /// Returns whether most voters of the cluster of machine `at` are healthy.
+    fn has_healthy_quorum(&self, at: usize) -> bool {
+        let Some(status) = self.status(at) else { return false };
+        let voters = status.members.iter().filter(|(_, member)| member.voter).map(|(id, _)| *id);
+        let is_healthy = |id: &NodeId| {
+            self.progress.states.iter().any(|state| state.id == Some(*id) && state.is_healthy)
+        };
+        voters.clone().filter(is_healthy).count() * 2 > voters.count()
+    }
+}
+
+const CALL_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,0 +1,143 @@
+//! Scenarios in which an instance returns to a cluster that has changed in its absence.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use super::{World, run::Run};
+
+impl Run {
+    /// An instance is away while a founder gets a new disk, and with it a new id. That founder leads
+    /// when the instance returns.
+    pub(super) fn return_to_a_new_leader(&mut self) -> Result<(), String> {
+        let founder = self.any_founder();
+        // With three founders, the quorum needs all others while the disk is replaced.
+        let absent =
+            if self.world.founders() > 3 { self.any_but(founder) } else { self.world.founders() };
+        self.shut_down(absent);
+        self.world.admit_learners();
+        self.replace_disk(founder)?;
+        self.let_lead(founder)?;
+        self.world.dismiss_learners();
+        self.bring_back(absent)
+    }
+
+    /// A learner leaves, is removed or just stops. All founders have new ids when it returns with
+    /// its old disk.
+    pub(super) fn return_after_all_founders_have_changed(&mut self) -> Result<(), String> {
+        let learner = self.world.founders();
+        let id = self.world.machines[learner].id().ok_or("the learner is down")?;
+        let way = self.rng.below(3);
+        if way == 0 {
+            let controller =
+                self.world.machines[learner].controller().ok_or("the learner is down")?;
+            controller.lock().leave();
+            self.wait("the learner has left", |_| controller.lock().has_left())?;
+        }
+        self.shut_down(learner);
+        if way == 1 {
+            let mut removal = self.world.client(0)?.remove(id);
+            // A refusal leaves the learner a member, which is the third way.
+            let _ = self.wait("the removal returns", |_| removal.try_take())?;
+        }
+        for founder in 0..self.world.founders() {
+            self.replace_disk(founder)?;
+        }
+        if self.rng.below(2) == 0 {
+            // By then, no member dials the learner any more.
+            self.world.run_for(Duration::from_secs(65))?;
+        }
+        self.bring_back(learner)
+    }
+
+    /// A voter misses the step from three founders to five. When it returns, the two that it knows
+    /// are down, and the two that it does not know need its vote.
+    pub(super) fn return_as_the_deciding_vote(&mut self) -> Result<(), String> {
+        if self.world.founders() != 3 {
+            return self.return_to_a_new_leader();
+        }
+        let names: BTreeSet<String> =
+            self.world.machines[..5].iter().map(|machine| machine.name.clone()).collect();
+        self.shut_down(3);
+        self.shut_down(4);
+        self.world.machines.iter_mut().for_each(|machine| machine.founders.clone_from(&names));
+        for at in 0..2 {
+            self.crash(at);
+            self.world.run_for(Duration::from_secs(1))?;
+            self.wait("the founder is back", |world| world.is_ready(at).then_some(()))?;
+        }
+        self.shut_down(2);
+        for at in 3..5 {
+            self.world.machines[at].take_disk();
+            self.world.machines[at].starts_at = self.world.now;
+        }
+        self.wait("five members vote", |world| (world.votes(3) && world.votes(4)).then_some(()))?;
+        self.world.settle()?;
+        self.shut_down(0);
+        self.shut_down(1);
+        self.bring_back(2)
+    }
+
+    /// An instance returns on a link that carries heartbeats, but not the entries that it has missed.
+    pub(super) fn return_without_catching_up(&mut self) -> Result<(), String> {
+        let at = self.any();
+        self.shut_down(at);
+        self.world.run_for(self.world.recovery_time())?;
+        self.write((at + 1) % self.world.size, "/missed")?;
+        self.world.network.lagging = Some(at);
+        self.world.machines[at].starts_at = self.world.now;
+        let ready = self.world.run_until(RETURN_TIME, |world| world.is_ready(at).then_some(()))?;
+        ready.map_or(Ok(()), |()| Err(format!("machine {at} is ready, but lacks a write")))
+    }
+
+    /// Gives a founder an empty disk, and waits until it votes again.
+    fn replace_disk(&mut self, founder: usize) -> Result<(), String> {
+        self.wipe(founder);
+        self.wait("the founder votes again", |world| {
+            let voters =
+                world.status(founder)?.members.values().filter(|member| member.voter).count();
+            (world.votes(founder) && voters == world.founders()).then_some(())
+        })?;
+        self.world.settle()
+    }
+
+    fn let_lead(&mut self, at: usize) -> Result<(), String> {
+        let id = self.world.machines[at].id().ok_or("the founder is down")?;
+        for _ in 0..TRANSFERS_MAX {
+            self.world.disturb();
+            drop(self.world.client(at)?.transfer_leader(id));
+            self.world.settle()?;
+            if self.world.leader() == Some(at) {
+                return Ok(());
+            }
+        }
+        Err(format!("machine {at} does not become the leader"))
+    }
+
+    /// Starts a machine, possibly at a new IP address. It must become ready without help.
+    fn bring_back(&mut self, at: usize) -> Result<(), String> {
+        let is_founder = self.world.machines[at].is_founder();
+        if !is_founder && self.rng.below(2) == 0 {
+            self.move_to_new_ip(at);
+        }
+        self.world.machines[at].starts_at = self.world.now;
+        let limit = RETURN_TIME + self.world.call_time() * 10;
+        let is_back = self.world.run_until(limit, |world| world.is_ready(at).then_some(()))?;
+        is_back.ok_or_else(|| format!("machine {at} is not ready {limit:?} after its return"))?;
+        self.write(at, "/after-the-return")
+    }
+
+    fn any_but(&mut self, other: usize) -> usize {
+        (other + 1 + self.rng.below(self.world.size as u64 - 1) as usize) % self.world.size
+    }
+}
+
+impl World {
+    /// Returns whether the member on machine `at` knows that it is a voter.
+    fn votes(&self, at: usize) -> bool {
+        self.status(at)
+            .is_some_and(|status| status.members.get(&status.id).is_some_and(|member| member.voter))
+    }
+}
+
+/// The time that a return may take without any latency, including a rejoin under a new id.
+const RETURN_TIME: Duration = Duration::from_secs(10);
+const TRANSFERS_MAX: usize = 5;

@@ -1,0 +1,68 @@
+//! Scenarios in which instances ask for permission to stop, as `Member::may_stop` does.
+
+use std::{
+    pin::Pin,
+    task::{Context, Poll, Waker},
+    time::Duration,
+};
+
+use super::run::Run;
+use crate::member::stopping::{self, StopRequest};
+
+type Request = Pin<Box<dyn Future<Output = Result<(), String>>>>;
+
+impl Run {
+    /// A rolling restart. Each founder gets permission at its first request, while no other does.
+    pub(super) fn restart_with_permission(&mut self) -> Result<(), String> {
+        let founders = self.world.founders();
+        for at in 0..founders {
+            let other = (at + 1) % founders;
+            self.may_stop(at)?.map_err(|why| format!("machine {at} may not stop: {why}"))?;
+            if self.may_stop(other)?.is_ok() {
+                return Err(format!("machines {at} and {other} both have permission to stop"));
+            }
+            self.crash(at);
+            self.wait("the founder is ready again", |world| world.is_ready(at).then_some(()))?;
+            let id = self.world.machines[at].id().ok_or("the founder is down")?;
+            let mut release = stopping::release(&self.world.client(at)?, id);
+            // The permission may have expired.
+            let _ = self.wait("the permission is released", |_| release.try_take())?;
+        }
+        Ok(())
+    }
+
+    /// No voter gets permission if the others that are up would not be a quorum.
+    pub(super) fn ask_to_stop_without_a_spare_voter(&mut self) -> Result<(), String> {
+        let founders = self.world.founders();
+        let first = self.any_founder();
+        for offset in 1..=founders / 2 {
+            let at = (first + offset) % founders;
+            if self.rng.below(2) == 0 {
+                self.shut_down(at);
+            } else {
+                self.world.network.isolate(at);
+            }
+        }
+        self.world.run_for(self.rng.between(Duration::from_secs(1), Duration::from_secs(5)))?;
+        match self.may_stop(first)? {
+            Ok(()) => Err(format!("machine {first} may stop, although the quorum needs it")),
+            Err(_) => Ok(()),
+        }
+    }
+
+    /// Returns the decision on one request.
+    fn may_stop(&mut self, at: usize) -> Result<Result<(), String>, String> {
+        let machine = &self.world.machines[at];
+        let (controller, id) =
+            machine.controller().zip(machine.id()).ok_or("the founder is down")?;
+        // A simulated controller never sleeps for longer than a turn.
+        let request = StopRequest::new(&self.world.client(at)?, controller, || {});
+        let mut request: Request = Box::pin(request.run(id));
+        self.wait("the request to stop is decided", |_| {
+            match request.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+                Poll::Ready(decision) => Some(decision),
+                Poll::Pending => None,
+            }
+        })
+    }
+}
