@@ -251,7 +251,7 @@ impl Call {
             Self::Local(call) => call.refuse(error),
             // Some of the gateway's requests are lost, so later ones must not be answered.
             Self::Gateway { gateway, .. } => gateway.end(error),
-            Self::Remote { remote_queue, .. } => remote_queue.end(),
+            Self::Remote { remote_queue, .. } => remote_queue.outgoing.end(None),
             Self::Unfollow(_)
             | Self::Progress(_)
             | Self::Credit(..)

@@ -29,7 +29,7 @@ impl Client {
     /// Creates a gateway to this node. `wake` is called on the node's thread when events become
     /// available to [`take`](Gateway::take) after there were none.
     pub fn gateway(&self, wake: impl Fn() + Send + Sync + 'static) -> Gateway {
-        let cell = GatewayCell::new(self.next_id(), Box::new(wake));
+        let cell = GatewayCell::new(self.next_id(), wake);
         let (client, cell) = (self.clone(), Arc::new(cell));
         client.call(Call::Gateway { gateway: Arc::clone(&cell), requests: Vec::new() });
         Gateway { client, cell }
@@ -46,7 +46,7 @@ impl Gateway {
 
     /// Swaps the events since the last call with `empty`, whose allocation is reused.
     pub fn take(&self, empty: &mut Vec<GatewayEvent>) {
-        self.cell.take(empty);
+        self.cell.outgoing.take(empty);
     }
 
     /// Returns a client of the same node.

@@ -16,21 +16,18 @@ use crate::{
         completion::{Promise, wake},
         lease::LeaseCell,
         recipe::Held,
-        state::{gateway::GatewayAnswer, place::PlaceCell, session::SessionCell},
+        state::{place::PlaceCell, session::SessionCell},
     },
     driver::{
         follows::Follows,
-        gateways::Gateways,
-        ids::{ClientId, RemoteId},
+        ids::ConnectionId,
         recipes::Recipes,
-        remote_server::RemoteServer,
-        routes::{Routes, Waiter, Watching},
+        routes::{Routed, Routes, Waiter, Watching},
         sessions::{Owner, first_keep_alive, over},
     },
     id::{LeaseId, Secret, SessionId},
     op::{Identities, Op, Outcome, Txn},
     recipes::{Observer, contender::Contender, layout::Role},
-    remote::ServerPayload,
     request::{
         Attachment, Caller, Consistency, Detach, Endpoint, Output, Read, ReadOp, ReadOutcome,
         Request, Ticket,
@@ -42,8 +39,6 @@ pub(crate) struct Dispatcher {
     entropy: Entropy,
     pub(super) routes: Routes,
     pub(super) recipes: Recipes,
-    gateways: Gateways,
-    remote_server: RemoteServer,
     pub(super) follows: Follows,
     /// The wakers of the promises that were filled in this batch.
     wakers: Vec<Waker>,
@@ -72,8 +67,6 @@ impl Dispatcher {
             entropy,
             routes: Routes::default(),
             recipes: Recipes::default(),
-            gateways: Gateways::default(),
-            remote_server: RemoteServer::default(),
             wakers: Vec::new(),
             now: Duration::ZERO,
         }
@@ -115,20 +108,6 @@ impl Dispatcher {
             Call::Credit(watch, events) => endpoint.credit(watch, events),
             Call::Unwatch(watch) => self.routes.unwatch(watch, endpoint),
             Call::Unfollow(id) => self.follows.remove(id, endpoint, &mut self.routes),
-            Call::Gateway { gateway, requests } => {
-                self.gateways.request(gateway, requests, endpoint, &mut self.routes);
-            }
-            Call::GatewayGone(gateway) => {
-                self.gateways.remove(gateway, endpoint, &mut self.routes);
-            }
-            Call::Remote { remote_queue, connection_events } => {
-                self.remote_server.connection_events(
-                    &remote_queue,
-                    connection_events,
-                    endpoint,
-                    &mut self.routes,
-                );
-            }
             Call::Open { secret, ttl, identities, promise } => {
                 let is_own = secret.is_some();
                 let secret =
@@ -183,32 +162,30 @@ impl Dispatcher {
                     Some(Owner::Handle(handle)) => {
                         handle.cell.expiry.renew(until, &self.shared.clock)
                     }
-                    Some(&Owner::Gateway(client)) => {
-                        self.gateways.deliver(client, GatewayAnswer::Renewed(until));
-                    }
-                    Some(&Owner::Remote(client)) => {
-                        self.remote_server.renewed(client, session, None, until);
+                    Some(&Owner::Connection(client)) => {
+                        self.routes.route(client, Routed::Renewed { session, lease: None, until });
                     }
                     None => {}
                 }
             }
             Output::LeaseRenewed { session, epoch, lease, until } => {
-                let sessions = &self.routes.sessions;
-                let owner = sessions.owner(session, epoch);
-                if let Some(client) = owner.and_then(Owner::remote) {
-                    self.remote_server.renewed(client, session, Some(lease), until);
-                } else if let Some(cell) = owner.and(sessions.lease(session, lease)) {
-                    cell.expiry.renew(until, &self.shared.clock);
+                match self.routes.sessions.owner(session, epoch) {
+                    Some(Owner::Handle(_)) => {
+                        if let Some(cell) = self.routes.sessions.lease(session, lease) {
+                            cell.expiry.renew(until, &self.shared.clock);
+                        }
+                    }
+                    Some(&Owner::Connection(client)) => {
+                        let lease = Some(lease);
+                        self.routes.route(client, Routed::Renewed { session, lease, until });
+                    }
+                    None => {}
                 }
             }
             Output::LeaseEnded { session, epoch, lease } => {
-                let owner = self.routes.sessions.owner(session, epoch);
-                if let Some(client) = owner.and_then(Owner::remote) {
-                    self.remote_server.send(
-                        client,
-                        0,
-                        ServerPayload::LeaseEnded { session, lease },
-                    );
+                if let Some(&Owner::Connection(client)) = self.routes.sessions.owner(session, epoch)
+                {
+                    self.routes.route(client, Routed::LeaseEnded { session, lease });
                 }
                 self.routes.sessions.lease_ended(session, epoch, lease);
             }
@@ -224,8 +201,8 @@ impl Dispatcher {
                     stream.push(Changes { zxid, events: Vec::new() });
                 }
                 Some(Watching::Follower(cell)) => cell.set_loaded(Ok(())),
-                Some(&Watching::Remote(client, number)) => {
-                    self.remote_server.send(client, number, ServerPayload::Progress(zxid));
+                Some(&Watching::Connection(client, number)) => {
+                    self.routes.route(client, Routed::Progress(number, zxid));
                 }
                 _ => {}
             },
@@ -234,9 +211,7 @@ impl Dispatcher {
     }
 
     /// Wakes the waiters whose responses were delivered.
-    pub(crate) fn wake(&mut self, endpoint: &mut dyn Endpoint) {
-        self.gateways.hand_over(endpoint, &mut self.routes);
-        self.remote_server.hand_over();
+    pub(crate) fn wake(&mut self) {
         self.wakers.drain(..).for_each(wake);
     }
 
@@ -245,11 +220,9 @@ impl Dispatcher {
         (self.now, self.routes.now) = (now, now);
     }
 
-    /// Runs the timers of recipes, gateways, remote clients, followers and sessions.
+    /// Runs the timers of recipes, followers and sessions.
     pub(crate) fn tick(&mut self, endpoint: &mut dyn Endpoint) {
         self.recipes.tick(endpoint, &mut self.routes);
-        self.gateways.tick(endpoint);
-        self.remote_server.tick(endpoint, self.now);
         self.follows.tick(endpoint, &mut self.routes);
         self.routes.sessions.tick(endpoint, self.now);
     }
@@ -264,12 +237,12 @@ impl Dispatcher {
         self.routes.sessions.next_keep_alive()
     }
 
-    /// Submits the pending requests of recipes, followers and gateway clients. Returns whether this
-    /// gave the endpoint work.
+    /// Submits the pending requests of recipes and followers. Returns whether this gave the
+    /// endpoint work.
     pub(crate) fn pump(&mut self, endpoint: &mut dyn Endpoint) -> bool {
         let recipes = self.recipes.pump(endpoint, &mut self.routes);
         let follows = self.follows.adopt(endpoint, &mut self.routes);
-        self.gateways.pump(endpoint, &mut self.routes) || recipes || follows
+        recipes || follows
     }
 
     /// Times out the requests made before `late`. The endpoint does this itself while its clock
@@ -284,19 +257,10 @@ impl Dispatcher {
         self.recipes.gives_back() || self.routes.closes()
     }
 
-    /// Tells remote clients to move to another member. Returns `true` while they are doing so.
-    pub(super) fn dismiss_clients(&mut self, endpoint: &dyn Endpoint) -> bool {
-        let is_waiting = self.remote_server.dismiss_clients(endpoint, self.now);
-        self.remote_server.hand_over();
-        is_waiting
-    }
-
     /// Fails all pending calls, because the endpoint has stopped.
     pub(crate) fn end(&mut self, gone: &NodeGone) {
         self.routes.end(gone);
         self.recipes.end(gone);
-        self.gateways.end(gone);
-        self.remote_server.end();
         self.follows.end();
     }
 
@@ -410,9 +374,8 @@ impl Dispatcher {
             Waiter::Written(promise, _) => promise.fill_quietly(written(output), wakers),
             Waiter::Answer(promise) => promise.fill_quietly(found(output), wakers),
             Waiter::Recipe(id, recipe_request) => self.recipes.answer(id, recipe_request, output),
-            Waiter::Gateway(client) => self.answer_gateway(client, output, endpoint),
-            Waiter::Remote(client, number) => {
-                self.answer_remote(client, number, output, endpoint);
+            Waiter::Connection(client, number) => {
+                self.routes.route(client, Routed::Answer(number, output));
             }
             Waiter::Done(promise) | Waiter::Closed(Some(promise)) => promise.fill(match output {
                 Output::Reply { result, .. } => result.map(drop).map_err(Error::from),
@@ -456,33 +419,17 @@ impl Dispatcher {
         }
     }
 
-    fn answer_gateway(&mut self, client: ClientId, output: Output, endpoint: &mut dyn Endpoint) {
-        if let Output::Session { result: Ok(attachment), .. } = &output {
-            if self.gateways.has(client) {
-                let before = self.routes.sessions.attach(attachment, Owner::Gateway(client));
-                self.detached(attachment.session, before, Detach::Moved, endpoint);
-            }
-        }
-        self.gateways.answer(client, output, endpoint, &mut self.routes);
-    }
-
-    fn answer_remote(
+    /// Registers a session that a client in another process has attached.
+    pub(super) fn attach_connection(
         &mut self,
-        client: RemoteId,
-        number: u64,
-        output: Output,
+        client: ConnectionId,
+        attachment: &Attachment,
         endpoint: &mut dyn Endpoint,
     ) {
-        if let Output::Session { result: Ok(attachment), .. } = &output {
-            if self.remote_server.has(client) {
-                let before = self.routes.sessions.attach(attachment, Owner::Remote(client));
-                // A client that reattaches has ended its previous attachment itself.
-                let before = before.filter(|it| it.remote() != Some(client));
-                self.detached(attachment.session, before, Detach::Moved, endpoint);
-                self.remote_server.attached(client, attachment);
-            }
-        }
-        self.remote_server.answer(client, number, output);
+        // A client that reattaches has ended its previous attachment itself.
+        self.routes.sessions.release(attachment.session, client);
+        let before = self.routes.sessions.attach(attachment, Owner::Connection(client));
+        self.detached(attachment.session, before, Detach::Moved, endpoint);
     }
 
     /// Registers a session that a handle has attached.
@@ -514,8 +461,9 @@ impl Dispatcher {
                 handle.cell.end(cause);
                 self.recipes.session_over(session, endpoint, &mut self.routes);
             }
-            Some(Owner::Gateway(client)) => self.gateways.detached(client, cause),
-            Some(Owner::Remote(client)) => self.remote_server.detached(client, session, cause),
+            Some(Owner::Connection(client)) => {
+                self.routes.route(client, Routed::Detached { session, cause });
+            }
             None => {}
         }
     }

@@ -26,6 +26,7 @@ use crate::{
         clock::TurnClock,
         disk::{Disk, Job, Queue},
         dispatcher::{Dispatcher, Entropy},
+        server::Server,
         transport::Sockets,
     },
     id::NodeId,
@@ -73,6 +74,7 @@ pub struct Host {
     transport: Box<dyn Transport>,
     shared: Arc<Shared>,
     dispatcher: Dispatcher,
+    server: Server,
     clock: SystemClock,
     /// The handles' clock, while the application supplies the time of each turn.
     turn_clock: Option<TurnClock>,
@@ -237,6 +239,7 @@ impl Host {
             transport: Box::new(transport),
             shared,
             dispatcher,
+            server: Server::default(),
             clock,
             turn_clock: None,
             tick_interval,
@@ -405,7 +408,7 @@ impl Host {
                 || calls.iter().any(|(_, call)| call.gives_back())
                 || self.dispatcher.gives_back()
                 || self.node.hand_over()
-                || self.dispatcher.dismiss_clients(&self.node))
+                || self.server.dismiss_clients(&self.node, self.dispatcher.routes.now))
     }
 
     /// Moves the transport's sockets, if any, to the given event loop.
@@ -486,7 +489,12 @@ impl Host {
             self.disk.count_inputs(call.requests());
             match call {
                 Call::Local(call) => call.answer(&mut self.node),
-                call => self.dispatcher.call(call, &mut self.node),
+                call => {
+                    let routes = &mut self.dispatcher.routes;
+                    if let Some(call) = self.server.call(call, &mut self.node, routes) {
+                        self.dispatcher.call(call, &mut self.node);
+                    }
+                }
             }
         }
         !(self.arrivals.frames.is_empty() && self.arrivals.calls.is_empty())
@@ -561,6 +569,7 @@ impl Host {
         let left = std::mem::take(&mut self.arrivals);
         left.calls.into_iter().for_each(|(_, call)| call.refuse(gone.error(false)));
         self.dispatcher.end(&gone);
+        self.server.end(&gone);
         if is_last {
             self.shared.end(why);
         }

@@ -2,20 +2,30 @@
 
 use crate::request::WatchId;
 
-/// A client of a gateway.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct ClientId {
-    pub(super) gateway: u64,
-    /// The number that the protocol adapter assigned.
-    pub(super) client: u64,
+/// A client in another process.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub(super) struct ConnectionId {
+    pub(super) protocol: Protocol,
+    /// The id of its gateway, or of its transport's queue.
+    pub(super) queue: u64,
+    /// The number that the gateway or the transport has assigned.
+    pub(super) number: u64,
 }
 
-/// A remote client.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub(super) struct RemoteId {
-    pub(super) remote_queue: u64,
-    /// The number of the client's connection.
-    pub(super) connection: u64,
+pub(super) enum Protocol {
+    Gateway,
+    Remote,
+}
+
+impl ConnectionId {
+    pub(super) fn gateway(queue: u64, number: u64) -> Self {
+        Self { protocol: Protocol::Gateway, queue, number }
+    }
+
+    pub(super) fn remote(queue: u64, number: u64) -> Self {
+        Self { protocol: Protocol::Remote, queue, number }
+    }
 }
 
 /// The kind of request whose response a recipe waits for.

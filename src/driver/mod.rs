@@ -10,7 +10,6 @@ mod context;
 mod disk;
 pub(crate) mod dispatcher;
 mod follows;
-mod gateways;
 mod host;
 mod ids;
 mod log;
@@ -22,9 +21,9 @@ mod no_meter;
 #[cfg(feature = "tcp")]
 mod placeholder;
 mod recipes;
-mod remote_server;
 mod routes;
 mod run_loop;
+mod server;
 mod sessions;
 #[cfg(test)]
 pub(crate) mod tests;

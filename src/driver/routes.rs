@@ -1,6 +1,11 @@
 //! The routing tables from an endpoint's tickets and watches to their owners.
 
-use std::{collections::HashMap, mem, sync::Arc, time::Duration};
+use std::{
+    collections::{HashMap, VecDeque},
+    mem,
+    sync::Arc,
+    time::Duration,
+};
 
 use foldhash::fast::FixedState;
 
@@ -13,12 +18,14 @@ use crate::{
         state::{followed::FollowedCell, stream::Stream},
     },
     driver::{
-        ids::{ClientId, RecipeRequest, RemoteId},
+        ids::{ConnectionId, RecipeRequest},
         sessions::{SessionWrite, Sessions},
     },
-    id::Secret,
+    id::{LeaseId, Secret, SessionId, Zxid},
     op::Identities,
-    request::{Endpoint, RequestError, Ticket, Watch, WatchId},
+    request::{
+        Detach, Endpoint, Output, RequestError, SubmitError, Ticket, Watch, WatchEnd, WatchId,
+    },
 };
 
 #[derive(Default)]
@@ -27,6 +34,8 @@ pub(super) struct Routes {
     /// The requests in flight.
     requests: HashMap<Ticket, Expected, FixedState>,
     watches: HashMap<WatchId, Watching, FixedState>,
+    /// The outputs that the host's server has yet to take.
+    routed: VecDeque<(ConnectionId, Routed)>,
     /// The start of the current turn.
     pub(super) now: Duration,
     /// A lower bound for the submission time of the requests that have not timed out.
@@ -60,9 +69,8 @@ pub(super) enum Waiter {
     /// A watch that waits for its starting zxid to be applied.
     Watch(Box<Watch>, Promise<Watcher>),
     Recipe(u64, RecipeRequest),
-    Gateway(ClientId),
-    /// A remote client, with its request number.
-    Remote(RemoteId, u64),
+    /// A client in another process, with its number of the request if it has one.
+    Connection(ConnectionId, u64),
 }
 
 /// The owner of a watch.
@@ -72,9 +80,22 @@ pub(super) enum Watching {
     /// A handle that waits for the watch to be armed, with the size of its buffer.
     Arming(Promise<Watcher>, u32),
     Recipe(u64),
-    Gateway(u64),
     Follower(Arc<FollowedCell>),
-    Remote(RemoteId, u64),
+    /// A remote client with its number of the watch, or a whole gateway.
+    Connection(ConnectionId, u64),
+}
+
+/// An output for a client in another process. Numbers are the client's own.
+#[derive(Debug)]
+pub(super) enum Routed {
+    Answer(u64, Output),
+    Refused(u64, SubmitError),
+    Renewed { session: SessionId, lease: Option<LeaseId>, until: Duration },
+    LeaseEnded { session: SessionId, lease: LeaseId },
+    Detached { session: SessionId, cause: Detach },
+    Changes(u64, Changes),
+    Progress(u64, Zxid),
+    WatchEnded(u64, WatchEnd),
 }
 
 impl Routes {
@@ -125,6 +146,15 @@ impl Routes {
         Some((waiter, write))
     }
 
+    /// Queues an output for the server of a connection.
+    pub(super) fn route(&mut self, to: ConnectionId, routed: Routed) {
+        self.routed.push_back((to, routed));
+    }
+
+    pub(super) fn next_routed(&mut self) -> Option<(ConnectionId, Routed)> {
+        self.routed.pop_front()
+    }
+
     /// Registers the owner of a watch.
     pub(super) fn watch(&mut self, watch: WatchId, watching: Watching) {
         self.watches.insert(watch, watching);
@@ -158,10 +188,7 @@ impl Routes {
             match watching {
                 Watching::Handle(stream) => stream.end(gone.error(false)),
                 Watching::Arming(promise, _) => promise.close(gone),
-                Watching::Follower(_)
-                | Watching::Recipe(_)
-                | Watching::Gateway(_)
-                | Watching::Remote(..) => {}
+                Watching::Follower(_) | Watching::Recipe(_) | Watching::Connection(..) => {}
             }
         }
         self.sessions.end(gone);
@@ -189,8 +216,7 @@ impl Waiter {
             // These wait indefinitely by design, or handle timeouts themselves.
             waiter @ (Self::Written(_, Timeout::Session)
             | Self::Recipe(..)
-            | Self::Gateway(_)
-            | Self::Remote(..)
+            | Self::Connection(..)
             | Self::Barrier
             | Self::Nobody) => *self = waiter,
         }
@@ -208,8 +234,7 @@ impl Waiter {
             Self::Watch(_, promise) => promise.fill(Err(error)),
             Self::Closed(None)
             | Self::Recipe(..)
-            | Self::Gateway(_)
-            | Self::Remote(..)
+            | Self::Connection(..)
             | Self::Barrier
             | Self::Nobody => {}
         }
@@ -230,11 +255,7 @@ impl Waiter {
             Self::Granted(promise, ..) | Self::KeptLease(promise, _) => promise.close(gone),
             Self::Watch(_, promise) => promise.close(gone),
             Self::Closed(promise) => promise.into_iter().for_each(|it| it.close(gone)),
-            Self::Recipe(..)
-            | Self::Gateway(_)
-            | Self::Remote(..)
-            | Self::Barrier
-            | Self::Nobody => {}
+            Self::Recipe(..) | Self::Connection(..) | Self::Barrier | Self::Nobody => {}
         }
     }
 }

@@ -13,7 +13,7 @@ use foldhash::fast::FixedState;
 
 use crate::{
     client::{Error, NodeGone, completion::Adopt, lease::LeaseCell, state::session::SessionCell},
-    driver::ids::{ClientId, RemoteId},
+    driver::ids::ConnectionId,
     id::{LeaseId, SessionId},
     mutant::Mutant,
     request::{Attachment, Detach, Endpoint, Request, Seq, SubmitError, Ticket},
@@ -45,10 +45,8 @@ struct AttachedSession {
 #[derive(Debug)]
 pub(super) enum Owner {
     Handle(HandleSession),
-    /// A client of a gateway, which sends its own keep-alives.
-    Gateway(ClientId),
-    /// A remote client, which numbers its own writes.
-    Remote(RemoteId),
+    /// A client in another process, which requests its own keep-alives.
+    Connection(ConnectionId),
 }
 
 /// The additional state of a session that handles keep alive.
@@ -134,15 +132,13 @@ impl Sessions {
         Some(&session.owner)
     }
 
-    /// Returns whether this gateway client owns the session.
-    pub(super) fn is_of_client(&self, id: SessionId, client: ClientId) -> bool {
+    /// Forgets a session of a client that has disconnected, unless another owner has attached it.
+    /// The session stays open.
+    pub(super) fn release(&mut self, id: SessionId, client: ConnectionId) {
         let owner = self.attached.get(&id).map(|session| &session.owner);
-        matches!(owner, Some(Owner::Gateway(owner)) if *owner == client)
-    }
-
-    /// Returns whether this remote client owns the session.
-    pub(super) fn is_of_remote(&self, id: SessionId, client: RemoteId) -> bool {
-        self.attached.get(&id).and_then(|it| it.owner.remote()) == Some(client)
+        if matches!(owner, Some(Owner::Connection(owner)) if *owner == client) {
+            self.remove(id);
+        }
     }
 
     /// Returns whether this handle owns the session.
@@ -306,7 +302,7 @@ impl Sessions {
         self.keep_alives.clear();
         let handles = self.attached.drain().filter_map(|(_, session)| match session.owner {
             Owner::Handle(handle) => Some(handle),
-            Owner::Gateway(_) | Owner::Remote(_) => None,
+            Owner::Connection(_) => None,
         });
         for handle in handles.filter(|_| matches!(gone, NodeGone::Replaced)) {
             handle.cell.end(Detach::NodeEnded);
@@ -320,14 +316,14 @@ impl AttachedSession {
     fn handle(&self) -> Option<&HandleSession> {
         match &self.owner {
             Owner::Handle(handle) => Some(handle),
-            Owner::Gateway(_) | Owner::Remote(_) => None,
+            Owner::Connection(_) => None,
         }
     }
 
     fn handle_mut(&mut self) -> Option<&mut HandleSession> {
         match &mut self.owner {
             Owner::Handle(handle) => Some(handle),
-            Owner::Gateway(_) | Owner::Remote(_) => None,
+            Owner::Connection(_) => None,
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! The messages carry the types of [`request`](crate::request), so a handle works the same with a
 //! local or a remote member. The client side is in `remote_client`, and the member side in
-//! `driver::remote_server`. docs/design/remote.md has the rules that comments refer to by number.
+//! `driver::server`. docs/design/remote.md has the rules that comments refer to by number.
 
 mod client_message;
 mod failure;

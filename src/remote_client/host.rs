@@ -107,7 +107,7 @@ impl RemoteHost {
         let rest = if self.dispatcher.waits_for_a_tick() { TICK } else { self.link.rest() };
         let keep_alive = self.dispatcher.next_keep_alive().unwrap_or(Duration::MAX);
         self.next_tick = self.ticked.saturating_add(rest).min(keep_alive);
-        self.dispatcher.wake(&mut self.link);
+        self.dispatcher.wake();
         self.shared.timers.fire(&self.shared.clock);
         let more = self.shared.tasks.run() || more;
         let is_flushed = || !more && !self.shared.mailbox.has_work(false) && self.link.is_flushed();

@@ -339,7 +339,7 @@ impl RemoteClient {
 
     /// Puts the member's responses in flight, followed by the close if its process has ended.
     fn take_responses(&mut self, connection: &mut Connection, world: &Environment<'_>) {
-        if !connection.is_accepted(world) || connection.remote_queue.is_over() {
+        if !connection.is_accepted(world) || connection.remote_queue.outgoing.is_over() {
             // A machine without power closes nothing.
             if connection.closes_at.is_none() && (world.passes)(connection.to, Direction::ToClient)
             {
@@ -351,7 +351,7 @@ impl RemoteClient {
             connection.update_addresses(world);
         }
         let mut responses = Vec::new();
-        connection.remote_queue.take(&mut responses);
+        connection.remote_queue.outgoing.take(&mut responses);
         for (_, response) in responses {
             let mut frame = BytesMut::new();
             response.put(&mut frame);

@@ -102,7 +102,7 @@ impl RemoteConnections {
         }
         if let Some(remote_queue) = &self.remote_queue {
             let service_waker = registration.service_waker().clone();
-            remote_queue.set_waker(move || service_waker.wake());
+            remote_queue.outgoing.set_waker(move || service_waker.wake());
         }
         Ok(())
     }
@@ -176,7 +176,7 @@ impl RemoteConnections {
 
     fn take_responses(&mut self, local: &LocalContext) {
         let Some(remote_queue) = self.remote_queue.clone() else { return };
-        remote_queue.take(&mut self.responses);
+        remote_queue.outgoing.take(&mut self.responses);
         for (number, message) in self.responses.drain(..) {
             let Some(number) = usize::try_from(number).ok() else { continue };
             let Some(connection) = self.connections.get_mut(&number) else { continue };
@@ -195,7 +195,7 @@ impl RemoteConnections {
             connection.outgoing.push_back(message);
             connection.touch(number, &mut self.touched);
         }
-        if remote_queue.is_over() {
+        if remote_queue.outgoing.is_over() {
             // The clients reconnect to another member, or to the next node of this one.
             self.remote_queue = None;
             self.connection_events.clear();

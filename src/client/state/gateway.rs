@@ -1,15 +1,9 @@
 //! The messages of a gateway, and the state that it shares with the host.
 
-use std::{
-    fmt, mem,
-    sync::atomic::{AtomicBool, Ordering},
-    time::Duration,
-};
-
-use parking_lot::Mutex;
+use std::{fmt, time::Duration};
 
 use crate::{
-    client::{Changes, Error, completion::guarded},
+    client::{Changes, Error, state::outgoing::Outgoing},
     id::{Secret, SessionId, Zxid},
     op::{Identities, Outcome, Txn},
     request::{Attachment, Consistency, Detach, ReadOp, ReadOutcome},
@@ -100,58 +94,26 @@ pub enum GatewayEvent {
 /// The state that a gateway and its host share.
 pub(crate) struct GatewayCell {
     pub(crate) id: u64,
-    outgoing: Mutex<Vec<GatewayEvent>>,
-    over: AtomicBool,
-    wake: Box<dyn Fn() + Send + Sync>,
+    pub(crate) outgoing: Outgoing<GatewayEvent>,
 }
 
 impl GatewayCell {
-    pub(in crate::client) fn new(id: u64, wake: Box<dyn Fn() + Send + Sync>) -> Self {
-        Self { id, outgoing: Mutex::default(), over: AtomicBool::new(false), wake }
-    }
-
-    /// Swaps the pending events for `empty`.
-    pub(in crate::client) fn take(&self, empty: &mut Vec<GatewayEvent>) {
-        mem::swap(&mut *self.outgoing.lock(), empty);
-    }
-
-    /// Queues events for the adapter. Returns `false` if too many are already waiting.
-    pub(crate) fn deliver(&self, batch: &mut Vec<GatewayEvent>) -> bool {
-        if batch.is_empty() {
-            return true;
-        }
-        let mut outgoing = self.outgoing.lock();
-        let first = outgoing.is_empty();
-        if outgoing.len().saturating_add(batch.len()) > EVENTS_MAX {
-            return false;
-        }
-        match first {
-            true => mem::swap(&mut *outgoing, batch),
-            false => outgoing.append(batch),
-        }
-        drop(outgoing);
-        if first {
-            guarded(&self.wake);
-        }
-        true
+    pub(in crate::client) fn new(id: u64, wake: impl Fn() + Send + Sync + 'static) -> Self {
+        Self { id, outgoing: Outgoing::new(EVENTS_MAX, wake) }
     }
 
     /// Ends the gateway. The error is reported once, after all earlier events.
     pub(crate) fn end(&self, why: Error) {
-        if !self.over.swap(true, Ordering::AcqRel) {
-            self.outgoing.lock().push(GatewayEvent::Gone(why));
-            guarded(&self.wake);
-        }
-    }
-
-    pub(crate) fn is_over(&self) -> bool {
-        self.over.load(Ordering::Acquire)
+        self.outgoing.end(Some(GatewayEvent::Gone(why)));
     }
 }
 
 impl fmt::Debug for GatewayCell {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Gateway").field("id", &self.id).field("over", &self.is_over()).finish()
+        f.debug_struct("Gateway")
+            .field("id", &self.id)
+            .field("over", &self.outgoing.is_over())
+            .finish()
     }
 }
 

@@ -6,6 +6,7 @@ pub(super) mod expiry;
 pub(crate) mod followed;
 pub(crate) mod gateway;
 pub(crate) mod latency;
+pub(crate) mod outgoing;
 pub(crate) mod place;
 pub(crate) mod remote_queue;
 pub(crate) mod services;

@@ -4,11 +4,11 @@ use crate::{
     client::Error,
     driver::{
         dispatcher::Dispatcher,
-        routes::{Waiter, Watching},
+        routes::{Routed, Waiter, Watching},
     },
     id::{Lineage, Zxid},
     namespace::View,
-    remote::{ServerPayload, ZnodeEntry},
+    remote::ZnodeEntry,
     request::{Endpoint, SubmitError, Ticket, WatchId},
 };
 
@@ -60,8 +60,8 @@ impl Dispatcher {
                 self.follows.barrier_done(ticket, Err(error.into()), endpoint, &mut self.routes);
             }
             Waiter::Recipe(id, recipe_request) => self.recipes.refused(id, recipe_request, error),
-            Waiter::Remote(client, number) => {
-                self.remote_server.send(client, number, ServerPayload::Refused(error));
+            Waiter::Connection(client, number) => {
+                self.routes.route(client, Routed::Refused(number, error));
             }
             waiter => waiter.refuse(error.into(), adopt),
         }

@@ -9,10 +9,12 @@ use crate::{
         completion::Promise,
         state::{followed::Scope, stream::Stream},
     },
-    driver::routes::{Waiter, Watching},
+    driver::{
+        ids::Protocol,
+        routes::{Routed, Waiter, Watching},
+    },
     namespace::View,
     op::EventKind,
-    remote::ServerPayload,
     request::{Consistency, Endpoint, Read, ReadOp, SubmitError, Watch, WatchEnd, WatchId},
 };
 
@@ -67,10 +69,6 @@ impl Dispatcher {
                 endpoint.credit(watch, taken);
                 self.recipes.events(id, changes.events);
             }
-            Watching::Gateway(id) => {
-                endpoint.credit(watch, taken);
-                self.gateways.changed(id, changes);
-            }
             Watching::Follower(ref cell) => {
                 endpoint.credit(watch, taken);
                 let mut kinds = changes.events.iter().map(|event| event.kind);
@@ -79,9 +77,12 @@ impl Dispatcher {
                 }
                 cell.apply(changes.events);
             }
-            Watching::Remote(client, number) => {
-                let Changes { zxid, events } = changes;
-                self.remote_server.send(client, number, ServerPayload::Events { zxid, events });
+            Watching::Connection(client, number) => {
+                // A remote client returns the credit itself.
+                if client.protocol == Protocol::Gateway {
+                    endpoint.credit(watch, taken);
+                }
+                self.routes.route(client, Routed::Changes(number, changes));
             }
             // No events are delivered before the watch is armed.
             Watching::Arming(..) => {}
@@ -104,16 +105,11 @@ impl Dispatcher {
                     self.recipes.end_observer(id, error, endpoint, &mut self.routes);
                 }
             }
-            Some(Watching::Gateway(id)) => {
-                let why = Error::WatchEnded(cause);
-                self.gateways.end_one(id, why, endpoint, &mut self.routes);
-            }
             Some(Watching::Follower(cell)) => {
                 self.follows.watch_ended(cell.id, endpoint, &mut self.routes);
             }
-            Some(Watching::Remote(client, number)) => {
-                self.remote_server.watch_ended(client, number);
-                self.remote_server.send(client, number, ServerPayload::WatchEnded(cause));
+            Some(Watching::Connection(client, number)) => {
+                self.routes.route(client, Routed::WatchEnded(number, cause));
             }
             Some(Watching::Arming(promise, _)) => promise.fill(Err(Error::WatchEnded(cause))),
             None => {}

@@ -20,7 +20,8 @@ impl Host {
     /// Flushes messages and wakes handles in one batch, before this thread does anything slow.
     fn hand_over(&mut self) {
         self.transport.flush();
-        self.dispatcher.wake(&mut self.node);
+        self.server.hand_over(&mut self.node, &mut self.dispatcher.routes);
+        self.dispatcher.wake();
     }
 
     /// Drains the node for a bounded number of rounds, because a recipe that gets an immediate
@@ -41,6 +42,7 @@ impl Host {
                 }
                 for output in ready.outputs {
                     self.dispatcher.deliver(output, &mut self.node);
+                    self.server.deliver(&mut self.node, &mut self.dispatcher);
                 }
                 if !ready.garbage.is_empty() {
                     self.background.push(BackgroundTask::drop(ready.garbage));
@@ -49,12 +51,19 @@ impl Host {
             for (ticket, error) in self.node.take_late_refusals() {
                 self.told = true;
                 self.dispatcher.refused(ticket, error, &mut self.node);
+                self.server.deliver(&mut self.node, &mut self.dispatcher);
             }
-            if self.node.is_blocked() || !self.dispatcher.pump(&mut self.node) {
+            if self.node.is_blocked() || !self.pump() {
                 return false;
             }
         }
         true
+    }
+
+    /// Submits the requests that wait in the host. Returns whether this gave the node work.
+    fn pump(&mut self) -> bool {
+        let own = self.dispatcher.pump(&mut self.node);
+        self.server.pump(&mut self.node, &mut self.dispatcher.routes) || own
     }
 
     /// Gets the next `Ready`. With a disk thread, its write and messages start before the node

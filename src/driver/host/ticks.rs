@@ -6,7 +6,7 @@
 use std::{mem, time::Duration};
 
 use super::Host;
-use crate::{client::state::timers::HOST_SLEEP_MAX, mutant::Mutant, request::Endpoint, time::Now};
+use crate::{client::state::timers::HOST_SLEEP_MAX, mutant::Mutant, time::Now};
 
 impl Host {
     /// Returns the wakeup time for a caller that also turns the host on any input. This is the
@@ -62,6 +62,7 @@ impl Host {
         // follows as soon as the pause ends.
         if !self.node.is_blocked() || Mutant::DropsKeepAlive.active() {
             self.dispatcher.tick(&mut self.node);
+            self.server.tick(&self.node, now.mono);
         }
         if now.mono >= self.next_peers {
             self.next_peers = now.mono.saturating_add(PEERS_INTERVAL);

@@ -7,7 +7,6 @@ use std::{
 };
 
 use super::*;
-use crate::request::Endpoint;
 
 const MS: Duration = Duration::from_millis(1);
 const TICK: Duration = Duration::from_millis(10);

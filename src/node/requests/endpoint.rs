@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use crate::{
-    id::{ClusterId, LeaseId, Lineage, NodeId, Secret, SessionId, Zxid},
+    id::{Secret, SessionId},
     namespace::View,
     node::Node,
-    request::{AdminRequest, Chunks, Endpoint, Read, Request, SubmitError, Ticket, Watch, WatchId},
+    request::{Endpoint, Read, Request, SubmitError, Ticket, Watch, WatchId},
     time::as_micros,
 };
 
@@ -35,10 +35,6 @@ impl Endpoint for Node {
         self.counted(armed)
     }
 
-    fn admin_request(&mut self, what: AdminRequest) -> Result<Chunks, SubmitError> {
-        Self::admin_request(self, what)
-    }
-
     fn reload(&mut self, _: WatchId) -> bool {
         false
     }
@@ -63,58 +59,9 @@ impl Endpoint for Node {
         None
     }
 
-    fn zxid(&self) -> Zxid {
-        Self::zxid(self)
-    }
-
-    fn lineage(&self) -> Lineage {
-        self.view().lineage()
-    }
-
-    fn predecessors(&self) -> &[Lineage] {
-        &self.namespace.ancestry().predecessors
-    }
-
-    fn cluster(&self) -> Option<ClusterId> {
-        Some(self.config.cluster)
-    }
-
-    fn members(&self) -> Vec<(NodeId, bool)> {
-        self.membership.members.iter().map(|(&id, member)| (id, member.voter)).collect()
-    }
-
-    fn refusal(&self) -> Option<String> {
-        self.waits_to_serve().map(|waiting| waiting.to_string())
-    }
-
-    fn session_epoch(&self, session: SessionId) -> Option<u64> {
-        Self::session_epoch(self, session)
-    }
-
     fn has_leader(&self) -> bool {
         let alone = self.membership.members.keys().eq([&self.config.id]);
         alone || self.following.leader.is_some()
-    }
-
-    fn has_lost_quorum(&self) -> bool {
-        self.following.has_resigned
-    }
-
-    fn others_have_room(&self) -> bool {
-        let full = self.full_disks();
-        self.others().iter().any(|member| !full.contains(member))
-    }
-
-    fn is_crowded(&self) -> bool {
-        Self::is_crowded(self)
-    }
-
-    fn lease_ttl(&self, lease: LeaseId) -> Option<Duration> {
-        self.namespace.lease(lease).map(|(_, ttl_us)| Duration::from_micros(ttl_us))
-    }
-
-    fn now(&self) -> Duration {
-        self.clock.now.mono
     }
 
     fn earliest_end(&self, asked: Duration, ttl: Duration) -> Duration {

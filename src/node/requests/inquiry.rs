@@ -22,10 +22,7 @@ use crate::{
 };
 
 impl Node {
-    pub(in crate::node) fn admin_request(
-        &mut self,
-        what: AdminRequest,
-    ) -> Result<Chunks, SubmitError> {
+    pub(crate) fn admin_request(&mut self, what: AdminRequest) -> Result<Chunks, SubmitError> {
         Ok(match what {
             AdminRequest::Status => {
                 let mut record = to_record(self.status());

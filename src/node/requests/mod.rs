@@ -12,5 +12,7 @@ pub(super) mod rate;
 pub(super) mod reads;
 pub(super) mod replay;
 pub(super) mod rounds;
+#[cfg(feature = "driver")]
+pub(super) mod serving;
 pub(super) mod submit;
 pub(super) mod watches;

@@ -149,7 +149,6 @@ fn path(text: &str) -> crate::Path {
 
 #[test]
 fn only_a_leader_that_steps_down_by_itself_reports_a_lost_quorum() {
-    use crate::request::Endpoint as _;
     let (mut cluster, leader, _) = elected(3);
     cluster.lose = Box::new(move |frame| [frame.from, frame.to].contains(&leader));
     for _ in 0..40 {

@@ -11,8 +11,6 @@ fn fill(cluster: &mut Cluster, member: u64, is_full: bool) {
 #[cfg(feature = "driver")]
 #[test]
 fn peers_are_assumed_to_have_space_until_they_report_a_full_disk() {
-    use crate::request::Endpoint as _;
-
     let mut cluster = Cluster::elected(3);
     fill(&mut cluster, 1, true);
     fill(&mut cluster, 2, true);

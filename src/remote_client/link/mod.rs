@@ -37,7 +37,7 @@ use self::{
     watches::LinkWatch,
 };
 use crate::{
-    id::{ClusterId, LeaseId, Lineage, Secret, SessionId, Zxid},
+    id::{ClusterId, Lineage, Secret, SessionId, Zxid},
     mutant::Mutant,
     namespace::View,
     op::Identities,
@@ -46,8 +46,8 @@ use crate::{
         ServerPayload, ZnodeEntry,
     },
     request::{
-        AdminRequest, Caller, Chunks, Consistency, Endpoint, Output, Read, ReadOp, Request,
-        RequestError, SubmitError, Ticket, Watch, WatchId,
+        Caller, Consistency, Endpoint, Output, Read, ReadOp, Request, RequestError, SubmitError,
+        Ticket, Watch, WatchId,
     },
     time::lease_deadline,
 };
@@ -596,10 +596,6 @@ impl Endpoint for Link {
         Ok((self.begin_watch(watch, content)?, None))
     }
 
-    fn admin_request(&mut self, _: AdminRequest) -> Result<Chunks, SubmitError> {
-        Err(NO_VIEW)
-    }
-
     fn reload(&mut self, watch: WatchId) -> bool {
         self.reload_watch(watch.0);
         true
@@ -631,36 +627,8 @@ impl Endpoint for Link {
         self.sessions.get(&session).map(|it| it.secret)
     }
 
-    fn zxid(&self) -> Zxid {
-        self.seen
-    }
-
-    fn lineage(&self) -> Lineage {
-        self.affinity.lineage()
-    }
-
-    fn session_epoch(&self, _: SessionId) -> Option<u64> {
-        None
-    }
-
     fn has_leader(&self) -> bool {
         true
-    }
-
-    fn others_have_room(&self) -> bool {
-        false
-    }
-
-    fn is_crowded(&self) -> bool {
-        self.pending.len() > PENDING_MAX / 2
-    }
-
-    fn lease_ttl(&self, _: LeaseId) -> Option<Duration> {
-        None
-    }
-
-    fn now(&self) -> Duration {
-        self.now
     }
 
     fn earliest_end(&self, requested_at: Duration, ttl: Duration) -> Duration {

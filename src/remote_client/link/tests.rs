@@ -207,9 +207,9 @@ fn waiting(link: &mut Link, is_write: bool) -> Ticket {
 /// Returns the milliseconds until the link leaves a member that answers no request. The member
 /// answers pings if it `is_alive`.
 fn time_to_leave(link: &mut Link, is_alive: bool) -> u128 {
-    let began = link.now();
+    let began = link.now;
     while link.leaves().is_none() {
-        link.begin_turn(link.now() + Duration::from_millis(100));
+        link.begin_turn(link.now + Duration::from_millis(100));
         link.tick();
         for message in ClientMessage::all(link.send(1 << 20).unwrap_or_default()).flatten() {
             let is_ping = matches!(
@@ -222,7 +222,7 @@ fn time_to_leave(link: &mut Link, is_alive: bool) -> u128 {
             }
         }
     }
-    (link.now() - began).as_millis()
+    (link.now - began).as_millis()
 }
 
 #[test]
@@ -312,7 +312,7 @@ fn slow_commits_get_more_time_until_one_is_fast_again() {
         assert_eq!(time_to_leave(&mut link, true), expected);
     }
     fail_over(&mut link);
-    link.begin_turn(link.now() + Duration::from_millis(2_400));
+    link.begin_turn(link.now + Duration::from_millis(2_400));
     link.tick();
     assert_eq!(link.leaves(), None);
     let (until, lineage) = (Duration::ZERO, Lineage::NONE);
@@ -348,7 +348,7 @@ fn open_session(link: &mut Link, ttl: Duration, delay: Duration) -> SessionId {
     fail_over(link);
     let open = Request::OpenSession { secret, ttl, identities: Identities::none() };
     let Ticket(number) = link.submit(open).expect("there is room");
-    link.begin_turn(link.now() + delay);
+    link.begin_turn(link.now + delay);
     let (until, lineage) = (Duration::ZERO, Lineage::NONE);
     let attachment = Attachment { session, epoch: 1, ttl, until, last_seq: 0, lineage };
     tell(link, number, ServerPayload::Attached(attachment));

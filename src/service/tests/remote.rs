@@ -129,7 +129,7 @@ impl RemoteClient {
         let now = self.now();
         self.host.begin_turn(now);
         let is_over = |it: &Connection| {
-            it.remote_queue.is_over() || self.trio.hosts[it.member as usize - 1].is_none()
+            it.remote_queue.outgoing.is_over() || self.trio.hosts[it.member as usize - 1].is_none()
         };
         if self.line.as_ref().is_some_and(is_over) || self.host.link.leaves().is_some() {
             self.disconnect();
@@ -139,7 +139,7 @@ impl RemoteClient {
         }
         if let Some(line) = self.line.take() {
             let mut tells = Vec::new();
-            line.remote_queue.take(&mut tells);
+            line.remote_queue.outgoing.take(&mut tells);
             for (number, tell) in tells {
                 if number == line.number && !self.is_black_hole && !(self.loses)(&tell) {
                     let mut frame = bytes::BytesMut::new();
@@ -558,7 +558,7 @@ fn a_member_survives_any_input_from_a_client() {
         out.connection_events(&line, connection_events);
         if below(20) == 0 {
             out.step();
-            line.remote_queue.take(&mut told);
+            line.remote_queue.outgoing.take(&mut told);
         }
     }
     assert!(taken > 5_000 && told.len() > 1_000, "{taken} were read, {} answered", told.len());

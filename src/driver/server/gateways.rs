@@ -16,11 +16,12 @@ use crate::{
         state::gateway::{GatewayAnswer, GatewayCell, GatewayEvent, GatewayRequest},
     },
     driver::{
-        ids::ClientId,
-        routes::{Routes, Waiter, Watching},
+        ids::ConnectionId,
+        routes::{Routed, Routes, Waiter, Watching},
         sessions::{SessionWrite, Sessions},
     },
     id::{Secret, SessionId, Zxid},
+    node::Node,
     op::{EventKind, Filter, Identities, OpError},
     path::Path,
     request::{
@@ -33,7 +34,7 @@ use crate::{
 pub(super) struct Gateways {
     open: BTreeMap<u64, OpenGateway>,
     /// The clients whose requests wait for capacity, in round-robin order.
-    queue: VecDeque<ClientId>,
+    queue: VecDeque<ConnectionId>,
 }
 
 #[derive(Debug)]
@@ -76,26 +77,26 @@ impl Gateways {
         &mut self,
         cell: Arc<GatewayCell>,
         requests: Vec<(u64, GatewayRequest)>,
-        endpoint: &mut dyn Endpoint,
+        node: &mut Node,
         routes: &mut Routes,
     ) {
         let gateway = cell.id;
-        if cell.is_over() || !self.open(cell, endpoint, routes) {
+        if cell.outgoing.is_over() || !self.open(cell, node, routes) {
             return;
         }
         for (client, request) in requests {
-            let id = ClientId { gateway, client };
-            if let Some(request) = self.hold_back(id, request, endpoint) {
-                self.submit(id, request, endpoint, routes);
+            let id = ConnectionId::gateway(gateway, client);
+            if let Some(request) = self.hold_back(id, request, node) {
+                self.submit(id, request, node, routes);
             }
         }
     }
 
     /// Submits waiting requests round-robin while there is capacity. Returns whether there were
     /// any.
-    pub(super) fn pump(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) -> bool {
+    pub(super) fn pump(&mut self, node: &mut Node, routes: &mut Routes) -> bool {
         let mut submitted = false;
-        while !self.queue.is_empty() && !endpoint.is_crowded() {
+        while !self.queue.is_empty() && !node.is_crowded() {
             let Some(id) = self.queue.pop_front() else {
                 break;
             };
@@ -108,7 +109,7 @@ impl Gateways {
             }
             if let Some(request) = next {
                 submitted = true;
-                self.submit(id, request, endpoint, routes);
+                self.submit(id, request, node, routes);
             }
         }
         submitted
@@ -116,8 +117,8 @@ impl Gateways {
 
     /// Refuses the clients that wait for a session while there is no leader. Another member may be
     /// able to serve them, and waiting here would use up their session's TTL.
-    pub(super) fn tick(&mut self, endpoint: &dyn Endpoint) {
-        if endpoint.has_leader() && endpoint.refusal().is_none() {
+    pub(super) fn tick(&mut self, node: &Node) {
+        if node.has_leader() && node.refusal().is_none() {
             return;
         }
         for gateway in self.open.values_mut() {
@@ -131,14 +132,35 @@ impl Gateways {
         }
     }
 
-    /// Delivers the response to a request.
-    pub(super) fn answer(
+    /// Handles an output for a client, or for the watch of its gateway.
+    pub(super) fn receive(
         &mut self,
-        id: ClientId,
-        output: Output,
-        endpoint: &mut dyn Endpoint,
+        id: ConnectionId,
+        routed: Routed,
+        node: &mut Node,
         routes: &mut Routes,
     ) {
+        match routed {
+            Routed::Answer(_, output) => self.answer(id, output, node, routes),
+            Routed::Renewed { lease: None, until, .. } => {
+                self.deliver(id, GatewayAnswer::Renewed(until));
+            }
+            Routed::Detached { cause, .. } => self.detached(id, cause),
+            Routed::Changes(_, changes) => self.changed(id.queue, changes),
+            Routed::WatchEnded(_, cause) => {
+                self.end_one(id.queue, Error::WatchEnded(cause), node, routes);
+            }
+            // Gateways have no additional leases or progress notifications, and only transactions
+            // without a session are refused late.
+            Routed::Renewed { lease: Some(_), .. }
+            | Routed::LeaseEnded { .. }
+            | Routed::Progress(..)
+            | Routed::Refused(..) => {}
+        }
+    }
+
+    /// Delivers the response to a request.
+    fn answer(&mut self, id: ConnectionId, output: Output, node: &mut Node, routes: &mut Routes) {
         let answer = match output {
             Output::Reply { zxid, result, .. } => {
                 let outcome = |outcome: Option<_>| outcome.ok_or(Error::Taken);
@@ -156,32 +178,32 @@ impl Gateways {
                 GatewayAnswer::Session(Ok(attachment))
             }
             Output::Session { result: Err(error), .. } => {
-                if self.attach_again(id, &error, endpoint, routes) {
+                if self.attach_again(id, &error, node, routes) {
                     return;
                 }
                 GatewayAnswer::Session(Err(error.into()))
             }
             _ => return,
         };
-        let Some(gateway) = self.open.get_mut(&id.gateway) else {
+        let Some(gateway) = self.open.get_mut(&id.queue) else {
             return;
         };
-        if let Some(client) = gateway.clients.get_mut(&id.client) {
-            gateway.events.push(GatewayEvent::Guest(id.client, answer));
+        if let Some(client) = gateway.clients.get_mut(&id.number) {
+            gateway.events.push(GatewayEvent::Guest(id.number, answer));
             client.answered += 1;
-            client.deliver_late(id.client, &mut gateway.events);
+            client.deliver_late(id.number, &mut gateway.events);
         }
     }
 
     /// Sends a client an unsolicited message.
-    pub(super) fn deliver(&mut self, id: ClientId, answer: GatewayAnswer) {
-        if let Some(gateway) = self.open.get_mut(&id.gateway) {
-            gateway.events.push(GatewayEvent::Guest(id.client, answer));
+    fn deliver(&mut self, id: ConnectionId, answer: GatewayAnswer) {
+        if let Some(gateway) = self.open.get_mut(&id.queue) {
+            gateway.events.push(GatewayEvent::Guest(id.number, answer));
         }
     }
 
     /// Handles the end of a client's attachment.
-    pub(super) fn detached(&mut self, id: ClientId, cause: Detach) {
+    fn detached(&mut self, id: ConnectionId, cause: Detach) {
         let Some(client) = self.client(id) else {
             return;
         };
@@ -193,47 +215,42 @@ impl Gateways {
     }
 
     /// Queues changes of the tree for a gateway.
-    pub(super) fn changed(&mut self, gateway: u64, changes: Changes) {
+    fn changed(&mut self, gateway: u64, changes: Changes) {
         if let Some(gateway) = self.open.get_mut(&gateway) {
             gateway.events.push(GatewayEvent::Changes(changes));
         }
     }
 
     /// Passes the queued events to the gateways, and ends those that cannot keep up.
-    pub(super) fn hand_over(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
-        let is_late = |gateway: &mut OpenGateway| !gateway.cell.deliver(&mut gateway.events);
+    pub(super) fn hand_over(&mut self, node: &mut Node, routes: &mut Routes) {
+        let is_late =
+            |gateway: &mut OpenGateway| !gateway.cell.outgoing.deliver(&mut gateway.events);
         let late = self.open.iter_mut().filter_map(|(&id, gateway)| is_late(gateway).then_some(id));
         for id in late.collect::<Vec<_>>() {
-            self.end_one(id, Error::Full { max: 0 }, endpoint, routes);
+            self.end_one(id, Error::Full { max: 0 }, node, routes);
         }
     }
 
     /// Removes a gateway and its clients.
-    pub(super) fn remove(&mut self, id: u64, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
+    pub(super) fn remove(&mut self, id: u64, node: &mut Node, routes: &mut Routes) {
         let Some(gateway) = self.open.remove(&id) else {
             return;
         };
-        routes.unwatch(gateway.watch, endpoint);
+        routes.unwatch(gateway.watch, node);
         for (number, client) in gateway.clients {
-            client.leave(ClientId { gateway: id, client: number }, routes);
+            client.leave(ConnectionId::gateway(id, number), routes);
         }
     }
 
     /// Ends a gateway, and with it all pending requests of its clients.
-    pub(super) fn end_one(
-        &mut self,
-        id: u64,
-        why: Error,
-        endpoint: &mut dyn Endpoint,
-        routes: &mut Routes,
-    ) {
+    fn end_one(&mut self, id: u64, why: Error, node: &mut Node, routes: &mut Routes) {
         if let Some(gateway) = self.open.get_mut(&id) {
             gateway.end(why);
         }
-        self.remove(id, endpoint, routes);
+        self.remove(id, node, routes);
     }
 
-    /// Ends all gateways, because the endpoint has stopped.
+    /// Ends all gateways, because the node has stopped.
     pub(super) fn end(&mut self, gone: &NodeGone) {
         self.queue.clear();
         for (_, mut gateway) in mem::take(&mut self.open) {
@@ -242,31 +259,26 @@ impl Gateways {
     }
 
     /// Returns whether the client is still connected.
-    pub(super) fn has(&self, id: ClientId) -> bool {
-        self.open.get(&id.gateway).is_some_and(|it| it.clients.contains_key(&id.client))
+    pub(super) fn has(&self, id: ConnectionId) -> bool {
+        self.open.get(&id.queue).is_some_and(|it| it.clients.contains_key(&id.number))
     }
 
-    fn client(&mut self, id: ClientId) -> Option<&mut Client> {
-        self.open.get_mut(&id.gateway)?.clients.get_mut(&id.client)
+    fn client(&mut self, id: ConnectionId) -> Option<&mut Client> {
+        self.open.get_mut(&id.queue)?.clients.get_mut(&id.number)
     }
 
     /// Registers a gateway on its first call. Returns `false` if that fails.
-    fn open(
-        &mut self,
-        cell: Arc<GatewayCell>,
-        endpoint: &mut dyn Endpoint,
-        routes: &mut Routes,
-    ) -> bool {
+    fn open(&mut self, cell: Arc<GatewayCell>, node: &mut Node, routes: &mut Routes) -> bool {
         if self.open.contains_key(&cell.id) {
             return true;
         }
         let kinds = vec![EventKind::Created, EventKind::DataChanged, EventKind::Deleted];
         let caller = Caller::Plain(Identities::superuser());
         let filter = Filter::Subtree(Path::root());
-        match endpoint.watch(Watch { caller, kinds, ..Watch::of(filter, u32::MAX) }) {
+        match Endpoint::watch(node, Watch { caller, kinds, ..Watch::of(filter, u32::MAX) }) {
             Ok(watch) => {
                 let id = cell.id;
-                routes.watch(watch, Watching::Gateway(id));
+                routes.watch(watch, Watching::Connection(ConnectionId::gateway(id, 0), 0));
                 let (clients, events) = (HashMap::default(), Vec::new());
                 self.open.insert(id, OpenGateway { cell, watch, clients, events });
                 true
@@ -282,23 +294,23 @@ impl Gateways {
     /// earlier requests of the client are queued.
     fn hold_back(
         &mut self,
-        id: ClientId,
+        id: ConnectionId,
         request: GatewayRequest,
-        endpoint: &dyn Endpoint,
+        node: &Node,
     ) -> Option<GatewayRequest> {
         if matches!(request, GatewayRequest::KeepAlive | GatewayRequest::Leave) {
             return Some(request);
         }
-        let clients = &mut self.open.get_mut(&id.gateway)?.clients;
+        let clients = &mut self.open.get_mut(&id.queue)?.clients;
         let client = match request {
             GatewayRequest::Open { .. } | GatewayRequest::Attach { .. } => {
                 let first = || Client { is_opening: true, ..Client::default() };
-                clients.entry(id.client).or_insert_with(first)
+                clients.entry(id.number).or_insert_with(first)
             }
-            _ => clients.get_mut(&id.client)?,
+            _ => clients.get_mut(&id.number)?,
         };
         if client.waiting.is_empty() {
-            if !endpoint.is_crowded() {
+            if !node.is_crowded() {
                 return Some(request);
             }
             self.queue.push_back(id);
@@ -310,41 +322,41 @@ impl Gateways {
     /// Submits a request. A refusal is delivered after the responses to earlier requests.
     fn submit(
         &mut self,
-        id: ClientId,
+        id: ConnectionId,
         request: GatewayRequest,
-        endpoint: &mut dyn Endpoint,
+        node: &mut Node,
         routes: &mut Routes,
     ) {
-        let Some(gateway) = self.open.get_mut(&id.gateway) else {
+        let Some(gateway) = self.open.get_mut(&id.queue) else {
             return;
         };
         if matches!(request, GatewayRequest::Leave) {
-            if let Some(client) = gateway.clients.remove(&id.client) {
+            if let Some(client) = gateway.clients.remove(&id.number) {
                 client.leave(id, routes);
             }
             return;
         }
-        let Some(client) = gateway.clients.get_mut(&id.client) else {
+        let Some(client) = gateway.clients.get_mut(&id.number) else {
             return;
         };
         if matches!(request, GatewayRequest::KeepAlive) {
             if let Some(session) = client.session {
-                routes.sessions.keep_alive(endpoint, session, routes.now);
+                routes.sessions.keep_alive(node, session, routes.now);
             }
             return;
         }
-        match client.submit(request, endpoint, &mut routes.sessions).map_err(|answer| *answer) {
+        match client.submit(request, node, &mut routes.sessions).map_err(|answer| *answer) {
             Ok((ticket, write)) => {
                 client.requested += 1;
-                routes.expect(ticket, write, Waiter::Gateway(id));
+                routes.expect(ticket, write, Waiter::Connection(id, 0));
             }
             Err(over @ GatewayAnswer::Over(_)) => {
-                gateway.events.push(GatewayEvent::Guest(id.client, over));
+                gateway.events.push(GatewayEvent::Guest(id.number, over));
             }
             Err(refusal) => {
                 client.requested += 1;
                 client.late.push_back((client.requested, refusal));
-                client.deliver_late(id.client, &mut gateway.events);
+                client.deliver_late(id.number, &mut gateway.events);
             }
         }
     }
@@ -352,17 +364,17 @@ impl Gateways {
     /// Retries a refused attach request if that may succeed. Returns whether it did.
     fn attach_again(
         &mut self,
-        id: ClientId,
+        id: ConnectionId,
         refusal: &RequestError,
-        endpoint: &mut dyn Endpoint,
+        node: &mut Node,
         routes: &mut Routes,
     ) -> bool {
         let Some(client) = self.client(id) else {
             return false;
         };
-        let ticket = client.attach_again(refusal, endpoint);
+        let ticket = client.attach_again(refusal, node);
         match ticket {
-            Some(ticket) => routes.expect(ticket, None, Waiter::Gateway(id)),
+            Some(ticket) => routes.expect(ticket, None, Waiter::Connection(id, 0)),
             None => client.attaching = None,
         }
         ticket.is_some()
@@ -371,7 +383,7 @@ impl Gateways {
 
 impl OpenGateway {
     fn end(&mut self, why: Error) {
-        self.cell.deliver(&mut self.events);
+        self.cell.outgoing.deliver(&mut self.events);
         self.cell.end(why);
     }
 }
@@ -381,13 +393,13 @@ impl Client {
     fn submit(
         &mut self,
         request: GatewayRequest,
-        endpoint: &mut dyn Endpoint,
+        node: &mut Node,
         sessions: &mut Sessions,
     ) -> Result<(Ticket, Option<SessionWrite>), Box<GatewayAnswer>> {
         let session = self.session.ok_or_else(|| Box::new(GatewayAnswer::Over(Detach::Moved)));
         let unattached = |error| Box::new(GatewayAnswer::Session(Err(Error::Submit(error))));
-        let zxid = endpoint.zxid();
-        let others_have_room = endpoint.others_have_room();
+        let zxid = node.zxid();
+        let others_have_room = node.others_have_room();
         let unwritten = |error| {
             let error = match (error, self.session) {
                 // Another member has disk space, so make the client move there.
@@ -402,24 +414,25 @@ impl Client {
             GatewayRequest::Open { secret, ttl, identities, seen } => {
                 check_seen(seen, zxid).map_err(unattached)?;
                 let request = Request::OpenSession { secret, ttl, identities };
-                (endpoint.submit(request).map_err(unattached)?, None)
+                (Endpoint::submit(node, request).map_err(unattached)?, None)
             }
             GatewayRequest::Attach { session, secret, identities, seen } => {
                 check_seen(seen, zxid).map_err(unattached)?;
                 let attaching = Attaching { session, secret, identities, tries: 0 };
-                let epoch = endpoint.session_epoch(session).unwrap_or(0).saturating_add(1);
-                let ticket = endpoint.submit(attaching.request(epoch)).map_err(unattached)?;
+                let epoch = node.session_epoch(session).unwrap_or(0).saturating_add(1);
+                let ticket =
+                    Endpoint::submit(node, attaching.request(epoch)).map_err(unattached)?;
                 self.attaching = Some(attaching);
                 (ticket, None)
             }
             GatewayRequest::Txn(txn) => {
                 let request = |seq| Request::SessionTxn { seq, txn };
-                let taken = sessions.submit(endpoint, session?, request);
+                let taken = sessions.submit(node, session?, request);
                 taken.map(|(ticket, write)| (ticket, Some(write))).map_err(unwritten)?
             }
             GatewayRequest::Close => {
                 let request = |seq| Request::CloseSession { seq };
-                let taken = sessions.submit(endpoint, session?, request);
+                let taken = sessions.submit(node, session?, request);
                 taken.map(|(ticket, write)| (ticket, Some(write))).map_err(unwritten)?
             }
             GatewayRequest::Read(op, consistency) => {
@@ -428,7 +441,7 @@ impl Client {
                     let (zxid, result) = (Zxid::ZERO, Err(Error::Submit(error)));
                     Box::new(GatewayAnswer::Read { zxid, result })
                 };
-                (endpoint.read(read).map_err(unread)?, None)
+                (Endpoint::read(node, read).map_err(unread)?, None)
             }
             // These have no response.
             GatewayRequest::KeepAlive | GatewayRequest::Leave => {
@@ -439,17 +452,13 @@ impl Client {
     }
 
     /// Retries with the next epoch if the session's epoch was newer than this member knew.
-    fn attach_again(
-        &mut self,
-        refusal: &RequestError,
-        endpoint: &mut dyn Endpoint,
-    ) -> Option<Ticket> {
+    fn attach_again(&mut self, refusal: &RequestError, node: &mut Node) -> Option<Ticket> {
         let RequestError::Op(OpError::Moved { epoch, .. }) = refusal else {
             return None;
         };
         let attaching = self.attaching.as_mut().filter(|it| it.tries < TRIES_MAX)?;
         attaching.tries += 1;
-        endpoint.submit(attaching.request(epoch.saturating_add(1))).ok()
+        Endpoint::submit(node, attaching.request(epoch.saturating_add(1))).ok()
     }
 
     /// Delivers the refusals whose earlier requests have all been answered.
@@ -462,9 +471,9 @@ impl Client {
     }
 
     /// Forgets the client's session, unless another client has attached it. The session stays open.
-    fn leave(self, id: ClientId, routes: &mut Routes) {
-        if let Some(session) = self.session.filter(|&it| routes.sessions.is_of_client(it, id)) {
-            routes.sessions.remove(session);
+    fn leave(self, id: ConnectionId, routes: &mut Routes) {
+        if let Some(session) = self.session {
+            routes.sessions.release(session, id);
         }
     }
 }
@@ -477,10 +486,10 @@ impl Attaching {
 }
 
 fn check_seen(seen: Zxid, applied: Zxid) -> Result<(), SubmitError> {
-    match seen > applied {
-        true => Err(SubmitError::Behind { from: seen, applied }),
-        false => Ok(()),
+    if seen > applied {
+        return Err(SubmitError::Behind { from: seen, applied });
     }
+    Ok(())
 }
 
 /// The maximum number of retries when other clients attach the session concurrently.

@@ -18,27 +18,30 @@ use foldhash::fast::FixedState;
 
 use self::state::{AddressList, Announcer};
 use crate::{
-    client::state::remote_queue::{ConnectionEvent, RemoteQueue},
+    client::{
+        Changes,
+        state::remote_queue::{ConnectionEvent, RemoteQueue},
+    },
     driver::{
-        ids::RemoteId,
-        routes::{Routes, Waiter, Watching},
-        sessions::Owner,
+        ids::ConnectionId,
+        routes::{Routed, Routes, Waiter, Watching},
     },
     id::{LeaseId, SessionId, Zxid},
     namespace::Contents,
+    node::Node,
     op::{Filter, Identities, OpError, Outcome, Rights},
     path::Path,
     remote::{ClientMessage, ClientPayload, ServerMessage, ServerPayload, ZnodeEntry},
     request::{
         Attachment, Caller, Chunks, Detach, Endpoint, Output, Read, ReadOutcome, Request,
-        RequestError, SubmitError, Watch, WatchId,
+        RequestError, SubmitError, Watch, WatchEnd, WatchId,
     },
 };
 
 #[derive(Debug, Default)]
 pub(super) struct RemoteServer {
     remote_queues: BTreeMap<u64, OpenQueue>,
-    clients: HashMap<RemoteId, RemoteClient, FixedState>,
+    clients: HashMap<ConnectionId, RemoteClient, FixedState>,
     announcer: Announcer,
 }
 
@@ -51,9 +54,11 @@ struct OpenQueue {
     announced: Option<AddressList>,
 }
 
-#[derive(Debug)]
-pub(super) struct RemoteClient {
-    pub(super) who: Identities,
+#[derive(Debug, Default)]
+struct RemoteClient {
+    who: Identities,
+    /// The number of its requests that the node has accepted and not answered.
+    unanswered: usize,
     sessions: BTreeMap<SessionId, RemoteSession>,
     /// By the client's request number.
     watches: HashMap<u64, WatchId, FixedState>,
@@ -61,7 +66,7 @@ pub(super) struct RemoteClient {
     /// afterwards.
     contents: HashMap<u64, (Contents, u32), FixedState>,
     /// The responses to admin requests that are still being sent.
-    pub(super) chunks: HashMap<u64, Chunks, FixedState>,
+    chunks: HashMap<u64, Chunks, FixedState>,
 }
 
 #[derive(Debug)]
@@ -85,7 +90,7 @@ impl RemoteServer {
         &mut self,
         remote_queue: &Arc<RemoteQueue>,
         connection_events: Vec<(u64, ConnectionEvent)>,
-        endpoint: &mut dyn Endpoint,
+        node: &mut Node,
         routes: &mut Routes,
     ) {
         let open = || OpenQueue {
@@ -95,13 +100,11 @@ impl RemoteServer {
         };
         self.remote_queues.entry(remote_queue.id).or_insert_with(open);
         for (connection, connection_event) in connection_events {
-            let id = RemoteId { remote_queue: remote_queue.id, connection };
+            let id = ConnectionId::remote(remote_queue.id, connection);
             match connection_event {
                 ConnectionEvent::Connected(who) => {
-                    let (sessions, watches, contents, chunks) = Default::default();
-                    let client = RemoteClient { who, sessions, watches, contents, chunks };
-                    self.clients.insert(id, client);
-                    self.greet(id, endpoint);
+                    self.clients.insert(id, RemoteClient { who, ..RemoteClient::default() });
+                    self.greet(id, node);
                 }
                 ConnectionEvent::Authenticated(who) => {
                     if let Some(client) = self.clients.get_mut(&id) {
@@ -110,58 +113,90 @@ impl RemoteServer {
                 }
                 ConnectionEvent::Message(message) => {
                     let ClientMessage { number, what } = *message;
-                    self.handle_request(id, number, what, endpoint, routes);
+                    self.handle_request(id, number, what, node, routes);
                 }
-                ConnectionEvent::Disconnected => self.gone(id, endpoint, routes),
+                ConnectionEvent::Disconnected => self.gone(id, node, routes),
             }
         }
     }
 
     /// Passes the outgoing messages to the transport.
     pub(super) fn hand_over(&mut self) {
-        self.remote_queues.values_mut().for_each(|it| it.remote_queue.deliver(&mut it.outgoing));
+        for queue in self.remote_queues.values_mut() {
+            queue.remote_queue.outgoing.deliver(&mut queue.outgoing);
+        }
     }
 
     /// Closes all queues, because the node has stopped. Clients retry on the next node or
     /// elsewhere.
     pub(super) fn end(&mut self) {
         self.clients.clear();
-        for mut it in mem::take(&mut self.remote_queues).into_values() {
-            it.remote_queue.deliver(&mut it.outgoing);
-            it.remote_queue.end();
+        self.hand_over();
+        for queue in mem::take(&mut self.remote_queues).into_values() {
+            queue.remote_queue.outgoing.end(None);
         }
     }
 
-    pub(super) fn send(&mut self, id: RemoteId, number: u64, what: ServerPayload) {
-        if let Some(its) = self.remote_queues.get_mut(&id.remote_queue) {
-            its.outgoing.push((id.connection, ServerMessage { number, what }));
+    fn send(&mut self, id: ConnectionId, number: u64, what: ServerPayload) {
+        if let Some(its) = self.remote_queues.get_mut(&id.queue) {
+            its.outgoing.push((id.number, ServerMessage { number, what }));
         }
     }
 
-    /// Sends the response to a request.
-    pub(super) fn answer(&mut self, id: RemoteId, number: u64, output: Output) {
+    /// Passes an output on to its client.
+    pub(super) fn receive(&mut self, id: ConnectionId, routed: Routed) {
+        match routed {
+            Routed::Answer(number, output) => self.answer(id, number, output),
+            Routed::Refused(number, error) => {
+                self.respond(id, number, ServerPayload::Refused(error))
+            }
+            Routed::Renewed { session, lease, until } => self.renewed(id, session, lease, until),
+            Routed::LeaseEnded { session, lease } => {
+                self.send(id, 0, ServerPayload::LeaseEnded { session, lease });
+            }
+            Routed::Detached { session, cause } => self.detached(id, session, cause),
+            Routed::Changes(number, Changes { zxid, events }) => {
+                self.send(id, number, ServerPayload::Events { zxid, events });
+            }
+            Routed::Progress(number, zxid) => self.send(id, number, ServerPayload::Progress(zxid)),
+            Routed::WatchEnded(number, cause) => self.watch_ended(id, number, cause),
+        }
+    }
+
+    /// Sends the response to a request that the node had accepted.
+    fn respond(&mut self, id: ConnectionId, number: u64, what: ServerPayload) {
+        if let Some(client) = self.clients.get_mut(&id) {
+            client.unanswered = client.unanswered.saturating_sub(1);
+        }
+        self.send(id, number, what);
+    }
+
+    fn answer(&mut self, id: ConnectionId, number: u64, output: Output) {
         let payload = match output {
             Output::Reply { zxid, result, .. } => ServerPayload::Reply { zxid, result },
             Output::Read { zxid, result: Ok(found), .. } => found_at(zxid, found),
             Output::Read { zxid, result: Err(error), .. } => {
                 ServerPayload::Reply { zxid, result: Err(error) }
             }
-            Output::Session { result: Ok(attachment), .. } => ServerPayload::Attached(attachment),
+            Output::Session { result: Ok(attachment), .. } => {
+                self.attached(id, &attachment);
+                ServerPayload::Attached(attachment)
+            }
             Output::Session { result: Err(error), .. } => {
                 ServerPayload::Reply { zxid: Zxid::ZERO, result: Err(error) }
             }
             _ => return,
         };
-        self.send(id, number, payload);
+        self.respond(id, number, payload);
     }
 
     /// Returns whether a client is still connected.
-    pub(super) fn has(&self, id: RemoteId) -> bool {
+    pub(super) fn has(&self, id: ConnectionId) -> bool {
         self.clients.contains_key(&id)
     }
 
     /// Records that a client has attached a session.
-    pub(super) fn attached(&mut self, id: RemoteId, attachment: &Attachment) {
+    fn attached(&mut self, id: ConnectionId, attachment: &Attachment) {
         let &Attachment { session, epoch, ttl, .. } = attachment;
         let its = RemoteSession { epoch, ttl, renewals: VecDeque::new() };
         if let Some(client) = self.clients.get_mut(&id) {
@@ -170,9 +205,9 @@ impl RemoteServer {
     }
 
     /// Confirms committed keep-alives: the session or lease cannot expire before `until`.
-    pub(super) fn renewed(
+    fn renewed(
         &mut self,
-        id: RemoteId,
+        id: ConnectionId,
         session: SessionId,
         lease: Option<LeaseId>,
         until: Duration,
@@ -190,7 +225,7 @@ impl RemoteServer {
         }
     }
 
-    pub(super) fn detached(&mut self, id: RemoteId, session: SessionId, cause: Detach) {
+    fn detached(&mut self, id: ConnectionId, session: SessionId, cause: Detach) {
         let client = self.clients.get_mut(&id);
         if let Some(its) = client.and_then(|it| it.sessions.remove(&session)) {
             self.send(id, 0, ServerPayload::Detached { session, epoch: its.epoch, cause });
@@ -198,86 +233,86 @@ impl RemoteServer {
     }
 
     /// Forgets a watch that has ended.
-    pub(super) fn watch_ended(&mut self, id: RemoteId, number: u64) {
+    fn watch_ended(&mut self, id: ConnectionId, number: u64, cause: WatchEnd) {
         if let Some(client) = self.clients.get_mut(&id) {
             client.watches.remove(&number);
             client.contents.remove(&number);
         }
+        self.send(id, number, ServerPayload::WatchEnded(cause));
     }
 
     fn handle_request(
         &mut self,
-        id: RemoteId,
+        id: ConnectionId,
         number: u64,
         what: ClientPayload,
-        endpoint: &mut dyn Endpoint,
+        node: &mut Node,
         routes: &mut Routes,
     ) {
         let Some(client) = self.clients.get_mut(&id) else { return };
         let taken = match what {
-            ClientPayload::Request(request) => client.request(number, request, endpoint),
-            ClientPayload::Read(Read { caller, op, consistency }) => client
-                .caller(&caller)
-                .and_then(|caller| endpoint.read(Read { caller, op, consistency }).map(Some)),
+            ClientPayload::Request(request) => client.request(number, request, node),
+            ClientPayload::Read(Read { caller, op, consistency }) => {
+                client.caller(&caller).and_then(|caller| {
+                    Endpoint::read(node, Read { caller, op, consistency }).map(Some)
+                })
+            }
             ClientPayload::Watch { watch, content } => {
-                return self.watch(id, number, watch, content, endpoint, routes);
+                return self.watch(id, number, watch, content, node, routes);
             }
             ClientPayload::More => {
                 if !self.send_chunk(id, number) {
-                    self.send_contents(id, number, endpoint);
+                    self.send_contents(id, number, node);
                 }
                 return;
             }
-            ClientPayload::Admin(what) => return self.admin_request(id, number, what, endpoint),
+            ClientPayload::Admin(what) => return self.admin_request(id, number, what, node),
             ClientPayload::Credit(events) => {
                 let watch = client.watches.get(&number);
-                return watch.into_iter().for_each(|&watch| endpoint.credit(watch, events));
+                return watch.into_iter().for_each(|&watch| node.credit(watch, events));
             }
             ClientPayload::Progress => {
                 let watch = client.watches.get(&number);
-                return watch.into_iter().for_each(|&watch| endpoint.progress(watch));
+                return watch.into_iter().for_each(|&watch| node.progress(watch));
             }
             ClientPayload::Unwatch => {
                 client.contents.remove(&number);
                 let watch = client.watches.remove(&number);
-                return watch.into_iter().for_each(|watch| routes.unwatch(watch, endpoint));
+                return watch.into_iter().for_each(|watch| routes.unwatch(watch, node));
             }
             // The transport handles logins.
             ClientPayload::Login { .. } => return,
         };
         match taken {
-            Ok(Some(ticket)) => routes.expect(ticket, None, Waiter::Remote(id, number)),
+            Ok(Some(ticket)) => {
+                client.unanswered += 1;
+                routes.expect(ticket, None, Waiter::Connection(id, number));
+            }
             Ok(None) => {}
             Err(SubmitError::Refused { .. }) => {
                 let right = Rights::ADMIN;
-                self.fail(id, number, OpError::NoAuth { path: Path::root(), right }, endpoint);
+                self.fail(id, number, OpError::NoAuth { path: Path::root(), right }, node);
             }
             Err(error) => self.send(id, number, ServerPayload::Refused(error)),
         }
     }
 
-    pub(super) fn client(&mut self, id: RemoteId) -> Option<&mut RemoteClient> {
+    fn client(&mut self, id: ConnectionId) -> Option<&mut RemoteClient> {
         self.clients.get_mut(&id)
     }
 
-    pub(super) fn fail(
-        &mut self,
-        id: RemoteId,
-        number: u64,
-        error: OpError,
-        endpoint: &dyn Endpoint,
-    ) {
-        let (zxid, result) = (endpoint.zxid(), Err(RequestError::Op(error)));
+    fn fail(&mut self, id: ConnectionId, number: u64, error: OpError, node: &Node) {
+        let (zxid, result) = (node.zxid(), Err(RequestError::Op(error)));
         self.send(id, number, ServerPayload::Reply { zxid, result });
     }
 
     fn watch(
         &mut self,
-        id: RemoteId,
+        id: ConnectionId,
         number: u64,
         watch: Watch,
         content: bool,
-        endpoint: &mut dyn Endpoint,
+        node: &mut Node,
         routes: &mut Routes,
     ) {
         let Some(client) = self.clients.get_mut(&id) else { return };
@@ -285,29 +320,28 @@ impl RemoteServer {
         let armed = client.caller(&watch.caller).and_then(|caller| {
             // The initial content is sent first, in chunks. Zero credit holds the events back.
             let credit = if content { 0 } else { credit };
-            endpoint.arm(Watch { caller, credit, ..watch }, content)
+            node.arm(Watch { caller, credit, ..watch }, content)
         });
         let (watch, view) = match armed {
-            Ok((watch, Some(view))) => (watch, view),
-            Ok((watch, None)) => return endpoint.unwatch(watch),
+            Ok((watch, view)) => (watch, view.expect("a node has the tree")),
             Err(error) => return self.send(id, number, ServerPayload::Refused(error)),
         };
         if let Some(before) = client.watches.insert(number, watch) {
-            routes.unwatch(before, endpoint);
+            routes.unwatch(before, node);
         }
-        routes.watch(watch, Watching::Remote(id, number));
+        routes.watch(watch, Watching::Connection(id, number));
         let (zxid, lineage) = (view.zxid(), view.lineage());
         if content {
             client.contents.insert(number, (Contents::new(view, &filter), credit));
         }
         self.send(id, number, ServerPayload::Armed { zxid, lineage });
         if content {
-            self.send_contents(id, number, endpoint);
+            self.send_contents(id, number, node);
         }
     }
 
     /// Sends the next chunk of a watch's initial content. Events start after the last chunk.
-    fn send_contents(&mut self, id: RemoteId, number: u64, endpoint: &mut dyn Endpoint) {
+    fn send_contents(&mut self, id: ConnectionId, number: u64, node: &mut Node) {
         let Some(client) = self.clients.get_mut(&id) else { return };
         let Some((contents, credit)) = client.contents.get_mut(&number) else { return };
         let (zxid, credit) = (contents.zxid(), *credit);
@@ -325,21 +359,19 @@ impl RemoteServer {
         if last {
             client.contents.remove(&number);
             if let Some(&watch) = client.watches.get(&number) {
-                endpoint.credit(watch, credit);
+                node.credit(watch, credit);
             }
         }
         self.send(id, number, ServerPayload::Content { zxid, nodes, last });
     }
 
     /// Removes a disconnected client. Its sessions stay open, but get no more keep-alives.
-    fn gone(&mut self, id: RemoteId, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
+    fn gone(&mut self, id: ConnectionId, node: &mut Node, routes: &mut Routes) {
         let Some(client) = self.clients.remove(&id) else { return };
         for session in client.sessions.into_keys() {
-            if routes.sessions.is_of_remote(session, id) {
-                routes.sessions.remove(session);
-            }
+            routes.sessions.release(session, id);
         }
-        client.watches.into_values().for_each(|watch| routes.unwatch(watch, endpoint));
+        client.watches.into_values().for_each(|watch| routes.unwatch(watch, node));
     }
 }
 
@@ -349,7 +381,7 @@ impl RemoteClient {
         &mut self,
         number: u64,
         request: Request,
-        endpoint: &mut dyn Endpoint,
+        node: &mut Node,
     ) -> Result<Option<crate::request::Ticket>, SubmitError> {
         let identities = self.who.clone();
         let request = match request {
@@ -367,15 +399,15 @@ impl RemoteClient {
             }
             Request::SessionTxn { .. } | Request::CloseSession { .. } => request,
             Request::KeepAlive { session, epoch, .. } => {
-                return self.keep_alive(number, (session, epoch), None, request, endpoint);
+                return self.keep_alive(number, (session, epoch), None, request, node);
             }
             Request::KeepLeaseAlive { session, epoch, lease } => {
-                return self.keep_alive(number, (session, epoch), Some(lease), request, endpoint);
+                return self.keep_alive(number, (session, epoch), Some(lease), request, node);
             }
             request if self.who.is_super() => request,
             _ => return Err(SubmitError::Refused { why: String::new() }),
         };
-        endpoint.submit(request).map(Some)
+        Endpoint::submit(node, request).map(Some)
     }
 
     fn keep_alive(
@@ -384,21 +416,19 @@ impl RemoteClient {
         (session, epoch): (SessionId, u64),
         lease: Option<LeaseId>,
         request: Request,
-        endpoint: &mut dyn Endpoint,
+        node: &mut Node,
     ) -> Result<Option<crate::request::Ticket>, SubmitError> {
         let its = self.sessions.get_mut(&session).filter(|it| it.epoch == epoch);
         let its = its.ok_or(not_attached(session, epoch))?;
         let ttl = match lease {
             None => its.ttl,
-            Some(lease) => {
-                endpoint.lease_ttl(lease).ok_or(SubmitError::NoLease { session, lease })?
-            }
+            Some(lease) => node.lease_ttl(lease).ok_or(SubmitError::NoLease { session, lease })?,
         };
-        endpoint.submit(request)?;
+        Endpoint::submit(node, request)?;
         if its.renewals.len() >= RENEWALS_MAX {
             its.renewals.pop_front();
         }
-        let until = endpoint.earliest_end(endpoint.now(), ttl);
+        let until = node.earliest_end(node.now(), ttl);
         its.renewals.push_back(Renewal { number, lease, until });
         Ok(None)
     }
@@ -431,15 +461,6 @@ fn found_at(zxid: Zxid, found: ReadOutcome) -> ServerPayload {
 
 fn not_attached(session: SessionId, epoch: u64) -> SubmitError {
     SubmitError::NotAttached { session, epoch }
-}
-
-impl Owner {
-    pub(super) fn remote(&self) -> Option<RemoteId> {
-        match self {
-            Self::Remote(id) => Some(*id),
-            _ => None,
-        }
-    }
 }
 
 /// The maximum number of uncommitted keep-alives tracked per session.

@@ -2,11 +2,12 @@
 
 use super::RemoteServer;
 use crate::{
-    driver::ids::RemoteId,
+    driver::ids::ConnectionId,
+    node::Node,
     op::{OpError, Rights},
     path::Path,
     remote::ServerPayload,
-    request::{AdminRequest, Endpoint},
+    request::AdminRequest,
 };
 
 impl RemoteServer {
@@ -14,17 +15,17 @@ impl RemoteServer {
     /// regardless of ACLs.
     pub(super) fn admin_request(
         &mut self,
-        id: RemoteId,
+        id: ConnectionId,
         number: u64,
         what: AdminRequest,
-        endpoint: &mut dyn Endpoint,
+        node: &mut Node,
     ) {
         let Some(client) = self.client(id) else { return };
         if what != AdminRequest::Status && !client.who.is_super() {
             let error = OpError::NoAuth { path: Path::root(), right: Rights::ADMIN };
-            return self.fail(id, number, error, endpoint);
+            return self.fail(id, number, error, node);
         }
-        match endpoint.admin_request(what) {
+        match node.admin_request(what) {
             Ok(chunks) => {
                 client.chunks.insert(number, chunks);
                 self.send_chunk(id, number);
@@ -34,7 +35,7 @@ impl RemoteServer {
     }
 
     /// Sends the next chunk. Returns `false` if request `number` has no chunked response.
-    pub(super) fn send_chunk(&mut self, id: RemoteId, number: u64) -> bool {
+    pub(super) fn send_chunk(&mut self, id: ConnectionId, number: u64) -> bool {
         let Some(client) = self.client(id) else { return false };
         let Some(chunks) = client.chunks.get_mut(&number) else { return false };
         let (data, last) = chunks.take();

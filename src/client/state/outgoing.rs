@@ -1,0 +1,80 @@
+//! The queue from a host to the code that owns the connections of gateway or remote clients.
+
+use std::{
+    mem,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use parking_lot::Mutex;
+
+use crate::client::completion::guarded;
+
+/// Messages in the node's order, which are passed on in batches.
+pub(crate) struct Outgoing<T> {
+    messages: Mutex<Vec<T>>,
+    messages_max: usize,
+    over: AtomicBool,
+    wake: Mutex<Arc<dyn Fn() + Send + Sync>>,
+}
+
+impl<T> Outgoing<T> {
+    /// Creates a queue. `wake` is called on the host's thread when messages become available.
+    pub(crate) fn new(messages_max: usize, wake: impl Fn() + Send + Sync + 'static) -> Self {
+        Self {
+            messages: Mutex::default(),
+            messages_max,
+            over: AtomicBool::new(false),
+            wake: Mutex::new(Arc::new(wake)),
+        }
+    }
+
+    /// Replaces the waker, for a new consumer. That must look for messages without being woken.
+    pub(crate) fn set_waker(&self, wake: impl Fn() + Send + Sync + 'static) {
+        *self.wake.lock() = Arc::new(wake);
+    }
+
+    /// Moves a batch into the queue. Returns `false` if too many messages are already waiting.
+    pub(crate) fn deliver(&self, batch: &mut Vec<T>) -> bool {
+        if batch.is_empty() {
+            return true;
+        }
+        let mut messages = self.messages.lock();
+        if messages.len().saturating_add(batch.len()) > self.messages_max {
+            return false;
+        }
+        if messages.is_empty() {
+            mem::swap(&mut *messages, batch);
+            drop(messages);
+            self.wake();
+        } else {
+            messages.append(batch);
+        }
+        true
+    }
+
+    /// Ends the queue, once, with an optional `last` message.
+    pub(crate) fn end(&self, last: Option<T>) {
+        if !self.over.swap(true, Ordering::AcqRel) {
+            self.messages.lock().extend(last);
+            self.wake();
+        }
+    }
+
+    /// Swaps the queued messages with `empty`, whose allocation is reused.
+    pub(crate) fn take(&self, empty: &mut Vec<T>) {
+        mem::swap(&mut *self.messages.lock(), empty);
+    }
+
+    pub(crate) fn is_over(&self) -> bool {
+        self.over.load(Ordering::Acquire)
+    }
+
+    fn wake(&self) {
+        // The waker may be application code, so it runs without the lock.
+        let wake = Arc::clone(&self.wake.lock());
+        guarded(&*wake);
+    }
+}

@@ -1,0 +1,104 @@
+//! The serving of clients in other processes: those of gateways, and remote clients.
+//!
+//! Only a member serves clients, so this code works with the node itself. It shares the
+//! dispatcher's routing tables, because a session has one owner, whether a handle or a connection.
+//! The two protocols number writes differently: remote clients number their own.
+
+mod gateways;
+mod remote;
+
+use std::time::Duration;
+
+use self::{gateways::Gateways, remote::RemoteServer};
+use crate::{
+    client::{NodeGone, call::Call},
+    driver::{
+        dispatcher::Dispatcher,
+        ids::{ConnectionId, Protocol},
+        routes::{Routed, Routes},
+    },
+    node::Node,
+    request::Output,
+};
+
+#[derive(Debug, Default)]
+pub(super) struct Server {
+    gateways: Gateways,
+    remote: RemoteServer,
+}
+
+impl Server {
+    /// Handles a call from a gateway or a transport. Returns any other call.
+    pub(super) fn call(
+        &mut self,
+        call: Call,
+        node: &mut Node,
+        routes: &mut Routes,
+    ) -> Option<Call> {
+        match call {
+            Call::Gateway { gateway, requests } => {
+                self.gateways.request(gateway, requests, node, routes);
+            }
+            Call::GatewayGone(gateway) => self.gateways.remove(gateway, node, routes),
+            Call::Remote { remote_queue, connection_events } => {
+                self.remote.connection_events(&remote_queue, connection_events, node, routes);
+            }
+            call => return Some(call),
+        }
+        None
+    }
+
+    /// Handles the outputs that the dispatcher has routed to connections. Call this after each
+    /// output, so that the tables are up to date for the next.
+    pub(super) fn deliver(&mut self, node: &mut Node, dispatcher: &mut Dispatcher) {
+        while let Some((id, routed)) = dispatcher.routes.next_routed() {
+            if let Routed::Answer(_, Output::Session { result: Ok(attachment), .. }) = &routed {
+                if self.is_connected(id) {
+                    dispatcher.attach_connection(id, attachment, node);
+                }
+            }
+            match id.protocol {
+                Protocol::Gateway => {
+                    self.gateways.receive(id, routed, node, &mut dispatcher.routes)
+                }
+                Protocol::Remote => self.remote.receive(id, routed),
+            }
+        }
+    }
+
+    pub(super) fn tick(&mut self, node: &Node, now: Duration) {
+        self.gateways.tick(node);
+        self.remote.tick(node, now);
+    }
+
+    /// Submits the requests that wait for capacity. Returns whether there were any.
+    pub(super) fn pump(&mut self, node: &mut Node, routes: &mut Routes) -> bool {
+        self.gateways.pump(node, routes)
+    }
+
+    /// Passes the queued messages to the gateways and the transport.
+    pub(super) fn hand_over(&mut self, node: &mut Node, routes: &mut Routes) {
+        self.gateways.hand_over(node, routes);
+        self.remote.hand_over();
+    }
+
+    /// Tells remote clients to move to another member. Returns `true` while they are doing so.
+    pub(super) fn dismiss_clients(&mut self, node: &Node, now: Duration) -> bool {
+        let is_waiting = self.remote.dismiss_clients(node, now);
+        self.remote.hand_over();
+        is_waiting
+    }
+
+    /// Disconnects all clients, because the node has stopped.
+    pub(super) fn end(&mut self, gone: &NodeGone) {
+        self.gateways.end(gone);
+        self.remote.end();
+    }
+
+    fn is_connected(&self, id: ConnectionId) -> bool {
+        match id.protocol {
+            Protocol::Gateway => self.gateways.has(id),
+            Protocol::Remote => self.remote.has(id),
+        }
+    }
+}

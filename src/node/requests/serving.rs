@@ -1,0 +1,50 @@
+//! The state of a node that its host needs to serve gateway and remote clients.
+
+use std::time::Duration;
+
+use crate::{
+    id::{ClusterId, LeaseId, Lineage, NodeId},
+    node::Node,
+};
+
+impl Node {
+    /// Returns the lineage of the tree, and those that it continues.
+    pub(crate) fn lineages(&self) -> (Lineage, &[Lineage]) {
+        (self.namespace.lineage(), &self.namespace.ancestry().predecessors)
+    }
+
+    pub(crate) fn cluster_id(&self) -> ClusterId {
+        self.config.cluster
+    }
+
+    /// Returns the members, each with whether it is a voter.
+    pub(crate) fn member_roles(&self) -> impl Iterator<Item = (NodeId, bool)> {
+        self.membership.members.iter().map(|(&id, member)| (id, member.voter))
+    }
+
+    /// Returns the reason why this member refuses clients even if it has a leader.
+    pub(crate) fn refusal(&self) -> Option<String> {
+        self.waits_to_serve().map(|waiting| waiting.to_string())
+    }
+
+    /// Returns whether this member has resigned as the leader, and knows of no election since.
+    pub(crate) fn has_lost_quorum(&self) -> bool {
+        self.following.has_resigned
+    }
+
+    /// Returns whether another member may have free disk space.
+    pub(crate) fn others_have_room(&self) -> bool {
+        let full = self.full_disks();
+        self.others().iter().any(|member| !full.contains(member))
+    }
+
+    /// Returns the TTL of a session's additional lease.
+    pub(crate) fn lease_ttl(&self, lease: LeaseId) -> Option<Duration> {
+        self.namespace.lease(lease).map(|(_, ttl_us)| Duration::from_micros(ttl_us))
+    }
+
+    /// Returns the time that is recorded for a request submitted now.
+    pub(crate) fn now(&self) -> Duration {
+        self.clock.now.mono
+    }
+}
