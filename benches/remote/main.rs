@@ -1,6 +1,6 @@
 //! Compares remote clients with the handles of a member, with one write in flight and with many.
-//! Also measures 10,000 clients that are connected to one member (`clients`), and their failover
-//! when it is killed (`failover`).
+//! Also measures 10,000 clients that are connected to one member (`clients`), their failover when
+//! it is killed (`failover`), and the sessions of 1,000 clients while members restart (`restarts`).
 //!
 //! `cargo bench --bench remote -- [--quick] [--dir DIR] [--only SCENARIO,..]`
 
@@ -26,9 +26,12 @@ use quorate::{
     client::{Client, Session},
     node::Consistency,
 };
-use testkit::bench::{
-    disk, measure,
-    members::{leader, members},
+use testkit::{
+    bench::{
+        disk, measure,
+        members::{leader, members},
+    },
+    restarts::{self, Fleet},
 };
 
 const VALUE_BYTES: usize = 256;
@@ -108,6 +111,25 @@ fn run(arguments: &Arguments, dir: &Path) -> Result<(), Box<dyn Error>> {
     }
     if wants("failover") {
         failover::run(dir, clients)?;
+    }
+    if wants("restarts") {
+        run_restarts(dir, clients / 10, if arguments.quick { 10 } else { 50 })?;
+    }
+    Ok(())
+}
+
+/// Restarts the members after `learners` have come and gone. Fails if a client loses its session.
+fn run_restarts(dir: &Path, clients: usize, learners: usize) -> Result<(), Box<dyn Error>> {
+    let mut fleet = Fleet::start(&dir.join("restarts"), clients, learners);
+    println!("{clients} clients with a TTL of {:?}, after {learners} learners left", restarts::TTL);
+    let in_turn = fleet.restart_in_turn();
+    let at_once = fleet.restart_all(2 * restarts::TTL);
+    for (name, outcome) in [("rolling restart", in_turn), ("restart of all members", at_once)] {
+        let restarts::Outcome { lost, served_after } = outcome;
+        println!("{name}: all served after {served_after:.1?}, {lost} sessions lost");
+    }
+    if at_once.lost > 0 {
+        return Err("sessions were lost".into());
     }
     Ok(())
 }

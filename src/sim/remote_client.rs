@@ -44,7 +44,8 @@ pub(super) struct RemoteClient {
     turns_at: Duration,
     /// Closed connections whose members have not noticed yet.
     ended: Vec<(Duration, Connection)>,
-    breaks: u64,
+    /// The number of connections that have broken spontaneously.
+    pub(super) breaks: u64,
 }
 
 /// A socket whose hello has not reached a member.

@@ -11,5 +11,6 @@ pub mod cluster;
 pub mod example;
 pub mod ports;
 pub mod random;
+pub mod restarts;
 pub mod storage;
 pub mod wait;

@@ -18,7 +18,7 @@ use quorate::{
     service::Service,
     tcp::{ClusterSecret, TcpOptions},
 };
-use testkit::{cluster::Founders, ports, wait};
+use testkit::{cluster::Founders, ports, restarts::Fleet, wait};
 
 /// Three instances, each on its own port.
 struct Cluster {
@@ -126,6 +126,14 @@ fn the_clients_of_a_member_that_stops_keep_their_sessions_and_spread_over_the_ot
 }
 
 const CLIENTS: usize = 400;
+
+#[test]
+fn sessions_outlive_restarts_of_the_members_after_learners_have_left() {
+    let data = tempfile::tempdir().unwrap();
+    let mut fleet = Fleet::start(data.path(), 30, 8);
+    assert_eq!(fleet.restart_in_turn().lost, 0);
+    assert_eq!(fleet.restart_all(Duration::from_secs(1)).lost, 0);
+}
 
 #[test]
 fn the_connection_ends_with_the_last_handle() {

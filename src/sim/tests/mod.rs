@@ -7,6 +7,7 @@ mod faults;
 mod instances;
 mod manual_faults;
 mod model;
+mod remote;
 mod service;
 mod world;
 

@@ -115,8 +115,8 @@ fn no_response_overtakes_a_watch_that_has_room_in_its_buffer() {
     let watch = Watch::of(Filter::Node(path("/a")), 10_000);
     let mut watcher = out.wait(client.watch_with(watch)).expect("there is room");
     for _ in 0..2 {
-        let last = (0..3_000).map(|_| client.set(&path("/a"), "", None)).last();
-        out.wait(last.expect("there are some")).expect("a leader");
+        let mut writes: Vec<_> = (0..3_000).map(|_| client.set(&path("/a"), "", None)).collect();
+        out.wait(writes.pop().expect("there are some")).expect("a leader");
         assert_eq!(take_events(&mut watcher), 3_000);
         out.disconnect();
         out.run(Duration::from_secs(1));
@@ -183,4 +183,30 @@ fn a_rollback_ends_sessions_and_watches_and_reloads_followers() {
     let mut observed = std::iter::from_fn(|| observation.next_timeout(Duration::ZERO));
     assert_eq!(observed.find_map(Result::err), Some(ended));
     out.session(60);
+}
+
+#[test]
+fn a_member_announces_the_addresses_of_the_current_members_when_they_change() {
+    let mut out = RemoteClient::new();
+    out.run(Duration::from_millis(100));
+    let queue = std::sync::Arc::clone(&out.line.as_ref().expect("connected").remote_queue);
+    let announced = |out: &mut RemoteClient| {
+        out.told.clear();
+        out.run(Duration::from_secs(3));
+        let states = out.told.iter().filter_map(|message| match &message.what {
+            ServerPayload::State(state) => Some((state.addresses.join(" "), state.voters)),
+            _ => None,
+        });
+        states.collect::<Vec<_>>()
+    };
+    *queue.addresses.lock() = [2, 3, 4].map(|n| (super::id(n), format!("host-{n}"))).into();
+    assert_eq!(announced(&mut out), [("host-2 host-3".to_owned(), 2)]);
+    assert_eq!(announced(&mut out), []);
+
+    let admin = out.trio.client(1);
+    let _added = admin.add_learner(super::id(4));
+    assert_eq!(announced(&mut out), [("host-2 host-3 host-4".to_owned(), 2)]);
+    let _removed = admin.remove(super::id(4));
+    assert_eq!(announced(&mut out), [("host-2 host-3".to_owned(), 2)]);
+    assert_eq!(out.lines, 1, "the client stays");
 }
