@@ -1,7 +1,7 @@
 //! The keep-alives of sessions and of their leases (rules 3 and 4).
 //!
-//! Invariant: a keep-alive that the handles have requested is sent to each member in turn, until one
-//! confirms it. Waiting for the next one instead would use up a third of the TTL.
+//! Invariant: a keep-alive that the handles have requested is sent to each member in turn, until
+//! one confirms it. Waiting for the next one instead would use up a third of the TTL.
 
 use std::time::Duration;
 
