@@ -362,7 +362,7 @@ impl Dispatcher {
             output,
             Output::Reply { result: Ok(_), .. } | Output::Session { result: Ok(_), .. }
         ) {
-            self.shared.write_latency.record(waited);
+            self.shared.write_latency.record(waited, self.now);
             self.follows.set_caught_up(endpoint, &mut self.routes);
         }
         let wakers = &mut self.wakers;

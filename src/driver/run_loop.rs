@@ -172,8 +172,8 @@ impl RunLoop {
         if self.spawner.mailbox.poll_stopped() {
             let now = self.clock.now().mono;
             let waited = now.saturating_sub(*stopped_at.get_or_insert(now));
-            // The releases commit first. The transfer takes about as long as two further writes.
-            let timeout = SHUTDOWN_TIMEOUT + host.client().shared().write_latency.allowance(2);
+            let releases = host.client().shared().write_latency.allowance(1);
+            let timeout = SHUTDOWN_TIMEOUT + releases + host.node().transfer_time();
             if waited >= timeout || !host.prepare_to_stop() {
                 self.loop_status.lock().ended = None;
                 return None;
@@ -270,5 +270,5 @@ impl fmt::Debug for RunLoop {
 }
 
 /// The time for which a stopping node may finish releases and the leadership transfer, beyond
-/// what the latest write suggests.
+/// what the latest write and round trip suggest.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);

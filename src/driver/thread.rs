@@ -19,8 +19,8 @@ use crate::{
 /// Stopping or dropping it first [closes](crate::service::Service::close) every service on this
 /// member, which takes at most 6 s plus the time in which queued writes keep completing. It then
 /// waits up to 1 s to commit the release of dropped guards and sessions, and to transfer the Raft
-/// leadership. Without a quorum, the sessions expire instead. Where writes are slow, these waits
-/// grow by six times the duration of the latest one in total, and by at most 9 s.
+/// leadership. Without a quorum, the sessions expire instead. On slow disks and networks, these
+/// waits grow with the measured latency, by at most 7.5 s in total with the default intervals.
 ///
 /// ```no_run
 /// # fn example(host: quorate::driver::Host) -> Result<(), Box<dyn std::error::Error>> {

@@ -409,6 +409,14 @@ impl Node {
         heir.is_some_and(|heir| self.transfer_leader(heir).is_ok())
     }
 
+    /// Returns the time that the messages of a leadership transfer take, according to the last read
+    /// round.
+    #[cfg(feature = "driver")]
+    pub(crate) fn transfer_time(&self) -> std::time::Duration {
+        let ticks = self.reads.rounds.round_ticks().min(self.config.election_ticks.into());
+        self.config.tick_interval * 3 * u32::try_from(ticks).expect("it is at most a u32")
+    }
+
     /// Starts an election without waiting for the election timeout, if this node is eligible.
     pub fn campaign(&mut self) {
         if self.check_no_write().is_ok() && !self.is_out() && self.identity.takes_part() {

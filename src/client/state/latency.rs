@@ -13,11 +13,20 @@ use crate::time::as_micros;
 #[derive(Debug, Default)]
 pub(crate) struct WriteLatency {
     latest_us: AtomicU64,
+    /// The time at which that write was answered.
+    answered_at_us: AtomicU64,
 }
 
 impl WriteLatency {
-    pub(crate) fn record(&self, latency: Duration) {
+    pub(crate) fn record(&self, latency: Duration, now: Duration) {
+        self.answered_at_us.store(as_micros(now), Ordering::Relaxed);
         self.latest_us.store(as_micros(latency.min(LATENCY_MAX)), Ordering::Relaxed);
+    }
+
+    /// Returns whether a write has succeeded so recently that there is no sign of an outage.
+    pub(crate) fn is_recent(&self, now: Duration) -> bool {
+        let answered_at = Duration::from_micros(self.answered_at_us.load(Ordering::Relaxed));
+        now.saturating_sub(answered_at) <= self.allowance(2)
     }
 
     /// Returns the time to allow for `writes` consecutive writes. Each may take twice as long as

@@ -58,10 +58,10 @@ fn a_keep_alive_that_is_due_when_a_commit_stalls_follows_the_stall() {
     let granting = session.grant_lease(TTL);
     step(false);
     let lease = granting.wait().expect("granted");
-    // The stalls repeat after 101 ticks and the keep-alives after 100, so each phase occurs.
+    // The stalls repeat after 99 ticks and the keep-alives after 100, so each phase occurs.
     for _ in 0..110 {
         drop(client.set(&Path::root(), "", None));
-        for tick in 0..101 {
+        for tick in 0..99 {
             let is_paused = step(tick < 13);
             assert!(is_paused || tick != 12, "the stall must pause the member");
             let left = lease.until().saturating_sub(client.now());

@@ -388,3 +388,18 @@ fn a_new_leader_renews_resent_keep_alives_at_its_second_tick() {
     cluster.run(2);
     assert_eq!(renewals(&cluster, at).len(), 1);
 }
+
+#[test]
+fn a_new_leader_also_renews_the_keep_alives_that_arrive_after_the_first_ones() {
+    let mut cluster = Cluster::elected(3);
+    let leader = cluster.leader().expect("elected");
+    let heir = follower(&cluster);
+    let near = cluster.open_session(heir, 1, TTL).session;
+    let distant = cluster.open_session(leader, 2, TTL).session;
+    keep_alive(&mut cluster, heir, near);
+    cluster.node(leader).transfer_leader(heir).expect("a voter");
+    cluster.run(4);
+    keep_alive(&mut cluster, leader, distant);
+    cluster.run(1);
+    assert_eq!(renewals(&cluster, leader).len(), 1);
+}

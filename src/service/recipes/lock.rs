@@ -149,7 +149,8 @@ impl Lock {
     ///
     /// A free lock is acquired however short the timeout is. If the cluster has not reported
     /// whether it is free, the call goes on for up to the request timeout longer, and then fails
-    /// with [`RequestError::TimedOut`](crate::node::RequestError::TimedOut).
+    /// with [`RequestError::TimedOut`](crate::node::RequestError::TimedOut). While writes are slow
+    /// but succeed, it also gets the time of 16 of them, and at most 24 s.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.0.timeout = Some(timeout);
         self

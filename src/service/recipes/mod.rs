@@ -101,7 +101,14 @@ impl Request {
             let client = &service.client;
             client.sleep(timeout).await;
             // A free lock is acquired even if its requests take longer than the timeout.
-            match unless(client.sleep(client.call_timeout()), blocked.wait()).await {
+            let requests_time_out = async {
+                client.sleep(client.call_timeout()).await;
+                let latency = &client.shared().write_latency;
+                if latency.is_recent(client.now()) {
+                    client.sleep(latency.allowance(FURTHER_WRITES_MAX)).await;
+                }
+            };
+            match unless(requests_time_out, blocked.wait()).await {
                 _ if client.is_stopped() => Error::stopped(false),
                 Ok(()) => Error::NotAcquired { path: recipe.path().clone(), timeout },
                 Err(()) => RequestError::TimedOut.into(),
@@ -226,5 +233,8 @@ fn check_range(name: &'static str, value: u32, max: u32) -> Result<u32, Error> {
     }
 }
 
+/// The writes for which a claim gets time after the request timeout, if they keep succeeding. Each
+/// missing parent takes two.
+const FURTHER_WRITES_MAX: u32 = 8;
 /// The interval at which a waiter looks again, because an ACL can hide a deletion from a watch.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);

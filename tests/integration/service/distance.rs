@@ -89,4 +89,13 @@ fn a_schedule_skips_no_run_because_recording_it_is_slow() {
     assert!(runs.windows(2).all(|pair| pair[0] + 3 * SECOND == pair[1]), "{runs:?}");
 }
 
+#[test]
+fn a_free_lock_is_acquired_without_a_wait_however_many_writes_that_takes() {
+    let mut sim = WORST.start(1);
+    let service = sim.service(sim.local);
+    for lock in [service.lock("/a/b/c/d/lock"), service.semaphore("/e/f/g/semaphore", 2)] {
+        sim.wait(lock.timeout(Duration::ZERO).run(|_| ready(()))).unwrap();
+    }
+}
+
 const PHASES: u32 = 4;
