@@ -179,7 +179,7 @@ impl Link {
         let leases = self.sessions.values().flat_map(|its| its.leases.values());
         let ttls = leases.filter(|kept| kept.is_kept(now)).map(|kept| kept.ttl);
         self.ttl_min = ttls.min().unwrap_or(Duration::MAX);
-        if self.has_overdue_keep_alive(self.liveness.slack()) {
+        if self.has_overdue_keep_alive(self.liveness.renewal_slack()) {
             self.leave("a keep-alive timed out");
         }
         for session in self.sessions.keys().copied().collect::<Vec<_>>() {

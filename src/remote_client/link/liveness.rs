@@ -46,6 +46,12 @@ impl Liveness {
         (self.dial_time.min(LATENCY_MAX).max(self.commit_time) / 2 * 3).min(SLACK_MAX)
     }
 
+    /// Returns the extra time for a keep-alive. The measured commit may have found all disks idle,
+    /// while a later one waits behind another on both the leader and a follower.
+    pub(super) fn renewal_slack(&self) -> Duration {
+        (2 * self.slack()).min(SLACK_MAX)
+    }
+
     /// Corrects the commit time with that of a keep-alive, which also includes an unknown wait for
     /// the leader's next batch.
     pub(super) fn renewed_in(&mut self, time: Duration) {
