@@ -184,7 +184,10 @@ impl Disk {
     /// stall on a disk that is always slow. A disk whose commits take an election timeout gets no
     /// such allowance, because its member should not lead.
     pub(in crate::node) fn stall_ticks(&self) -> u64 {
-        let usual = self.commit_ticks.iter().min().copied().unwrap_or(0);
+        // A commit seems short if the clock stood still meanwhile, so the fastest is no measure.
+        let mut commits = Vec::from(self.commit_ticks.clone());
+        commits.sort_unstable();
+        let usual = commits.get(commits.len().saturating_sub(1) / 2).copied().unwrap_or(0);
         // However short a commit is, it may span a tick.
         let allowance = if usual < self.election_ticks { usual.saturating_sub(1) } else { 0 };
         self.election_ticks + SYNCS_PER_WRITE_MAX * allowance
@@ -252,7 +255,7 @@ const RESERVED_LOG_BYTES: u64 = 16 << 10;
 /// The maximum number of writes in flight. A leader stops proposing long before it is reached,
 /// and by default sends a follower with a slow disk fewer messages than this.
 const WRITES_IN_FLIGHT_MAX: usize = 2_048;
-/// The number of commits whose fastest counts as the usual time for one fsync.
+/// The number of commits whose median counts as the usual time for one fsync.
 const COMMITS_KEPT: usize = 8;
 /// The fsyncs of a write that installs a snapshot and starts a segment.
 const SYNCS_PER_WRITE_MAX: u64 = 8;
