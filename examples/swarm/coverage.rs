@@ -17,6 +17,9 @@ impl Totals {
             () if !self.recovers() => {
                 Some("more than 5% of the runs need an operator, which is too many to be chance")
             }
+            () if !self.checks_progress() => {
+                Some("inconclusive: the progress check was in force for less than 10% of the time")
+            }
             () => None,
         }
     }
@@ -32,10 +35,16 @@ impl Totals {
         self.total.undecided <= UNDECIDED_FEW.max(self.total.histories / 100)
     }
 
-    /// Returns `true` if nearly all runs ended with a working cluster. Few checks apply to the
-    /// rest.
+    /// Returns `true` if the faults left the progress check enough time, or there were too few runs
+    /// to expect that.
+    fn checks_progress(&self) -> bool {
+        let progress = self.total.progress;
+        self.runs < RUNS_FOR_PROGRESS || progress.in_force >= progress.time / 10
+    }
+
+    /// Returns `true` if nearly all runs recovered without an operator.
     fn recovers(&self) -> bool {
-        self.stuck <= STUCK_FEW.max(self.runs * STUCK_PERCENT_MAX / 100)
+        self.stuck + self.intervened <= STUCK_FEW.max(self.runs * STUCK_PERCENT_MAX / 100)
     }
 }
 
@@ -46,3 +55,4 @@ const STUCK_FEW: u64 = 3;
 const STUCK_PERCENT_MAX: u64 = 5;
 /// The number of runs in which every kind of fault occurs, with a wide margin.
 const RUNS_FOR_ALL: u64 = 1_000;
+const RUNS_FOR_PROGRESS: u64 = 100;

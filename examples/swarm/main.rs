@@ -9,6 +9,7 @@
 //! in turn), `--seconds N` of faults (40), `--threads N` (2), and `--calm 1` to inject no faults.
 //! `--outside 1` uses remote clients in all runs, and `--outside 0` in none (one run in four).
 //! `--small-messages` does the same for a transport limit of 256 bytes (one run in eight).
+//! `--ideal 1` uses short links and fast disks in all runs, instead of those that each seed draws.
 //! `--dense 1` injects only pauses, and `--dense 2` only slow disks and partitions, about every
 //! second. That exercises the failover of remote clients far more than the usual mixes do.
 //!
@@ -71,6 +72,7 @@ fn main() -> ExitCode {
     swarm.faulty = Duration::from_secs(options.or("--seconds", 40));
     swarm.outside = options.get("--outside").map(|it| it != 0);
     swarm.small_messages = options.get("--small-messages").map(|it| it != 0);
+    swarm.ideal_world = options.or("--ideal", 0) != 0;
     if options.or("--calm", 0) != 0 {
         swarm.faults = Faults::none();
     }
@@ -151,7 +153,7 @@ fn run(swarm: &Swarm, seeds: Range<u64>, threads: u64) -> (Totals, Option<Failur
 
 /// Each kind of fault that the swarm never injects gets one run per this many seeds.
 const SEEDS_PER_UNSURVIVABLE_RUN: u64 = 100;
-const OPTIONS: [&str; 10] = [
+const OPTIONS: [&str; 11] = [
     "--seeds",
     "--from",
     "--nodes",
@@ -159,6 +161,7 @@ const OPTIONS: [&str; 10] = [
     "--threads",
     "--calm",
     "--dense",
+    "--ideal",
     "--outside",
     "--small-messages",
     "--instances",

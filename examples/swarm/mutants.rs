@@ -28,6 +28,10 @@ use crate::{
     reproduce::{self, Failure},
 };
 
+/// The mutants that show only with latency, hashed ids or departed learners.
+const NEED_HARSH_WORLD: [Mutant; 3] =
+    [Mutant::AbandonsReadRound, Mutant::SplitsVotes, Mutant::DialsOneByOne];
+
 /// The detection of a mutant.
 struct Found {
     seed: u64,
@@ -96,6 +100,8 @@ fn search(mutant: Mutant, from: u64, end: u64, threads: u64) -> Option<Found> {
     // A mutant of the remote client can only be detected in runs with remote clients.
     let mut swarm = Swarm::default();
     swarm.outside = (mutant.source() == "remote").then_some(true);
+    // Short links give the most interleavings for the time spent.
+    swarm.ideal_world = !NEED_HARSH_WORLD.contains(&mutant);
     if mutant == Mutant::LimitsFirst {
         // A client must move to a member with a full disk while its write has no response.
         let every = Duration::from_secs(2);

@@ -92,5 +92,5 @@ fn panic_message(panic: &(dyn Any + Send)) -> String {
 }
 
 /// The options that affect the course of a run.
-const RUN_OPTIONS: [&str; 6] =
-    ["--nodes", "--seconds", "--calm", "--dense", "--outside", "--small-messages"];
+const RUN_OPTIONS: [&str; 7] =
+    ["--nodes", "--seconds", "--calm", "--dense", "--ideal", "--outside", "--small-messages"];

@@ -18,14 +18,24 @@ pub(super) struct Totals {
     /// The longest times from the end of the faults to a leader and to a write, with their seeds.
     slowest_leader: (Duration, u64),
     slowest: (Duration, u64),
+    /// The runs in which the simulated operator restarted members.
+    pub(super) intervened: u64,
+    /// The runs that still needed an operator at their end.
     pub(super) stuck: u64,
 }
 
 impl Totals {
     pub(super) fn of(all: u64) -> Self {
-        let (started, never) = (clock(), (Duration::ZERO, 0));
-        let (slowest_leader, slowest) = (never, never);
-        Self { all, started, runs: 0, total: Report::default(), slowest_leader, slowest, stuck: 0 }
+        Self {
+            all,
+            started: clock(),
+            runs: 0,
+            total: Report::default(),
+            slowest_leader: (Duration::ZERO, 0),
+            slowest: (Duration::ZERO, 0),
+            intervened: 0,
+            stuck: 0,
+        }
     }
 
     pub(super) fn add(&mut self, seed: u64, report: &Report) {
@@ -48,6 +58,12 @@ impl Totals {
         total.recipe_results += report.recipe_results;
         total.killed += report.killed;
         total.cut += report.cut;
+        total.progress.time += report.progress.time;
+        total.progress.in_force += report.progress.in_force;
+        total.progress.beside_faults += report.progress.beside_faults;
+        total.progress.calls += report.progress.calls;
+        total.progress.failovers += report.progress.failovers;
+        self.intervened += u64::from(report.interventions > 0);
         match report.recovery {
             Some((leader, write)) => {
                 self.slowest_leader = self.slowest_leader.max((leader, seed));
@@ -105,7 +121,16 @@ impl Totals {
         println!("{} results of recipes", self.total.recipe_results);
         println!("{} membership changes", self.total.changes);
         println!("{} of {} histories undecided", self.total.undecided, self.total.histories);
-        println!("{} runs needed an operator (truncated logs, diverged states)", self.stuck);
+        println!("{} runs needed an operator to accept truncated logs", self.intervened);
+        println!("{} runs did not recover from diverged states", self.stuck);
+        let progress = self.total.progress;
+        let percent = |part: Duration| 100 * part.as_millis() / progress.time.as_millis().max(1);
+        println!(
+            "progress check: in force for {}% of the time, {}% beside a faulty minority",
+            percent(progress.in_force),
+            percent(progress.beside_faults)
+        );
+        println!("                {} calls, {} failovers", progress.calls, progress.failovers);
         let ((leader, seed), (write, other)) = (self.slowest_leader, self.slowest);
         println!("slowest failover: {:.3} s to a leader (seed {seed})", leader.as_secs_f64());
         println!("                  {:.3} s to a write (seed {other})\n", write.as_secs_f64());

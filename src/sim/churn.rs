@@ -19,6 +19,8 @@ pub(super) struct Operator {
     pub(super) removed: BTreeSet<NodeId>,
     /// The number of completed changes.
     pub(super) done: u64,
+    /// The last time at which it asked a leader to transfer its leadership.
+    pub(super) transferred_at: Option<Duration>,
 }
 
 /// A sequence of changes. Each is requested through any member until the leader confirms it.
@@ -122,6 +124,9 @@ impl Cluster {
             if let Some(step) = job.steps.first() {
                 if let Step::Remove(id) = step {
                     self.operator.removed.insert(*id);
+                }
+                if [Step::Remove(status.id), Step::Demote(status.id)].contains(step) {
+                    self.operator.transferred_at = Some(now);
                 }
                 let running: Vec<Client> =
                     status.members.keys().filter_map(|id| self.client(*id)).collect();

@@ -61,7 +61,11 @@ pub struct Cluster {
     pub(super) counts: BTreeMap<FaultKind, u64>,
     /// The minority that destructive faults may affect.
     pub(super) victims: Vec<NodeId>,
+    /// Whether the other scheduled faults also affect only that minority and its links.
+    pub(super) is_confined: bool,
     pub(super) operator: Operator,
+    /// The time at which the cluster is next examined for a lost quorum, once it is healed.
+    pub(super) intervenes_at: Option<Duration>,
     pub(super) learners: Option<Learners>,
     pub(super) load: Option<Load>,
     pub(super) commit_latency: Duration,
@@ -114,7 +118,9 @@ impl Cluster {
             by_hand: Vec::new(),
             counts: BTreeMap::new(),
             victims,
+            is_confined: false,
             operator: Operator::default(),
+            intervenes_at: None,
             learners,
             load: None,
             commit_latency: builder.commit_latency,
@@ -186,6 +192,7 @@ impl Cluster {
             self.begin_faults();
         }
         self.operate();
+        self.intervene();
         self.manage_learners();
         self.apply_load();
         self.connect();

@@ -145,6 +145,10 @@ impl Disk {
         (control.io_time, control.sync_time) = (io_time, sync_time);
     }
 
+    pub(super) fn is_full(&self) -> bool {
+        self.control.lock().full
+    }
+
     pub(super) fn is_slow(&self) -> bool {
         let control = self.control.lock();
         !(control.io_time + control.sync_time).is_zero()

@@ -222,6 +222,10 @@ impl Faults {
     ///
     /// Some seeds have few kinds and some have nearly all, so faults that mask each other are also
     /// tested separately.
+    ///
+    /// No mix loses an acknowledged write, but some leave a cluster that
+    /// [needs an operator](super::Cluster::needs_operator). [`heal`](super::Cluster::heal)
+    /// provides one.
     pub fn swarm() -> Self {
         Self { swarm: true, ..Self::none() }
     }

@@ -43,7 +43,7 @@ impl Cluster {
         };
         while let Some(event) = self.schedule.as_mut().and_then(|it: &mut Schedule| it.take(since))
         {
-            if self.plan.takes(event.id) {
+            if self.plan.takes(event.id) && !(self.is_confined && affects_all(event.id.kind)) {
                 let event = FaultEvent { at: self.now, ..event };
                 if self.begin_fault(&event) {
                     self.happened(event);
@@ -67,6 +67,7 @@ impl Cluster {
     pub(super) fn note_strikes(&mut self, at: usize) {
         for event in self.members[at].disk.take_struck() {
             self.members[at].destroyed |= event.id.kind.is_destructive();
+            self.members[at].is_torn |= TEARS_WRITES.contains(&event.id.kind);
             self.happened(event);
         }
     }
@@ -151,6 +152,9 @@ impl Cluster {
     fn disturb_clock(&mut self, event: &FaultEvent, rng: &mut Rng) -> bool {
         let now = self.now;
         let at = rng.below(self.members.len() as u64) as usize;
+        if !self.is_target(self.members[at].id) {
+            return false;
+        }
         let member = &mut self.members[at];
         if member.process().is_none() {
             // The clock of a stopped process is not read, and is reset on restart.
@@ -385,12 +389,15 @@ impl Cluster {
         for at in (1..ids.len()).rev() {
             ids.swap(at, rng.below(at as u64 + 1) as usize);
         }
+        // The sort is stable, so it changes nothing unless faults are confined.
+        ids.sort_by_key(|id| !self.is_target(*id));
+        let targets = ids.iter().filter(|id| self.is_target(**id)).count();
         let count = ids.len();
-        if count < 2 {
+        if count < 2 || targets == 0 {
             return Vec::new();
         }
         // Groups follow from the positions in the shuffled list. The first member is special.
-        let half = 1 + rng.below(count as u64 - 1) as usize;
+        let half = 1 + rng.below(targets.min(count - 1) as u64) as usize;
         let near = (count / 2).div_ceil(2);
         let apart = |one: usize, other: usize| match kind {
             FaultKind::OneWay => (one, other) == (0, 1),
@@ -415,14 +422,22 @@ impl Cluster {
     fn link(&self, rng: &mut Rng) -> Option<(NodeId, NodeId)> {
         let ids = self.present();
         let (from, to) = (rng.pick(&ids)?, rng.pick(&ids)?);
-        (from != to).then_some((from, to))
+        (from != to && (self.is_target(from) || self.is_target(to))).then_some((from, to))
     }
 
     /// Returns a random running member.
     fn running(&self, rng: &mut Rng) -> Option<usize> {
-        let running = |at: &usize| self.members[*at].process().is_some();
+        let running = |at: &usize| {
+            let member = &self.members[*at];
+            member.process().is_some() && self.is_target(member.id)
+        };
         let running: Vec<usize> = (0..self.members.len()).filter(running).collect();
         rng.pick(&running)
+    }
+
+    /// Returns whether a scheduled fault may affect a machine.
+    fn is_target(&self, node: NodeId) -> bool {
+        !self.is_confined || self.victims.contains(&node)
     }
 
     fn undo_at(&mut self, at: Duration, id: FaultId, undo: Undo) {
@@ -430,6 +445,15 @@ impl Cluster {
     }
 }
 
+/// Returns whether a kind of fault affects the links between all members.
+fn affects_all(kind: FaultKind) -> bool {
+    use FaultKind::{Bridge, Delay, Loss, MajorityRing, Reordering};
+    matches!(kind, Loss | Reordering | Delay | Bridge | MajorityRing)
+}
+
+/// The faults that may leave a write incomplete, before it is acknowledged.
+const TEARS_WRITES: [FaultKind; 3] =
+    [FaultKind::PowerLoss, FaultKind::FailedWrite, FaultKind::FailedSync];
 /// The restart delay of a machine whose disk was replaced.
 const PUT_BACK: Duration = Duration::from_millis(100);
 const POWER: u64 = 6 << 32;

@@ -37,6 +37,9 @@ pub enum DeedKind {
     Pause(Duration),
     /// The link to this member was cut, so frames sent to it were dropped.
     Cut(NodeId),
+    /// After [`Cluster::heal`], the simulated operator restarted the member with
+    /// [`accept_cut_tail`](crate::ConfigBuilder::accept_cut_tail).
+    AcceptCutTail,
 }
 
 impl fmt::Display for Deed {
@@ -46,6 +49,7 @@ impl fmt::Display for Deed {
             DeedKind::Crash(time) => write!(f, "{} down for {time:?}", self.node)?,
             DeedKind::Pause(time) => write!(f, "{} paused for {time:?}", self.node)?,
             DeedKind::Cut(to) => write!(f, "link from {} to {to} cut", self.node)?,
+            DeedKind::AcceptCutTail => write!(f, "{} restarted with accept_cut_tail", self.node)?,
         }
         write!(f, " at {:.3} s", self.at.as_secs_f64())
     }
@@ -66,6 +70,7 @@ impl Cluster {
         if let Some(member) = self.member_mut(node).filter(|it| it.process().is_some()) {
             member.state = State::Down(until);
             member.lost_power = power.is_some();
+            member.is_torn |= power.is_some();
             member.disk.crash(power);
         }
     }
@@ -150,6 +155,9 @@ impl Cluster {
     /// Breaks the connection from one member to another, and drops the frames in flight.
     pub(super) fn disconnect(&mut self, from: NodeId, to: NodeId) {
         self.network.disconnect(self.now, (from, to));
+        if let Some(member) = self.member_mut(from) {
+            member.disconnects += 1;
+        }
     }
 
     /// Restores a manually cut link, in both directions. If a scheduled fault also cuts the link,
@@ -162,7 +170,14 @@ impl Cluster {
 
     /// Ends all faults, and injects no more. Links and disks work again, and crashed or paused
     /// processes resume. Dead members and destroyed data are not restored.
+    ///
+    /// Power failures and failed writes on several members can leave too few voters to elect a
+    /// leader: see [`needs_operator`](Self::needs_operator). From now on, a simulated operator then
+    /// restarts those members with [`accept_cut_tail`](crate::ConfigBuilder::accept_cut_tail), as
+    /// a real one would have to. It does so only where that loses no acknowledged write, and
+    /// [`by_hand`](Self::by_hand) lists each restart.
     pub fn heal(&mut self) {
+        self.intervenes_at = Some(self.now);
         self.schedule = None;
         self.operator.stop();
         if let Some(learners) = &mut self.learners {
@@ -182,12 +197,13 @@ impl Cluster {
         }
     }
 
-    /// Returns the manually injected faults, in order. Plans and fault counts do not include them.
+    /// Returns the manually injected faults and the interventions after [`heal`](Self::heal), in
+    /// order. Plans and fault counts do not include them.
     pub fn by_hand(&self) -> &[Deed] {
         &self.by_hand
     }
 
-    fn did(&mut self, node: NodeId, kind: DeedKind) {
+    pub(super) fn did(&mut self, node: NodeId, kind: DeedKind) {
         self.by_hand.push(Deed { at: self.now, kind, node });
     }
 }

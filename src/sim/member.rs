@@ -35,6 +35,8 @@ pub(super) struct Member {
     pub(super) lives: u64,
     /// The start count that peers are connected to, or 0 while the process is down.
     pub(super) connected: u64,
+    /// The number of its connections that were broken manually.
+    pub(super) disconnects: u64,
     /// Whether the process has just ended without closing its connections.
     pub(super) lost_power: bool,
     /// A copy of the disk from the end of an earlier boot.
@@ -43,6 +45,10 @@ pub(super) struct Member {
     pub(super) destroyed: bool,
     /// Whether the last replacement of its disk was an empty one.
     pub(super) wiped: bool,
+    /// Whether a fault may have left an incomplete write on its disk.
+    pub(super) is_torn: bool,
+    /// Whether its next start has `accept_cut_tail` set.
+    pub(super) accepts_cut_tail: bool,
 }
 
 #[derive(Debug)]
@@ -103,10 +109,13 @@ impl Member {
             paused_until: Duration::ZERO,
             lives: 0,
             connected: 0,
+            disconnects: 0,
             lost_power: false,
             image: None,
             destroyed: false,
             wiped: false,
+            is_torn: false,
+            accepts_cut_tail: false,
         }
     }
 
@@ -130,7 +139,9 @@ impl Member {
         let (wal, restored) = Wal::open_with(fs, Path::new(DIR), cluster, id, options)?;
         let (inbox, line) = (Inbox::new(), SimTransport::new(self.disk.clone()));
         let log = Log::Wal(Box::new(wal));
-        let host = Host::new(self.config.clone(), log, restored, line.clone(), inbox.clone())?;
+        let mut config = self.config.clone();
+        config.accept_cut_tail |= std::mem::take(&mut self.accepts_cut_tail);
+        let host = Host::new(config, log, restored, line.clone(), inbox.clone())?;
         let mut secrets = Rng::new(rng.next());
         let mut host = host.simulated(self.clock.handle(), move || secrets.bytes());
         let writer = self.disk_thread.then(|| host.simulated_writer()).flatten();
@@ -275,6 +286,16 @@ impl Process {
 
     pub(super) fn counted_pause_max(&self) -> Duration {
         self.host.counted_pause_max()
+    }
+
+    /// Returns whether the host is still waiting for the disk in its last turn.
+    pub(super) fn is_in_turn(&self, now: Duration) -> bool {
+        self.busy_until > now
+    }
+
+    /// Returns the time at which the disk finishes the writes that have begun.
+    pub(super) fn disk_busy_until(&self) -> Duration {
+        self.busy_until.max(self.written_at.unwrap_or_default())
     }
 
     /// Flips a bit of the in-memory state.

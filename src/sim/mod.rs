@@ -112,6 +112,7 @@ mod faults;
 mod inject;
 #[cfg(feature = "tcp")]
 mod instances;
+mod intervention;
 mod learners;
 mod links;
 mod load;

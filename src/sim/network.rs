@@ -69,6 +69,11 @@ impl Conditions {
         distribution: Distribution::Exponential,
     };
 
+    /// Returns whether a fault loses, reorders or delays frames on all links.
+    pub(super) fn are_unreliable(&self) -> bool {
+        self.loss_ppm > 0 || self.reordering_ppm > 0 || !self.delay.is_zero()
+    }
+
     /// Ends the effect of a fault of this kind.
     pub(super) fn reset(&mut self, kind: FaultKind) {
         match kind {
@@ -235,6 +240,17 @@ impl Network {
         link.0 == link.1 || !(is_silent || self.cut.contains_key(&link))
     }
 
+    /// Returns whether the link between two machines is neither cut nor stalled in any direction.
+    pub(super) fn is_clear(&self, now: Duration, one: NodeId, other: NodeId) -> bool {
+        let is_clogged = |link| self.clogged.get(&link).is_some_and(|until| *until > now);
+        [(one, other), (other, one)].into_iter().all(|link| self.passes(link) && !is_clogged(link))
+    }
+
+    /// Returns whether a machine has no power.
+    pub(super) fn is_silent(&self, node: NodeId) -> bool {
+        self.silent.contains(&node)
+    }
+
     /// Returns the steady one-way time of a link. It is zero within a machine.
     pub(super) fn latency(&self, link: (NodeId, NodeId)) -> Duration {
         self.links.latency(link)
@@ -262,6 +278,11 @@ impl Network {
         if self.cut_by_hand.insert(link) {
             self.cut(&[link]);
         }
+    }
+
+    /// Returns whether the test has cut the link between two members, in either direction.
+    pub(super) fn is_cut_by_hand(&self, one: NodeId, other: NodeId) -> bool {
+        self.cut_by_hand.contains(&(one, other)) || self.cut_by_hand.contains(&(other, one))
     }
 
     /// Undoes a manual cut. Cuts made by faults remain until those end.

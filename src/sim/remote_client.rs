@@ -185,6 +185,16 @@ impl RemoteClient {
         dials.chain(connections.flatten()).chain(ended).fold(own, Duration::min)
     }
 
+    /// Returns the number of connections that have broken spontaneously, or are about to.
+    pub(super) fn breaks(&self) -> u64 {
+        self.breaks
+    }
+
+    /// Returns whether the client knows only the address of a load balancer.
+    pub(super) fn is_balanced(&self) -> bool {
+        self.is_balanced
+    }
+
     /// Returns the member of the connection that is in use.
     pub(super) fn member(&self) -> Option<NodeId> {
         Some(self.connections.get(&self.current?)?.to)

@@ -73,7 +73,7 @@ impl World {
             bandwidth: rng.chance(500_000).then(|| BANDWIDTH_MIN << rng.below(8)),
             commit_latency,
             has_hashed_ids: rng.chance(750_000),
-            load: if rng.chance(250_000) { LOAD_MIN << rng.below(4) } else { 0 },
+            load: if rng.chance(200_000) { LOAD_MIN << rng.below(4) } else { 0 },
             learner_interval: rng.chance(250_000).then_some(learner_interval),
         }
     }

@@ -114,7 +114,6 @@ impl Status {
 impl Node {
     /// Like [`Status::check_ready`], without the cost of a status.
     #[cfg(feature = "sim")]
-    #[allow(dead_code)]
     pub(crate) fn is_ready(&self) -> bool {
         let facts = Facts {
             ended: self.ended.as_ref(),

@@ -127,6 +127,12 @@ impl Agreement {
         self.state.expect_rot(id);
     }
 
+    /// Returns whether a member has had or may have installed a corrupt state, or may be outvoted
+    /// by one.
+    pub(super) fn may_be_corrupt(&self, id: NodeId) -> bool {
+        self.state.is_touched(id) || self.state.has_spread()
+    }
+
     /// Records a frame between members, because a corrupt state may spread before it is detected.
     pub(super) fn spreads(&mut self, id: NodeId, to: NodeId, frame: &Bytes) {
         if self.state.is_touched(id) {

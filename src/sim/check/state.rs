@@ -70,6 +70,11 @@ impl States {
         self.touched.contains(&id) || self.offered.contains(&id)
     }
 
+    /// Returns whether a corrupt state has spread to another member.
+    pub(super) fn has_spread(&self) -> bool {
+        self.spread
+    }
+
     /// Records that a member was sent a possibly corrupt state.
     pub(super) fn offered(&mut self, id: NodeId) {
         self.offered.insert(id);

@@ -11,7 +11,7 @@ use crate::{
     sim::Instance,
 };
 
-use super::records::Records;
+use super::{limits::container_grace, records::Records};
 
 /// One member's state in this workload.
 #[derive(Debug, Default)]
@@ -51,9 +51,9 @@ impl ExpiryWorkload {
         at: &mut Instance<'_>,
     ) {
         match (at.rng.below(3), session, &self.lease) {
-            (0, ..) | (_, None, _) => self.make(records.clock, at),
+            (0, ..) | (_, None, _) => self.make(records, at),
             (_, Some(session), None) => {
-                self.granting.get_or_insert_with(|| session.grant_lease(super::worker::TTL));
+                self.granting.get_or_insert_with(|| session.grant_lease(records.ttl()));
             }
             (_, _, Some(lease)) if self.writes.len() < IN_FLIGHT_MAX => {
                 let prefix = Path::sequential_prefix(&format!("{LEASED}/n-")).expect("valid");
@@ -74,7 +74,7 @@ impl ExpiryWorkload {
     }
 
     /// Creates a TTL znode, or a container whose last child is deleted immediately.
-    fn make(&mut self, clock: Duration, at: &mut Instance<'_>) {
+    fn make(&mut self, records: &Records, at: &mut Instance<'_>) {
         if self.made.len() >= IN_FLIGHT_MAX {
             return;
         }
@@ -97,11 +97,11 @@ impl ExpiryWorkload {
                 let (above, below) =
                     (create(&path, CreateMode::Container), create(&child, CreateMode::Persistent));
                 let gone = Op::Delete { path: child, version: None };
-                (CONTAINER_GRACE, false, vec![above, below, gone])
+                (container_grace(records.bounds), false, vec![above, below, gone])
             }
         };
-        let (until, made) = (clock + ttl, Zxid::ZERO);
-        let lifetime = Lifetime { path, until, ttl, made, due: None, again };
+        let until = records.clock + ttl;
+        let lifetime = Lifetime { path, until, ttl, made: Zxid::ZERO, due: None, again };
         self.made.push((lifetime, at.client.txn(Txn::all(ops))));
     }
 
@@ -175,8 +175,6 @@ impl ExpiryWorkload {
 
 /// The parent of the leased znodes.
 pub(super) const LEASED: &str = "/leased";
-/// The lifetime of a container after its last child is deleted.
-pub(super) const CONTAINER_GRACE: Duration = Duration::from_millis(700);
 /// The time before its expiry at which a znode is rewritten.
 const REWRITE_MARGIN: Duration = Duration::from_millis(60);
 const IN_FLIGHT_MAX: usize = 3;

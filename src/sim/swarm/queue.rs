@@ -11,7 +11,7 @@ use crate::{
 };
 
 use super::{
-    SESSION_BYTES_MAX,
+    limits::SESSION_BYTES_MAX,
     records::{QUEUE, Records},
 };
 

@@ -20,11 +20,11 @@ use crate::{
 };
 
 use super::{
-    ORPHANS_MAX,
     acl::check_denied_writes,
     contender::Contender,
     expiry::{LEASED, Lifetime},
     moving_client::ClientPosition,
+    progress::Bounds,
     subtrees,
 };
 
@@ -32,6 +32,7 @@ use super::{
 #[derive(Debug)]
 pub(super) struct Records {
     pub(super) pace: Duration,
+    pub(super) bounds: Bounds,
     /// Whether watches request progress notifications, and have little credit.
     pub(super) marks: bool,
     pub(super) linear: Linear,
@@ -92,9 +93,10 @@ struct LockRecord {
 }
 
 impl Records {
-    pub(super) fn new(pace: Duration, marks: bool) -> Self {
+    pub(super) fn new(pace: Duration, marks: bool, bounds: Bounds) -> Self {
         Self {
             pace,
+            bounds,
             marks,
             linear: Linear::new(),
             queued: ExactlyOnce::new(),
@@ -126,6 +128,17 @@ impl Records {
             wrong: None,
             next_check: Duration::ZERO,
         }
+    }
+
+    /// Returns the TTL of the workers' sessions and leases.
+    pub(super) fn ttl(&self) -> Duration {
+        self.bounds.steady_ttl()
+    }
+
+    /// Returns the time within which an abandoned session expires: its TTL, two renewal intervals,
+    /// three ticks and a margin for clock drift. Before that, a leader must have established itself.
+    pub(super) fn orphans_max(&self) -> Duration {
+        self.ttl() + self.bounds.sum(2 * 500 + 3 * 50 + 100 + 1_000, 6, 8)
     }
 
     /// Stops the workers from making new requests.
@@ -276,15 +289,17 @@ impl Records {
         let view = live.iter().find_map(|node| cluster.view(*node));
         let view = view.ok_or(("progress", "no member is running".to_owned()))?;
         // A member may have found its disk damaged only just now.
-        let orphans = self.leases.orphans(cluster.now().saturating_sub(ORPHANS_MAX));
+        let orphans = self.leases.orphans(cluster.now().saturating_sub(self.orphans_max()));
         if let Some(lease) = orphans.into_iter().find(|lease| view.lease(*lease).is_some()) {
             return Err(("orphans", format!("lease {lease} outlives its owner")));
         }
-        let overdue = self.abandoned.orphans(view.clock().saturating_sub(EXPIRY_DELAY_MAX));
+        // The clock runs on while an expiry is being committed.
+        let delay_max = EXPIRY_DELAY_MAX + self.bounds.sum(0, 2, 4);
+        let overdue = self.abandoned.orphans(view.clock().saturating_sub(delay_max));
         if let Some(lease) = overdue.into_iter().find(|lease| view.lease(*lease).is_some()) {
             return Err(("orphans", format!("lease {lease} is abandoned but has not expired")));
         }
-        let late = self.expired.iter().filter(|(_, due)| *due + EXPIRY_DELAY_MAX <= view.clock());
+        let late = self.expired.iter().filter(|(_, due)| *due + delay_max <= view.clock());
         if let Some((path, due)) = late.into_iter().find(|(path, _)| view.stat(path) != Ok(None)) {
             return Err(("lifetimes", format!("{path} still exists, but was due at {due:?}")));
         }

@@ -13,8 +13,6 @@ use crate::{
     sim::{Cluster, Rng, Violation},
 };
 
-use super::worker::TTL;
-
 /// A pending call.
 struct Call {
     at: NodeId,
@@ -165,6 +163,9 @@ fn observe(cluster: &Cluster, calls: &mut Vec<Call>) -> Result<(), Violation> {
     late.map_or(Ok(()), |why| Err(cluster.violation("calm", why)))
 }
 
+/// The highest sum of a round trip and a commit for which the limits below hold.
+pub(super) const LATENCY_MAX: Duration = Duration::from_millis(10);
+const TTL: Duration = Duration::from_secs(2);
 /// The time allowed for restarted members to catch up.
 const QUIET_MAX: Duration = Duration::from_secs(10);
 /// The maximum lag of a follower, in entries. A greater lag may require a snapshot.

@@ -458,4 +458,3 @@ const IN_FLIGHT_MAX: usize = 6;
 /// The credit of a watch that requests progress notifications.
 const CREDIT: u32 = 8;
 const MARK_TICKS: u32 = 4;
-pub(super) const TTL: Duration = Duration::from_secs(2);

@@ -5,6 +5,7 @@ mod failover;
 mod faults;
 #[cfg(feature = "tcp")]
 mod instances;
+mod intervention;
 mod manual_faults;
 mod model;
 mod remote;

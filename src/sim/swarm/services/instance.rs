@@ -109,11 +109,12 @@ impl ServiceUser {
 impl Caller {
     fn new(log: &Rc<RefCell<Log>>, process: ProcessId, at: &mut Instance<'_>) -> Self {
         let mut rng = Rng::new(at.rng.next());
+        let short_ttl = log.borrow().options.short_ttl;
         let mut caller = Self {
             log: Rc::clone(log),
             process,
             client: at.client.clone(),
-            service: new_service(at.client, &mut rng),
+            service: new_service(at.client, short_ttl, &mut rng),
             service_id: log.borrow_mut().add_service(process),
             rng,
             next_action: Duration::ZERO,
@@ -379,7 +380,8 @@ impl Caller {
     }
 
     fn replace_service(&mut self) {
-        self.service = new_service(&self.client, &mut self.rng);
+        let short_ttl = self.log.borrow().options.short_ttl;
+        self.service = new_service(&self.client, short_ttl, &mut self.rng);
         self.service_id = self.log.borrow_mut().add_service(self.process);
     }
 
@@ -433,13 +435,12 @@ impl Caller {
     }
 }
 
-fn new_service(client: &Client, rng: &mut Rng) -> Service {
-    Service::with_ttl(client.clone(), if rng.chance(250_000) { LONG_TTL } else { SHORT_TTL })
+fn new_service(client: &Client, short_ttl: Duration, rng: &mut Rng) -> Service {
+    Service::with_ttl(client.clone(), if rng.chance(250_000) { LONG_TTL } else { short_ttl })
 }
 
 /// The time that `Service::close` waits for jobs, according to its documentation.
 const JOB_GRACE: Duration = Duration::from_secs(5);
-const SHORT_TTL: Duration = Duration::from_secs(2);
 /// Longer than [`JOB_GRACE`], so that a job's deadline can outlast the shutdown's wait.
 const LONG_TTL: Duration = Duration::from_secs(8);
 /// The time between two new items.

@@ -39,6 +39,8 @@ pub(in crate::sim) struct Workload {
 pub(in crate::sim) struct Options {
     /// The mean time between two actions of one process.
     pub(in crate::sim) pace: Duration,
+    /// The TTL of most services.
+    pub(in crate::sim) short_ttl: Duration,
     /// Whether the leader and all sessions of running processes survive, so that no call may fail
     /// with a transient error.
     pub(in crate::sim) is_reliable: bool,

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use super::{TTL, Worker};
+use super::Worker;
 use crate::{
     client::{Completion, Error, Session, SessionKey},
     id::Secret,
@@ -57,7 +57,9 @@ impl Worker {
                 None => SessionState::Attaching(attaching),
                 Some(Err(_)) => SessionState::None,
                 // Do not close the session before the deadline promised to its previous owner.
-                Some(Ok(session)) => self.opened(session, records.now + TTL + TTL / 10, at),
+                Some(Ok(session)) => {
+                    self.opened(session, records.now + records.ttl() * 11 / 10, at)
+                }
             },
             SessionState::Open(session, since) => self.hold_session((session, since), records, at),
         };
@@ -72,11 +74,11 @@ impl Worker {
         };
         let Some(key) = records.offered.pop_front() else {
             if at.client.is_remote() && at.rng.chance(700_000) {
-                return SessionState::Opening(vec![client.open_session(TTL)], None);
+                return SessionState::Opening(vec![client.open_session(records.ttl())], None);
             }
             let times = if at.rng.chance(300_000) { 2 } else { 1 };
             let secret = Secret::from_bytes(at.rng.bytes());
-            let asked = (0..times).map(|_| client.open_session_with(secret, TTL));
+            let asked = (0..times).map(|_| client.open_session_with(secret, records.ttl()));
             return SessionState::Opening(asked.collect(), None);
         };
         let epoch = key.epoch + 1;

@@ -80,7 +80,7 @@ impl RecipeUser {
             options,
             model,
             rng: Rng::new(at.rng.next()),
-            user: User::new(at.client),
+            user: User::new(at.client, options.short_ttl),
             next_action: Duration::ZERO,
             tasks: Tasks::default(),
             last_membership: Tasks::default(),
@@ -117,7 +117,7 @@ impl RecipeUser {
         if self.rng.chance(15_000) {
             *self.user.is_closed.lock() = true;
             drop(self.user.service.close());
-            self.user = User::new(self.user.service.client());
+            self.user = User::new(self.user.service.client(), self.options.short_ttl);
             return;
         }
         let recipe = self.rng.pick(&WEIGHTED).expect("not empty");
@@ -170,8 +170,8 @@ impl RecipeUser {
 }
 
 impl User {
-    fn new(client: &Client) -> Self {
-        let service = Service::with_ttl(client.clone(), Duration::from_secs(2));
+    fn new(client: &Client, ttl: Duration) -> Self {
+        let service = Service::with_ttl(client.clone(), ttl);
         Self { ids: service.ids("/recipes/ids", 2), service, is_closed: Arc::default() }
     }
 }

@@ -1,0 +1,104 @@
+//! The states that a cluster cannot leave by itself, and the operator who resolves them after
+//! [`Cluster::heal`] (docs/design/testing.md, "Interventions").
+
+use std::time::Duration;
+
+use crate::{
+    id::NodeId,
+    node::{Divergence, Waiting},
+    sim::{Cluster, DeedKind, FaultKind},
+};
+
+/// What the faults so far have done to a voter's ability to vote.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Ability {
+    /// It votes, or will once it runs.
+    Votes,
+    /// It abstains, because it has truncated a torn write. It never acknowledged that write, but
+    /// only the simulator knows that.
+    Abstains,
+    /// It was killed, or its data is destroyed or corrupt.
+    Lost,
+}
+
+impl Cluster {
+    /// Returns whether the faults so far have together done more damage than the cluster can
+    /// repair by itself, even after they have ended.
+    ///
+    /// That is the case if no leader can be elected, because too many voters are dead, are cut off
+    /// manually, have a corrupt state, or have truncated a torn write ([`Waiting::CutTail`]). It is
+    /// also the case if a corrupt state has spread so far that no state has a majority
+    /// ([`Divergence::Unresolved`]). After [`heal`](Self::heal), a simulated operator resolves the
+    /// truncated writes.
+    pub fn needs_operator(&self) -> bool {
+        let voters = self.abilities();
+        let is_divided = |(node, _): &(NodeId, Ability)| {
+            let divergence = self.status(*node).and_then(|status| status.divergence);
+            matches!(divergence, Some(Divergence::Unresolved { .. }))
+        };
+        let is_stuck = !voters.is_empty() && !self.can_elect(&voters, &[Ability::Votes]);
+        is_stuck || (self.has_rotted() && voters.iter().any(is_divided))
+    }
+
+    /// Restarts the voters that abstain with `accept_cut_tail`, if the cluster is healed and needs
+    /// their votes.
+    pub(super) fn intervene(&mut self) {
+        if self.intervenes_at.is_none_or(|at| at > self.now) {
+            return;
+        }
+        self.intervenes_at = Some(self.now + LOOK_INTERVAL);
+        if self.leader().is_some() {
+            return;
+        }
+        let voters = self.abilities();
+        let would_help = self.can_elect(&voters, &[Ability::Votes, Ability::Abstains]);
+        if !would_help || self.can_elect(&voters, &[Ability::Votes]) {
+            return;
+        }
+        for (node, _) in voters.into_iter().filter(|(_, ability)| *ability == Ability::Abstains) {
+            self.did(node, DeedKind::AcceptCutTail);
+            self.stop(node, None, RESTART);
+            self.member_mut(node).expect("it reported its status").accepts_cut_tail = true;
+        }
+    }
+
+    /// Returns whether one voter can reach a quorum of voters that have one of `counted`.
+    fn can_elect(&self, voters: &[(NodeId, Ability)], counted: &[Ability]) -> bool {
+        let able = voters.iter().filter(|(_, ability)| counted.contains(ability));
+        let able = able.map(|(node, _)| *node);
+        able.clone().any(|candidate| {
+            let reached =
+                able.clone().filter(|node| !self.network.is_cut_by_hand(candidate, *node));
+            2 * reached.count() > voters.len()
+        })
+    }
+
+    fn abilities(&self) -> Vec<(NodeId, Ability)> {
+        self.voters().into_iter().map(|node| (node, self.ability(node))).collect()
+    }
+
+    /// A state counts only if a fault explains it, so that no bug is mistaken for damage.
+    fn ability(&self, node: NodeId) -> Ability {
+        let is_killed =
+            self.by_hand.iter().any(|deed| deed.node == node && deed.kind == DeedKind::Kill);
+        let Some(member) = self.member(node).filter(|_| !is_killed) else {
+            return Ability::Lost;
+        };
+        match self.status(node).map(|status| status.waiting) {
+            Some(None) => Ability::Votes,
+            _ if member.destroyed => Ability::Lost,
+            Some(Some(Waiting::CatchUp | Waiting::CutTail)) if member.is_torn => Ability::Abstains,
+            Some(Some(Waiting::GoodState)) if self.has_rotted() => Ability::Lost,
+            _ => Ability::Votes,
+        }
+    }
+
+    /// Returns whether a fault has corrupted a member's memory.
+    pub(super) fn has_rotted(&self) -> bool {
+        self.counts.contains_key(&FaultKind::MemoryRot)
+    }
+}
+
+const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// The time that the restart of a member takes.
+const RESTART: Duration = Duration::from_millis(10);

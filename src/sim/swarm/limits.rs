@@ -1,0 +1,37 @@
+//! The limits of the swarm's members.
+
+use std::time::Duration;
+
+use super::progress::Bounds;
+use crate::{
+    config::{ConfigBuilder, Limits},
+    sim::world::World,
+};
+
+/// Sets limits so small that snapshots, segments and watch histories turn over within seconds.
+///
+/// They grow with the entries that are in flight in `world`. A healthy follower would otherwise
+/// need one snapshot after another.
+pub(super) fn small(config: ConfigBuilder, world: &World) -> ConfigBuilder {
+    let lag = world.round_trip_max() + 2 * world.commit_latency;
+    let scale = (1 + lag.as_millis() as usize / 150) * (1 + world.load as usize / 50);
+    let limits = Limits {
+        snapshot_log_bytes: scale * (24 << 10),
+        log_tail_bytes_max: scale * (16 << 10),
+        snapshot_chunk_bytes: 4 << 10,
+        history_count_max: 200 * scale.div_ceil(2),
+        container_grace: container_grace(Bounds::new(world, false)),
+        session_pending_bytes_max: SESSION_BYTES_MAX,
+        ..Limits::default()
+    };
+    config.limits(limits)
+}
+
+/// Returns the lifetime of an empty container. A recipe must be able to create one, and then a
+/// child in it.
+pub(super) fn container_grace(bounds: Bounds) -> Duration {
+    bounds.sum(700, 8, 8)
+}
+
+/// The limit on a session's pending bytes, which the workload rarely reaches by accident.
+pub(super) const SESSION_BYTES_MAX: usize = 3 << 10;

@@ -1,0 +1,112 @@
+//! The times within which a cluster must make progress (docs/design/testing.md, "Progress"), and
+//! the shortest TTLs (docs/design/sessions.md, "The margin for an election"). The TTLs include 6
+//! commits for a write that needs several syncs.
+
+use std::time::Duration;
+
+use crate::sim::world::World;
+
+/// The bounds for one world, under the default tick, election timeout and renewal interval.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::sim) struct Bounds {
+    /// The longest round trip between two machines.
+    round_trip: Duration,
+    /// The duration of a sync.
+    commit: Duration,
+    pub(super) is_remote: bool,
+}
+
+impl Bounds {
+    pub(in crate::sim) fn new(world: &World, is_remote: bool) -> Self {
+        Self { round_trip: world.round_trip_max(), commit: world.commit_latency, is_remote }
+    }
+
+    /// Returns the sum of a fixed time and of numbers of round trips and commits.
+    pub(in crate::sim) fn sum(self, fixed_ms: u64, round_trips: u32, commits: u32) -> Duration {
+        Duration::from_millis(fixed_ms) + self.round_trip * round_trips + self.commit * commits
+    }
+
+    /// Returns the round trip between a client and its member.
+    fn client_trip(self) -> Duration {
+        if self.is_remote { self.round_trip } else { Duration::ZERO }
+    }
+
+    /// Returns the time for a write or a linearizable read. It includes the syncs for a new segment
+    /// or a snapshot.
+    pub(in crate::sim) fn call(self) -> Duration {
+        self.sum(200, 3, 10) + self.client_trip()
+    }
+
+    /// Returns the time to acquire a free lock.
+    pub(super) fn lock(self) -> Duration {
+        2 * self.call()
+    }
+
+    /// Returns the time from the moment at which a keep-alive is due to its acknowledgement.
+    pub(in crate::sim) fn renewal(self) -> Duration {
+        margin(self.renewal_ttl())
+    }
+
+    /// Returns the time for which the failure of a leader disturbs the others.
+    pub(in crate::sim) fn failover(self, failure: Failure) -> Duration {
+        match failure {
+            Failure::Closed => self.sum(1_450, 10, 10),
+            Failure::Silent => self.sum(2_450, 10, 10),
+        }
+    }
+
+    /// Returns the time that a remote client takes to move from a failed member to a healthy one,
+    /// if `silent` of the voters and of the addresses that it was given do not respond.
+    pub(super) fn relocation(self, failure: Failure, silent: u32) -> Duration {
+        let dial = self.sum(400, 8, 4) + DIAL_STAGGER * silent;
+        match failure {
+            Failure::Closed => dial,
+            Failure::Silent => self.sum(6_400, 5, 6) + dial,
+        }
+    }
+
+    /// Returns the time that a member takes to reconnect and catch up after a fault has ended.
+    pub(in crate::sim) fn catch_up(self) -> Duration {
+        self.sum(2_200, 12, 12)
+    }
+
+    /// Returns the shortest TTL that is held without a gap while nothing fails.
+    pub(in crate::sim) fn steady_ttl(self) -> Duration {
+        self.renewal_ttl().max(TTL_MIN)
+    }
+
+    /// Returns the TTL whose [`margin`] is just enough for a renewal.
+    fn renewal_ttl(self) -> Duration {
+        self.sum(1_000, 4, 12) + 2 * self.client_trip()
+    }
+
+    /// Returns the shortest TTL that is held without a gap while one member fails, if the
+    /// election has `split_votes`.
+    pub(super) fn failover_ttl(self, split_votes: u32) -> Duration {
+        // A remote client notices an unanswered keep-alive before the election is over.
+        let relocation = self.is_remote.then(|| self.relocation(Failure::Closed, 1));
+        let pause = self.sum(1_500, 3, 3) * split_votes + relocation.unwrap_or_default();
+        self.sum(2_700, 10, 17) + 2 * self.client_trip() + pause * 3 / 2
+    }
+}
+
+/// The way in which a member fails, as the others see it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::sim) enum Failure {
+    /// Its process has ended, which closes its connections.
+    Closed,
+    /// It no longer responds.
+    Silent,
+}
+
+/// Returns the time from the moment at which a keep-alive is due to the end of the last guarantee:
+/// two thirds of the TTL, less the allowance for drift.
+pub(super) fn margin(ttl: Duration) -> Duration {
+    ttl * MARGIN_PERCENT / 100
+}
+
+/// The time after which a remote client also dials the next address.
+const DIAL_STAGGER: Duration = Duration::from_millis(250);
+const MARGIN_PERCENT: u32 = 65;
+/// The default of [`Limits::session_ttl_min`](crate::Limits::session_ttl_min).
+const TTL_MIN: Duration = Duration::from_secs(2);

@@ -1,0 +1,279 @@
+//! The periods in which the client on each machine must make progress.
+//!
+//! A fault excuses its own machine until that has had time to catch up. It excuses the others only
+//! if it takes away their quorum, their leader, or the member that a remote client uses.
+
+use std::time::Duration;
+
+use super::{
+    bounds::{Bounds, Failure},
+    condition::{Condition, conditions},
+};
+use crate::{
+    id::NodeId,
+    sim::{Cluster, member::Member},
+};
+
+/// The recent history of all machines.
+#[derive(Debug)]
+pub(super) struct Health {
+    bounds: Bounds,
+    /// In the order of [`Cluster::nodes`].
+    pub(super) machines: Vec<Machine>,
+    /// The position of the last member that was seen to lead.
+    leader: Option<usize>,
+    /// The term in which it led.
+    term: u64,
+    /// The term of the last leader that has failed.
+    failed_term: u64,
+    /// The number of terms since then that have had no leader.
+    pub(super) split_votes: u32,
+    /// The time by which the last election that a fault has caused must be over.
+    elected_by: Duration,
+}
+
+/// The recent history of one machine.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Machine {
+    pub(super) condition: Condition,
+    /// The number of times that its process has started, or had a connection broken manually.
+    resets: u64,
+    /// The time since which its member has been ready, if it became ready after its last fault.
+    ready_since: Option<Duration>,
+    pub(super) is_ready: bool,
+    /// The time until which the faults of other machines excuse its client.
+    disturbed_until: Duration,
+    /// The time at which its condition last changed.
+    changed: Duration,
+    /// The time from which its member must have caught up.
+    pub(super) caught_up: Duration,
+    /// The time from which its client is undisturbed. It may be in the future.
+    pub(super) calm_from: Duration,
+    /// The time from which at most one failure of another member has disturbed its client.
+    pub(super) one_failure_from: Duration,
+    /// The member that its remote client uses, and the failure of that member, if any.
+    server: Option<(NodeId, Option<Failure>)>,
+    /// The number of its remote client's connections that the simulator has broken.
+    breaks: u64,
+}
+
+impl Health {
+    pub(super) fn new(bounds: Bounds) -> Self {
+        Self {
+            bounds,
+            machines: Vec::new(),
+            leader: None,
+            term: 0,
+            failed_term: 0,
+            split_votes: 0,
+            elected_by: Duration::ZERO,
+        }
+    }
+
+    /// Takes the active faults into account. Returns whether the leader of a calm cluster has
+    /// failed.
+    pub(super) fn update(&mut self, cluster: &Cluster) -> bool {
+        let now = cluster.now();
+        self.machines.resize(cluster.members.len(), Machine::NEW);
+        let election = self.bounds.failover(Failure::Silent);
+        let reference = cluster.leader().or_else(|| cluster.most_applied());
+        let Some(reference) = reference.and_then(|node| cluster.status(node)) else {
+            let until = now + self.bounds.catch_up() + election;
+            self.machines.iter_mut().for_each(|machine| machine.interrupt(until));
+            return false;
+        };
+        let is_voter = |member: &Member| reference.members.get(&member.id).is_some_and(|m| m.voter);
+        let mut leader_failure = None;
+        let mut has_lost_voter = false;
+        for (at, condition) in conditions(cluster, &reference).into_iter().enumerate() {
+            let member = &cluster.members[at];
+            let failure = self.machines[at].update(now, member, condition, self.bounds);
+            has_lost_voter |= failure.is_some() && is_voter(member);
+            leader_failure = leader_failure.or(failure.filter(|_| self.leader == Some(at)));
+        }
+        if leader_failure.is_some() {
+            self.failed_term = self.term;
+        }
+        if now < self.elected_by {
+            let processes = cluster.members.iter().filter_map(Member::process);
+            let term = processes.map(|process| process.node().basic_status().term).max();
+            self.split_votes = term.unwrap_or(0).saturating_sub(self.failed_term + 1).min(9) as u32;
+        }
+        let leader = cluster.leader();
+        self.leader = cluster.members.iter().position(|m| Some(m.id) == leader).or(self.leader);
+
+        if leader.is_some() {
+            self.term = reference.term;
+        }
+
+        let voters = cluster.members.iter().zip(&self.machines).filter(|(m, _)| is_voter(m));
+        let ready = voters.clone().filter(|(_, machine)| machine.caught_up <= now);
+        let has_quorum = 2 * ready.count() > voters.count();
+        let is_transferring = cluster.operator.transferred_at.is_some_and(|at| now < at + election);
+        let spoils_election = has_lost_voter && now < self.elected_by;
+        if !has_quorum || is_transferring || spoils_election || self.is_deposed(cluster) {
+            self.elected_by = now + election;
+            self.machines.iter_mut().for_each(|machine| machine.interrupt(now + election));
+        }
+        self.follow_leader(now);
+
+        let failover = leader_failure.map(|failure| self.bounds.failover(failure));
+        let was_calm = self.machines.iter().any(|machine| machine.calm_from <= now);
+        self.elected_by = self.elected_by.max(now + failover.unwrap_or_default());
+        for at in 0..self.machines.len() {
+            let relocation = self.follow_server(cluster, at);
+            if let Some(pause) = failover.into_iter().chain(relocation).reduce(|a, b| a + b) {
+                // A client that moves during an election is served only after it.
+                self.machines[at].tolerate((now + pause).max(self.elected_by));
+            }
+        }
+        failover.is_some() && was_calm
+    }
+
+    /// Returns whether a member is returning with a later term than the leader's, as one does after
+    /// it has truncated its log.
+    fn is_deposed(&self, cluster: &Cluster) -> bool {
+        let Some(leader) = self.leader.map(|at| cluster.members[at].id) else {
+            return false;
+        };
+        cluster.members.iter().zip(&self.machines).any(|(member, machine)| {
+            let term = member.process().map(|process| process.node().basic_status().term);
+            let is_heard = cluster.network.passes((member.id, leader));
+            machine.caught_up > cluster.now()
+                && member.id != leader
+                && is_heard
+                && term > Some(self.term)
+        })
+    }
+
+    /// Excuses all clients while a faulty member leads, because nothing forces it to step down.
+    fn follow_leader(&mut self, now: Duration) {
+        let Some(leader) = self.leader.map(|at| self.machines[at]) else {
+            return;
+        };
+        if leader.caught_up <= now || matches!(leader.condition, Condition::Failed(_)) {
+            return;
+        }
+        let until = leader.caught_up.max(leader.changed + self.bounds.failover(Failure::Silent));
+        self.elected_by = self.elected_by.max(until);
+        self.machines.iter_mut().for_each(|machine| machine.interrupt(until));
+    }
+
+    /// Follows the connection of the remote client on machine `at`. Returns the time that it has to
+    /// move, if the connection has just failed.
+    fn follow_server(&mut self, cluster: &Cluster, at: usize) -> Option<Duration> {
+        let now = cluster.now();
+        let own = &cluster.members[at];
+        let client = own.process()?.outside.as_ref()?;
+        let breaks = std::mem::replace(&mut self.machines[at].breaks, client.breaks());
+        let broken = (breaks < client.breaks()).then_some(Failure::Closed);
+        let bounds = self.bounds;
+        let machines = cluster.members.iter().zip(&self.machines);
+        let silent = machines.clone().filter(|(member, machine)| {
+            let is_silent = machine.condition == Condition::Failed(Failure::Silent);
+            let is_reached = cluster.network.is_clear(now, own.id, member.id);
+            (is_silent || !is_reached) && !cluster.is_temporary(member.id)
+        });
+        let silent = silent.count() as u32;
+        let may_stay = now + bounds.relocation(Failure::Silent, silent);
+        let mut running = machines.filter(|(member, _)| member.process().is_some());
+        if client.is_balanced() && running.any(|(_, machine)| machine.caught_up > now) {
+            // The load balancer may choose the faulty member again and again.
+            self.machines[at].interrupt(may_stay);
+        }
+        // A client may leave a member in the very step in which that fails.
+        let before = self.machines[at].server;
+        let mut failure = None;
+        for server in before.map(|(server, _)| server).into_iter().chain(client.member()) {
+            let position = cluster.members.iter().position(|member| member.id == server);
+            let machine = self.machines[position.expect("clients connect to known machines")];
+            let found = match machine.condition {
+                Condition::Failed(failure) => Some(failure),
+                _ if !cluster.network.is_clear(now, own.id, server) => Some(Failure::Silent),
+                _ => None,
+            };
+            if found.is_none() && machine.caught_up > now {
+                // The member responds, so the client may stay with it.
+                self.machines[at].interrupt(may_stay);
+            }
+            failure = failure.or(found.filter(|_| before != Some((server, found))));
+            self.machines[at].server = client.member().map(|_| (server, found));
+        }
+        failure.or(broken).map(|failure| bounds.relocation(failure, silent))
+    }
+}
+
+impl Machine {
+    const NEW: Self = Self {
+        condition: Condition::Failed(Failure::Closed),
+        resets: 0,
+        ready_since: None,
+        is_ready: false,
+        disturbed_until: Duration::ZERO,
+        changed: Duration::ZERO,
+        caught_up: Duration::ZERO,
+        calm_from: Duration::ZERO,
+        one_failure_from: Duration::ZERO,
+        server: None,
+        breaks: 0,
+    };
+
+    /// Returns the time from which a local call that starts at `since` must make progress. A member
+    /// that has become ready claims that it has caught up.
+    pub(super) fn serves_from(&self, since: Duration) -> Duration {
+        let is_claimed = self.ready_since.is_some_and(|ready| ready <= since);
+        if is_claimed { self.disturbed_until } else { self.calm_from }
+    }
+
+    /// Records the machine's own condition. Returns its failure, if that has just begun.
+    fn update(
+        &mut self,
+        now: Duration,
+        member: &Member,
+        condition: Condition,
+        bounds: Bounds,
+    ) -> Option<Failure> {
+        let resets = member.lives + member.disconnects;
+        let was_reset = std::mem::replace(&mut self.resets, resets) != resets;
+        let condition = if was_reset { Condition::Failed(Failure::Closed) } else { condition };
+        let before = std::mem::replace(&mut self.condition, condition);
+        if before != condition {
+            self.changed = now;
+        }
+        let is_ready = member.process().is_some_and(|process| process.node().is_ready());
+        let was_ready = std::mem::replace(&mut self.is_ready, is_ready);
+        // A fault that has ended may have lasted until now, because a paused cluster takes no steps.
+        if condition == Condition::Healthy && before == Condition::Healthy {
+            self.ready_since = self.ready_since.or(Some(now).filter(|_| is_ready && !was_ready));
+            return None;
+        }
+        self.ready_since = None;
+        // A write that has begun on a slow disk takes its time, even if the fault ends.
+        let written = member.process().map_or(now, |process| process.disk_busy_until().max(now));
+        self.caught_up = self.caught_up.max(written + bounds.catch_up());
+        self.delay(self.caught_up);
+        match condition {
+            Condition::Failed(failure) if !matches!(before, Condition::Failed(_)) => Some(failure),
+            _ => None,
+        }
+    }
+
+    /// Excuses the client until `until`, for the failure of one other member.
+    fn tolerate(&mut self, until: Duration) {
+        self.disturbed_until = self.disturbed_until.max(until);
+        self.one_failure_from = self.calm_from;
+        self.calm_from = self.calm_from.max(until);
+    }
+
+    /// Excuses the client until `until`, for a fault of its own machine.
+    fn delay(&mut self, until: Duration) {
+        self.calm_from = self.calm_from.max(until);
+        self.one_failure_from = self.calm_from;
+    }
+
+    /// Excuses the client until `until`, for any other fault of other machines.
+    fn interrupt(&mut self, until: Duration) {
+        self.disturbed_until = self.disturbed_until.max(until);
+        self.delay(until);
+    }
+}

@@ -1,0 +1,49 @@
+//! The check that a member is ready only if its tree is recent.
+
+use std::{collections::VecDeque, time::Duration};
+
+use crate::sim::{Cluster, member::Member};
+
+/// The recent commit indexes of the cluster.
+#[derive(Debug, Default)]
+pub(super) struct Freshness {
+    /// The highest commit index of any member at each check, oldest first.
+    commits: VecDeque<(Duration, u64)>,
+    /// The highest index that was committed at least [`LAG_MAX`] ago.
+    required: u64,
+}
+
+impl Freshness {
+    /// Records the commit index of the cluster.
+    pub(super) fn record(&mut self, cluster: &Cluster) {
+        let now = cluster.now();
+        let processes = cluster.members.iter().filter_map(Member::process);
+        let commit = processes.map(|process| process.node().basic_status().commit).max();
+        self.commits.push_back((now, commit.unwrap_or(0)));
+        while let Some((_, commit)) = self.commits.front().filter(|(at, _)| *at + LAG_MAX <= now) {
+            self.required = self.required.max(*commit);
+            self.commits.pop_front();
+        }
+    }
+
+    /// Checks a member that reports that it is ready.
+    pub(super) fn check(&self, now: Duration, member: &Member) -> Result<(), String> {
+        // A node learns the time only from its ticks.
+        let Some(process) = member.process().filter(|process| {
+            member.paused_until <= now && !process.is_in_turn(now) && !process.node().is_blocked()
+        }) else {
+            return Ok(());
+        };
+        let applied = process.node().basic_status().applied;
+        if applied < self.required {
+            return Err(format!(
+                "member {} is ready at entry {applied}, but {} was committed {LAG_MAX:?} ago",
+                member.id, self.required
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Ten election timeouts, and two ticks for the member to notice.
+const LAG_MAX: Duration = Duration::from_millis(10 * 500 + 2 * 50);

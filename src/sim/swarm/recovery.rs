@@ -1,0 +1,190 @@
+//! The last phase of a run: the faults end, and the cluster must recover and answer every request.
+
+use std::{cell::RefCell, time::Duration};
+
+use super::{
+    limits::small,
+    progress::{Bounds, Progress},
+    records::Records,
+    responsiveness,
+    services::Workload,
+    single_faults,
+};
+use crate::{
+    client::{Completion, Error, Written},
+    id::NodeId,
+    node::Consistency,
+    op::{CreateMode, OpError},
+    path::Path,
+    sim::{Cluster, Rng, Violation, check::check_restores, world::World},
+};
+
+/// The context of the recovery.
+pub(super) struct Recovery<'a> {
+    pub(super) world: World,
+    pub(super) bounds: Bounds,
+    /// The members that have failed permanently.
+    pub(super) excluded: &'a [NodeId],
+    pub(super) records: &'a RefCell<Records>,
+    pub(super) services: &'a Workload,
+    pub(super) progress: &'a RefCell<Progress>,
+}
+
+impl Recovery<'_> {
+    /// Waits for a leader, a write, and agreement on the state. Returns the times to the first two.
+    pub(super) fn run(
+        &self,
+        cluster: &mut Cluster,
+        rng: &mut Rng,
+    ) -> Result<(Duration, Duration), Violation> {
+        let healed = cluster.now();
+        let has_leader = |cluster: &mut Cluster| cluster.leader().filter(|id| self.stays(*id));
+        cluster.run_until(self.limit(LEADER_MAX), has_leader)?;
+        let leader_after = cluster.now() - healed;
+        self.write(cluster)?;
+        let write_after = cluster.now() - healed;
+        // A corrupt state may be detected and replaced only now.
+        if self.excluded.is_empty() && !cluster.has_rotted() {
+            if self.bounds.sum(0, 1, 1) <= responsiveness::LATENCY_MAX {
+                responsiveness::check(cluster, &self.live(cluster), rng)?;
+            }
+            // The probes have their own pace, and the workload is only their background now.
+            self.records.borrow_mut().pace *= 4;
+            single_faults::inject(cluster, &self.live(cluster), self.progress, self.bounds, rng)?;
+        }
+        cluster.set_load(0);
+        self.records.borrow_mut().close();
+        self.services.stop();
+        self.progress.borrow_mut().stop();
+        let orphans_max = self.records.borrow().orphans_max();
+        cluster.run_for(orphans_max)?;
+        self.agree(cluster)?;
+        self.settle(cluster)?;
+        // A backup of a corrupted state is rejected.
+        let leader = cluster.leader().filter(|_| !cluster.has_rotted());
+        if let Some(leader) = leader.and_then(|id| cluster.member(id)?.process()) {
+            check_restores(leader.node(), |config| small(config, &self.world))
+                .map_err(|why| cluster.violation("restore", why))?;
+        }
+        Ok((leader_after, write_after))
+    }
+
+    /// Returns the members that are expected to work fully.
+    pub(super) fn live(&self, cluster: &Cluster) -> Vec<NodeId> {
+        let mut live = cluster.members();
+        let is_departing = |node| cluster.is_temporary(node) && cluster.is_leaving(node);
+        live.retain(|&node| self.stays(node) && !cluster.is_destroyed(node) && !is_departing(node));
+        live
+    }
+
+    fn stays(&self, node: NodeId) -> bool {
+        !self.excluded.contains(&node)
+    }
+
+    /// Extends a limit that suits short links and fast disks to the latencies of this run.
+    fn limit(&self, fixed: Duration) -> Duration {
+        fixed + self.bounds.sum(0, 24, 24)
+    }
+
+    /// Waits until all members have the same state. After memory corruption, that takes until the
+    /// next digest comparison.
+    fn agree(&self, cluster: &mut Cluster) -> Result<(), Violation> {
+        if cluster.has_rotted() {
+            // Digests are compared only after a change.
+            self.write(cluster)?;
+        }
+        let limit = self.limit(if cluster.has_rotted() { COMPARED_MAX } else { AGREE_MAX });
+        cluster.run_until(limit, |cluster| cluster.agree(&self.live(cluster)).then_some(()))
+    }
+
+    /// Makes a new write, and a read that sees it, on a live member.
+    fn write(&self, cluster: &mut Cluster) -> Result<(), Violation> {
+        let path: Path = "/healed".parse().expect("valid");
+        // A member whose removal was requested may leave now, and the operator may restart one.
+        let client = |cluster: &Cluster| {
+            let live = self.live(cluster).into_iter();
+            live.filter(|id| !cluster.is_leaving(*id)).find_map(|id| cluster.client(id))
+        };
+        // A write without a session is sent only once, possibly to a former leader, so retry.
+        let mut writes = Vec::new();
+        let mut next = Duration::ZERO;
+        cluster.run_until(self.limit(WRITE_MAX), |cluster| {
+            if cluster.now() >= next {
+                next = cluster.now() + RETRY_INTERVAL;
+                let mode = CreateMode::Persistent;
+                writes.extend(client(cluster).map(|client| client.create(&path, "1", mode)));
+            }
+            let there = |error: &Error| matches!(error.op(), Some(OpError::NodeExists { .. }));
+            let done = |write: &mut Completion<Written>| {
+                write.try_take().is_some_and(|answer| answer.as_ref().map_or_else(there, |_| true))
+            };
+            writes.iter_mut().any(done).then_some(())
+        })?;
+        let mut read: Option<Completion<_>> = None;
+        cluster.run_until(self.limit(WRITE_MAX), |cluster| {
+            match read.as_mut().map(Completion::try_take) {
+                Some(None) => None,
+                Some(Some(Ok(_))) => Some(()),
+                None | Some(Some(Err(_))) => {
+                    read = Some(client(cluster)?.get(&path, Consistency::Linearizable));
+                    None
+                }
+            }
+        })
+    }
+
+    /// Waits until every request has a response, and every watch has caught up.
+    fn settle(&self, cluster: &mut Cluster) -> Result<(), Violation> {
+        let awaited = |cluster: &Cluster| {
+            // A member whose removal was requested may stall.
+            let live = self.live(cluster).into_iter().filter(|node| !cluster.is_leaving(*node));
+            let core = self.records.borrow().awaited(live.clone());
+            core.or_else(|| live.into_iter().find_map(|node| self.services.unsettled(node)))
+        };
+        // The contenders of a lock are served one after another.
+        let limit = ANSWER_MAX + self.bounds.sum(0, 100, 100);
+        let settled = cluster.run_until(limit, |cluster| awaited(cluster).is_none().then_some(()));
+        match awaited(cluster) {
+            Some(what) if settled.as_ref().is_err_and(|found| found.check == "progress") => {
+                Err(cluster.violation("answers", what))
+            }
+            _ => settled,
+        }
+    }
+}
+
+/// In half of the runs, permanently kills or partitions a minority, in one or both directions.
+/// Returns those members, from which nothing more is expected.
+pub(super) fn fail_minority(cluster: &mut Cluster, rng: &mut Rng) -> Vec<NodeId> {
+    let nodes = cluster.nodes();
+    let mut excluded = Vec::new();
+    if rng.chance(500_000) {
+        excluded = cluster.victims().to_vec();
+    }
+    let killed = rng.chance(500_000);
+    let way = rng.below(3);
+    for node in &excluded {
+        if killed {
+            cluster.kill(*node);
+            continue;
+        }
+        for other in nodes.iter().filter(|other| *other != node) {
+            match way {
+                0 => cluster.cut(*node, *other),
+                1 => cluster.cut_one_way(*node, *other),
+                _ => cluster.cut_one_way(*other, *node),
+            }
+        }
+    }
+    excluded
+}
+
+/// Ten election timeouts.
+const LEADER_MAX: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+const WRITE_MAX: Duration = Duration::from_secs(15);
+const AGREE_MAX: Duration = Duration::from_secs(10);
+/// [`Limits::request_ticks_max`], plus a margin.
+const ANSWER_MAX: Duration = Duration::from_millis(200 * 50 + 500);
+/// Digests are compared 20 election timeouts after a change, and then a state is transferred.
+const COMPARED_MAX: Duration = Duration::from_secs(30);

@@ -1,0 +1,102 @@
+//! The statistics of a run.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use super::records::Records;
+use crate::sim::{Cluster, DeedKind, FaultKind};
+
+/// The statistics of a swarm run.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct Report {
+    /// The elapsed virtual time.
+    pub simulated: Duration,
+    /// Turns of all members.
+    pub turns: u64,
+    /// Operations that received a response.
+    pub answered: u64,
+    /// Transactions that watches delivered.
+    pub told: u64,
+    /// Progress notifications of watches. Every fifth run requests them.
+    pub marks: u64,
+    /// Locks and leaderships that were acquired.
+    pub acquired: u64,
+    /// Completed membership changes.
+    pub changes: u64,
+    /// Moves of a session to another attachment.
+    pub moves: u64,
+    /// Transactions over several znodes that received a response.
+    pub exchanged: u64,
+    /// Reads and events of znodes with a restrictive ACL.
+    pub shown: u64,
+    /// Calls of a `Service` whose result was read.
+    pub service_calls: u64,
+    /// Jobs that ran under a lock or leadership of a `Service`.
+    pub service_jobs: u64,
+    /// The number of results and jobs of recipes that were checked.
+    pub recipe_results: u64,
+    /// Faults by kind.
+    pub faults: BTreeMap<FaultKind, u64>,
+    /// Members that were killed permanently, after all other faults.
+    pub killed: u64,
+    /// Links that were cut permanently at that point, counting each direction.
+    pub cut: u64,
+    /// Members that the simulated operator had to restart; see [`Cluster::heal`].
+    pub interventions: u64,
+    /// The times from the end of the faults to the first leader, and to the first write. `None` if
+    /// the cluster still [needs an operator](Cluster::needs_operator).
+    pub recovery: Option<(Duration, Duration)>,
+    /// Histories checked for linearizability: one per register, one of the transactions, and one of
+    /// the `Service` calls.
+    pub histories: u64,
+    /// Histories that had too many possible orders to be decided. One in 500 is usual.
+    pub undecided: u64,
+    /// The part of the run that the progress check has covered.
+    pub progress: Coverage,
+    /// See [`Cluster::trace_hash`].
+    pub trace_hash: u64,
+}
+
+/// The coverage of the check that healthy clients make progress.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct Coverage {
+    /// The time for which the check ran.
+    pub time: Duration,
+    /// The part of that time in which no fault excused at least one client.
+    pub in_force: Duration,
+    /// The part of `in_force` in which another member was faulty or catching up.
+    pub beside_faults: Duration,
+    /// Calls that ran from start to end without an excuse.
+    pub calls: u64,
+    /// Failures of a leader while the check was in force.
+    pub failovers: u64,
+}
+
+impl Report {
+    /// Returns the statistics of the cluster and the core workload.
+    pub(super) fn new(cluster: &Cluster, records: &Records) -> Self {
+        Self {
+            simulated: cluster.now(),
+            turns: cluster.turns(),
+            answered: records.answered,
+            told: records.watches.known() as u64,
+            marks: records.watches.marks(),
+            acquired: records.acquired(),
+            changes: cluster.changes(),
+            moves: records.moves.moves(),
+            exchanged: records.transactions.answered() as u64,
+            shown: records.leaks.seen(),
+            faults: cluster.fault_counts().clone(),
+            killed: count_deeds(cluster, |kind| kind == DeedKind::Kill),
+            interventions: count_deeds(cluster, |kind| kind == DeedKind::AcceptCutTail),
+            trace_hash: cluster.trace_hash(),
+            ..Self::default()
+        }
+    }
+}
+
+/// Returns the number of manual faults so far whose kind `is_counted`.
+pub(super) fn count_deeds(cluster: &Cluster, is_counted: fn(DeedKind) -> bool) -> u64 {
+    cluster.by_hand().iter().filter(|deed| is_counted(deed.kind)).count() as u64
+}
