@@ -382,8 +382,8 @@ pub(super) fn over(cell: &SessionCell) -> Error {
 }
 
 /// Returns the time at which to repeat a keep-alive, if it was refused. Whatever the reason, the
-/// lease ends unless one is accepted, so it is repeated at ten times the regular rate for as long as
-/// the session is attached.
+/// lease ends unless one is accepted, so it is repeated at ten times the regular rate for as long
+/// as the session is attached.
 fn retry_at(
     submitted: &Result<Ticket, SubmitError>,
     now: Duration,

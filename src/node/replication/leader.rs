@@ -142,8 +142,8 @@ impl Leadership {
     }
 
     /// Queues the keep-alives that were resent to this new leader, without waiting for its first
-    /// renewal. Those of distant members arrive later than others, so it does so once per tick until
-    /// one renewal interval after its first commit.
+    /// renewal. Those of distant members arrive later than others, so it does so once per tick
+    /// until one renewal interval after its first commit.
     fn renew_resent(&mut self, renewal_us: u64) {
         self.expects_resent &= self.since_commit_us.is_none_or(|since| since < renewal_us);
         if self.expects_resent && self.has_ticked_since_queueing && !self.held.is_empty() {
