@@ -70,7 +70,6 @@ pub enum Waiting {
 
 impl Waiting {
     /// Returns the text of `Display`, with `name` in place of the ids of one or more members.
-    #[cfg(feature = "tcp")]
     pub(crate) fn describe(&self, name: impl Fn(&[NodeId]) -> String) -> String {
         let mut text = String::new();
         self.write(&mut text, name).expect("writing to a string does not fail");

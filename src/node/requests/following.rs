@@ -10,6 +10,7 @@ use crate::{
         replication::leader::{Leadership, fitting},
         requests::{pending::outbox::Outbox, replay::ReplayWindows, rounds::RoundRequest},
     },
+    request::listed,
     wire::{Body, Forward},
 };
 
@@ -71,7 +72,13 @@ impl Node {
     pub(in crate::node) fn tick_leaderless(&mut self) {
         let timeout_ticks = u64::from(self.config.election_ticks) * LEADERLESS_ELECTIONS;
         if self.clock.tick - self.following.led_tick == timeout_ticks && !self.is_out() {
-            let waiting = self.status().waiting.map(|it| it.to_string());
+            // The user of a `Member` knows its peers only by address.
+            let name = |ids: &[NodeId]| {
+                let address = |id| self.peers.get(id).map(|peer| peer.address.as_str());
+                let addresses: Option<Vec<&str>> = ids.iter().map(address).collect();
+                addresses.map_or_else(|| listed(ids), |addresses| addresses.join(" and "))
+            };
+            let waiting = self.waiting().map(|waiting| waiting.describe(name));
             let why = waiting.unwrap_or_else(|| NO_LEADER.to_owned());
             slog::warn!(self.config.logger, "no leader is known, so this member cannot write";
                 "why" => why);

@@ -96,3 +96,23 @@ fn the_longest_handshake_and_a_discovery_request_succeed_at_300_ms() {
     let response = responses.recv_timeout(WAIT).expect("every request has a result");
     assert_eq!(response.map(|answer| answer.bytes), Ok(vec![1]));
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn contact_repeats_an_unanswered_attempt_only_after_a_long_round_trip() {
+    // With a full backlog, the kernel does not answer.
+    let unresponsive = TcpListener::bind("127.0.0.1:0").expect("loopback has a port");
+    rustix::net::listen(&unresponsive, 0).expect("it listens already");
+    let address = unresponsive.local_addr().expect("it is bound");
+    let _backlog = TcpStream::connect(address).expect("the backlog has room for one");
+
+    let dialer = member(1, TcpOptions { connect_timeout: WAIT * 100, ..TcpOptions::default() });
+    let peer = member(2, TcpOptions::default());
+    let start = Instant::now();
+    dialer.transport.connect(node(2), address).expect("a valid address");
+    // The attempt must have begun when the peer makes contact.
+    thread::sleep(Duration::from_millis(300));
+    peer.dial(&dialer);
+    until("the attempt is repeated", || dialer.peer(2).failures == 1);
+    assert!(start.elapsed() >= Duration::from_millis(600));
+}
