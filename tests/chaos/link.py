@@ -6,6 +6,7 @@ It is built from vde's wirefilter, because not every kernel has netem.
 import contextlib
 import math
 import os
+import resource
 import shutil
 import socket
 import subprocess
@@ -24,6 +25,8 @@ TOOLS = {"tc": "iproute2", "vde_switch": "vde-switch", "wirefilter": "vde-wirefi
 # Both queues hold more than TCP has in flight, so the link loses no packets.
 QUEUE_BYTES = 8 << 20
 QUEUE_PACKETS = 10_000
+# The kernel kills a real-time process that runs this long without blocking.
+SPIN_MAX_US = 2_000_000
 
 
 def require_link_tools() -> None:
@@ -61,7 +64,8 @@ class Link:
         self._await_start(lambda: "starting" in self._log.read_text())
 
     def close(self) -> None:
-        for process in self._processes:
+        # wirefilter goes first, because it spins once its switch is gone.
+        for process in reversed(self._processes):
             process.kill()
             process.wait()
 
@@ -72,6 +76,7 @@ class Link:
         self._processes.append(process)
         # Busy cores must not add to the delay. A container may forbid real-time priorities.
         with contextlib.suppress(PermissionError):
+            resource.prlimit(process.pid, resource.RLIMIT_RTTIME, (SPIN_MAX_US, SPIN_MAX_US))
             os.sched_setscheduler(process.pid, os.SCHED_FIFO, os.sched_param(2))
 
     def _await_start(self, condition: Callable[[], bool]) -> None:
