@@ -326,7 +326,7 @@ impl Client {
     /// Activates the rules of the new release without waiting for
     /// [`ConfigBuilder::upgrade_delay`](crate::ConfigBuilder::upgrade_delay).
     ///
-    /// Fails while any member runs an earlier release. Afterwards, no member can be downgraded.
+    /// Fails while any member lacks those rules. Afterwards, none can be downgraded past them.
     pub fn finish_upgrade(&self) -> Completion<()> {
         self.change(Request::FinishUpgrade)
     }

@@ -99,7 +99,7 @@ pub struct Status {
     pub limits: Limits,
     /// The release whose rules apply to the replicated state.
     pub release: Release,
-    /// The pending upgrade, if this member runs a later release than `release`.
+    /// The pending upgrade, if this member supports later rules than those of `release`.
     pub upgrade: Option<Upgrade>,
     pub(crate) lag: Option<Lag>,
 }
