@@ -95,7 +95,7 @@ impl ReadRounds {
     /// Adds a follower's request to the leader's next round.
     pub(in crate::node) fn push_remote(&mut self, from: NodeId, request: RoundRequest) {
         if self.forming_remote.len() < MEMBERS_MAX || self.forming_remote.contains_key(&from) {
-            self.forming_remote.insert(from, request.context);
+            keep_newest(&mut self.forming_remote, from, request.context);
             self.is_due |= !request.is_deferrable;
         }
     }
@@ -151,9 +151,8 @@ impl ReadRounds {
     /// Confirms the round with this context and all earlier ones. Returns `None` if none of them is
     /// in flight.
     pub(in crate::node) fn confirm(&mut self, context: Context, tick: u64) -> Option<Confirmed> {
-        let context = u128::from_le_bytes(context);
-        let number = (context >> 64) as u64;
-        if context as u64 != self.nonce || number > self.last_number {
+        let (nonce, number) = split(context);
+        if nonce != self.nonce || number > self.last_number {
             return None;
         }
         let count = self.out.partition_point(|round| round.number <= number);
@@ -168,7 +167,9 @@ impl ReadRounds {
             Confirmed { began: newest.began, reads: Vec::new(), remote: BTreeMap::new() };
         for round in self.out.drain(..count) {
             confirmed.reads.extend(round.reads);
-            confirmed.remote.extend(round.remote);
+            for (follower, context) in round.remote {
+                keep_newest(&mut confirmed.remote, follower, context);
+            }
         }
         Some(confirmed)
     }
@@ -200,6 +201,22 @@ impl Round {
     fn is_awaited(&self) -> bool {
         !self.reads.is_empty() || !self.remote.is_empty()
     }
+}
+
+/// Records a follower's request, unless a later one of the same boot has overtaken it.
+fn keep_newest(requests: &mut BTreeMap<NodeId, Context>, follower: NodeId, context: Context) {
+    let (nonce, number) = split(context);
+    let kept = requests.entry(follower).or_insert(context);
+    let (kept_nonce, kept_number) = split(*kept);
+    if nonce != kept_nonce || number > kept_number {
+        *kept = context;
+    }
+}
+
+/// Returns the boot nonce and the number of a round.
+fn split(context: Context) -> (u64, u64) {
+    let both = u128::from_le_bytes(context);
+    (both as u64, (both >> 64) as u64)
 }
 
 /// The interval between the rounds of a member without reads, in election timeouts.

@@ -101,6 +101,26 @@ fn rule_6_a_leader_asks_for_the_index_after_the_last_round_that_it_merges() {
 }
 
 #[test]
+fn rule_6_a_round_that_overtakes_an_earlier_one_is_answered_without_a_retry() {
+    let mut cluster = Cluster::elected(3);
+    let at = follower(&cluster);
+    let leader = cluster.leader().expect("elected");
+    let mut tickets = Vec::new();
+    for _ in 0..2 {
+        cluster.now += TICK;
+        let now = Now { mono: cluster.now, wall_ms: 1 };
+        cluster.node(at).tick(now).expect("drained");
+        tickets.push(cluster.node(at).read(barrier()).expect("taken"));
+        cluster.drain(at);
+    }
+    for (from, _, bytes) in std::mem::take(&mut cluster.network).into_iter().rev() {
+        let _ = cluster.node(leader).step(from, bytes);
+    }
+    cluster.settle();
+    assert!(tickets.into_iter().all(|ticket| cluster.answer(at, ticket).is_some()));
+}
+
+#[test]
 fn rule_6_contexts_are_never_used_again_over_a_restart() {
     let mut contexts = Vec::new();
     let mut cluster = Cluster::elected(3);
