@@ -79,7 +79,7 @@ impl Candidates {
         }
     }
 
-    /// Records a failure, and backs off by the share `random` of the address's current limit.
+    /// Records a failure, and backs off. `random` is from 0 to 1.
     pub(super) fn fail(
         &mut self,
         address: &str,
@@ -90,7 +90,8 @@ impl Candidates {
     ) {
         let Some(candidate) = self.0.get_mut(address) else { return };
         let doubled = BACKOFF_MIN.saturating_mul(1 << candidate.failures.min(16));
-        candidate.retry_at = now.saturating_add(doubled.min(BACKOFF_MAX).mul_f64(random));
+        let backoff = doubled.min(BACKOFF_MAX).mul_f64(0.5 + random / 2.0);
+        candidate.retry_at = now.saturating_add(backoff);
         if failure == Failure::Abandoned {
             candidate.avoided_until = now.saturating_add(AVOIDANCE);
         }

@@ -42,6 +42,8 @@ pub(crate) struct Dialer {
     failed_dials: usize,
     /// The time that the last successful dial took.
     dial_time: Duration,
+    /// Whether the last member has declined the client from the start, as in an election.
+    was_turned_away: bool,
     /// The time at which the last connection ended, and the share of the link's reconnect delay
     /// that must pass from then on.
     pause: Option<(Duration, f64)>,
@@ -93,6 +95,7 @@ impl Dialer {
             unanswered_since: None,
             failed_dials: 0,
             dial_time: Duration::ZERO,
+            was_turned_away: false,
             pause: None,
         }
     }
@@ -178,7 +181,12 @@ impl Dialer {
         // After a long silence, most of the known addresses are likely to be out of date.
         let patience = (2 * self.dial_time).clamp(PATIENCE_MIN, PATIENCE_MAX);
         let hurry_at = self.unanswered_since.map(|since| since.saturating_add(patience));
-        opened_at.saturating_add(STAGGER).min(hurry_at.unwrap_or(Duration::MAX)).max(earliest)
+        // Members that are slow to turn clients away would only get slower with more handshakes.
+        let stagger = if self.was_turned_away { self.dial_time / 2 * 3 } else { Duration::ZERO };
+        opened_at
+            .saturating_add(stagger.max(STAGGER))
+            .min(hurry_at.unwrap_or(Duration::MAX))
+            .max(earliest)
     }
 
     /// Acts on what the link has learned from its member.
@@ -224,6 +232,7 @@ impl Dialer {
 
     fn end_connection(&mut self, failure: Failure, why: String, link: &mut Link, now: Duration) {
         let Some(id) = self.current.take() else { return };
+        self.was_turned_away = !self.is_settled && failure == Failure::Declined;
         self.is_settled = false;
         self.pause = Some((now, (self.random)()));
         link.disconnected();

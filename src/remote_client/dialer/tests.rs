@@ -15,7 +15,8 @@ use crate::{
 enum Behavior {
     /// Completes the handshake after this many milliseconds, and has a leader.
     Serves(u64),
-    Leaderless,
+    /// The same, without a leader.
+    Leaderless(u64),
     /// Completes the handshake, and then says nothing.
     Hangs,
     Refuses,
@@ -121,9 +122,11 @@ impl Scene {
         match action {
             DialAction::Open { socket, address, .. } => {
                 let time = match self.behavior(&address) {
-                    Behavior::Serves(millis) => Duration::from_millis(millis),
+                    Behavior::Serves(millis) | Behavior::Leaderless(millis) => {
+                        Duration::from_millis(millis)
+                    }
                     Behavior::Silent => HANDSHAKE_TIMEOUT,
-                    Behavior::Leaderless | Behavior::Hangs | Behavior::Refuses => Duration::ZERO,
+                    Behavior::Hangs | Behavior::Refuses => Duration::ZERO,
                 };
                 self.dialed.push(address.clone());
                 self.dials.insert(socket, (address, self.now + time));
@@ -132,7 +135,7 @@ impl Scene {
                 assert_eq!(self.current.replace(socket), None);
                 match self.behavior(&self.established[&socket]) {
                     Behavior::Hangs => {}
-                    behavior => self.report(behavior != Behavior::Leaderless, Vec::new(), 0),
+                    behavior => self.report(matches!(behavior, Behavior::Serves(_)), Vec::new(), 0),
                 }
             }
             DialAction::Close(socket) => {
@@ -229,7 +232,7 @@ fn a_newer_list_replaces_the_earlier_one_unless_its_member_has_no_leader() {
     scene.run(Duration::from_secs(1));
     scene.stop_member();
     // This one reports no addresses.
-    scene.set("a", Behavior::Leaderless);
+    scene.set("a", Behavior::Leaderless(0));
     scene.run(Duration::from_secs(10));
     assert!(scene.dialed.iter().all(|address| address == "a" || address == "d"));
     scene.set("d", Behavior::Serves(1));
@@ -238,7 +241,7 @@ fn a_newer_list_replaces_the_earlier_one_unless_its_member_has_no_leader() {
 
 #[test]
 fn a_near_member_that_cannot_serve_does_not_keep_the_client_from_a_distant_one() {
-    for near in [Behavior::Leaderless, Behavior::Hangs] {
+    for near in [Behavior::Leaderless(0), Behavior::Hangs] {
         for seed in SEEDS {
             let mut scene = Scene::new(seed, &["near", "distant"]);
             scene.set("near", near);
@@ -253,8 +256,8 @@ fn a_near_member_that_cannot_serve_does_not_keep_the_client_from_a_distant_one()
 fn a_learner_serves_if_no_voter_does() {
     for seed in SEEDS {
         let mut scene = Scene::connected(seed, voters_and_learners(1), 2);
-        scene.set("b", Behavior::Leaderless);
-        scene.set("c", Behavior::Leaderless);
+        scene.set("b", Behavior::Leaderless(0));
+        scene.set("c", Behavior::Leaderless(0));
         scene.set("learner-0", Behavior::Serves(1));
         scene.stop_member();
         let time = scene.time_to_connect();
@@ -266,9 +269,22 @@ fn a_learner_serves_if_no_voter_does() {
 fn a_large_cluster_without_a_leader_is_dialed_at_a_low_rate() {
     let mut scene = Scene::connected(1, voters_and_learners(50), 2);
     for address in voters_and_learners(50) {
-        scene.set(&address, Behavior::Leaderless);
+        scene.set(&address, Behavior::Leaderless(0));
     }
     scene.stop_member();
     scene.run(Duration::from_secs(10));
     assert!(scene.dialed.len() <= 100, "{} dials", scene.dialed.len());
+}
+
+#[test]
+fn overloaded_members_without_a_leader_are_dialed_one_at_a_time() {
+    let mut scene = Scene::new(1, &["a", "b", "c"]);
+    for address in ["a", "b", "c"] {
+        scene.set(address, Behavior::Leaderless(900));
+    }
+    scene.run(Duration::from_secs(3));
+    for _ in 0..2_000 {
+        scene.step();
+        assert!(scene.dials.len() <= 1);
+    }
 }
