@@ -1,7 +1,7 @@
 //! A fleet of remote clients that must keep its sessions while learners leave and members restart.
 
 use std::{
-    net::TcpListener,
+    net::{SocketAddr, TcpListener},
     path::Path,
     thread,
     time::{Duration, Instant},
@@ -22,7 +22,7 @@ pub struct Fleet {
     /// Each session with its ephemeral znode.
     sessions: Vec<(Session, quorate::Path)>,
     /// The addresses of the departed learners, which accept connections and never respond.
-    _silent: Vec<TcpListener>,
+    silent: Vec<TcpListener>,
 }
 
 /// The effect of a restart on the sessions.
@@ -36,41 +36,56 @@ pub struct Outcome {
 
 /// The TTL of the sessions.
 pub const TTL: Duration = Duration::from_secs(5);
+/// All members share one process, and each pair of them has connections.
+const LEARNERS_AT_ONCE: usize = 10;
+const CLIENTS_AT_ONCE: usize = 100;
 
 impl Fleet {
-    /// Starts the voters and `learners`, connects `clients`, and lets the learners leave.
+    /// Starts the voters, and lets `learners` come and go in groups. The `clients` connect while
+    /// the first group is there.
     pub fn start(data: &Path, clients: usize, learners: usize) -> Self {
         let founders = Founders::new("restarts", 3, data);
         let members = founders.start(|builder| builder);
         members.iter().for_each(wait_until_ready);
+        let mut fleet = Self { founders, members, sessions: Vec::new(), silent: Vec::new() };
         let addresses: Vec<_> = (0..learners).map(|_| ports::socket_address()).collect();
-        let join = |(number, address)| {
-            let builder = founders.learner(&format!("learner-{number}")).listen(address);
-            let learner = builder.start().expect("the learner starts");
-            wait_until_ready(&learner);
-            learner
-        };
-        let learners: Vec<Member> = addresses.iter().enumerate().map(join).collect();
-        // Each client is given one address, and learns the others while the learners are there.
-        let connect = |number: usize| {
-            let address = &founders.addresses()[number % members.len()];
-            let client = Client::connect([address]).start().expect("descriptors are left");
-            let session = wait::until_ok("a session", || client.open_session(TTL).wait());
-            let path = format!("/session-{number}").parse().expect("a valid path");
-            let created = session.create(&path, "", CreateMode::Ephemeral);
-            (session, path, created)
-        };
-        let opened: Vec<_> = (0..clients).map(connect).collect();
-        let sessions = opened.into_iter().map(|(session, path, created)| {
-            created.wait().expect("the znode is created");
-            (session, path)
-        });
-        let sessions = sessions.collect();
-        for learner in learners {
-            learner.leave(wait::DEADLINE).expect("the learner leaves");
+        for group in addresses.chunks(LEARNERS_AT_ONCE) {
+            let join = |address: &SocketAddr| {
+                let builder = fleet.founders.learner(&format!("learner-{}", address.port()));
+                builder.listen(address).start().expect("the learner starts")
+            };
+            let learners: Vec<Member> = group.iter().map(join).collect();
+            learners.iter().for_each(wait_until_ready);
+            fleet.connect_up_to(clients);
+            for learner in learners {
+                learner.leave(wait::DEADLINE).expect("the learner leaves");
+            }
+            let listen = |address| TcpListener::bind(address).expect("the learner has closed it");
+            fleet.silent.extend(group.iter().map(listen));
         }
-        let listen = |address| TcpListener::bind(address).expect("the learner has closed it");
-        Self { founders, members, sessions, _silent: addresses.iter().map(listen).collect() }
+        fleet.connect_up_to(clients);
+        fleet
+    }
+
+    /// Connects clients until there are `count`. Each is given one address, and learns the others.
+    fn connect_up_to(&mut self, count: usize) {
+        let addresses = self.founders.addresses();
+        let numbers: Vec<usize> = (self.sessions.len()..count).collect();
+        for numbers in numbers.chunks(CLIENTS_AT_ONCE) {
+            let open = |number: &usize| {
+                let client = Client::connect([&addresses[number % addresses.len()]]).start();
+                client.expect("descriptors are left").open_session(TTL)
+            };
+            let opening: Vec<_> = numbers.iter().map(open).collect();
+            let mut creating = Vec::new();
+            for (number, opening) in numbers.iter().zip(opening) {
+                let session = opening.wait().expect("the session is opened");
+                let path = format!("/session-{number}").parse().expect("a valid path");
+                creating.push(session.create(&path, "", CreateMode::Ephemeral));
+                self.sessions.push((session, path));
+            }
+            creating.into_iter().for_each(|created| drop(created.wait().expect("it is created")));
+        }
     }
 
     /// Restarts the members one by one, each as soon as the previous one is ready.
