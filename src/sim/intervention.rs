@@ -93,6 +93,11 @@ impl Cluster {
         }
     }
 
+    /// Returns whether a member does not vote because it has truncated a torn write.
+    pub(super) fn abstains(&self, node: NodeId) -> bool {
+        self.ability(node) == Ability::Abstains
+    }
+
     /// Returns whether a fault has corrupted a member's memory.
     pub(super) fn has_rotted(&self) -> bool {
         self.counts.contains_key(&FaultKind::MemoryRot)

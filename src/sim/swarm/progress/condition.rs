@@ -58,5 +58,7 @@ fn is_damaged(cluster: &Cluster, member: &Member) -> bool {
         || member.disk.is_full()
         || member.disk.is_slow()
         || cluster.is_leaving(member.id)
+        // It can catch up only with a leader.
+        || (cluster.leader().is_none() && cluster.abstains(member.id))
         || cluster.agreement.may_be_corrupt(member.id)
 }
