@@ -102,6 +102,11 @@ fn search(mutant: Mutant, from: u64, end: u64, threads: u64) -> Option<Found> {
     swarm.outside = (mutant.source() == "remote").then_some(true);
     // Short links give the most interleavings for the time spent.
     swarm.ideal_world = !NEED_HARSH_WORLD.contains(&mutant);
+    if mutant == Mutant::DropsKeepAlive {
+        // A keep-alive must be lost, and the cluster must then stay calm until the next one is due.
+        swarm.nodes = Some(3);
+        swarm.faults = Faults::none().every(FaultKind::Isolation, Duration::from_secs(8));
+    }
     if mutant == Mutant::LimitsFirst {
         // A client must move to a member with a full disk while its write has no response.
         let every = Duration::from_secs(2);
