@@ -136,7 +136,7 @@ impl Records {
     }
 
     /// Returns the time within which an abandoned session expires: its TTL, two renewal intervals,
-    /// three ticks and a margin for clock drift. Before that, a leader must have established itself.
+    /// three ticks and a margin for clock drift. Before that, a leader must be established.
     pub(super) fn orphans_max(&self) -> Duration {
         self.ttl() + self.bounds.sum(2 * 500 + 3 * 50 + 100 + 1_000, 6, 8)
     }

@@ -242,7 +242,7 @@ impl Machine {
         }
         let is_ready = member.process().is_some_and(|process| process.node().is_ready());
         let was_ready = std::mem::replace(&mut self.is_ready, is_ready);
-        // A fault that has ended may have lasted until now, because a paused cluster takes no steps.
+        // A fault may have lasted until now, because a paused cluster takes no steps.
         if condition == Condition::Healthy && before == Condition::Healthy {
             self.ready_since = self.ready_since.or(Some(now).filter(|_| is_ready && !was_ready));
             return None;
