@@ -1,5 +1,7 @@
 //! A host whose caller supplies a time that falls behind the machine's clock.
 
+#![expect(clippy::disallowed_methods, reason = "the machine's clock must really advance")]
+
 use std::thread;
 
 use super::*;
