@@ -25,7 +25,7 @@ impl Controller {
     ///
     /// A voter is up if the leader has reported it as synced since `reported_since`, and it is
     /// connected: a closed connection shows a crash an election timeout before the leader does. It
-    /// is down if a probe has missed it since `probed_since`. Any other voter may just have started.
+    /// is down if a probe has missed it since `probed_since`. Any other may just have started.
     pub(in crate::member) fn remainder(
         &self,
         reported_since: Duration,

@@ -21,7 +21,7 @@ use crate::{
 pub(super) struct Network {
     rng: Rng,
     conditions: Conditions,
-    /// The round trips before a new connection carries data: two, and one each for TLS and a secret.
+    /// The round trips before a connection carries data: two, and one each for TLS and a secret.
     handshake_round_trips: u32,
     /// The packets in flight, by arrival time and serial number.
     packets: BTreeMap<(Duration, u64), Packet>,

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use super::{World, run::Run};
 
 impl Run {
-    /// An instance is away while a founder gets a new disk, and with it a new id. That founder leads
+    /// An instance is away while a founder gets a new disk, and so a new id. That founder leads
     /// when the instance returns.
     pub(super) fn return_to_a_new_leader(&mut self) -> Result<(), String> {
         let founder = self.any_founder();
@@ -76,7 +76,7 @@ impl Run {
         self.bring_back(2)
     }
 
-    /// An instance returns on a link that carries heartbeats, but not the entries that it has missed.
+    /// An instance returns on a link that carries heartbeats, but not the entries that it lacks.
     pub(super) fn return_without_catching_up(&mut self) -> Result<(), String> {
         let at = self.any();
         self.shut_down(at);
