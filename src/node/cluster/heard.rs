@@ -41,10 +41,11 @@ impl Node {
     /// (docs/design/elections.md, "Large frames").
     #[cfg(feature = "driver")]
     pub(crate) fn partial_frame(&mut self, peer: NodeId) {
-        if self.is_out() || !self.heard.last.contains_key(&peer) {
+        // Without a limit, a leader whose link barely moves could never be replaced.
+        let ticks_max = u64::from(self.config.election_ticks) * PARTIAL_FRAME_ELECTIONS;
+        if self.is_out() || !self.heard.within(peer, self.clock.tick, ticks_max) {
             return;
         }
-        self.heard.note(peer, self.clock.tick);
         self.consensus.note_alive(peer);
         if self.following.leader == Some(peer) {
             // There is no heartbeat to answer, so a read round tells the leader that it is heard.
@@ -105,3 +106,7 @@ impl Node {
         is_over
     }
 }
+
+/// The election timeouts after a peer's last whole frame for which a partial one shows it alive.
+#[cfg(feature = "driver")]
+const PARTIAL_FRAME_ELECTIONS: u64 = 6;

@@ -162,3 +162,16 @@ fn only_a_leader_that_steps_down_by_itself_reports_a_lost_quorum() {
     cluster.run(5);
     assert!(!cluster.node(leader).has_lost_quorum());
 }
+
+#[cfg(feature = "driver")]
+#[test]
+fn a_frame_that_never_completes_keeps_its_leader_only_for_a_time() {
+    let (mut cluster, leader, others) = elected(3);
+    cluster.lose = Box::new(move |frame| frame.from == leader);
+    for tick in 0..100 {
+        others.iter().for_each(|other| cluster.node(*other).partial_frame(leader));
+        cluster.run(1);
+        assert!(tick > 55 || cluster.leader() == Some(leader), "tick {tick}");
+    }
+    assert!(cluster.leader().is_some_and(|next| next != leader));
+}
