@@ -119,9 +119,11 @@ pub(super) fn prepare(fs: &dyn Fs, dir: &Path, name: &str, length: u64) -> Resul
         while at < length {
             let count = (length - at).min(ZEROS_BYTES);
             file.write_at(&zeros[..count as usize], at).map_err(|error| io("fill", error))?;
-            // Sync each chunk: otherwise a concurrent log write would queue behind all of them.
-            file.sync_data().map_err(|error| io("sync", error))?;
             at += count;
+            // A concurrent log write queues behind all that is not synced.
+            if at % SYNCED_BYTES == 0 || at == length {
+                file.sync_data().map_err(|error| io("sync", error))?;
+            }
         }
         Ok(())
     })();
@@ -191,5 +193,8 @@ fn scrub_segment(fs: &dyn Fs, dir: &Path, place: &mut SegmentScrub) -> Result<()
 }
 
 const ZEROS_BYTES: u64 = 1 << 20;
+/// The bytes of a new segment per sync. With more syncs, a slow disk would fill segments sooner
+/// than it prepares them.
+pub(super) const SYNCED_BYTES: u64 = 4 * ZEROS_BYTES;
 /// The number of bytes that one scrub task reads.
 const SCRUB_BYTES: u64 = 4 << 20;

@@ -495,7 +495,8 @@ impl Wal {
     fn next_segment(&mut self, bytes: u64) -> Result<(), WalError> {
         let fits = |spare: &Spare| spare.length >= bytes;
         if !self.spares.iter().any(fits) {
-            self.make_spare(bytes.max(self.next_length()))?;
+            // The write waits for this, so it takes a segment that needs only one sync.
+            self.make_spare(bytes.max(self.next_length().min(chore::SYNCED_BYTES)))?;
         }
         let (sequence, dir) = (self.manifest.active_segment + 1, self.dir.clone());
         let (name, path) = (segment_name(sequence), dir.join(segment_name(sequence)));

@@ -130,9 +130,10 @@ impl Disk {
         if ours {
             token.spend();
         }
+        // The clock stands still during a barrier, also for the writes before it.
+        let is_timed = self.out.back().is_some_and(|last| !last.effects.barrier);
         let oldest = if matches { self.out.pop_front() } else { None };
-        // The clock stands still during a barrier.
-        if let Some(done) = oldest.as_ref().filter(|done| done.bytes > 0 && !done.effects.barrier) {
+        if let Some(done) = oldest.as_ref().filter(|done| done.bytes > 0 && is_timed) {
             let ticks = tick - done.tick;
             if ticks > 0 || !done.was_queued {
                 self.commit_ticks.push_front(ticks);
@@ -181,15 +182,17 @@ impl Disk {
     /// Returns the ticks after which a write counts as stalled, and blocks the node.
     ///
     /// A write that starts a segment or completes a snapshot needs several fsyncs, which is no
-    /// stall on a disk that is always slow. A disk whose commits take an election timeout gets no
-    /// such allowance, because its member should not lead.
+    /// stall on a disk that is always slow. A disk whose commits all take an election timeout gets
+    /// no such allowance, because its member should not lead.
     pub(in crate::node) fn stall_ticks(&self) -> u64 {
         // A commit seems short if the clock stood still meanwhile, so the fastest is no measure.
         let mut commits = Vec::from(self.commit_ticks.clone());
         commits.sort_unstable();
         let usual = commits.get(commits.len().saturating_sub(1) / 2).copied().unwrap_or(0);
+        let is_too_slow = commits.first().is_some_and(|fastest| *fastest >= self.election_ticks);
         // However short a commit is, it may span a tick.
-        let allowance = if usual < self.election_ticks { usual.saturating_sub(1) } else { 0 };
+        let allowance =
+            if is_too_slow { 0 } else { usual.min(self.election_ticks).saturating_sub(1) };
         self.election_ticks + SYNCS_PER_WRITE_MAX * allowance
     }
 
