@@ -298,3 +298,27 @@ fn rule_9_a_later_attachment_fences_off_the_older_one() {
         Some(Output::Session { result: Err(RequestError::Op(OpError::BadSecret { .. })), .. })
     ));
 }
+
+#[test]
+fn rule_7_a_large_backlog_is_resent_only_once_it_is_known_to_be_lost() {
+    let mut cluster = Cluster::elected(3);
+    let at = follower(&cluster);
+    let session = cluster.open_session(at, 1, Duration::from_secs(60)).session;
+    let large = || {
+        Txn::new(Op::Set { path: crate::Path::root(), data: vec![7; 50_000].into(), version: None })
+    };
+    cluster.lose = Box::new(|frame| matches!(frame.body, crate::wire::Body::Forward(_)));
+    let mut tickets = Vec::new();
+    for seq in 1..=10 {
+        tickets.push(cluster.submit_seq(at, session, seq, large()).expect("taken"));
+        tickets.push(cluster.submit(at, plain(large())));
+        cluster.settle();
+    }
+    cluster.record = true;
+    cluster.run(35);
+    let resent: usize = cluster.sent.iter().map(Bytes::len).sum();
+    assert!((100_000..500_000).contains(&resent), "{resent} of 1,000,000 bytes");
+    cluster.lose = Box::new(|_| false);
+    cluster.run(60);
+    assert!(tickets.into_iter().all(|ticket| cluster.reply(at, ticket).is_ok()));
+}

@@ -166,16 +166,30 @@ impl PendingCommands {
     /// Schedules a resend of the commands that are unanswered after `resend_ticks`, with backoff.
     pub(super) fn repeat_due(&mut self, resend_ticks: u64) {
         let tick = self.tick;
+        // A large backlog is more likely queued than lost, and copies would lengthen the queue
+        // without bound. Its newest command is enough to find out.
+        let is_backlog = self.bytes > REPEATED_BYTES_MAX;
         // Visit only the sessions with pending commands, because a million may be attached.
-        for session in &self.waiting {
-            if self.sessions.get(session).is_some_and(|it| it.is_due(tick, resend_ticks)) {
-                self.resend.insert(*session);
+        for &session in &self.waiting {
+            let queue = self.sessions.get_mut(&session);
+            let Some(queue) = queue.filter(|queue| queue.is_due(tick, resend_ticks)) else {
+                continue;
+            };
+            if is_backlog {
+                self.outbox.push(CommandKey::Session { session, seq: queue.repeat_newest(tick) });
+            } else {
+                self.resend.insert(session);
             }
         }
+        let frames = self.plain.values().filter_map(|plain| Some(plain.sent?.frame));
+        let newest_frame = frames.max().filter(|_| is_backlog);
         let is_overdue = |sent: Sent| {
             // While earlier frames are being answered, this one is probably queued behind them, and
             // a copy would only lengthen the queue.
             let is_queued = sent.frame >= self.answered_frame;
+            if is_queued && newest_frame.is_some_and(|newest| sent.frame < newest) {
+                return false;
+            }
             let since = if is_queued { sent.tick.max(self.answered_tick) } else { sent.tick };
             is_due(tick, resend_ticks, (since, sent.repeats))
         };
@@ -191,6 +205,8 @@ pub(super) fn is_due(tick: u64, resend_ticks: u64, (sent_tick, repeats): (u64, u
     tick - sent_tick >= resend_ticks << repeats.min(DOUBLINGS_MAX)
 }
 
+/// The size of the pending commands up to which a timeout resends all of them.
+const REPEATED_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of times that the retry interval doubles.
 const DOUBLINGS_MAX: u32 = 2;
 

@@ -157,6 +157,15 @@ impl SessionQueue {
         self.pending.iter().map(|it| it.command.clone())
     }
 
+    /// Records a resend of only the newest command, and returns its sequence number. If earlier
+    /// commands were lost, it reveals the gap.
+    pub(super) fn repeat_newest(&mut self, tick: u64) -> u64 {
+        self.sent_tick = tick;
+        self.repeats += 1;
+        self.repeated_from = 0;
+        self.next_seq - 1
+    }
+
     /// Resets the retry backoff for a new leader.
     pub(super) fn reset_backoff(&mut self) {
         self.repeats = 0;
