@@ -35,7 +35,7 @@ pub(crate) struct Incoming {
     /// The tick at which the last chunk arrived, or at which the current leader was first notified
     /// of the durable snapshot.
     pub(crate) progress_tick: u64,
-    /// The tick of the last chunk request.
+    /// The tick at which a chunk was last requested or received.
     pub(crate) asked_tick: u64,
     /// The leader (and its term) that offered a different snapshot and was notified of this one.
     pub(crate) told: Option<(NodeId, u64)>,
@@ -81,6 +81,10 @@ impl Incoming {
     ) -> Received {
         let id = SnapshotId { index: chunk.index, term: chunk.term };
         let is_empty = chunk.bytes.is_empty() && chunk.crc.is_none();
+        if id == self.id {
+            // The link is still delivering, so a repeated pull would only queue more copies.
+            self.asked_tick = tick;
+        }
         if id != self.id || is_empty || chunk.offset < self.offset || self.decoder.is_none() {
             return Received::Stale;
         }

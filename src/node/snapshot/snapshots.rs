@@ -222,7 +222,9 @@ impl Node {
                 }
                 Some(incoming.staged_body())
             } else if same && incoming.staged.is_none() {
-                Some(incoming.ask(from, tick))
+                // The same sender repeats its offer while copies of earlier chunks are arriving.
+                let is_silent = tick - incoming.asked_tick >= u64::from(self.config.election_ticks);
+                (is_silent || incoming.from != from).then(|| incoming.ask(from, tick))
             } else {
                 None
             };
