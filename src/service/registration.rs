@@ -270,7 +270,8 @@ impl Reconciler {
         let name = format!("{:014x}-{}", session.id.as_u64(), self.entry.number);
         let parent = self.entry.parent.as_str().trim_end_matches('/');
         let path = parse_path(format!("{parent}/{name}"))?;
-        self.znode.take_if(|znode| znode.path != path);
+        // After a rollback of the cluster, a new session may have the id of the old one.
+        self.znode.take_if(|znode| !Arc::ptr_eq(&znode.session, &session));
         let znode = self.znode.get_or_insert(Znode { path, session, followed: None });
         let mut exists = znode.followed.is_some();
         let mut needs_parents = false;

@@ -18,7 +18,7 @@ use crate::{
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Throttle {
     resume_at: Duration,
-    /// The number of requests to send next. It doubles until the next refusal.
+    /// The number of requests to send next. It grows slowly, and a refusal halves it.
     batch: usize,
 }
 
@@ -95,8 +95,10 @@ impl Link {
             self.send_request(number);
         }
         if waiting.len() > throttle.batch {
-            let batch = throttle.batch.saturating_mul(2);
-            self.set_throttle(session, Some(Throttle { batch, ..throttle }));
+            // A refusal arrives a round trip later, and all that is sent meanwhile is in vain.
+            let batch = throttle.batch + throttle.batch / 32 + 1;
+            let resume_at = self.now.saturating_add(BATCH_INTERVAL);
+            self.set_throttle(session, Some(Throttle { resume_at, batch }));
         }
     }
 
@@ -112,7 +114,9 @@ impl Link {
             pending.is_delayed = true;
         }
         let resume_at = self.now.saturating_add(delay.min(RETRY_DELAY_MAX));
-        self.set_throttle(session, Some(Throttle { resume_at, batch: FIRST_BATCH }));
+        let earlier = self.sessions.get(&session).and_then(|its| its.throttle);
+        let batch = earlier.map_or(FIRST_BATCH, |throttle| throttle.batch.div_ceil(2));
+        self.set_throttle(session, Some(Throttle { resume_at, batch }));
     }
 
     fn set_throttle(&mut self, session: SessionId, throttle: Option<Throttle>) {
@@ -174,5 +178,7 @@ const REFUSALS_MAX: u32 = 2;
 /// The pause after a refusal that names none, and the longest pause.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(3);
+/// Less than a tick, so that each tick sends a batch.
+const BATCH_INTERVAL: Duration = Duration::from_millis(40);
 /// Small, because everything behind the next refusal is sent in vain.
 const FIRST_BATCH: usize = 128;

@@ -426,7 +426,19 @@ impl RemoteClient {
         };
         Endpoint::submit(node, request)?;
         if its.renewals.len() >= RENEWALS_MAX {
-            its.renewals.pop_front();
+            // A later keep-alive of a lease covers the earlier ones, but not those of other leases.
+            let is_own = |renewal: &Renewal| renewal.lease == lease;
+            let mut excess = its
+                .renewals
+                .iter()
+                .filter(|renewal| is_own(renewal))
+                .count()
+                .saturating_sub(LEASE_RENEWALS_MAX - 1);
+            its.renewals.retain(|renewal| {
+                let is_excess = excess > 0 && is_own(renewal);
+                excess -= usize::from(is_excess);
+                !is_excess && renewal.lease.is_none_or(|lease| node.lease_ttl(lease).is_some())
+            });
         }
         let until = node.earliest_end(node.now(), ttl);
         its.renewals.push_back(Renewal { number, lease, until });
@@ -463,8 +475,10 @@ fn not_attached(session: SessionId, epoch: u64) -> SubmitError {
     SubmitError::NotAttached { session, epoch }
 }
 
-/// The maximum number of uncommitted keep-alives tracked per session.
+/// The number of a session's uncommitted keep-alives from which those of ended leases are
+/// forgotten, and each lease keeps only its newest `LEASE_RENEWALS_MAX`.
 const RENEWALS_MAX: usize = 64;
+const LEASE_RENEWALS_MAX: usize = 8;
 /// The size limits of one chunk of initial content.
 const CONTENT_NODES: usize = 2_048;
 const CONTENT_BYTES: usize = 256 << 10;
