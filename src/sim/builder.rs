@@ -14,7 +14,7 @@ pub struct Builder {
     pub(super) plan: Plan,
     pub(super) nodes: u64,
     pub(super) faults: Faults,
-    pub(super) grace: Duration,
+    pub(super) grace: Option<Duration>,
     pub(super) disk_thread: bool,
     pub(super) outside: bool,
     pub(super) links: Links,
@@ -38,7 +38,7 @@ impl Builder {
             plan: Plan::new(0),
             nodes: 3,
             faults: Faults::none(),
-            grace: Duration::from_secs(3),
+            grace: None,
             disk_thread: true,
             outside: false,
             links: Links::new(),
@@ -77,11 +77,12 @@ impl Builder {
         self
     }
 
-    /// Sets the initial period without faults. Default: 3 s.
+    /// Sets the initial period without faults. Default: 3 s, plus ten times the sum of the commit
+    /// latency and the longest round trip between the founders.
     ///
     /// A cluster cannot bootstrap if its founders lose their disks during the bootstrap.
     pub fn grace(mut self, grace: Duration) -> Self {
-        self.grace = grace;
+        self.grace = Some(grace);
         self
     }
 
@@ -213,6 +214,17 @@ impl Builder {
                 .push((self.configure)(config.found_at_once(true).seed(self.plan.seed())).build()?);
         }
         Ok(Cluster::new(self, configs))
+    }
+
+    /// Returns the initial period without faults, which must cover the bootstrap.
+    pub(super) fn grace_period(&self) -> Duration {
+        self.grace.unwrap_or_else(|| {
+            let founders = 0..self.nodes as usize;
+            let links = founders.flat_map(|other| (0..other).map(move |one| (one, other)));
+            let round_trips = links.map(|(one, other)| (self.links.round_trip)(one, other));
+            let longest = round_trips.max().unwrap_or_default().min(HOUR);
+            Duration::from_secs(3) + 10 * (longest + self.commit_latency)
+        })
     }
 
     /// Returns the configuration of a member that joins later.

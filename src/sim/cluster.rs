@@ -87,6 +87,7 @@ impl Cluster {
     }
 
     pub(super) fn new(builder: Builder, configs: Vec<Config>) -> Self {
+        let grace = builder.grace_period();
         let seed = builder.plan.seed();
         let mut rng = Rng::stream(seed, WORLD);
         let disk = || Disk::new().with_commit_latency(builder.commit_latency);
@@ -102,7 +103,7 @@ impl Cluster {
         members.iter().for_each(|member| network.add_machine(member.id));
         let learners = builder
             .learner_interval
-            .map(|interval| Learners::new(interval, builder.grace, Rng::stream(seed, LEARNERS)));
+            .map(|interval| Learners::new(interval, grace, Rng::stream(seed, LEARNERS)));
         let drawn = builder.faults.drawn(seed);
         Self {
             now: Duration::ZERO,
@@ -112,7 +113,7 @@ impl Cluster {
             network,
             schedule: Some(Schedule::new(&drawn, seed)),
             strengths: drawn.strengths,
-            grace: builder.grace,
+            grace,
             undo: BTreeMap::new(),
             injected: Vec::new(),
             by_hand: Vec::new(),

@@ -14,6 +14,7 @@ use crate::{
     namespace::{Applied, SessionState},
     node::{
         Ended, Node,
+        requests::pending::outbox::Resend,
         requests::{pending::PlainCommand, reads::PendingRead},
         verification::digests::EntryDigest,
     },
@@ -99,8 +100,8 @@ impl Node {
         let give_up = u64::from(self.config.limits.request_ticks_max);
         let election = u64::from(self.config.election_ticks);
         // A forwarded write takes as many round trips as a read, and a commit.
-        let answer_ticks = (2 * self.reads.rounds.round_ticks()).clamp(election, 3 * election);
-        let resend = (!self.is_leader()).then_some(answer_ticks);
+        let answer_ticks = (2 * self.reads.rounds.round_ticks()).min(3 * election);
+        let resend = (!self.is_leader()).then_some(Resend { first_ticks: election, answer_ticks });
         self.pending.tick(self.clock.tick, resend, give_up, zxid, &mut self.drain.outputs);
         for waiting in self.reads.tick(self.clock.tick, give_up) {
             let (ticket, result) = (waiting.ticket, Err(RequestError::TimedOut));

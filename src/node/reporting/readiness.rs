@@ -45,9 +45,9 @@ pub enum NotReady {
     /// The leader has not confirmed a read of this member within `limit`, or the writes in this
     /// member's log have not been committed for that long.
     #[error(
-        "the leader has not confirmed a read or committed the pending writes in the last \
-         {limit:?}: if this persists, check that the members can reach each other in both \
-         directions, and that the disks of the voters have space"
+        "waiting for the leader to confirm a read or commit the pending writes: if this takes \
+         over {limit:?}, check that the members can reach each other in both directions, and that \
+         the disks of the voters have space"
     )]
     #[non_exhaustive]
     Unconfirmed {

@@ -107,7 +107,9 @@ impl KeepAlives {
         // must not be renewed long afterwards.
         let is_useful =
             renewals.sent.back().is_some_and(|&(_, asked)| next.saturating_sub(asked) < ttl / 2);
-        let resend_at = (is_useful && !Mutant::DropsKeepAlive.active()).then_some(next);
+        // A clock that has reached its maximum would make the next copy due at once.
+        let resend_at =
+            Some(next).filter(|next| is_useful && *next > now && !Mutant::DropsKeepAlive.active());
         self.schedule_resend(session, lease, resend_at);
     }
 

@@ -182,13 +182,13 @@ impl PendingCommands {
         self.sessions.keys().flat_map(of).collect()
     }
 
-    /// Schedules retries for commands unanswered after `resend_ticks`, with backoff, and fails
-    /// those that have timed out. `resend_ticks` is `None` on the leader, which cannot lose its own
+    /// Schedules retries for commands unanswered after `resend`, with backoff, and fails
+    /// those that have timed out. `resend` is `None` on the leader, which cannot lose its own
     /// commands.
     pub(crate) fn tick(
         &mut self,
         tick: u64,
-        resend_ticks: Option<u64>,
+        resend: Option<outbox::Resend>,
         give_up_ticks: u64,
         zxid: Zxid,
         out: &mut Vec<Output>,
@@ -196,8 +196,8 @@ impl PendingCommands {
         debug_assert!(self.count >= self.plain.len() + self.waiting.len(), "count is too low");
         debug_assert!(self.count > 0 || self.bytes == 0, "bytes are counted without a command");
         self.tick = tick;
-        if let Some(resend_ticks) = resend_ticks {
-            self.repeat_due(resend_ticks);
+        if let Some(resend) = resend {
+            self.repeat_due(resend);
         }
         for session in &self.waiting {
             let Some(queue) = self.sessions.get_mut(session) else {

@@ -178,7 +178,7 @@ const REFUSALS_MAX: u32 = 2;
 /// The pause after a refusal that names none, and the longest pause.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(3);
-/// Less than a tick, so that each tick sends a batch.
+/// The shortest time between two batches.
 const BATCH_INTERVAL: Duration = Duration::from_millis(40);
 /// Small, because everything behind the next refusal is sent in vain.
 const FIRST_BATCH: usize = 128;

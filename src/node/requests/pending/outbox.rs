@@ -22,6 +22,15 @@ pub(crate) struct Outbox {
     pub(crate) plain: Vec<(usize, u64)>,
 }
 
+/// The times after which an unanswered command is resent.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Resend {
+    /// The first timeout, which doubles with each retry.
+    pub(crate) first_ticks: u64,
+    /// The expected time of an answer. No timeout is shorter.
+    pub(crate) answer_ticks: u64,
+}
+
 /// The key of a pending command.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum CommandKey {
@@ -163,8 +172,8 @@ impl PendingCommands {
         commands || !self.keep_alives.outbox.is_empty() || !self.retransmits.is_empty()
     }
 
-    /// Schedules a resend of the commands that are unanswered after `resend_ticks`, with backoff.
-    pub(super) fn repeat_due(&mut self, resend_ticks: u64) {
+    /// Schedules a resend of the commands that have been unanswered for too long.
+    pub(super) fn repeat_due(&mut self, resend: Resend) {
         let tick = self.tick;
         // A large backlog is more likely queued than lost, and copies would lengthen the queue
         // without bound. Its newest command is enough to find out.
@@ -172,7 +181,7 @@ impl PendingCommands {
         // Visit only the sessions with pending commands, because a million may be attached.
         for &session in &self.waiting {
             let queue = self.sessions.get_mut(&session);
-            let Some(queue) = queue.filter(|queue| queue.is_due(tick, resend_ticks)) else {
+            let Some(queue) = queue.filter(|queue| queue.is_due(tick, resend)) else {
                 continue;
             };
             if is_backlog {
@@ -191,7 +200,7 @@ impl PendingCommands {
                 return false;
             }
             let since = if is_queued { sent.tick.max(self.answered_tick) } else { sent.tick };
-            is_due(tick, resend_ticks, (since, sent.repeats))
+            is_due(tick, resend, (since, sent.repeats))
         };
         let repeated = self.plain.iter().filter(|(_, it)| it.sent.is_some_and(is_overdue));
         if !Mutant::PlainNotRepeated.active() {
@@ -201,8 +210,8 @@ impl PendingCommands {
 }
 
 /// Returns whether a retry is due, given the last transmission and the number of retries so far.
-pub(super) fn is_due(tick: u64, resend_ticks: u64, (sent_tick, repeats): (u64, u32)) -> bool {
-    tick - sent_tick >= resend_ticks << repeats.min(DOUBLINGS_MAX)
+pub(super) fn is_due(tick: u64, resend: Resend, (sent_tick, repeats): (u64, u32)) -> bool {
+    tick - sent_tick >= (resend.first_ticks << repeats.min(DOUBLINGS_MAX)).max(resend.answer_ticks)
 }
 
 /// The size of the pending commands up to which a timeout resends all of them.
@@ -219,7 +228,7 @@ mod tests {
         request::{Output, RequestError, Seq, Ticket},
     };
 
-    const RESEND: u64 = 10;
+    const RESEND: Resend = Resend { first_ticks: 10, answer_ticks: 0 };
 
     fn attached() -> (PendingCommands, SessionId) {
         let session = SessionId::new(1).expect("valid");

@@ -4,7 +4,10 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::{outbox::is_due, refuse_if};
+use super::{
+    outbox::{Resend, is_due},
+    refuse_if,
+};
 use crate::{
     config::{Config, Limits},
     id::SessionId,
@@ -172,8 +175,8 @@ impl SessionQueue {
     }
 
     /// Returns whether a resend is due.
-    pub(super) fn is_due(&self, tick: u64, resend_ticks: u64) -> bool {
-        is_due(tick, resend_ticks, (self.sent_tick, self.repeats))
+    pub(super) fn is_due(&self, tick: u64, resend: Resend) -> bool {
+        is_due(tick, resend, (self.sent_tick, self.repeats))
     }
 
     /// Returns whether the last resend started at the oldest pending command.
