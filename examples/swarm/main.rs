@@ -72,7 +72,8 @@ fn main() -> ExitCode {
     swarm.faulty = Duration::from_secs(options.or("--seconds", 40));
     swarm.outside = options.get("--outside").map(|it| it != 0);
     swarm.small_messages = options.get("--small-messages").map(|it| it != 0);
-    swarm.ideal_world = options.or("--ideal", 0) != 0;
+    swarm.harsh_world = options.or("--ideal", 0) == 0;
+    swarm.checks_progress = true;
     if options.or("--calm", 0) != 0 {
         swarm.faults = Faults::none();
     }

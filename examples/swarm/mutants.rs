@@ -32,6 +32,9 @@ use crate::{
 const NEED_HARSH_WORLD: [Mutant; 3] =
     [Mutant::AbandonsReadRound, Mutant::SplitsVotes, Mutant::DialsOneByOne];
 
+/// The other mutants that only the progress check detects.
+const NEED_PROGRESS_CHECK: [Mutant; 2] = [Mutant::DropsKeepAlive, Mutant::ReadyWhileBehind];
+
 /// The detection of a mutant.
 struct Found {
     seed: u64,
@@ -101,7 +104,8 @@ fn search(mutant: Mutant, from: u64, end: u64, threads: u64) -> Option<Found> {
     let mut swarm = Swarm::default();
     swarm.outside = (mutant.source() == "remote").then_some(true);
     // Short links give the most interleavings for the time spent.
-    swarm.ideal_world = !NEED_HARSH_WORLD.contains(&mutant);
+    swarm.harsh_world = NEED_HARSH_WORLD.contains(&mutant);
+    swarm.checks_progress = NEED_PROGRESS_CHECK.contains(&mutant) || swarm.harsh_world;
     if mutant == Mutant::DropsKeepAlive {
         // A keep-alive must be lost, and the cluster must then stay calm until the next one is due.
         swarm.nodes = Some(3);

@@ -62,9 +62,13 @@ pub struct Swarm {
     /// Whether the transport carries at most 256 bytes per message, so that many frames are split.
     /// `None` enables this in one run of eight.
     pub small_messages: Option<bool>,
-    /// Whether every run has the short links, fast disks, small ids and stable fleet that are the
-    /// defaults of a [`Builder`](crate::sim::Builder). Default: false, so each seed draws them.
-    pub ideal_world: bool,
+    /// Whether each seed draws round trips, a bandwidth, a commit latency, ids, a load and
+    /// temporary learners. Default: false, which keeps the defaults of a
+    /// [`Builder`](crate::sim::Builder).
+    pub harsh_world: bool,
+    /// Whether healthy clients must make progress throughout the run, and not only after it has
+    /// healed. Default: false.
+    pub checks_progress: bool,
 }
 
 impl Default for Swarm {
@@ -77,7 +81,8 @@ impl Default for Swarm {
             disk_thread: None,
             outside: None,
             small_messages: None,
-            ideal_world: false,
+            harsh_world: false,
+            checks_progress: false,
         }
     }
 }
@@ -89,7 +94,7 @@ impl Swarm {
     ///
     /// Returns the first violation of a check.
     pub fn run(&self, plan: &Plan) -> Result<Report, Violation> {
-        let world = if self.ideal_world { World::IDEAL } else { World::draw(plan.seed()) };
+        let world = if self.harsh_world { World::draw(plan.seed()) } else { World::IDEAL };
         self.run_in(world, plan).map_err(|mut violation| {
             violation.why = format!("{}\n  world: {world}", violation.why).into();
             violation
@@ -103,17 +108,20 @@ impl Swarm {
         // Dividing by eight gives every cluster size such runs.
         let marks = plan.seed() / NODES.len() as u64 % MARKS_EVERY == MARKS_EVERY - 2;
         // Every member applies every write, so the cost of a run grows with the square of its size.
-        let size = if self.ideal_world { 3 } else { self.founders(plan).clamp(3, 9) as u32 };
+        let size = if self.harsh_world { self.founders(plan).clamp(3, 9) as u32 } else { 3 };
         // Slow calls overlap more, and a history with many overlaps cannot be checked.
         let slowdown = 1 + bounds.sum(0, 1, 2).as_millis() as u32 / 250;
         let pace = self.pace * slowdown * size / 3;
         let records = Rc::new(RefCell::new(Records::new(pace, marks, bounds)));
         let services = Workload::new(service_options(plan, pace, is_remote, bounds));
         let progress = Rc::new(RefCell::new(Progress::new(bounds)));
+        if !self.checks_progress {
+            progress.borrow_mut().stop();
+        }
         let mut cluster = self.cluster(plan, world, &records, &services, &progress);
         // A mix of faults on all members rarely leaves a healthy quorum for the progress check.
         let may_confine =
-            !self.ideal_world && self.faults == Faults::swarm() && !cluster.victims().is_empty();
+            self.harsh_world && self.faults == Faults::swarm() && !cluster.victims().is_empty();
         cluster.is_confined = may_confine && Rng::stream(plan.seed(), CONFINED).chance(333_000);
         cluster.set_load(world.load * 3 / size);
         cluster.run_for(cluster.grace + self.faulty)?;

@@ -48,9 +48,17 @@ impl Recovery<'_> {
             if self.bounds.sum(0, 1, 1) <= responsiveness::LATENCY_MAX {
                 responsiveness::check(cluster, &self.live(cluster), rng)?;
             }
-            // The probes have their own pace, and the workload is only their background now.
-            self.records.borrow_mut().pace *= 4;
-            single_faults::inject(cluster, &self.live(cluster), self.progress, self.bounds, rng)?;
+            if !self.progress.borrow().is_stopped() {
+                // The probes have their own pace, and the workload is only their background now.
+                self.records.borrow_mut().pace *= 4;
+                single_faults::inject(
+                    cluster,
+                    &self.live(cluster),
+                    self.progress,
+                    self.bounds,
+                    rng,
+                )?;
+            }
         }
         cluster.set_load(0);
         self.records.borrow_mut().close();

@@ -21,7 +21,12 @@ use super::{
 
 fn swarm() -> Swarm {
     let seconds = if cfg!(debug_assertions) { 8 } else { 20 };
-    Swarm { faulty: Duration::from_secs(seconds), ..Swarm::default() }
+    Swarm {
+        faulty: Duration::from_secs(seconds),
+        harsh_world: true,
+        checks_progress: true,
+        ..Swarm::default()
+    }
 }
 
 /// The number of seeds for the swarm.

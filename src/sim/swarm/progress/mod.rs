@@ -70,6 +70,10 @@ impl Progress {
         self.journals.values().for_each(|journal| journal.borrow_mut().is_stopped = true);
     }
 
+    pub(in crate::sim) fn is_stopped(&self) -> bool {
+        self.is_stopped
+    }
+
     /// Checks all clients. Must be called after every step. An error has the name of the failed
     /// check and the reason.
     pub(in crate::sim) fn observe(
