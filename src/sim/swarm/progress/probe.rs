@@ -219,9 +219,13 @@ impl Task {
         match state {
             LeaseState::Held { until } => {
                 let until = journal.now + until.saturating_sub(self.client.now());
-                // Smaller changes come from the conversion to virtual time.
-                if hold.is_none_or(|hold| until > hold.until + ttl / 20) {
-                    *hold = Some(Hold { holding, ttl, renewed: journal.now, until });
+                match hold {
+                    // A small step may come from the conversion to virtual time, so it does not
+                    // count as a renewal. It may also be one, which postpones the next keep-alive.
+                    Some(hold) if until <= hold.until + ttl / 20 => {
+                        hold.until = hold.until.max(until);
+                    }
+                    _ => *hold = Some(Hold { holding, ttl, renewed: journal.now, until }),
                 }
             }
             LeaseState::Suspended => {}
