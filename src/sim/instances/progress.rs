@@ -39,6 +39,8 @@ struct MachineState {
     id: Option<NodeId>,
     /// Whether it runs a member's node, and no fault affects it.
     is_healthy: bool,
+    /// A pause is a new fault even on a machine that is not healthy.
+    is_paused: bool,
 }
 
 enum Call {
@@ -112,6 +114,7 @@ impl World {
             starts: machine.starts,
             id: machine.id(),
             is_healthy: is_running && !self.network.impairs(at),
+            is_paused: machine.paused_until > self.now,
         }
     }
 
