@@ -192,7 +192,7 @@ const LEADER_MAX: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const WRITE_MAX: Duration = Duration::from_secs(15);
 const AGREE_MAX: Duration = Duration::from_secs(10);
-/// [`Limits::request_ticks_max`], plus a margin.
+/// [`Limits::request_ticks_max`](crate::Limits::request_ticks_max), plus a margin.
 const ANSWER_MAX: Duration = Duration::from_millis(200 * 50 + 500);
 /// Digests are compared 20 election timeouts after a change, and then a state is transferred.
 const COMPARED_MAX: Duration = Duration::from_secs(30);
