@@ -45,6 +45,9 @@ pub(crate) struct Lock {
     /// Hold the lock together with other --shared commands, but not with one that lacks this option
     #[arg(long, conflicts_with = "permits")]
     shared: bool,
+    /// Take the write lock of a read-write lock, which Curator's InterProcessReadWriteLock sees too
+    #[arg(long, conflicts_with_all = ["permits", "shared"])]
+    write: bool,
     #[command(flatten)]
     run: Run,
 }
@@ -99,6 +102,7 @@ impl Lock {
         let mut lock = match self.permits {
             Some(limit) => service.semaphore(&self.path, limit),
             None if self.shared => service.read_lock(&self.path),
+            None if self.write => service.write_lock(&self.path),
             None => service.lock(&self.path),
         };
         let time_left = waiter.time_left();

@@ -1,4 +1,4 @@
-//! `lock --permits` and `lock --shared`.
+//! `lock --permits`, `lock --shared` and `lock --write`.
 
 use std::{io::BufRead as _, process::Output};
 
@@ -85,6 +85,26 @@ fn shared_jobs_overlap_each_other_but_no_plain_job() {
     assert_exit(&attempt(&server, shared), 124, TIMED_OUT);
     release(writer);
     assert_exit(&attempt(&server, shared), 42, "");
+}
+
+#[test]
+fn a_write_lock_has_the_name_that_curator_expects_and_excludes_all_others() {
+    let server = Server::start();
+    server.say(&["ls"]);
+    let writer = hold(&server, "writer", &["--write"]);
+    let name = server.say(&["ls", "/job"]);
+    assert!(name.contains("__WRIT__"), "{name}");
+    for options in [&["--write"][..], &["--shared"], &[]] {
+        assert_exit(&attempt(&server, options), 124, TIMED_OUT);
+    }
+    release(writer);
+    for options in [&["--shared"][..], &[]] {
+        let holder = hold(&server, "holder", options);
+        assert_exit(&attempt(&server, &["--write"]), 124, TIMED_OUT);
+        release(holder);
+    }
+    assert_exit(&attempt(&server, &["--write"]), 42, "");
+    assert_exit(&attempt(&server, &["--write", "--shared"]), 2, "--write");
 }
 
 #[test]
