@@ -50,12 +50,11 @@ impl ClusterSecret {
     ///
     /// # Errors
     ///
-    /// Returns [`TcpError::SecretFile`] if the file cannot be read. Also fails like
-    /// [`new`](Self::new).
+    /// Returns [`TcpError::SecretFile`] if the file cannot be read or exceeds 16 MiB. Also fails
+    /// like [`new`](Self::new).
     pub fn from_file(path: impl AsRef<std::path::Path>) -> Result<Self, TcpError> {
         let path = path.as_ref();
-        #[expect(clippy::disallowed_methods, reason = "it is read once, before there is a node")]
-        let text = std::fs::read(path)
+        let text = crate::small_file::read(path)
             .map_err(|source| TcpError::SecretFile { path: path.to_owned(), source })?;
         Self::new(text.trim_ascii_end())
     }

@@ -1,6 +1,6 @@
 //! Reading certificates and keys from PEM files.
 
-use std::{fs, path::Path};
+use std::path::Path;
 
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 
@@ -29,8 +29,7 @@ pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
 }
 
 fn read(path: &Path) -> Result<String, String> {
-    #[expect(clippy::disallowed_methods, reason = "certificates are not read on the event loop")]
-    let bytes = fs::read(path).map_err(|error| error.to_string())?;
+    let bytes = crate::small_file::read(path).map_err(|error| error.to_string())?;
     // Concatenated files can have a byte order mark before each section, and lack a line break
     // after it. The parser would skip such a section.
     let text = String::from_utf8_lossy(&bytes).replace('\u{feff}', "");

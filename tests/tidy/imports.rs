@@ -6,7 +6,18 @@ use crate::{Finding, source::Source};
 
 /// The modules by row. A module may import those in earlier rows.
 const ROWS: [&[&str]; 16] = [
-    &["config", "path", "id", "time", "proto", "record", "release", "mutant", "random"],
+    &[
+        "config",
+        "path",
+        "id",
+        "time",
+        "proto",
+        "record",
+        "release",
+        "mutant",
+        "random",
+        "small_file",
+    ],
     &["op"],
     &["command", "wire"],
     &["namespace", "consensus", "recipes"],

@@ -5,7 +5,11 @@
 //! the snapshot. Raft learns of the snapshot only after the receiver has verified and durably
 //! staged all of it (docs/design/snapshots.md, "Transfer").
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    io::{self, Read},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 
@@ -95,6 +99,30 @@ impl Image {
         let lineage = Lineage::from_bytes(lineage.try_into().ok()?);
         let content = Content::Received { zxid, lineage, chunks: chunks.into() };
         Some(Self { index: u64::from_le_bytes(*index), content })
+    }
+
+    /// Reads saved [`chunks`](Self::chunks), for [`Config::restoring`](crate::Config::restoring).
+    ///
+    /// The input is validated while it is read, so a wrong file of any size is refused early.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `reader` does, and with `InvalidData` if the input is not a complete backup.
+    pub fn read_chunks(mut reader: impl Read) -> io::Result<Vec<Bytes>> {
+        let invalid = |error| {
+            io::Error::new(io::ErrorKind::InvalidData, format!("not a valid backup: {error}"))
+        };
+        let mut decoder = Decoder::of_backup();
+        let mut chunks = Vec::new();
+        loop {
+            let mut chunk = Vec::with_capacity(IMAGE_CHUNK_BYTES);
+            if reader.by_ref().take(IMAGE_CHUNK_BYTES as u64).read_to_end(&mut chunk)? == 0 {
+                return decoder.finish().map(|_| chunks).map_err(invalid);
+            }
+            let chunk = Bytes::from(chunk);
+            decoder.feed(chunk.clone()).map_err(invalid)?;
+            chunks.push(chunk);
+        }
     }
 
     /// Returns the index of the last log entry that the image covers.
