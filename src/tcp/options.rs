@@ -1,6 +1,11 @@
 //! The options and errors of the TCP transport. Every limit is finite and has a default.
 
-use std::{io, net::SocketAddr, path::PathBuf, time::Duration};
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    path::PathBuf,
+    time::Duration,
+};
 
 use slog::Logger;
 use thiserror::Error;
@@ -24,11 +29,16 @@ pub struct TcpOptions {
     pub peers_max: usize,
     /// The maximum number of incoming connections from members. Default: 128.
     pub connections_max: usize,
-    /// Connections from remote clients ([`Client::connect`]); 0 refuses all of them. At most three
-    /// quarters of the process's limit of open files are used for them. Default: 16,384.
+    /// Connections from remote clients ([`Client::connect`]); 0 refuses all of them. They are also
+    /// refused while three quarters of the process's limit of open files are in use. Default:
+    /// 16,384.
     ///
     /// [`Client::connect`]: crate::client::Client::connect
     pub clients_max: usize,
+    /// The local IP addresses at which remote clients may connect without a secret or certificate,
+    /// if the port accepts such clients at all. Members are not affected. With
+    /// [`streams`](Self::streams), no connection has such an address. Default: `None`, for all.
+    pub unproven_client_addresses: Option<Vec<IpAddr>>,
     /// The identities of remote clients that bypass ACLs and may change the membership. Default:
     /// none.
     #[doc(alias = "admin")]
@@ -90,6 +100,7 @@ impl Default for TcpOptions {
             peers_max: crate::config::MEMBERS_MAX,
             connections_max: 128,
             clients_max: 16_384,
+            unproven_client_addresses: None,
             superusers: Vec::new(),
             handshakes_max: 4_096,
             connect_timeout: Duration::from_secs(2),

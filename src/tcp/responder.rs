@@ -6,6 +6,7 @@ use super::{
     dialing::fill,
     hello::{HELLO_BYTES, Hello, TcpRefusal, Welcome},
     network::LocalContext,
+    options::TcpOptions,
     secret::{CHALLENGE_BYTES, PROOF_BYTES, Transcript, challenge},
 };
 use crate::net::Stream;
@@ -75,6 +76,7 @@ impl Responder {
         let options = &local.options;
         let welcome = Welcome { from: local.id, verdict: Ok(()) }.encode();
         if options.secret.is_none() || (!hello.proves && options.accept_unproven) {
+            check_unproven_client(hello, stream, options)?;
             return Ok(Some(welcome.to_vec()));
         }
         if !hello.proves {
@@ -107,6 +109,26 @@ impl Responder {
         }
         Err(Rejection::of(hello, refusal))
     }
+}
+
+/// Refuses a client that has no credentials and has connected to an address that requires them.
+fn check_unproven_client(
+    hello: &Hello,
+    stream: &Stream,
+    options: &TcpOptions,
+) -> Result<(), Rejection> {
+    let Some(allowed) = &options.unproven_client_addresses else { return Ok(()) };
+    #[cfg(feature = "tls-no-provider")]
+    if stream.certificate().is_some() {
+        return Ok(());
+    }
+    // A dual-stack socket reports an IPv4 address in its IPv6 form.
+    let local = stream.local_ip().map(|ip| ip.to_canonical());
+    if hello.serves || allowed.iter().any(|ip| Some(ip.to_canonical()) == local) {
+        return Ok(());
+    }
+    let claimed = format!("a client without credentials, which may connect only to {allowed:?}");
+    Err(Rejection { refusal: TcpRefusal::Unproven, claimed })
 }
 
 impl Rejection {
