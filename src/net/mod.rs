@@ -9,6 +9,8 @@
 )]
 
 mod blocking_task;
+#[cfg(any(feature = "tcp", feature = "zookeeper"))]
+mod descriptors;
 mod event_loop;
 #[cfg(test)]
 pub(crate) mod log_capture;
@@ -17,6 +19,8 @@ mod stream;
 
 #[cfg(feature = "tcp")]
 pub(crate) use blocking_task::BlockingTask;
+#[cfg(any(feature = "tcp", feature = "zookeeper"))]
+pub(crate) use descriptors::DescriptorBudget;
 pub(crate) use event_loop::{EventLoop, LoopHandle, NextTurn, Registration, Service, ServiceWaker};
 pub(crate) use log_limiter::LogRateLimiter;
 pub(crate) use stream::Stream;

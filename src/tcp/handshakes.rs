@@ -22,7 +22,7 @@ use super::{
     responder::{Rejection, Responder},
     status::InboundStatus,
 };
-use crate::net::{LogRateLimiter, Registration, Stream};
+use crate::net::{DescriptorBudget, LogRateLimiter, Registration, Stream};
 
 /// The incoming connections that have not completed their handshake.
 #[derive(Debug)]
@@ -31,8 +31,10 @@ pub(super) struct Handshakes {
     /// The time of the next `accept`. The event loop reports new connections, but not that file
     /// descriptors have become available again.
     accepts_at: Duration,
-    /// The process's limit of open files when a connection last arrived.
-    descriptors_max: usize,
+    /// The budget when a connection last arrived.
+    budget: DescriptorBudget,
+    /// The handshakes, other than those of members, whose descriptors are from the reserve.
+    reserved: BTreeSet<usize>,
     /// By socket number, which is also the order of age and of deadlines.
     pending: BTreeMap<usize, Pending>,
     /// The numbers of the pending handshakes in each [`Stage`].
@@ -84,7 +86,8 @@ pub(super) struct Authenticated {
 impl Handshakes {
     pub(super) fn new(listener: Listener, options: &TcpOptions) -> io::Result<Self> {
         let this = Self {
-            descriptors_max: listener.connections_max(),
+            budget: DescriptorBudget::current(),
+            reserved: BTreeSet::new(),
             listener,
             accepts_at: Duration::ZERO,
             pending: BTreeMap::new(),
@@ -199,19 +202,21 @@ impl Handshakes {
         &self.status
     }
 
-    /// Returns the limit of established clients. They must leave file descriptors for handshakes,
-    /// members and the store.
-    pub(super) fn clients_max(&self, options: &TcpOptions) -> usize {
-        options.clients_max.min(self.descriptors_max / 4 * 3)
+    pub(super) fn budget(&self) -> DescriptorBudget {
+        self.budget
     }
 
     /// Returns the limit of the handshakes that are not known to be from members.
     fn shared_max(&self, options: &TcpOptions) -> usize {
-        options.handshakes_max.min(self.descriptors_max.div_ceil(8))
+        let descriptors = self.listener.descriptors_per_connection();
+        options.handshakes_max.min(self.budget.handshakes_max().div_ceil(descriptors))
     }
 
+    /// Returns whether a new connection must wait or replace another. In the reserve, connections
+    /// are identified one at a time, so that members can still connect.
     fn is_full(&self, options: &TcpOptions) -> bool {
-        self.pending.len() - self.stage(Stage::Member).len() >= self.shared_max(options)
+        !self.reserved.is_empty()
+            || self.pending.len() - self.stage(Stage::Member).len() >= self.shared_max(options)
     }
 
     fn stage(&self, stage: Stage) -> &BTreeSet<usize> {
@@ -236,7 +241,7 @@ impl Handshakes {
 
     fn connection_arrived(&mut self) {
         self.accepts_at = Duration::ZERO;
-        self.descriptors_max = self.listener.connections_max();
+        self.budget = DescriptorBudget::current();
     }
 
     fn accept(&mut self, local: &LocalContext, now: Duration) {
@@ -345,12 +350,16 @@ impl Handshakes {
 
     fn insert(&mut self, number: usize, pending: Pending) {
         self.stages[pending.stage() as usize].insert(number);
+        if pending.stage() != Stage::Member && self.budget.is_reserved(&pending.stream) {
+            self.reserved.insert(number);
+        }
         self.pending.insert(number, pending);
     }
 
     fn remove(&mut self, number: usize) -> Option<Pending> {
         let pending = self.pending.remove(&number)?;
         self.stages[pending.stage() as usize].remove(&number);
+        self.reserved.remove(&number);
         Some(pending)
     }
 }

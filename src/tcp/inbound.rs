@@ -213,7 +213,8 @@ impl Inbound {
                 || self.members.len() < options.connections_max
                 || self.members.contains_key(&from)
         } else {
-            clients + self.clients.len() < self.handshakes.clients_max(options)
+            clients + self.clients.len() < options.clients_max
+                && self.handshakes.budget().admits_remote_client(&stream)
         };
         if !has_room {
             let rejection = Rejection::of(&hello, TcpRefusal::Full);

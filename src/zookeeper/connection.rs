@@ -70,6 +70,8 @@ pub struct Connection {
     parted: bool,
     /// The client has closed its side. Packets already received are still submitted.
     hung_up: bool,
+    /// Whether a request for a session closes the connection.
+    denies_session: bool,
     /// Whether the owner handles `reconfig` requests, and the request that it has yet to take.
     reconfigures: bool,
     reconfig: Option<Reconfig>,
@@ -129,6 +131,7 @@ impl Connection {
             traffic: Traffic::default(),
             parted: false,
             hung_up: false,
+            denies_session: false,
             reconfigures: false,
             reconfig: None,
         }
@@ -232,6 +235,11 @@ impl Connection {
     /// Discards unprocessed input. Requests already submitted are still answered.
     pub(super) fn stop_listening(&mut self) {
         (self.input, self.whole) = (BytesMut::new(), 0);
+    }
+
+    /// Restricts a new connection to four-letter words.
+    pub(super) fn deny_session(&mut self) {
+        self.denies_session = true;
     }
 
     /// Closes the connection immediately. The session survives until it times out.
@@ -384,6 +392,7 @@ impl Connection {
             };
             self.traffic.received += 1;
             match self.phase {
+                Phase::Handshake if self.denies_session => return self.abort(),
                 Phase::Handshake => self.connect(&packet),
                 _ => self.request(packet),
             }

@@ -3,6 +3,7 @@
 //! It performs socket I/O and runs a [`Connection`] for each socket. Requests go to the member in
 //! one batch per turn, and responses and events also come back in batches.
 
+mod overflow;
 mod serve;
 mod sockets;
 mod words;
@@ -24,14 +25,14 @@ use foldhash::fast::FixedState;
 use mio::{Interest, event::Event as Readiness, net::TcpStream};
 use parking_lot::Mutex;
 
-use self::sockets::Port;
+use self::{overflow::Overflow, sockets::Port};
 #[cfg(feature = "tls-no-provider")]
 use crate::tls::Renewal;
 use crate::{
     client::{Client, Gateway, GatewayAnswer, GatewayEvent, GatewayRequest},
     driver::SystemClock,
     id::{NodeId, Secret},
-    net::{EventLoop, NextTurn, Registration, Service, ServiceWaker, Stream},
+    net::{DescriptorBudget, EventLoop, NextTurn, Registration, Service, ServiceWaker, Stream},
     node::ReadOutcome,
     zookeeper::{
         client_socket::ClientSocket,
@@ -216,6 +217,7 @@ struct Server {
     client_sockets: HashMap<u64, ClientSocket, FixedState>,
     /// The number of open connections from each IP address.
     connections_by_address: HashMap<IpAddr, usize, FixedState>,
+    overflow: Overflow,
     next: u64,
     watches: Watches,
     status_queries: StatusQueries,
@@ -276,6 +278,7 @@ impl Server {
             shared,
             client_sockets: HashMap::default(),
             connections_by_address: HashMap::default(),
+            overflow: Overflow::default(),
             next: FIRST_CONNECTION,
             watches: Watches::default(),
             status_queries: StatusQueries::new(client, waker.clone()),
@@ -327,6 +330,12 @@ impl Server {
     ) {
         // As in ZooKeeper, an IPv4 client of a dual-stack socket keeps its IPv4 address.
         let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
+        let mut stream = Stream::new(socket);
+        let budget = DescriptorBudget::current();
+        let is_overflow = !budget.admits_zookeeper_client(&stream);
+        if is_overflow {
+            self.make_room_in_overflow(budget.probes_max(), now);
+        }
         let address_count = self.connections_by_address.get(&peer.ip()).copied().unwrap_or(0);
         let full = self.client_sockets.len() >= self.options.connections_max
             || address_count >= self.options.connections_of_address_max;
@@ -335,7 +344,7 @@ impl Server {
             self.rejected += 1;
             return;
         };
-        let (id, mut stream) = (self.next, Stream::new(socket));
+        let id = self.next;
         let Ok(number) = usize::try_from(id) else {
             return;
         };
@@ -354,7 +363,11 @@ impl Server {
         self.connections_by_address.insert(peer.ip(), address_count + 1);
         let (secret, who) = (Secret::from_bytes(secret), (id, peer.ip()));
         let connection = Connection::new(Arc::clone(&self.shared), who, secret, now);
-        let connection = connection.takes_reconfig();
+        let mut connection = connection.takes_reconfig();
+        if is_overflow {
+            connection.deny_session();
+            self.overflow.insert(id);
+        }
         let client_socket = ClientSocket {
             stream,
             connection,

@@ -56,6 +56,9 @@ pub struct ListenerOptions {
     /// The options for each connection.
     pub connection: ConnectionOptions,
     /// The maximum number of open connections. Further ones are closed. Default: 10,000.
+    ///
+    /// While about three quarters of the process's limit of open files are in use, new connections
+    /// can only send a four-letter word.
     pub connections_max: usize,
     /// The maximum number of open connections from one IP address. Further ones are closed.
     /// ZooKeeper calls this `maxClientCnxns` and defaults to 60. Default: 10,000.

@@ -29,7 +29,7 @@ impl Server {
         self.gateway.send(mem::take(&mut self.asks));
     }
 
-    fn read(&mut self, id: u64, now: Duration) {
+    pub(super) fn read(&mut self, id: u64, now: Duration) {
         let Some(client_socket) = self.client_sockets.get_mut(&id) else {
             return;
         };
@@ -143,6 +143,7 @@ impl Server {
         client_socket.connection.abort();
         client_socket.connection.take_asks(|ask| self.asks.push((id, ask)));
         self.watches.leave(id);
+        self.rejected += u64::from(self.overflow.remove(id));
         if let Entry::Occupied(mut address_count) =
             self.connections_by_address.entry(client_socket.peer.ip())
         {

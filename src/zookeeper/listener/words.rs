@@ -89,6 +89,7 @@ impl Server {
     }
 
     pub(super) fn take_word(&mut self, id: u64, letters: [u8; 4]) {
+        self.overflow.word_received(id);
         let known = std::str::from_utf8(&letters).ok().and_then(Word::from_letters);
         let Some(word) = known else {
             if let Some(client_socket) = self.client_sockets.get_mut(&id) {

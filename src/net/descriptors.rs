@@ -1,0 +1,94 @@
+//! The budget of file descriptors, which all listeners of the process share.
+//!
+//! The system always assigns the lowest free number, so the number of a new socket shows how many
+//! descriptors are in use, including those of the application. Each kind of connection may keep
+//! only the numbers below its ceiling, and listeners need no shared state:
+//!
+//! ```text
+//! 0                                                  3/4          7/8        limit
+//! | ZooKeeper clients                         |       |            |           |
+//! | remote clients                                    |            |           |
+//! | handshakes on a member port                                    |           |
+//! | the store, members, probes and the application                             |
+//! ```
+
+use rustix::process::{Resource, getrlimit};
+
+use super::Stream;
+
+/// The ceilings for one value of the process's limit of open files.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DescriptorBudget {
+    limit: usize,
+}
+
+impl DescriptorBudget {
+    /// Reads the current limit, which the process may change at any time.
+    pub(crate) fn current() -> Self {
+        let limit = getrlimit(Resource::Nofile).current;
+        Self { limit: limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX) }
+    }
+
+    /// Returns whether `stream` may stay open for a ZooKeeper client's session.
+    pub(crate) fn admits_zookeeper_client(self, stream: &Stream) -> bool {
+        stream.descriptor() < self.zookeeper_ceiling()
+    }
+
+    /// Returns whether `stream` may stay open for a remote client.
+    pub(crate) fn admits_remote_client(self, stream: &Stream) -> bool {
+        stream.descriptor() < self.client_ceiling()
+    }
+
+    /// Returns whether `stream` takes a descriptor from the reserve for the store and the members.
+    pub(crate) fn is_reserved(self, stream: &Stream) -> bool {
+        stream.descriptor() >= self.limit - self.reserve()
+    }
+
+    /// Returns the number of concurrent handshakes that one member port may have.
+    pub(crate) fn handshakes_max(self) -> usize {
+        self.limit.div_ceil(8)
+    }
+
+    /// Returns the number of connections that a ZooKeeper listener may keep above its ceiling, so
+    /// that it still answers four-letter words.
+    pub(crate) fn probes_max(self) -> usize {
+        (self.limit / 128).clamp(PROBES_MIN, PROBES_MAX)
+    }
+
+    fn reserve(self) -> usize {
+        (self.limit / 8).max(RESERVE_MIN.min(self.limit / 4))
+    }
+
+    fn client_ceiling(self) -> usize {
+        self.limit - 2 * self.reserve()
+    }
+
+    /// Leaves room for the probes, and for as many remote clients, such as an operator's commands.
+    fn zookeeper_ceiling(self) -> usize {
+        self.client_ceiling().saturating_sub(2 * self.probes_max())
+    }
+}
+
+/// Enough for a store and the connections of a few members.
+const RESERVE_MIN: usize = 64;
+const PROBES_MIN: usize = 4;
+const PROBES_MAX: usize = 32;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_ceilings_leave_a_reserve_at_any_limit() {
+        let ceilings = |limit| {
+            let budget = DescriptorBudget { limit };
+            (budget.zookeeper_ceiling(), budget.client_ceiling(), budget.reserve())
+        };
+        assert_eq!(ceilings(0), (0, 0, 0));
+        assert_eq!(ceilings(64), (24, 32, 16));
+        assert_eq!(ceilings(256), (120, 128, 64));
+        assert_eq!(ceilings(1_024), (752, 768, 128));
+        assert_eq!(ceilings(65_536), (49_088, 49_152, 8_192));
+        assert!(ceilings(usize::MAX).0 > 1 << 31);
+    }
+}
