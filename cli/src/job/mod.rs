@@ -13,6 +13,7 @@ mod channel;
 mod descendants;
 mod exec;
 mod lease;
+mod relay;
 mod signals;
 mod supervisor;
 
@@ -21,7 +22,9 @@ use std::{
     ffi::OsString,
     io::{self, IsTerminal as _},
     os::{fd::OwnedFd, unix::process::CommandExt as _},
+    path::PathBuf,
     process::{Child, Command, ExitStatus},
+    sync::Once,
     thread,
     time::Duration,
 };
@@ -60,7 +63,11 @@ impl Job {
         lease: Lease,
         grace: Duration,
     ) -> io::Result<Self> {
+        static WARNED: Once = Once::new();
         let descendants = Descendants::track();
+        if descendants.is_none() && cfg!(target_os = "linux") {
+            WARNED.call_once(|| crate::print::note(NO_PROC));
+        }
         // Only the foreground process group can read from a terminal. Without `descendants`, a
         // separate group is the only way to reach the whole job, so only input takes precedence.
         let shares_group =
@@ -139,16 +146,33 @@ impl Drop for Job {
 
 /// Returns a command that runs a hidden subcommand of this program.
 fn internal_command(name: &str) -> io::Result<Command> {
-    // On Linux, this link leads to the running program even after its file was replaced or deleted.
-    let program = match cfg!(target_os = "linux") {
-        true => "/proc/self/exe".into(),
-        false => env::current_exe()?,
+    let mut command = match own_executable()? {
+        Some(program) => {
+            let mut command = Command::new(program);
+            // `pkill quorate` must not reach the supervisor, which would take the signal for one
+            // that the job has received too.
+            command.arg0("job-supervisor");
+            command
+        }
+        // The name under which this process was started leads to the same program.
+        None => Command::new(env::args_os().next().ok_or(io::ErrorKind::NotFound)?),
     };
-    let mut command = Command::new(program);
     // The file in QUORATE_CONFIG may have changed since the holder read it.
-    command.arg0("quorate").args(["--config", "/dev/null", name]);
+    command.args(["--config", "/dev/null", name]);
     Ok(command)
 }
 
+/// Returns the path of this program, or `None` if `/proc` is needed for that and is missing.
+fn own_executable() -> io::Result<Option<PathBuf>> {
+    if !cfg!(target_os = "linux") {
+        return env::current_exe().map(Some);
+    }
+    // This link leads to the running program even after its file was replaced or deleted.
+    let link = PathBuf::from("/proc/self/exe");
+    Ok(link.exists().then_some(link))
+}
+
+const NO_PROC: &str = "warning: /proc is missing or belongs to another PID namespace, so a process \
+    that leaves the command's process group can outlive the lock";
 /// The interval at which the holder and the supervisor check for events.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);

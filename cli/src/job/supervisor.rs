@@ -2,6 +2,7 @@
 //! the holder exits.
 
 use std::{
+    env,
     ffi::OsString,
     io,
     os::unix::process::{CommandExt as _, ExitStatusExt as _},
@@ -14,13 +15,15 @@ use clap::Args;
 use rustix::{
     io::Errno,
     process::{
-        Pid, Signal, WaitOptions, kill_process, kill_process_group, setpgid,
+        Pid, Signal, WaitOptions, getpgid, kill_process, kill_process_group, setpgid,
         test_kill_process_group, wait,
     },
 };
 
 use super::{
-    Channel, Descendants, Lease, Message, POLL_INTERVAL, Signals, internal_command, lease::now,
+    Channel, Descendants, Lease, Message, POLL_INTERVAL, Signals, internal_command,
+    lease::now,
+    relay::{BROADCAST_TIME, Decision, Relay},
     signals::is_stop_request,
 };
 use crate::ended::Failure;
@@ -44,8 +47,8 @@ impl Supervise {
     }
 
     fn supervise(&self) -> io::Result<()> {
-        // Survive signals that are sent to all processes of a service. The holder forwards them.
-        let _signals = Signals::install()?;
+        // Survive signals that are sent to all processes of a service. See `Relay`.
+        let mut signals = Signals::install()?;
         let mut channel = Channel::from_stdin()?;
         let stdin = channel.receive_stdin()?;
         let lease = match channel.receive()? {
@@ -53,12 +56,6 @@ impl Supervise {
             _ => return channel.send(Message::Expired),
         };
         let descendants = Descendants::track();
-        if descendants.is_none() && cfg!(target_os = "linux") {
-            crate::print::note(
-                "warning: /proc is missing or belongs to another PID namespace, so a process that \
-                 leaves the command's process group can outlive the lock",
-            );
-        }
         let mut command = internal_command("supervised")?;
         command.args(["--holder", &process::id().to_string(), "--"]).args(&self.command);
         if !self.share_group {
@@ -69,7 +66,13 @@ impl Supervise {
         drop(command);
         // Leave the holder's group, which is stopped as a whole by Ctrl-Z.
         setpgid(None, None)?;
+        // These may have been sent before the command existed.
+        signals.take();
         let mut supervisor = Supervisor {
+            signals,
+            relay: Relay::default(),
+            withheld: None,
+            is_under_systemd: env::var_os("INVOCATION_ID").is_some(),
             processes: Processes { pid, own_group: !self.share_group, descendants, status: None },
             lease,
             grace: Duration::from_millis(self.grace_ms),
@@ -86,6 +89,11 @@ impl Supervise {
 }
 
 struct Supervisor {
+    signals: Signals,
+    relay: Relay,
+    /// A request to stop that the job is assumed to have received directly, and its time.
+    withheld: Option<(Signal, Duration)>,
+    is_under_systemd: bool,
     processes: Processes,
     lease: Lease,
     grace: Duration,
@@ -107,6 +115,7 @@ impl Supervisor {
                 return if self.expired { Message::Expired } else { Message::Exited(status) };
             }
             let has_holder = self.receive(channel).is_ok();
+            self.relay_signals();
             if !has_holder || self.processes.status.is_some() {
                 self.grace_start.get_or_insert_with(now);
             }
@@ -119,8 +128,7 @@ impl Supervisor {
         while let Some(message) = channel.receive()? {
             match message {
                 Message::Lease(lease) => self.lease = lease,
-                Message::Signal(signal) if is_stop_request(signal) => self.stop(signal),
-                Message::Signal(signal) => self.processes.signal_command(signal),
+                Message::Signal(signal) => self.relay.holder_received(signal, now()),
                 Message::Interrupted => self.interrupted = true,
                 Message::Exited(_) | Message::Expired => {}
             }
@@ -128,27 +136,68 @@ impl Supervisor {
         Ok(())
     }
 
+    fn relay_signals(&mut self) {
+        let now = now();
+        for received in self.signals.take() {
+            self.relay.supervisor_received(received.signal, now);
+        }
+        while let Some(decision) = self.relay.decide(now) {
+            match decision {
+                Decision::Forward(signal) if is_stop_request(signal) => self.stop(signal),
+                Decision::Forward(signal) => self.processes.signal_command(signal),
+                Decision::Broadcast(signal) if is_stop_request(signal) => {
+                    self.record_stop(signal);
+                    self.processes.signal_all(&[Signal::CONT]);
+                    // A tool such as `killall` can reach both of our processes without the job.
+                    // systemd does not, and has its own timeout.
+                    if !self.is_under_systemd {
+                        self.withheld.get_or_insert((signal, now));
+                    }
+                }
+                Decision::Broadcast(_) => {}
+            }
+        }
+    }
+
     fn enforce_deadlines(&mut self) {
-        let is_past = |time| self.grace_start.is_some_and(|it| now().saturating_sub(it) >= time);
+        let has_passed = |start: Duration, time| now().saturating_sub(start) >= time;
+        let is_past = |time| self.grace_start.is_some_and(|start| has_passed(start, time));
         // SIGTERM could abort the cleanup that SIGINT has started. It is still needed, because a
-        // shell makes its background jobs ignore SIGINT.
-        let terminate_after = if self.interrupted { self.grace / 2 } else { Duration::ZERO };
+        // shell makes its background jobs ignore SIGINT. And the command may have exited because of
+        // a signal to all processes, which has yet to reach this one.
+        let terminate_after = if self.interrupted || self.relay.is_stop_pending() {
+            self.grace / 2
+        } else {
+            BROADCAST_TIME.min(self.grace / 2)
+        };
+        let is_running = self.processes.status.is_none();
         let is_expiring = self.lease.must_terminate();
-        self.expired |= is_expiring && self.processes.status.is_none();
+        self.expired |= is_expiring && is_running;
+        let overdue = self
+            .withheld
+            .filter(|&(_, since)| is_running && (is_expiring || has_passed(since, self.grace)));
         if self.lease.must_kill() || is_past(self.grace) {
             self.processes.signal_all(&[Signal::KILL]);
         } else if !self.terminated && (is_expiring || is_past(terminate_after)) {
             self.stop(Signal::TERM);
+        } else if let Some((signal, _)) = overdue {
+            self.stop(signal);
         }
     }
 
     fn stop(&mut self, signal: Signal) {
-        match signal {
-            Signal::TERM => self.terminated = true,
-            _ => self.interrupted = true,
-        }
+        self.record_stop(signal);
+        self.withheld = None;
         // A stopped process handles the signal only when it continues.
         self.processes.signal_all(&[signal, Signal::CONT]);
+    }
+
+    fn record_stop(&mut self, signal: Signal) {
+        if signal == Signal::TERM {
+            self.terminated = true;
+        } else {
+            self.interrupted = true;
+        }
     }
 }
 
@@ -192,11 +241,11 @@ impl Processes {
 
     /// Sends the signals to every process. One that has exited or is not ours is skipped.
     fn signal_all(&self, signals: &[Signal]) {
-        // A process that keeps forking is faster than the listing, but cannot escape its group.
-        if self.own_group && signals.contains(&Signal::KILL) {
-            let _ = kill_process_group(self.pid, Signal::KILL);
-        }
         let listed = self.descendants.as_ref().map(Descendants::list);
+        // A process that keeps forking is faster than the listing, but cannot escape its group.
+        if signals.contains(&Signal::KILL) {
+            kill_group_of_job(self.pid, listed.as_deref().unwrap_or_default());
+        }
         for &signal in signals {
             match &listed {
                 Some(pids) => pids.iter().for_each(|&pid| {
@@ -207,6 +256,30 @@ impl Processes {
                 }
                 None => self.signal_command(signal),
             }
+        }
+    }
+}
+
+/// Kills `group` if a process of `job` is in it. Otherwise its id may belong to an unrelated group.
+fn kill_group_of_job(group: Pid, job: &[Pid]) {
+    if job.iter().any(|&pid| getpgid(Some(pid)) == Ok(group)) {
+        let _ = kill_process_group(group, Signal::KILL);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_is_killed_only_while_the_job_has_a_process_in_it() {
+        for (is_in_job, cause) in [(true, Signal::KILL), (false, Signal::TERM)] {
+            let mut child =
+                process::Command::new("sleep").arg("60").process_group(0).spawn().unwrap();
+            let group = Pid::from_child(&child);
+            kill_group_of_job(group, &[if is_in_job { group } else { rustix::process::getpid() }]);
+            let _ = kill_process(group, Signal::TERM);
+            assert_eq!(child.wait().unwrap().signal(), Some(cause.as_raw()));
         }
     }
 }
