@@ -1,6 +1,9 @@
 //! Connection and authentication options, and parsers for argument values.
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    sync::Once,
+};
 
 use clap::{Args, builder::BoolishValueParser};
 use quorate::{
@@ -9,7 +12,7 @@ use quorate::{
     tcp::{ClusterSecret, Connect},
 };
 
-use crate::ended::Failure;
+use crate::{ended::Failure, input, print};
 
 #[derive(Args)]
 #[command(next_help_heading = "Global options")]
@@ -90,9 +93,7 @@ impl Cluster {
         }
         if let Some(user) = &self.user {
             let file = self.need("--user", "--password-file", self.password_file.as_deref())?;
-            let named = |error| Failure::usage(format!("{}: {error}", file.display()));
-            let password = std::fs::read_to_string(file).map_err(named)?;
-            connect = connect.user(user, password.trim_end_matches(['\r', '\n']));
+            connect = connect.user(user, &read_password(file)?);
         }
         #[cfg(feature = "tls")]
         if let Some(certificate) = &self.certificate {
@@ -122,6 +123,29 @@ impl Cluster {
     ) -> Result<&'a T, Failure> {
         value.ok_or_else(|| Failure::usage(format!("{option} requires {other}")))
     }
+}
+
+/// Reads a password without its line ending, and warns of invisible characters that it keeps.
+fn read_password(file: &Path) -> Result<String, Failure> {
+    static WARNED: Once = Once::new();
+    let bytes = input::read_small(file).map_err(|error| Failure::in_file(file, error))?;
+    let text =
+        String::from_utf8(bytes).map_err(|_| Failure::in_file(file, "must be UTF-8 text"))?;
+    let password = text.trim_end_matches(['\r', '\n']);
+    let oddity = if password.starts_with('\u{feff}') {
+        Some("starts with a byte order mark")
+    } else if password.ends_with(char::is_whitespace) {
+        Some("ends with a space or other whitespace")
+    } else {
+        password.starts_with(char::is_whitespace).then_some("starts with whitespace")
+    };
+    if let Some(oddity) = oddity {
+        let file = file.display();
+        WARNED.call_once(|| {
+            print::note(format_args!("warning: {file} {oddity}, which is part of the password"));
+        });
+    }
+    Ok(password.to_owned())
 }
 
 /// Parses a znode path.

@@ -20,6 +20,11 @@ impl Failure {
         Self { code: 2, why: why.to_string() }
     }
 
+    /// Creates the error for an invalid file of options or credentials. `why` may quote from it.
+    pub(crate) fn in_file(path: &Path, why: impl fmt::Display) -> Self {
+        Self::usage(crate::print::line(&format!("{}: {why}", path.display())))
+    }
+
     /// Creates the error for a failed operation on a file.
     pub(crate) fn io(path: &Path, error: io::Error) -> Self {
         Self::failed(format!("{}: {error}", path.display()))

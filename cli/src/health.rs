@@ -39,7 +39,7 @@ impl Health {
                 "troubles": troubles,
             });
             // A closed pipe must not turn a failure into a success.
-            print::say_if_open(&line.to_string());
+            print::say_if_open(&print::json(&line));
         } else {
             let verdict = leader.map(|leader| format!("healthy: member {leader} is the leader"));
             print::say_if_open(verdict.as_deref().unwrap_or("unhealthy"));

@@ -46,7 +46,7 @@ impl Inspect {
         let facts = facts(owner, &restored, &log.status());
         if cluster.json {
             let facts = facts.into_iter().map(|(name, value)| (name.to_owned(), value.into()));
-            print::say(&serde_json::Value::Object(facts.collect()).to_string())?;
+            print::say(&print::json(&serde_json::Value::Object(facts.collect())))?;
         } else {
             for (name, value) in facts {
                 print::say(&format!("{name:<16}{value}"))?;
@@ -58,7 +58,7 @@ impl Inspect {
         for entry in &restored.entries {
             let (index, term, bytes) = (entry.index, entry.term, entry.data.len());
             print::say(&match cluster.json {
-                true => json!({ "index": index, "term": term, "bytes": bytes }).to_string(),
+                true => print::json(&json!({ "index": index, "term": term, "bytes": bytes })),
                 false => format!("{index:>12} term {term:>4} {bytes:>9} bytes {:?}", entry.kind),
             })?;
         }

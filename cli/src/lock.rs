@@ -25,6 +25,7 @@ use quorate::{
 
 use crate::{
     cluster::{Cluster, path, time},
+    console,
     ended::Failure,
     job::{Exit, Job, Lease, POLL_INTERVAL, Signals},
     print,
@@ -77,6 +78,7 @@ struct Run {
 impl Lock {
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<ExitCode, Failure> {
         let client = cluster.client()?;
+        console::detach().map_err(Failure::failed)?;
         let mut signals = Signals::install().map_err(Failure::failed)?;
         let mut waiter = Waiter::new(&self.path, self.wait, &mut signals);
         waiter.check_quorum(&client)?;
@@ -134,6 +136,7 @@ impl Lead {
     /// Runs the command whenever this process is the leader, until a signal stops it.
     pub(crate) fn run(&self, cluster: &Cluster) -> Result<(), Failure> {
         let client = cluster.client()?;
+        console::detach().map_err(Failure::failed)?;
         let mut signals = Signals::install().map_err(Failure::failed)?;
         let mut last_reason = String::new();
         while !signals.is_stopping() {
@@ -195,8 +198,10 @@ impl Run {
             }
             _ => Some(Err(Failure::not_held(LOST_EARLY))),
         })?;
-        let job = Job::start(&self.command, token.as_u64(), lease(), self.grace)
-            .map_err(|error| Failure::not_run(125, format!("cannot start the command: {error}")))?;
+        let job =
+            Job::start(&self.command, token.as_u64(), lease(), self.grace).map_err(|error| {
+                Failure::not_run(125, format!("cannot start the supervisor: {error}"))
+            })?;
         job.wait(lease, waiter.signals)
             .map_err(|error| Failure::not_run(125, format!("the command was killed: {error}")))
     }

@@ -4,9 +4,11 @@ mod backup;
 mod cluster;
 mod commands;
 mod completions;
+mod console;
 mod ended;
 mod health;
 mod import;
+mod input;
 mod inspect;
 mod job;
 mod lock;
@@ -49,10 +51,11 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    let _flush = console::FlushGuard;
     match run() {
         Ok(code) => code,
         Err(ended) => {
-            eprintln!("error: {ended}");
+            print::note(format_args!("error: {ended}"));
             ended.code()
         }
     }
@@ -85,13 +88,13 @@ fn parse() -> Result<Arguments, Failure> {
     for (name, value) in properties::read(file)? {
         let known = command.get_arguments().any(|it| it.get_long() == Some(&name));
         if !known || name == "config" {
-            return Err(Failure::usage(format!("{}: unknown option `{name}`", file.display())));
+            return Err(Failure::in_file(file, format!("unknown option `{name}`")));
         }
         let id = name.replace('-', "_");
         command = command.mut_arg(id, |argument| argument.default_value(value));
     }
-    Arguments::from_arg_matches(&command.get_matches())
-        .map_err(|error| Failure::usage(error.to_string()))
+    let matches = command.try_get_matches().unwrap_or_else(|error| exit_with(&error, 2));
+    Arguments::from_arg_matches(&matches).map_err(|error| Failure::usage(error.to_string()))
 }
 
 /// Parses flags and the environment, or exits. An invalid option of `serve` has the exit code 1, as
@@ -99,10 +102,17 @@ fn parse() -> Result<Arguments, Failure> {
 fn parse_words(words: &[OsString]) -> Arguments {
     Arguments::try_parse_from(words).unwrap_or_else(|error| {
         let lenient = Arguments::command().ignore_errors(true).try_get_matches_from(words);
-        if error.use_stderr() && lenient.is_ok_and(|it| it.subcommand_name() == Some("serve")) {
-            let _ = error.print();
-            std::process::exit(1);
-        }
-        error.exit()
+        let is_serve = lenient.is_ok_and(|matches| matches.subcommand_name() == Some("serve"));
+        exit_with(&error, if is_serve { 1 } else { 2 })
     })
+}
+
+/// Prints the help and exits with 0, or prints an error and exits with `code`.
+fn exit_with(error: &clap::Error, code: i32) -> ! {
+    if !error.use_stderr() {
+        error.exit();
+    }
+    // The error quotes the invalid value, which clap does not escape.
+    print::note(error.render().to_string().trim_end());
+    std::process::exit(code)
 }

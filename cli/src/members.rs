@@ -109,7 +109,7 @@ fn list(status: &Status, json: bool) -> Result<(), Failure> {
         if json {
             let line =
                 json!({ "id": id.as_u64(), "role": role, "address": address, "state": state });
-            print::say(&line.to_string())?;
+            print::say(&print::json(&line))?;
         }
         rows.push(vec![id.to_string(), role.into(), state.into(), print::line(address)]);
     }

@@ -1,34 +1,13 @@
 //! Output formatting: plain text for terminals, JSON for scripts, and raw bytes for pipes.
 
-use std::{
-    fmt,
-    io::{self, IsTerminal as _, Write as _},
-};
+use std::io::{self, IsTerminal as _, Write as _};
 
 use base64::prelude::*;
 use quorate::{Lifetime, Stat};
 use serde_json::{Value, json};
 
-use crate::ended::Failure;
-
-/// Escapes control and bidirectional characters, so that untrusted text is safe on a terminal.
-pub(crate) fn plain(text: &str) -> String {
-    let is_unsafe = |it: char| {
-        it.is_control() && !matches!(it, '\n' | '\t')
-            || matches!(it, '\u{200e}'..='\u{200f}' | '\u{202a}'..='\u{202e}')
-            || matches!(it, '\u{2066}'..='\u{2069}')
-    };
-    let mut shown = String::with_capacity(text.len());
-    for it in text.chars() {
-        if is_unsafe(it) { shown.extend(it.escape_default()) } else { shown.push(it) }
-    }
-    shown
-}
-
-/// Escapes like [`plain`], and also escapes newlines and tabs.
-pub(crate) fn line(text: &str) -> String {
-    plain(text).replace('\n', "\\n").replace('\t', "\\t")
-}
+pub(crate) use crate::console::{line, note, plain};
+use crate::{console::is_unsafe, ended::Failure};
 
 /// Prints a value: unchanged to a pipe or file, and as escaped text to a terminal.
 pub(crate) fn data(data: &[u8]) -> Result<(), Failure> {
@@ -44,17 +23,26 @@ pub(crate) fn data(data: &[u8]) -> Result<(), Failure> {
 /// Prints and flushes one line, since the reader may be waiting for only this line.
 pub(crate) fn say(line: &str) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
-    check_write(writeln!(out, "{line}").and_then(|()| out.flush()))
+    check_write(writeln!(out, "{}", plain(line)).and_then(|()| out.flush()))
 }
 
 /// Prints one line, for a command whose exit code matters more than its output.
 pub(crate) fn say_if_open(line: &str) {
-    let _ = writeln!(io::stdout(), "{line}");
+    let _ = writeln!(io::stdout(), "{}", plain(line));
 }
 
-/// Prints a message to standard error. Unlike `eprintln!`, it does not panic if that is closed.
-pub(crate) fn note(message: impl fmt::Display) {
-    let _ = io::stderr().write_all(plain(&format!("{message}\n")).as_bytes());
+/// Encodes one line of JSON. Unlike `Value::to_string`, the result is safe on a terminal.
+pub(crate) fn json(value: &Value) -> String {
+    let mut text = String::new();
+    for character in value.to_string().chars() {
+        // Such a character occurs only inside a string, and needs no surrogate pair.
+        if is_unsafe(character) {
+            text += &format!("\\u{:04x}", u32::from(character));
+        } else {
+            text.push(character);
+        }
+    }
+    text
 }
 
 fn check_write(result: io::Result<()>) -> Result<(), Failure> {
@@ -118,11 +106,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_cannot_steer_a_terminal() {
-        assert_eq!(plain("red\u{1b}[31m \u{202e}x"), "red\\u{1b}[31m \\u{202e}x");
-        let harmless = "Gr\u{fc}\u{df}e\n\tan \u{4e16}\u{754c}";
-        assert_eq!(plain(harmless), harmless);
-        assert_eq!(line("a\nb"), "a\\nb");
+    fn json_is_safe_on_a_terminal_and_keeps_its_value() {
+        let value = json!({ "a\u{202e}": "\u{1b}\u{7f}\u{9b}\\\u{2066}\u{e9}" });
+        let text = json(&value);
+        assert_eq!(text, plain(&text));
+        assert_eq!(serde_json::from_str::<Value>(&text).unwrap(), value);
     }
 
     #[test]

@@ -5,13 +5,12 @@ use std::{borrow::Cow, path::Path};
 use encoding_rs::{UTF_8, WINDOWS_1252};
 use java_properties::{LineContent, PropertiesIter};
 
-use crate::ended::Failure;
+use crate::{ended::Failure, input};
 
 /// Reads the names and values of a file, in order.
 pub(crate) fn read(file: &Path) -> Result<Vec<(String, String)>, Failure> {
-    let named = |why: &dyn std::fmt::Display| Failure::usage(format!("{}: {why}", file.display()));
-    let bytes = std::fs::read(file).map_err(|error| named(&error))?;
-    parse(&decode(&bytes)).map_err(|why| named(&why))
+    let bytes = input::read_small(file).map_err(|error| Failure::in_file(file, error))?;
+    parse(&decode(&bytes)).map_err(|why| Failure::in_file(file, why))
 }
 
 /// Decodes text with a byte order mark, UTF-8, or else Latin-1, which is Java's default.
@@ -26,10 +25,9 @@ pub(crate) fn decode(bytes: &[u8]) -> Cow<'_, str> {
 pub(crate) fn parse(text: &str) -> Result<Vec<(String, String)>, String> {
     // The parser drops a last line that ends in a backslash, unless another one follows.
     let text = text.replace("\r\n", "\n").replace('\r', "\n") + "\n\n";
-    let is_comment = |number: usize| {
-        let line = text.split('\n').nth(number.saturating_sub(1));
-        line.is_some_and(|it| it.trim_start().starts_with(['#', '!']))
-    };
+    let comments: Vec<bool> =
+        text.split('\n').map(|line| line.trim_start().starts_with(['#', '!'])).collect();
+    let is_comment = |number: usize| comments.get(number.saturating_sub(1)) == Some(&true);
     let mut found = Vec::new();
     for line in PropertiesIter::new_with_encoding(text.as_bytes(), UTF_8) {
         match line.map(|it| it.consume_content()) {

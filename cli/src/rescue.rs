@@ -11,7 +11,7 @@ use std::{
 
 use clap::Args;
 
-use crate::{cluster::directory, ended::Failure};
+use crate::{cluster::directory, ended::Failure, input, print};
 
 #[derive(Args)]
 pub(crate) struct Rescue {
@@ -69,18 +69,19 @@ fn follow(result: &Path, request: &str) -> Result<(), Failure> {
     let mut shown = String::new();
     let mut deadline = Instant::now() + TIMEOUT;
     while Instant::now() < deadline {
-        let text = fs::read_to_string(result).unwrap_or_default();
+        let bytes = input::read_small(result).unwrap_or_default();
+        let text = String::from_utf8_lossy(&bytes).into_owned();
         match text.lines().collect::<Vec<_>>()[..] {
             [_, lost, ..] if lost != request => {}
             ["done", _, detail, ..] => {
-                eprintln!("{detail}");
+                print::note(detail);
                 return Ok(());
             }
             ["refused", _, detail, ..] => {
                 return Err(Failure::failed(format!("rescue refused: {detail}")));
             }
             [_, _, detail, ..] if detail != shown => {
-                eprintln!("{detail}");
+                print::note(detail);
                 detail.clone_into(&mut shown);
             }
             _ => {}
@@ -93,7 +94,7 @@ fn follow(result: &Path, request: &str) -> Result<(), Failure> {
     }
     if last.is_empty() {
         // Release 0.2 takes the request, but writes no result.
-        eprintln!("the instance took the request; see its log and its readiness for the outcome");
+        print::note("the instance took the request; see its log and its readiness for the outcome");
         return Ok(());
     }
     Err(Failure::failed(format!(

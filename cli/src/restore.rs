@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File},
-    io::{self, IsTerminal as _, Read as _},
+    io::{self, IsTerminal as _},
     path::{Path, PathBuf},
 };
 
@@ -10,7 +10,7 @@ use clap::{Args, ValueHint};
 use quorate::{
     Bytes, ClusterId, Config, NodeId,
     driver::{Driver, Host, Inbox, MemoryNetwork},
-    node::Consistency,
+    node::{Consistency, Image},
     wal::{Fs as _, OsFs},
 };
 use rustix::{
@@ -50,12 +50,12 @@ impl Restore {
         self.check_directory()?;
         let id = self.member_id()?;
         let backup = progress::report(|| "reading the backup".to_owned(), || self.read())
-            .map_err(|error| Failure::io(&self.backup, error))?;
+            .map_err(|error| self.failure(&error))?;
         let named = |error| Failure::io(&self.data, error);
         let staging = Staging::create(&self.data).map_err(named)?;
         // Another restore may have finished since the first check.
         self.check_directory()?;
-        let bytes = backup.len();
+        let bytes: usize = backup.iter().map(Bytes::len).sum();
         let describe = || format!("restoring {bytes} bytes");
         progress::report(describe, || self.bootstrap(id, backup, &staging.path))?;
         staging.commit().map_err(named)?;
@@ -112,32 +112,31 @@ impl Restore {
         Ok(self.id.unwrap_or(myid))
     }
 
-    fn read(&self) -> io::Result<Bytes> {
+    fn read(&self) -> io::Result<Vec<Bytes>> {
         if self.backup != Path::new("-") {
-            return fs::read(&self.backup).map(Bytes::from);
+            return Image::read_chunks(File::open(&self.backup)?);
         }
         if io::stdin().is_terminal() {
             return Err(io::Error::other(
                 "standard input is a terminal: redirect it from a backup",
             ));
         }
-        let mut bytes = Vec::new();
-        io::stdin().read_to_end(&mut bytes)?;
-        Ok(bytes.into())
+        Image::read_chunks(io::stdin().lock())
+    }
+
+    fn failure(&self, error: &dyn std::fmt::Display) -> Failure {
+        Failure::failed(format!("cannot restore {}: {error}", self.backup.display()))
     }
 
     /// Runs a single-member cluster in `dir` until the backup is committed.
-    fn bootstrap(&self, id: NodeId, backup: Bytes, dir: &Path) -> Result<(), Failure> {
-        let failed = |error: &dyn std::fmt::Display| {
-            Failure::failed(format!("cannot restore {}: {error}", self.backup.display()))
-        };
+    fn bootstrap(&self, id: NodeId, backup: Vec<Bytes>, dir: &Path) -> Result<(), Failure> {
         let cluster = ClusterId::named(&self.name);
-        let config = Config::restoring(cluster, id, [id], [backup]).found_at_once(true).build();
-        let config = config.map_err(|error| failed(&error))?;
+        let config = Config::restoring(cluster, id, [id], backup).found_at_once(true).build();
+        let config = config.map_err(|error| self.failure(&error))?;
         let inbox = Inbox::new();
         let network = MemoryNetwork::new().connect(id, inbox.clone());
-        let host = Host::open(config, dir, network, inbox).map_err(|error| failed(&error))?;
-        let driver = Driver::spawn(host).map_err(|error| failed(&error))?;
+        let host = Host::open(config, dir, network, inbox).map_err(|error| self.failure(&error))?;
+        let driver = Driver::spawn(host).map_err(|error| self.failure(&error))?;
         let root = quorate::Path::root();
         let read = || driver.client().exists(&root, Consistency::Linearizable).wait();
         let mut result = read();
@@ -148,9 +147,9 @@ impl Restore {
             }
         }
         match driver.stop() {
-            Some(why) => Err(failed(&why)),
+            Some(why) => Err(self.failure(&why)),
             None if crate::status::is_answered(&result) => Ok(()),
-            None => result.map(drop).map_err(|error| failed(&error)),
+            None => result.map(drop).map_err(|error| self.failure(&error)),
         }
     }
 }

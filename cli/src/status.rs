@@ -53,7 +53,7 @@ impl Status {
                 "free_bytes": status.disk.free_bytes,
                 "troubles": troubles,
             });
-            return print::say(&line.to_string());
+            return print::say(&print::json(&line));
         }
         let leader = match status.leader {
             Some(leader) => format!("member {leader}, in term {}", status.term),

@@ -1,7 +1,8 @@
 //! The `get`, `set`, `ls` and `rm` commands.
 
 use std::{
-    io::{self, IsTerminal as _, Read as _},
+    fs::File,
+    io::{self, IsTerminal as _},
     path::PathBuf,
 };
 
@@ -9,7 +10,9 @@ use clap::Args;
 use quorate::{List as Listed, OpError, Path, node::Consistency, service::Service};
 use serde_json::json;
 
-use crate::{cluster::Cluster, cluster::path, ended::Failure, print};
+use crate::{
+    cluster::Cluster, cluster::path, ended::Failure, input, print, serve::server::PACKET_BYTES_MAX,
+};
 
 #[derive(Args)]
 pub(crate) struct Get {
@@ -26,9 +29,8 @@ impl Get {
             return print::data(&data);
         }
         let (path, value) = (self.path.as_str(), print::json_data(&data));
-        print::say(
-            &json!({ "path": path, "data": value, "stat": print::json_stat(&stat) }).to_string(),
-        )
+        let line = json!({ "path": path, "data": value, "stat": print::json_stat(&stat) });
+        print::say(&print::json(&line))
     }
 }
 
@@ -52,8 +54,9 @@ impl Set {
     pub(crate) fn run(self, cluster: &Cluster) -> Result<(), Failure> {
         let data = match (self.value, self.file) {
             (Some(value), _) => value.into_bytes(),
-            (None, Some(file)) => std::fs::read(&file)
-                .map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?,
+            (None, Some(file)) => File::open(&file)
+                .and_then(|opened| input::read(opened, PACKET_BYTES_MAX))
+                .map_err(|error| too_large(&error).unwrap_or(Failure::in_file(&file, error)))?,
             (None, None) => read_input()?,
         };
         let client = cluster.client()?;
@@ -66,13 +69,23 @@ impl Set {
 }
 
 fn read_input() -> Result<Vec<u8>, Failure> {
-    let (mut input, mut data) = (io::stdin().lock(), Vec::new());
-    if input.is_terminal() {
+    let stdin = io::stdin().lock();
+    if stdin.is_terminal() {
         print::note("enter the value, then press Ctrl-D:");
     }
-    let read = input.read_to_end(&mut data);
-    read.map_err(|error| Failure::failed(format!("cannot read from stdin: {error}")))?;
-    Ok(data)
+    input::read(stdin, PACKET_BYTES_MAX).map_err(|error| {
+        too_large(&error).unwrap_or(Failure::failed(format!("cannot read from stdin: {error}")))
+    })
+}
+
+/// Returns the failure for a value that no cluster accepts, if `error` reports one.
+fn too_large(error: &io::Error) -> Option<Failure> {
+    (error.kind() == io::ErrorKind::FileTooLarge).then(|| {
+        Failure::failed(format!(
+            "the value is too large: {error}, which no cluster can raise; the default limit is {}",
+            quorate::Limits::default().payload_bytes_max
+        ))
+    })
 }
 
 #[derive(Args)]
@@ -97,7 +110,7 @@ impl List {
                 match child.stat {
                     Some(stat) if cluster.json => {
                         let line = json!({ "name": child.name, "stat": print::json_stat(&stat) });
-                        print::say(&line.to_string())?;
+                        print::say(&print::json(&line))?;
                     }
                     Some(stat) => rows.push(vec![
                         stat.version.to_string(),

@@ -62,13 +62,12 @@ fn print_changes(changes: &Changes, json: bool) -> Result<(), Failure> {
         let data = event.after.as_deref().map(|it| &it.data[..]);
         let kind = kind(event.kind);
         print::say(&match json {
-            true => json!({
+            true => print::json(&json!({
                 "zxid": event.zxid.as_u64(),
                 "kind": kind,
                 "path": event.path.as_str(),
                 "data": data.map(print::json_data),
-            })
-            .to_string(),
+            })),
             false => {
                 let data = data.map(|it| print::line(&String::from_utf8_lossy(it)));
                 let path = print::line(event.path.as_str());

@@ -7,6 +7,10 @@
 
 #![expect(clippy::disallowed_methods, reason = "the server uses files")]
 
+#[path = "../../cli/src/console.rs"]
+mod console;
+#[path = "../../cli/src/input.rs"]
+mod input;
 #[path = "../../cli/src/serve/server/mod.rs"]
 mod server;
 
@@ -26,10 +30,11 @@ fn main() -> ExitCode {
                 return ExitCode::from(u8::from(error.use_stderr()));
             }
         };
-    let stop = server::stop_flag().map_err(server::Failure::from);
+    let _flush = console::FlushGuard;
+    let stop = server::process::prepare().map_err(server::Failure::from);
     let Err(error) = stop.and_then(|stop| server::run(&options, &stop, &|_| {})) else {
         return ExitCode::SUCCESS;
     };
-    eprintln!("error: {error}");
+    console::log(format_args!("error: {error}"));
     ExitCode::FAILURE
 }

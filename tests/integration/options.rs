@@ -5,6 +5,13 @@ mod listen;
 #[path = "../../cli/src/serve/server/values.rs"]
 mod values;
 
+/// The destination of the messages of `listen`.
+mod console {
+    pub(super) fn log(message: impl std::fmt::Display) {
+        eprintln!("{message}");
+    }
+}
+
 use std::{
     cell::Cell,
     io,

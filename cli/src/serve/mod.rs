@@ -8,7 +8,7 @@ use std::ffi::OsString;
 
 use clap::Args;
 
-use crate::{cluster::Cluster, ended::Failure};
+use crate::{cluster::Cluster, console, ended::Failure};
 use server::{ListenAddress, Named, Options};
 use zoo_cfg::ZooCfg;
 
@@ -33,18 +33,20 @@ pub(crate) struct Serve {
 impl Serve {
     pub(crate) fn run(self, cluster: &Cluster) -> Result<(), Failure> {
         let Self { mut options, mut http, ignore_setting, .. } = self;
-        let stop = server::stop_flag().map_err(Failure::failed)?;
+        let stop = server::process::prepare().map_err(Failure::failed)?;
         if let Some(file) = &cluster.config {
             let cfg = ZooCfg::read(file, &ignore_setting, options)?;
-            cfg.remarks.iter().for_each(|it| eprintln!("{}: {it}", file.display()));
+            cfg.remarks
+                .iter()
+                .for_each(|it| console::log(format_args!("{}: {it}", file.display())));
             http = http.or_else(|| cfg.http.clone());
             let enforced = cfg.check_restrictions(http.is_some());
-            enforced.map_err(|why| Failure::usage(format!("{}: {why}", file.display())))?;
+            enforced.map_err(|why| Failure::in_file(file, why))?;
             options = cfg.options;
         }
         let probes = http.map(|it| http::spawn(&it, &stop)).transpose().map_err(Failure::failed)?;
         server::run(&options, &stop, &|status| probes.iter().for_each(|it| it.observe(status)))
-            .map_err(Failure::failed)
+            .map_err(|error| Failure::failed(console::line(&error.to_string())))
     }
 }
 

@@ -12,7 +12,7 @@ use testkit::wait;
 
 use crate::{
     Server,
-    processes::{Background, assert_exit},
+    processes::{Background, assert_exit, stalled_output},
     wait_for,
 };
 
@@ -49,8 +49,7 @@ fn terminal() -> Stdio {
 }
 
 fn supervisor(server: &Server, name: &str) -> Pid {
-    let text = wait_for(Path::new(&server.path(&format!("{name}.supervisor"))));
-    Pid::from_raw(text.trim().parse().expect("a number")).expect("not 0")
+    pid_in(&server.path(&format!("{name}.supervisor")))
 }
 
 #[test]
@@ -195,4 +194,93 @@ fn an_ignored_sigchld_does_not_hide_the_end_of_the_job() {
     command.arg(env!("CARGO_BIN_EXE_quorate"));
     command.env("QUORATE_CONNECT", format!("127.0.0.1:{}", server.peer));
     assert_eq!(Background::start(&mut command, server.path("log")).wait().code(), Some(7));
+}
+
+/// A job whose cleanup takes a second, and which prints a line for each SIGTERM. It writes its id
+/// to the file `$0`.
+const COUNTING_JOB: &str = r#"
+    trap 'echo got TERM; left=${left:-10}' TERM
+    echo $PPID > "$0.supervisor"
+    echo $$ > "$0"
+    while test "$left" != 0 -a -e "$0"; do
+        sleep 0.1
+        test -z "$left" || left=$((left - 1))
+    done"#;
+
+fn pid_in(file: &str) -> Pid {
+    Pid::from_raw(wait_for(Path::new(file)).trim().parse().expect("a number")).expect("not 0")
+}
+
+#[test]
+fn a_signal_to_all_processes_of_a_service_reaches_the_job_once() {
+    let server = Server::start();
+    let mut holders = Vec::new();
+    // The wrapper exits at once, which must not cause another signal either.
+    let wrapper = r#"echo $PPID > "$1.parent"; sh -c "$0" "$1"; :"#;
+    for (name, prefix) in [("direct", &[][..]), ("wrapped", &[wrapper])] {
+        let file = server.path(name);
+        let mut command = server.command(&["lead", &format!("/{name}"), "--", "sh", "-c"]);
+        command.args(prefix).args([COUNTING_JOB, &file]).env("INVOCATION_ID", "1");
+        let holder = Background::start(&mut command, format!("{file}.log"));
+        let mut others = vec![supervisor(&server, name), pid_in(&file)];
+        if !prefix.is_empty() {
+            others.insert(0, pid_in(&format!("{file}.parent")));
+        }
+        holder.signal(Signal::TERM);
+        others.into_iter().for_each(|pid| kill_process(pid, Signal::TERM).expect("it runs"));
+        holders.push(holder);
+    }
+    for mut holder in holders {
+        assert!(holder.wait().success());
+        assert_eq!(holder.output().matches("got TERM").count(), 1, "{}", holder.output());
+    }
+}
+
+#[test]
+fn a_signal_to_only_the_holder_and_the_supervisor_still_stops_the_job() {
+    let server = Server::start();
+    let file = server.path("job");
+    let mut command = server.command(&["lock", "/job", "--grace=300ms", "--", "sh", "-c"]);
+    command.args([COUNTING_JOB, &file]).env_remove("INVOCATION_ID");
+    let mut holder = Background::start(&mut command, server.path("log"));
+    let supervisor = supervisor(&server, "job");
+    holder.signal(Signal::TERM);
+    kill_process(supervisor, Signal::TERM).expect("it runs");
+    holder.wait();
+    assert_eq!(holder.output().matches("got TERM").count(), 1, "{}", holder.output());
+}
+
+#[test]
+fn a_stalled_standard_error_does_not_keep_a_leader_from_its_job() {
+    let server = Server::start();
+    let (stalled, _reader) = stalled_output();
+    let mut command = server.command(&["lead", "/job", "--", "sh", "-c"]);
+    // The job stops the holder, which is the parent of its supervisor.
+    command.arg(r#"kill "$(cut -d' ' -f4 /proc/$PPID/stat)"; exec sleep 60"#);
+    let mut holder = command.stderr(stalled).spawn().expect("it starts");
+    assert!(wait::until_some("the exit", || holder.try_wait().expect("a child")).success());
+}
+
+#[test]
+fn a_job_runs_without_proc() {
+    let without_proc = |program: &str| {
+        let mut command = Command::new("unshare");
+        command.args(["--map-root-user", "--mount", "sh", "-c"]);
+        command.args([r#"mount -t tmpfs none /proc && exec "$0" "$@""#, program]);
+        command
+    };
+    if !without_proc("true").status().is_ok_and(|status| status.success()) {
+        return eprintln!("not tested: this system does not allow a mount namespace");
+    }
+    let server = Server::start();
+    let program = Path::new(env!("CARGO_BIN_EXE_quorate"));
+    let directory = program.parent().expect("a directory");
+    let path = format!("{}:{}", directory.display(), std::env::var("PATH").expect("it is set"));
+    for name in [program.to_str().expect("text"), "./quorate", "quorate"] {
+        let mut command = without_proc(name);
+        command.current_dir(directory).env("PATH", &path).stdin(Stdio::null());
+        command.env("QUORATE_CONNECT", format!("127.0.0.1:{}", server.peer));
+        let output = command.args(["lock", "/job", "--", "sh", "-c", "exit 7"]).output();
+        assert_exit(&output.expect("it runs"), 7, "warning: /proc is missing");
+    }
 }

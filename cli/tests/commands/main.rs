@@ -2,6 +2,7 @@
 #![cfg(unix)]
 
 mod backups;
+mod input_output;
 #[cfg(target_os = "linux")]
 mod jobs;
 mod membership;

@@ -2,6 +2,8 @@
 
 use std::{
     fs::{self, File},
+    io::Write as _,
+    os::{fd::OwnedFd, unix::net::UnixStream},
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Output},
 };
@@ -117,6 +119,15 @@ impl Servers {
     pub(crate) fn path(&self, name: &str) -> String {
         self.folder.path().join(name).display().to_string()
     }
+}
+
+/// Returns an output on which every write blocks, and its other end, which must stay open.
+pub(crate) fn stalled_output() -> (OwnedFd, UnixStream) {
+    let (mut writer, reader) = UnixStream::pair().expect("a pair");
+    writer.set_nonblocking(true).expect("it is a socket");
+    while writer.write(&[0; 256]).is_ok() {}
+    writer.set_nonblocking(false).expect("it is a socket");
+    (writer.into(), reader)
 }
 
 /// Checks the exit code, and that standard error contains `message`.

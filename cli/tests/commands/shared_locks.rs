@@ -129,3 +129,20 @@ fn invalid_permits_are_usage_errors() {
         assert_exit(&output.expect("it runs"), 2, "--permits");
     }
 }
+
+#[test]
+fn the_manuals_script_for_cron_runs_its_job_once_a_day() {
+    let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/command-line.md");
+    let manual = std::fs::read_to_string(manual).expect("it exists");
+    let script = manual.split("```").find_map(|block| block.strip_prefix("sh\n#!/bin/sh\n"));
+    let script = script.expect("the script").replace("./nightly-report.sh", "echo ran");
+    let script = script.replace("quorate ", concat!(env!("CARGO_BIN_EXE_quorate"), " "));
+    let script = script.replace("$(date -u +%F)", "$0");
+    let server = Server::start();
+    for (day, output) in [("monday", "ran\n"), ("monday", ""), ("tuesday", "ran\n")] {
+        assert_eq!(
+            server.say(&["lock", "/job", "--wait=0", "--", "sh", "-c", &script, day]),
+            output
+        );
+    }
+}

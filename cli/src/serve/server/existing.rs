@@ -7,6 +7,7 @@ use std::{
 };
 
 use super::{Options, store};
+use crate::console;
 
 /// The subdirectory of `dataDir` that holds the store.
 pub(crate) const STORE_DIR: &str = "quorate";
@@ -46,14 +47,14 @@ impl ZooKeeperData {
     pub(crate) fn warn_if_newer_than(&self, data: &Path) {
         let written = newest(data, quorate::wal::is_store_file).ok().flatten();
         if written.is_some_and(|it| it < self.modified) {
-            eprintln!(
+            console::log(format_args!(
                 "warning: ZooKeeper has written to {} after quorate last wrote to {}, and those \
                  changes are not served: to serve them, move the latter away on all servers, and \
                  run `quorate import {}` on one",
                 self.dir.display(),
                 data.display(),
                 self.import_arguments
-            );
+            ));
         }
     }
 }

@@ -9,6 +9,7 @@ use quorate::{
 };
 
 use super::Options;
+use crate::console;
 
 impl Options {
     /// Returns the limits of a new cluster.
@@ -70,7 +71,9 @@ impl<'a> LimitUpdater<'a> {
             self.update = None;
             let error = result.err().map(|it| it.to_string()).unwrap_or_default();
             if !error.is_empty() && error != self.last_error {
-                eprintln!("warning: cannot update the limits of the cluster, retrying: {error}");
+                console::log(format_args!(
+                    "warning: cannot update the limits of the cluster, retrying: {error}"
+                ));
             }
             self.last_error = error;
             // `status` may predate the update.

@@ -9,6 +9,8 @@ use std::{
     time::Duration,
 };
 
+use super::console;
+
 /// Resolves and binds the address of an option. Retries while the name does not resolve, or
 /// resolves to another machine.
 ///
@@ -33,7 +35,7 @@ pub(crate) fn listen<T>(
         };
         let waits = format!("{option} {address} is not available yet, retrying: {error}");
         if waits != told {
-            eprintln!("{waits}");
+            console::log(&waits);
             told = waits;
         }
         thread::park_timeout(PAUSE);

@@ -19,6 +19,7 @@ use super::{
     store::{self, Store},
     waits,
 };
+use crate::console;
 
 /// A running member.
 pub(super) struct Member {
@@ -50,7 +51,7 @@ impl Member {
         if options.peer.is_none() && !options.servers().is_empty() {
             return Err("--peer is missing: a server with peers must listen for them".into());
         }
-        let trust = options.peer.as_ref().map(|_| options.trust(logger)).transpose()?;
+        let trust = options.peer.as_ref().map(|_| options.trust(logger, stop)).transpose()?;
         let (mut store, role, unimported) = open_store(options, start)?;
         if role == Role::Joiner {
             store.restored.abandon_bootstrap();
@@ -117,9 +118,9 @@ fn open_store(
     let role = match start {
         Start::Replacing(_) => {
             let (old, new) = (store.id, ids::replacement(id));
-            eprintln!(
+            console::log(format_args!(
                 "the cluster has known member {old} with other data: rejoining as member {new}"
-            );
+            ));
             store.discard(data)?;
             return Ok((Store::open(data, new)?, Role::Joiner, None));
         }

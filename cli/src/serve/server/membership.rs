@@ -15,6 +15,7 @@ use quorate::{
 };
 
 use super::{Options, ids};
+use crate::console;
 
 pub(super) struct MembershipController<'a> {
     client: Client,
@@ -46,9 +47,15 @@ impl<'a> MembershipController<'a> {
             match (completion.try_take(), change) {
                 (None, _) => return,
                 (Some(Err(_)), _) => {}
-                (Some(Ok(())), Change::Add(id)) => eprintln!("added member {id} as a learner"),
-                (Some(Ok(())), Change::Promote(id)) => eprintln!("promoted member {id} to voter"),
-                (Some(Ok(())), Change::Remove(id)) => eprintln!("removed the replaced member {id}"),
+                (Some(Ok(())), Change::Add(id)) => {
+                    console::log(format_args!("added member {id} as a learner"))
+                }
+                (Some(Ok(())), Change::Promote(id)) => {
+                    console::log(format_args!("promoted member {id} to voter"))
+                }
+                (Some(Ok(())), Change::Remove(id)) => {
+                    console::log(format_args!("removed the replaced member {id}"))
+                }
             }
         }
         self.change = None;

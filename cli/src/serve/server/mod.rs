@@ -1,6 +1,7 @@
 //! The server's startup, main loop and shutdown.
 //!
-//! `examples/zookeeper_server` includes this module, so it uses nothing else of the command line.
+//! `examples/zookeeper_server` includes this module, so it uses nothing else of the command line
+//! but `console` and `input`.
 
 pub(crate) mod existing;
 pub(crate) mod ids;
@@ -12,6 +13,7 @@ mod member;
 mod membership;
 mod options;
 mod peers;
+pub(crate) mod process;
 pub(crate) mod store;
 #[cfg(feature = "tls")]
 mod tls;
@@ -21,11 +23,7 @@ mod waits;
 
 use std::{
     error::Error,
-    io::{self, Write as _},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
     thread,
     time::Duration,
 };
@@ -34,10 +32,11 @@ use quorate::{
     node::{Ended, Status, Waiting},
     zookeeper::Listener,
 };
+use slog::Logger;
 
+use crate::console;
 use limits::LimitUpdater;
 use listen::{listen, look_up};
-use log::Log;
 use member::{Member, Start};
 use membership::MembershipController;
 pub(crate) use options::*;
@@ -48,16 +47,8 @@ pub(crate) type Failure = Box<dyn Error + Send + Sync>;
 /// The name of every cluster of servers.
 pub(crate) const CLUSTER: &str = "zookeeper";
 
-/// Registers SIGTERM and SIGINT, and returns the flag that they set.
-pub(crate) fn stop_flag() -> io::Result<Arc<AtomicBool>> {
-    let stop = Arc::new(AtomicBool::new(false));
-    for signal in [signal_hook::consts::SIGTERM, signal_hook::consts::SIGINT] {
-        signal_hook::flag::register(signal, Arc::clone(&stop))?;
-    }
-    Ok(stop)
-}
-
-/// Serves until `stop` is set, or until the member fails or is removed.
+/// Serves until `stop` is set, or until the member fails or is removed. Call [`process::prepare`]
+/// first.
 ///
 /// `observe` receives the status of the member regularly, and `None` when the member is closed.
 pub(crate) fn run(
@@ -65,7 +56,7 @@ pub(crate) fn run(
     stop: &AtomicBool,
     observe: &dyn Fn(Option<&Status>),
 ) -> Result<(), Failure> {
-    let server = Server { options, stop, observe, log: Log::new() };
+    let server = Server { options, stop, observe, logger: log::logger() };
     let mut next = Some(Start::AsConfigured);
     while let Some(start) = next {
         next = server.run_member(start)?;
@@ -77,15 +68,15 @@ struct Server<'a> {
     options: &'a Options,
     stop: &'a AtomicBool,
     observe: &'a dyn Fn(Option<&Status>),
-    log: Log,
+    logger: Logger,
 }
 
 impl Server<'_> {
     /// Opens the member and serves. Returns the way in which it must be reopened, if it must.
     fn run_member(&self, start: Start) -> Result<Option<Start>, Failure> {
-        let Self { options, stop, log, .. } = self;
-        let served = options.listener(&log.logger)?;
-        let mut member = Member::start(options, start, &log.logger, stop)?;
+        let Self { options, stop, logger, .. } = self;
+        let served = options.listener(logger)?;
+        let mut member = Member::start(options, start, logger, stop)?;
         let client = member.driver.client().clone();
         let mut limits = LimitUpdater::new(client.clone(), options);
         limits.wait_for_first_update();
@@ -100,6 +91,7 @@ impl Server<'_> {
             (None, None) => unreachable!("the listener's options require a port"),
         };
         announce(&listener);
+        process::check_file_limit(served.connections_max);
         let next = self.serve(&mut member, &listener, &mut limits);
         (self.observe)(None);
         listener.stop();
@@ -127,7 +119,6 @@ impl Server<'_> {
         let mut pending = None;
         while member.driver.is_running() && !self.stop.load(Ordering::Acquire) {
             thread::park_timeout(INTERVAL);
-            self.log.print();
             let request = pending.get_or_insert_with(|| client.status());
             let Some(response) = request.wait_timeout(INTERVAL) else { continue };
             pending = None;
@@ -137,7 +128,9 @@ impl Server<'_> {
             limits.update(&status);
             let Some(peers) = &mut member.peers else { continue };
             if let Some(Waiting::RestoredPeer(id)) = status.waiting {
-                eprintln!("member {id} has restored or imported the cluster's data: joining it");
+                console::log(format_args!(
+                    "member {id} has restored or imported the cluster's data: joining it"
+                ));
                 return Some(Start::Joining);
             }
             let recorded = listener.servers();
@@ -155,7 +148,7 @@ fn announce(listener: &Listener) {
     #[cfg(feature = "tls")]
     let serving =
         serving.chain(listener.secure_addrs().iter().map(|it| format!("serving TLS on {it}\n")));
-    let _ = io::stdout().write_all(serving.collect::<String>().as_bytes());
+    console::announce(serving.collect());
 }
 
 /// The interval of the main loop.

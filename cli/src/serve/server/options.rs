@@ -307,7 +307,7 @@ fn words(name: &str, text: &str) -> Result<BTreeSet<Word>, String> {
 }
 
 /// The highest value of `Limits::payload_bytes_max`.
-const PACKET_BYTES_MAX: usize = 64 << 20;
+pub(crate) const PACKET_BYTES_MAX: usize = 64 << 20;
 
 const SERVER: &str = "Server";
 const ENSEMBLE: &str = "Ensemble";

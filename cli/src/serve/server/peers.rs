@@ -15,6 +15,7 @@ use quorate::{
 };
 
 use super::{Addresses, ids};
+use crate::console;
 
 /// The peers that the transport connects to.
 pub(super) struct Peers {
@@ -145,7 +146,7 @@ impl Peers {
 
 fn dial(transport: &TcpHandle, id: NodeId, address: &str) {
     if let Err(error) = transport.connect(id, address) {
-        eprintln!("cannot connect to member {id} at {address}: {error}");
+        console::log(format_args!("cannot connect to member {id} at {address}: {error}"));
     }
 }
 

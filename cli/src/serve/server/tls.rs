@@ -9,6 +9,7 @@ use quorate::{
 use slog::Logger;
 
 use super::{CLUSTER, Failure, Options, TlsSettings, listen::look_up};
+use crate::console;
 
 impl Options {
     /// Returns the configuration of the TLS client port, if there is one.
@@ -65,10 +66,10 @@ impl Options {
             let certificates = load("ssl.keyStore.location")?;
             let is_for_members = certificates.has_member_name(CLUSTER);
             if is_for_members {
-                eprintln!(
+                console::log(format_args!(
                     "the member port uses TLS, because the certificate in ssl.keyStore.location \
                      has the name member.{CLUSTER}; `--member-tls no` turns that off"
-                );
+                ));
             }
             return Ok(is_for_members.then_some(certificates));
         }

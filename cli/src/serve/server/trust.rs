@@ -1,8 +1,10 @@
 //! Authentication on the member port.
 
 use std::{
-    net::SocketAddr,
+    io,
+    net::{IpAddr, SocketAddr, UdpSocket},
     path::{Path, PathBuf},
+    sync::atomic::AtomicBool,
 };
 
 use quorate::{
@@ -11,11 +13,15 @@ use quorate::{
 };
 use slog::Logger;
 
-use super::{Failure, Options};
+use super::{
+    Failure, Options,
+    listen::{listen, look_up},
+};
+use crate::{console, input};
 
 impl Options {
     /// Returns the transport options that authenticate members and remote clients.
-    pub(super) fn trust(&self, logger: &Logger) -> Result<TcpOptions, Failure> {
+    pub(super) fn trust(&self, logger: &Logger, stop: &AtomicBool) -> Result<TcpOptions, Failure> {
         let mut options = TcpOptions::default();
         options.logger = logger.clone();
         options.secret = self.secret_file.as_deref().map(read_secret).transpose()?;
@@ -32,25 +38,40 @@ impl Options {
             options.certificates = self.member_certificates()?;
             is_authenticated || options.certificates.is_some()
         };
-        if self.client.is_none() && (!is_authenticated || options.accept_unproven) {
-            eprintln!(
-                "the member port refuses the other `quorate` commands, because clients must use \
-                 TLS: to allow them, authenticate the members with a secret or certificates"
-            );
-            options.clients_max = 0;
-        }
-        let is_local = |it: &super::ListenAddress| {
-            let ip = it.value.parse().map(|it: SocketAddr| it.ip());
-            it.value.starts_with("localhost:") || ip.is_ok_and(|ip| ip.is_loopback())
-        };
-        let is_exposed = !is_authenticated && self.peer.as_ref().is_some_and(|it| !is_local(it));
-        if is_exposed && self.client.as_ref().is_some_and(is_local) {
-            eprintln!(
-                "warning: the client port is restricted to this machine, but other machines can \
-                 read and write through the member port: set --secret-file or `sslQuorum`"
-            );
+        if !is_authenticated || options.accept_unproven {
+            options.unproven_client_addresses = self.unproven_client_addresses(stop)?;
         }
         Ok(options)
+    }
+
+    /// Returns the addresses at which the member port takes clients without credentials, or `None`
+    /// for all. They can read and write, so the restrictions of the client port apply to them.
+    fn unproven_client_addresses(&self, stop: &AtomicBool) -> Result<Option<Vec<IpAddr>>, String> {
+        let refuse = |reason: &str| {
+            console::log(format_args!(
+                "the member port refuses the other `quorate` commands{reason}: to allow them, \
+                 authenticate them and the members with a secret or certificates"
+            ));
+        };
+        let Some(client) = &self.client else {
+            refuse(", because clients must use TLS");
+            return Ok(Some(Vec::new()));
+        };
+        let allowed = listen(client.parts(), stop, look_up, ips_if_local)?;
+        let own = self.peer.as_ref().and_then(|peer| look_up(&peer.value).ok()).unwrap_or_default();
+        let own: Vec<IpAddr> = own.iter().map(SocketAddr::ip).collect();
+        // Only this machine reaches such a member port, and it reaches the client port too.
+        let is_localhost = self.peer.as_ref().is_some_and(|peer| {
+            let host = peer.value.rsplit_once(':').map(|(host, _)| host);
+            matches!(host, Some("localhost" | "127.0.0.1" | "[::1]"))
+        });
+        if is_localhost || allowed.iter().any(IpAddr::is_unspecified) {
+            return Ok(None);
+        }
+        if !own.iter().all(|ip| allowed.contains(ip)) {
+            refuse(&format!(" except at the address of the client port {}", client.value));
+        }
+        Ok(Some(allowed))
     }
 
     /// Fails if an option requires TLS.
@@ -71,16 +92,28 @@ impl Options {
     }
 }
 
+/// Returns the IP addresses, unless none is local: a name may still resolve to another machine.
+fn ips_if_local(addresses: &[SocketAddr]) -> io::Result<Vec<IpAddr>> {
+    let is_local = |mut address: SocketAddr| {
+        address.set_port(0);
+        UdpSocket::bind(address).is_ok()
+    };
+    if !addresses.iter().copied().any(is_local) {
+        return Err(io::ErrorKind::AddrNotAvailable.into());
+    }
+    Ok(addresses.iter().map(SocketAddr::ip).collect())
+}
+
 /// Reads a secret, and warns if an editor has put a byte order mark before it.
 pub(crate) fn read_secret(file: &Path) -> Result<ClusterSecret, TcpError> {
-    let bytes = std::fs::read(file)
+    let bytes = input::read_small(file)
         .map_err(|source| TcpError::SecretFile { path: file.to_owned(), source })?;
     if bytes.starts_with("\u{feff}".as_bytes()) {
-        eprintln!(
+        console::log(format_args!(
             "warning: {} starts with a byte order mark, which is part of the secret: all copies of \
              the file must have it, or none",
             file.display()
-        );
+        ));
     }
     ClusterSecret::new(bytes.trim_ascii_end())
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use quorate::node::{DiskFault, Ended, Status, Waiting};
 
 use super::{Options, existing::ZooKeeperData};
+use crate::console;
 
 /// Prints the reason for a wait whenever it changes.
 pub(super) struct WaitReporter<'a> {
@@ -30,8 +31,8 @@ impl<'a> WaitReporter<'a> {
         }
         let text = status.waiting.as_ref().map(|it| self.describe(it, status));
         match (&self.reported, &text) {
-            (reported, Some(text)) if reported.as_ref() != Some(text) => eprintln!("{text}"),
-            (Some(_), None) => eprintln!("no longer waiting"),
+            (reported, Some(text)) if reported.as_ref() != Some(text) => console::log(text),
+            (Some(_), None) => console::log("no longer waiting"),
             _ => {}
         }
         self.reported = text;

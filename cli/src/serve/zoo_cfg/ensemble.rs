@@ -9,7 +9,7 @@ use super::{
     server_line::{self, ClientPort, ServerLine},
 };
 use crate::{
-    properties,
+    input, properties,
     serve::server::{Addresses, ListenAddress, ids},
 };
 
@@ -158,7 +158,7 @@ impl ZooCfg {
 
 /// Returns `None` if the file is missing or holds no id.
 pub(crate) fn read_myid(file: &Path) -> Result<Option<NodeId>, String> {
-    match std::fs::read(file) {
+    match input::read_small(file) {
         Ok(bytes) => Ok(properties::decode(&bytes).split_whitespace().next().and_then(member_id)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(format!("cannot read {}: {error}", file.display())),

@@ -40,8 +40,8 @@ impl ZooCfg {
         if let Some(dynamic) = keys.text("dynamicConfigFile") {
             keys.extend(properties::read(Path::new(&dynamic))?);
         }
-        let mut cfg = Self::parse(keys, ignored, flags)
-            .map_err(|why| Failure::usage(format!("{}: {why}", file.display())))?;
+        let mut cfg =
+            Self::parse(keys, ignored, flags).map_err(|why| Failure::in_file(file, why))?;
         cfg.options.zoo_cfg.file = Some(file.to_owned());
         Ok(cfg)
     }

@@ -3,6 +3,7 @@
 
 mod data;
 mod ensemble;
+mod process;
 #[cfg(feature = "tls")]
 mod tls;
 

@@ -3,13 +3,12 @@
 //! Requests are answered from the last status that the main loop has seen, so they never load the
 //! member. Connections are bounded in number, size and duration.
 
+mod slots;
+
 use std::{
     io::{self, Read as _, Write as _},
     net::{SocketAddr, TcpListener, TcpStream},
-    sync::{
-        Arc, Mutex, PoisonError,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
-    },
+    sync::{Arc, Mutex, PoisonError, atomic::AtomicBool},
     thread,
     time::{Duration, Instant},
 };
@@ -21,13 +20,15 @@ use super::server::{
     Failure, ListenAddress,
     listen::{listen, look_up},
 };
+use crate::console;
+use slots::{Slot, Slots};
 
 /// The state from which requests are answered.
 pub(super) struct Endpoints {
     metrics: PrometheusHandle,
     /// `None` while the member is being opened.
     observation: Mutex<Option<Observation>>,
-    connections: AtomicUsize,
+    slots: Arc<Slots>,
 }
 
 struct Observation {
@@ -39,10 +40,10 @@ struct Observation {
 pub(super) fn spawn(address: &ListenAddress, stop: &AtomicBool) -> Result<Arc<Endpoints>, Failure> {
     let listeners = listen(address.parts(), stop, look_up, bind)?;
     let metrics = PrometheusBuilder::new().set_buckets(&BUCKETS)?.install_recorder()?;
-    let (observation, connections) = Default::default();
-    let endpoints = Arc::new(Endpoints { metrics, observation, connections });
+    let endpoints =
+        Arc::new(Endpoints { metrics, observation: Mutex::default(), slots: Arc::default() });
     for listener in listeners {
-        eprintln!("serving HTTP on {}", listener.local_addr()?);
+        console::log(format_args!("serving HTTP on {}", listener.local_addr()?));
         let endpoints = Arc::clone(&endpoints);
         thread::Builder::new()
             .name("quorate-http".into())
@@ -56,7 +57,10 @@ fn bind(addresses: &[SocketAddr]) -> io::Result<Vec<TcpListener>> {
     let (mut listeners, mut error) = (Vec::new(), io::ErrorKind::AddrNotAvailable.into());
     for address in addresses {
         match TcpListener::bind(address) {
-            Ok(listener) => listeners.push(listener),
+            Ok(listener) => {
+                rustix::net::listen(&listener, BACKLOG)?;
+                listeners.push(listener);
+            }
             Err(failed) => error = failed,
         }
     }
@@ -83,19 +87,15 @@ impl Endpoints {
                 continue;
             };
             let endpoints = Arc::clone(&self);
-            let answer = move || {
-                let _ = endpoints.answer(connection);
-                endpoints.connections.fetch_sub(1, Ordering::Relaxed);
-            };
-            let has_room = self.connections.fetch_add(1, Ordering::Relaxed) < CONNECTIONS_MAX;
-            if !has_room || thread::Builder::new().spawn(answer).is_err() {
-                self.connections.fetch_sub(1, Ordering::Relaxed);
-            }
+            let slot = self.slots.admit(connection);
+            // Without a thread, the connection is closed.
+            let _ = thread::Builder::new().spawn(move || endpoints.answer(&slot));
         }
     }
 
-    fn answer(&self, mut connection: TcpStream) -> io::Result<()> {
-        let request = read_request(&mut connection)?;
+    fn answer(&self, slot: &Slot) -> io::Result<()> {
+        let mut connection = &*slot.stream;
+        let request = read_request(connection)?;
         let (code, body) = match &request {
             Some((method, path)) if method == "GET" || method == "HEAD" => self.get(path),
             Some(_) => ("405 Method Not Allowed", "use GET\n".to_owned()),
@@ -142,7 +142,7 @@ impl Endpoints {
 }
 
 /// Returns the method and the target, or `None` if the request is malformed or too large.
-fn read_request(connection: &mut TcpStream) -> io::Result<Option<(String, String)>> {
+fn read_request(mut connection: &TcpStream) -> io::Result<Option<(String, String)>> {
     let deadline = Instant::now() + TIMEOUT;
     let (mut buffer, mut length) = (vec![0; REQUEST_BYTES_MAX], 0);
     while length < buffer.len() {
@@ -168,7 +168,8 @@ fn read_request(connection: &mut TcpStream) -> io::Result<Option<(String, String
 /// The upper bounds of the histogram buckets, in seconds.
 const BUCKETS: [f64; 12] =
     [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0];
-const CONNECTIONS_MAX: usize = 64;
+/// The length of the kernel's accept queue. If it is full, a probe is delayed by a second or more.
+const BACKLOG: i32 = 1_024;
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 const HEADERS_MAX: usize = 64;
 /// The time limit for reading a request, and for each write of the response.

@@ -1,0 +1,72 @@
+//! The limit on HTTP connections. At the limit the oldest gives way, so that idle connections
+//! cannot lock out a probe.
+
+use std::{
+    collections::VecDeque,
+    net::{Shutdown, TcpStream},
+    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+use crate::serve::server::process::file_limit;
+
+/// The open connections, oldest first.
+#[derive(Default)]
+pub(super) struct Slots {
+    open: Mutex<VecDeque<Entry>>,
+    freed: Condvar,
+}
+
+struct Entry {
+    stream: Arc<TcpStream>,
+    accepted_at: Instant,
+}
+
+/// A connection that counts towards the limit until it is dropped.
+pub(super) struct Slot {
+    pub(super) stream: Arc<TcpStream>,
+    slots: Arc<Slots>,
+}
+
+impl Slots {
+    /// Waits until there is room for `stream`, and ends the oldest connection if that takes long.
+    pub(super) fn admit(self: &Arc<Self>, stream: TcpStream) -> Slot {
+        // The descriptors come from the reserve that the store needs too.
+        let max = (file_limit() / 64).clamp(CONNECTIONS_MIN, CONNECTIONS_MAX);
+        let mut open = self.lock();
+        let mut has_waited = false;
+        while let Some(oldest) = open.front().filter(|_| open.len() >= max) {
+            let mut pause = GRACE.saturating_sub(oldest.accepted_at.elapsed());
+            if pause.is_zero() {
+                // After `Read`, a request that has already arrived is still answered.
+                let how = if has_waited { Shutdown::Both } else { Shutdown::Read };
+                let _ = oldest.stream.shutdown(how);
+                has_waited = true;
+                pause = RESPONSE_TIME;
+            }
+            let waited = self.freed.wait_timeout_while(open, pause, |open| open.len() >= max);
+            open = waited.unwrap_or_else(PoisonError::into_inner).0;
+        }
+        let stream = Arc::new(stream);
+        open.push_back(Entry { stream: Arc::clone(&stream), accepted_at: Instant::now() });
+        Slot { stream, slots: Arc::clone(self) }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, VecDeque<Entry>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        self.slots.lock().retain(|entry| !Arc::ptr_eq(&entry.stream, &self.stream));
+        self.slots.freed.notify_all();
+    }
+}
+
+const CONNECTIONS_MIN: usize = 4;
+const CONNECTIONS_MAX: usize = 64;
+/// The time for which a new connection is not ended. Its request usually arrives at once.
+const GRACE: Duration = Duration::from_millis(10);
+/// The time that the oldest connection has to send its response.
+const RESPONSE_TIME: Duration = Duration::from_millis(250);

@@ -1,0 +1,163 @@
+//! The server as a process: its file descriptors, its output and its signals.
+
+use std::{os::unix::net::UnixStream, process::Stdio};
+
+use rustix::process::Signal;
+
+use super::*;
+use crate::processes::{Background, stalled_output};
+
+/// Starts server 1 alone, after the shell command `limits`.
+fn start_limited(servers: &Servers, limits: &str, http: u16) -> Background {
+    let configured = servers.configure(1, &servers.lines(&[1]));
+    let mut command = Command::new("sh");
+    command.args(["-c", &format!(r#"{limits} && exec "$0" "$@""#)]);
+    command.arg(configured.get_program()).args(configured.get_args()).stdin(Stdio::null());
+    command.args(["serve", "--found-at-once=yes", &format!("--http=127.0.0.1:{http}")]);
+    let server = Background::start(&mut command, servers.path("1.log"));
+    servers.wait_for_voters(&[1]);
+    server
+}
+
+fn connect(port: u16) -> TcpStream {
+    let socket = TcpStream::connect(("127.0.0.1", port)).unwrap();
+    socket.set_read_timeout(Some(wait::DEADLINE)).unwrap();
+    socket
+}
+
+/// Asks for `count` sessions, and returns the connections that got one.
+fn open_sessions(port: u16, count: usize) -> Vec<TcpStream> {
+    let timeout_ms = 40_000_u32.to_be_bytes();
+    let request = [&[0, 0, 0, 44][..], &[0; 12], &timeout_ms, &[0; 8], &[0, 0, 0, 16], &[0; 16]];
+    let mut sockets = Vec::new();
+    for _ in 0..count {
+        let mut socket = connect(port);
+        let _ = socket.write_all(&request.concat());
+        sockets.push(socket);
+    }
+    sockets.retain_mut(|socket| socket.read_exact(&mut [0; 4]).is_ok());
+    sockets
+}
+
+fn is_alive(http: u16) -> bool {
+    exchange(http, "GET /alive HTTP/1.1\r\n\r\n").starts_with("HTTP/1.1 200")
+}
+
+#[test]
+fn clients_and_idle_connections_leave_descriptors_for_the_log_and_the_probes() {
+    let servers = Servers::new();
+    let http = ports::port();
+    let _server = start_limited(&servers, "ulimit -n 128", http);
+    servers.wait_for_log(1, "the limit of open files is 128");
+    let client = servers.clients[1];
+    let sessions = open_sessions(client, 130);
+    assert!((16..64).contains(&sessions.len()), "{} sessions", sessions.len());
+
+    let idle: Vec<_> = (0..70).flat_map(|_| [connect(client), connect(http)]).collect();
+    assert!(is_alive(http));
+    assert_eq!(exchange(client, "ruok"), "imok");
+    let rejected = format!("zk_connection_rejected\t{}\n", 130 - sessions.len() + 70);
+    drop(idle);
+    wait::until("the count", || exchange(client, "mntr").contains(&rejected));
+
+    // An operator's commands still connect, and the log goes on to its next file.
+    let value = servers.path("value");
+    fs::write(&value, vec![b'x'; 1_000_000]).unwrap();
+    let newest_segment = || {
+        let names = fs::read_dir(servers.path("1/quorate")).unwrap();
+        let names = names.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+        names.filter(|name| name.starts_with("wal-")).max().unwrap()
+    };
+    let first = newest_segment();
+    wait::until("the next segment", || {
+        servers.wait_for(1, &["set", "/a", "--file", value.to_str().unwrap()], "");
+        newest_segment() != first
+    });
+
+    // Remote clients get only what the ZooKeeper clients have left of the same budget.
+    let connect = || quorate::client::Client::connect([&servers.peers[1]]).start().unwrap();
+    let remote: Vec<_> = (0..20).map(|_| connect()).collect();
+    let _requests: Vec<_> = remote.iter().map(|client| client.status()).collect();
+    servers.wait_for_log(1, "the connection limit is reached");
+    drop((sessions, remote));
+    wait::until("a free descriptor", || open_sessions(client, 1).len() == 1);
+}
+
+#[test]
+fn the_soft_limit_of_open_files_is_raised() {
+    let servers = Servers::new();
+    let _server = start_limited(&servers, "ulimit -n 512 && ulimit -S -n 64", ports::port());
+    assert_eq!(open_sessions(servers.clients[1], 100).len(), 100);
+}
+
+#[test]
+fn sighup_does_not_end_the_server() {
+    let servers = Servers::new();
+    let mut server = start_limited(&servers, "true", ports::port());
+    server.signal(Signal::HUP);
+    server.wait_for("ignoring SIGHUP");
+    servers.wait_for(1, &["set", "/a", "1"], "");
+    server.signal(Signal::TERM);
+    assert!(server.wait().success());
+}
+
+#[test]
+fn a_closed_or_stalled_log_affects_neither_the_service_nor_the_exit() {
+    let (stalled, _reader) = stalled_output();
+    let (closed, _) = UnixStream::pair().unwrap();
+    for output in [stalled, closed.into()] {
+        let mut servers = Servers::new();
+        let http = ports::port();
+        let mut command = servers.configure(1, &(servers.lines(&[1]) + "unknown=1"));
+        command.args(["serve", "--found-at-once=yes", &format!("--http=127.0.0.1:{http}")]);
+        command.stdout(output.try_clone().unwrap()).stderr(output.try_clone().unwrap());
+        let child = command.spawn().unwrap();
+        let pid = rustix::process::Pid::from_child(&child);
+        servers.running.insert(1, child);
+        wait::until("the server", || exchange(servers.clients[1], "srvr").contains("Mode"));
+        assert!(is_alive(http));
+
+        // A second server fails to bind, and must exit without delivering its message.
+        servers.running.insert(2, command.spawn().unwrap());
+        let mut exit = |n| {
+            let child = servers.running.get_mut(&n).unwrap();
+            wait::until_some("the exit", || child.try_wait().unwrap()).code()
+        };
+        assert_eq!(exit(2), Some(1));
+        rustix::process::kill_process(pid, Signal::TERM).unwrap();
+        assert_eq!(exit(1), Some(0));
+    }
+}
+
+#[test]
+fn text_from_the_configuration_cannot_forge_a_line_of_the_log() {
+    let mut servers = Servers::new();
+    let log = servers.refused(1, "tickTime=\\u001b[31m\\nforged");
+    assert!(log.contains("\\u{1b}[31m\\nforged"), "{log}");
+    servers.start(1, "odd\\u009b\\nforged=1", &[]);
+    servers.wait_for_log(1, "unknown key odd\\u{9b}\\nforged");
+}
+
+/// Only Linux has further loopback addresses by default.
+#[cfg(target_os = "linux")]
+#[test]
+fn the_member_port_takes_unauthenticated_clients_only_at_the_client_address() {
+    let mut servers = Servers::new();
+    servers.peers[2] = format!("127.0.0.2:{}", ports::port());
+    let lines = servers.lines(&[1, 2]);
+    [1, 2].into_iter().for_each(|n| servers.start(n, &lines, &[]));
+    servers.wait_for(1, &["set", "/a", "1"], "");
+    servers.wait_for_log(2, "the member port refuses the other `quorate` commands except at");
+    let refused = servers.run(2, &["set", "/a", "2"]);
+    assert!(stderr(&refused).contains("not authenticated"), "{refused:?}");
+
+    let secret = servers.path("secret").display().to_string();
+    fs::write(&secret, "0123456789abcdef").unwrap();
+    servers.start(2, &lines, &["--secret-file", &secret, "--accept-unproven=yes"]);
+    servers.wait_for(2, &["--secret-file", &secret, "get", "/a"], "1");
+    assert!(!servers.run(2, &["get", "/a"]).status.success());
+
+    // A member port on `localhost` is only for this machine, which reaches the client port too.
+    servers.start(3, &(servers.lines(&[3]) + "clientPortAddress=127.0.0.2"), &[]);
+    servers.wait_for(3, &["ls"], "zookeeper");
+}
