@@ -149,6 +149,8 @@ mutants! {
     RecordsAfterRun, "records-after-run", "recipes", "an at-most-once run is recorded afterwards";
     RecordsBeforeRun, "records-before-run", "recipes", "an at-least-once run is recorded first";
     // Services.
+    ForgetsInterruption, "forgets-interruption", "service", "a job that gave up counts as complete";
+    KeepsWorkUnfit, "keeps-work-unfit", "service", "an instance that cannot write keeps its work";
     WritesOvertake, "writes-overtake", "service", "writes that are queued together are reversed";
     FollowsEmptyTree, "follows-empty-tree", "service", "a followed value starts from a stale tree";
     ClosesUnderJob, "closes-under-job", "service", "a service closes its session while jobs run";

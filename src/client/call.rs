@@ -10,10 +10,9 @@ use crate::{
         answer::ReadPromise,
         completion::{Adopt, Promise},
         local::LocalCall,
-        recipe::Held,
+        ownership::Ownership,
         state::{
             gateway::{GatewayCell, GatewayRequest},
-            place::PlaceCell,
             remote_queue::{ConnectionEvent, RemoteQueue},
             session::SessionCell,
             stream::Stream,
@@ -89,12 +88,13 @@ pub(crate) enum Call {
         /// Keeps the session open until the contender leaves the queue.
         session: Session,
         start: Start,
-        cell: Arc<PlaceCell>,
-        promise: Promise<Held>,
+        ownership: Arc<Ownership>,
+        /// Filled when the lock is granted.
+        promise: Promise<()>,
     },
     /// Leaves a queue. Completes when the contender's znode has been deleted.
     Release {
-        cell: Arc<PlaceCell>,
+        id: u64,
         promise: Option<Promise<()>>,
     },
     Observe {
@@ -170,9 +170,9 @@ impl Call {
                 let silent = Self::Close { session: Arc::clone(&session), promise: None };
                 (Some(silent), Some(Self::Close { session, promise }))
             }
-            Self::Release { cell, promise: promise @ Some(_) } => {
-                let silent = Self::Release { cell: Arc::clone(&cell), promise: None };
-                (Some(silent), Some(Self::Release { cell, promise }))
+            Self::Release { id, promise: promise @ Some(_) } => {
+                let silent = Self::Release { id, promise: None };
+                (Some(silent), Some(Self::Release { id, promise }))
             }
             Self::Contend { .. }
             | Self::Observe { .. }

@@ -1,43 +1,134 @@
-//! The state of a contender at the head of its queue.
+//! The one record of a contender, which the host writes, and of which guards and terms are views.
 
-use std::sync::Arc;
+use std::{
+    fmt,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use parking_lot::Mutex;
 
 use crate::{
     client::{
         Client, Completion, Error, LeaseState, Session, States, Written,
         call::Timeout,
-        notify::Subscription,
-        state::{
-            place::{PlaceCell, PlacePhase},
-            session::SessionCell,
-        },
+        notify::{Notify, Subscription},
+        state::session::SessionCell,
         states::Observable,
     },
     id::Zxid,
     op::{Check, Guard, OpError, Outcome, Txn},
     path::Path,
-    recipes::State,
+    recipes::{State, contender::OwnZnode},
     request::RequestError,
 };
 
-/// The state of an acquired lock or leadership. It keeps neither that nor its session alive.
-#[derive(Clone, Debug)]
+/// The state of a contender, from joining its queue until it has left. It keeps neither the
+/// position nor the session alive.
 pub(crate) struct Ownership {
-    place: Arc<PlaceCell>,
+    pub(crate) id: u64,
     session: Arc<SessionCell>,
     client: Client,
-    path: Path,
-    token: Zxid,
+    standing: Mutex<Standing>,
+    /// Set before the lock is granted.
+    znode: OnceLock<OwnZnode>,
+    /// Whether the handle has left the queue. If so, it is not held, whatever the host reports.
+    is_given_up: AtomicBool,
+    changed: Notify,
+}
+
+/// A contender's position, as the host last reported it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Standing {
+    /// The number of contenders ahead, once that is known.
+    Waiting(Option<usize>),
+    First,
+    Lost,
 }
 
 impl Ownership {
-    pub(super) fn new(place: Arc<PlaceCell>, session: &Session, path: Path, token: Zxid) -> Self {
-        let (session, client) = (Arc::clone(session.cell()), session.client().clone());
-        Self { place, session, client, path, token }
+    pub(super) fn new(session: &Session) -> Self {
+        Self {
+            id: session.client().next_id(),
+            session: Arc::clone(session.cell()),
+            client: session.client().clone(),
+            standing: Mutex::new(Standing::Waiting(None)),
+            znode: OnceLock::new(),
+            is_given_up: AtomicBool::new(false),
+            changed: Notify::default(),
+        }
+    }
+
+    pub(crate) fn publish(&self, standing: Standing) {
+        *self.standing.lock() = standing;
+        self.changed.notify_all();
+    }
+
+    /// Records the znode with which the contender holds the lock.
+    pub(crate) fn grant(&self, znode: OwnZnode) {
+        assert!(self.znode.set(znode).is_ok(), "a contender is granted its lock once");
+    }
+
+    /// Records that the handle has left the queue. Returns `false` if it already had.
+    pub(super) fn give_up(&self) -> bool {
+        let is_first = !self.is_given_up.swap(true, Ordering::AcqRel);
+        self.changed.notify_all();
+        is_first
+    }
+
+    pub(crate) fn txn(&self, txn: Txn) -> Completion<Written> {
+        let (txn, has_fence_op) = txn.fenced(self.fence());
+        let done = self.client.txn_of(&self.session, txn, Timeout::Request);
+        if has_fence_op { self.client.run(async move { without_fence(done.await) }) } else { done }
+    }
+
+    /// Waits until another contender is known to be ahead of this one.
+    pub(super) async fn blocked(&self) {
+        self.changed.wait_for(|| self.ahead()).await;
+    }
+
+    pub(super) fn ahead(&self) -> Option<usize> {
+        match *self.standing.lock() {
+            Standing::Waiting(ahead) => ahead,
+            Standing::First | Standing::Lost => None,
+        }
+    }
+
+    pub(crate) fn lease_state(&self) -> LeaseState {
+        let is_first = *self.standing.lock() == Standing::First;
+        if !is_first || self.is_given_up.load(Ordering::Acquire) {
+            return LeaseState::Lost;
+        }
+        self.session.state(&self.client)
+    }
+
+    /// Returns the state as the guards report it.
+    pub(super) fn guard_state(&self) -> State {
+        let token = self.token();
+        match self.lease_state() {
+            LeaseState::Held { until } => State::Held { token, until },
+            LeaseState::Suspended => State::Suspended { token },
+            LeaseState::Lost => State::Lost,
+        }
+    }
+
+    pub(crate) fn states(self: &Arc<Self>) -> States {
+        States::new(&self.client, Arc::clone(self))
+    }
+
+    pub(crate) fn fence(&self) -> Guard {
+        Guard { path: self.path().clone(), check: Check::Czxid(self.token()) }
     }
 
     pub(crate) fn token(&self) -> Zxid {
-        self.token
+        self.znode().token
+    }
+
+    /// Returns the path of the holder's own znode.
+    pub(crate) fn path(&self) -> &Path {
+        &self.znode().path
     }
 
     pub(crate) fn client(&self) -> &Client {
@@ -48,63 +139,30 @@ impl Ownership {
         &self.session
     }
 
-    /// Returns the path of the holder's own znode.
-    pub(crate) fn path(&self) -> &Path {
-        &self.path
-    }
-
-    pub(super) fn state(&self) -> State {
-        let token = self.token;
-        if self.session.is_lost() {
-            return State::Lost;
-        }
-        match self.place.phase() {
-            PlacePhase::Held => {}
-            PlacePhase::Left => return State::Idle,
-            _ => return State::Lost,
-        }
-        match self.session.state(&self.client) {
-            LeaseState::Held { until } => State::Held { token, until },
-            LeaseState::Suspended => State::Suspended { token },
-            LeaseState::Lost => State::Lost,
-        }
-    }
-
-    /// Returns the state as a [`LeaseState`].
-    pub(crate) fn lease_state(&self) -> LeaseState {
-        match self.state() {
-            State::Held { until, .. } => LeaseState::Held { until },
-            State::Suspended { .. } => LeaseState::Suspended,
-            _ => LeaseState::Lost,
-        }
-    }
-
-    pub(crate) fn states(&self) -> States {
-        States::new(&self.client, self.clone())
-    }
-
-    pub(crate) fn fence(&self) -> Guard {
-        Guard { path: self.path.clone(), check: Check::Czxid(self.token) }
-    }
-
-    pub(crate) fn txn(&self, txn: Txn) -> Completion<Written> {
-        let (txn, is_first) = txn.fenced(self.fence());
-        let done = self.client.txn_of(&self.session, txn, Timeout::Request);
-        match is_first {
-            true => self.client.run(async move { without_fence(done.await) }),
-            false => done,
-        }
+    fn znode(&self) -> &OwnZnode {
+        self.znode.get().expect("only a holder asks for its znode")
     }
 }
 
-impl Observable for Ownership {
+impl Observable for Arc<Ownership> {
     fn state(&self, _: &Client) -> LeaseState {
         self.lease_state()
     }
 
     fn subscribe(&self, client: &Client, subscription: &mut Subscription) {
-        subscription.add(&self.place.changed);
+        subscription.add(&self.changed);
         self.session.subscribe(client, subscription);
+    }
+}
+
+impl fmt::Debug for Ownership {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let standing = *self.standing.lock();
+        f.debug_struct("Ownership")
+            .field("session", &self.session.id)
+            .field("standing", &standing)
+            .field("znode", &self.znode.get())
+            .finish_non_exhaustive()
     }
 }
 

@@ -14,14 +14,12 @@ use bytes::Bytes;
 use crate::{
     client::{
         Completion, Error, Session, States, Written,
-        call::Call,
+        call::{Call, Start},
         completion::Promise,
         ownership::Ownership,
-        state::place::{PlaceCell, PlacePhase},
     },
     id::Zxid,
     op::{Guard, Op, Txn},
-    path::Path,
     recipes::State,
 };
 
@@ -39,18 +37,24 @@ use crate::{
 /// ```
 #[must_use = "dropping it leaves the queue"]
 pub struct Acquire<T> {
-    completion: Completion<Held>,
-    place: Option<QueuePlace>,
+    granted: Completion<()>,
+    /// `None` once the result has been taken.
+    place: Option<Held>,
     guard: fn(Held) -> T,
 }
 
 impl<T> Acquire<T> {
-    pub(crate) fn new(
-        completion: Completion<Held>,
-        place: QueuePlace,
-        guard: fn(Held) -> T,
-    ) -> Self {
-        Self { completion, place: Some(place), guard }
+    /// Starts a contender in `session`.
+    pub(super) fn start(session: &Session, start: Start, guard: fn(Held) -> T) -> Self {
+        let ownership = Arc::new(Ownership::new(session));
+        let place = Held { ownership: Arc::clone(&ownership), session: session.clone() };
+        let granted = session.client().request(|promise| Call::Contend {
+            session: session.clone(),
+            start,
+            ownership,
+            promise,
+        });
+        Self { granted, place: Some(place), guard }
     }
 
     /// Blocks until the lock or leadership is acquired.
@@ -64,10 +68,8 @@ impl<T> Acquire<T> {
     ///
     /// Panics in a simulation, as [`Completion::wait`] does.
     pub fn wait(mut self) -> Result<T, Error> {
-        let result = std::mem::replace(&mut self.completion, Completion::ready(Err(Error::Taken)));
-        let result = result.wait();
-        self.keep();
-        result.map(self.guard)
+        let granted = std::mem::replace(&mut self.granted, Completion::ready(Err(Error::Taken)));
+        self.finish(granted.wait())
     }
 
     /// Blocks for at most `timeout` until the lock or leadership is acquired. On timeout, leaves
@@ -85,46 +87,34 @@ impl<T> Acquire<T> {
     ///
     /// As [`wait`](Self::wait).
     pub fn wait_timeout(mut self, timeout: Duration) -> Result<Option<T>, Error> {
-        match self.completion.wait_timeout(timeout) {
-            Some(result) => {
-                self.keep();
-                result.map(self.guard).map(Some)
-            }
-            None => Ok(None),
-        }
+        self.granted.wait_timeout(timeout).map(|granted| self.finish(granted)).transpose()
     }
 
     /// Returns the result without blocking, or `None` if it is not ready or was already taken.
     pub fn try_take(&mut self) -> Option<Result<T, Error>> {
-        let result = self.completion.try_take()?;
-        self.keep();
-        Some(result.map(self.guard))
+        self.granted.try_take().map(|granted| self.finish(granted))
     }
 
     /// Returns the last known number of contenders ahead of this one, or `None` before the queue
     /// was first read and after the acquisition.
     pub fn ahead(&self) -> Option<usize> {
-        match self.place.as_ref()?.cell.phase.lock().clone() {
-            PlacePhase::Waiting(ahead) => ahead,
-            _ => None,
-        }
+        self.place.as_ref()?.ownership.ahead()
     }
 
     /// Waits until another contender is known to be ahead of this one.
     pub(crate) fn blocked(&self) -> impl Future<Output = ()> + Send + use<T> {
-        let cell = self.place.as_ref().map(|place| Arc::clone(&place.cell));
+        let ownership = self.place.as_ref().map(|place| Arc::clone(&place.ownership));
         async move {
-            let Some(cell) = cell else { return pending().await };
-            let is_blocked = || matches!(cell.phase(), PlacePhase::Waiting(Some(_))).then_some(());
-            cell.changed.wait_for(is_blocked).await;
+            let Some(ownership) = ownership else { return pending().await };
+            ownership.blocked().await;
         }
     }
 
-    /// Makes the guard responsible for leaving the queue.
-    fn keep(&mut self) {
-        if let Some(mut place) = self.place.take() {
-            place.given_up = true;
-        }
+    /// Hands the position to the guard, or leaves the queue after an error.
+    fn finish(&mut self, granted: Result<(), Error>) -> Result<T, Error> {
+        let place = self.place.take();
+        granted?;
+        place.map(self.guard).ok_or(Error::Taken)
     }
 }
 
@@ -132,11 +122,7 @@ impl<T> Future for Acquire<T> {
     type Output = Result<T, Error>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let result = Pin::new(&mut self.completion).poll(cx);
-        if result.is_ready() {
-            self.keep();
-        }
-        result.map_ok(self.guard)
+        Pin::new(&mut self.granted).poll(cx).map(|granted| self.finish(granted))
     }
 }
 
@@ -204,7 +190,7 @@ impl LockGuard {
     ///
     /// [`Client::now`]: crate::client::Client::now
     pub fn state(&self) -> State {
-        self.held.ownership.state()
+        self.held.ownership.guard_state()
     }
 
     /// Returns the fencing token, which increases with each holder. Pass it to the resource that
@@ -255,7 +241,7 @@ impl LeaderGuard {
     /// [`Client::now`]: crate::client::Client::now
     #[doc(alias("hasLeadership", "is_leader"))]
     pub fn state(&self) -> State {
-        self.held.ownership.state()
+        self.held.ownership.guard_state()
     }
 
     /// Returns the fencing token, which increases with each leader.
@@ -294,64 +280,45 @@ impl LeaderGuard {
     }
 }
 
-/// A contender that has reached the head of its queue.
-#[derive(Debug)]
+/// The owner of a position in a queue. Dropping it leaves the queue. [`Acquire`] hands it out once
+/// the position is the first.
 pub(crate) struct Held {
-    place: QueuePlace,
-    ownership: Ownership,
+    ownership: Arc<Ownership>,
+    /// Keeps the session open.
+    session: Session,
 }
 
 impl Held {
-    pub(crate) fn new(place: QueuePlace, path: Path, token: Zxid) -> Self {
-        let ownership = Ownership::new(Arc::clone(&place.cell), &place.session, path, token);
-        Self { place, ownership }
-    }
-
-    pub(crate) fn ownership(&self) -> &Ownership {
+    pub(crate) fn ownership(&self) -> &Arc<Ownership> {
         &self.ownership
     }
 
+    /// Releases the lock, and fills `promise` when its znode has been deleted.
+    pub(crate) fn release(self, promise: Option<Promise<()>>) {
+        self.leave(promise);
+    }
+
     fn give_up(self) -> Completion<()> {
-        let (released, promise) = self.place.session.client().promise();
+        let (released, promise) = self.session.client().promise();
         self.release(Some(promise));
         released
     }
 
-    /// Releases the lock, and fills `promise` when its znode has been deleted.
-    pub(crate) fn release(mut self, promise: Option<Promise<()>>) {
-        self.place.given_up = true;
-        self.place.cell.give_up();
-        let cell = Arc::clone(&self.place.cell);
-        self.place.session.client().call(Call::Release { cell, promise });
-    }
-}
-
-/// A position in a queue. Dropping it leaves the queue.
-pub(crate) struct QueuePlace {
-    cell: Arc<PlaceCell>,
-    session: Session,
-    given_up: bool,
-}
-
-impl QueuePlace {
-    pub(crate) fn new(cell: Arc<PlaceCell>, session: Session) -> Self {
-        Self { cell, session, given_up: false }
-    }
-}
-
-impl Drop for QueuePlace {
-    fn drop(&mut self) {
-        if !self.given_up {
-            self.cell.give_up();
-            let cell = Arc::clone(&self.cell);
-            let promise = None;
-            self.session.client().call(Call::Release { cell, promise });
+    fn leave(&self, promise: Option<Promise<()>>) {
+        if self.ownership.give_up() {
+            self.session.client().call(Call::Release { id: self.ownership.id, promise });
         }
     }
 }
 
-impl fmt::Debug for QueuePlace {
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.leave(None);
+    }
+}
+
+impl fmt::Debug for Held {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.cell.fmt(f)
+        self.ownership.fmt(f)
     }
 }

@@ -22,14 +22,20 @@ use crate::client::{
 };
 
 impl Client {
-    /// Runs `work` on the host, even if the returned completion is dropped.
+    /// Runs `work`, which may write, on the host, even if the returned completion is dropped.
     pub(crate) fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, Error>> + Send + 'static,
     ) -> Completion<T> {
-        let (completion, promise) = self.promise();
-        self.spawn(async move { promise.fill(work.await) });
-        completion
+        self.start(Effect::Writes, work).0
+    }
+
+    /// Like [`run`](Self::run), for work that has no effect.
+    pub(crate) fn run_read<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T, Error>> + Send + 'static,
+    ) -> Completion<T> {
+        self.start(Effect::None, work).0
     }
 
     /// Runs `work` on the host until it completes or the returned completion is dropped.
@@ -37,9 +43,31 @@ impl Client {
         &self,
         work: impl Future<Output = Result<T, Error>> + Send + 'static,
     ) -> Completion<T> {
-        let (completion, promise) = self.promise();
-        let id = self.start_task(Box::pin(async move { promise.fill(work.await) }));
+        let (completion, id) = self.start(Effect::None, work);
         completion.cancelling(self.task_waker(id, Tasks::cancel))
+    }
+
+    /// Like [`run_cancellable`](Self::run_cancellable), for work that waits for a write.
+    pub(crate) fn await_write<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T, Error>> + Send + 'static,
+    ) -> Completion<T> {
+        let (completion, id) = self.start(Effect::Writes, work);
+        completion.cancelling(self.task_waker(id, Tasks::cancel))
+    }
+
+    /// Starts a task, and returns its result and its id.
+    fn start<T: Send + 'static>(
+        &self,
+        effect: Effect,
+        work: impl Future<Output = Result<T, Error>> + Send + 'static,
+    ) -> (Completion<T>, u64) {
+        let (completion, mut promise) = self.promise();
+        // A host that stops drops its tasks, whose writes may still be applied.
+        if effect == Effect::Writes && !self.is_stopped() {
+            promise.submitted();
+        }
+        (completion, self.start_task(Box::pin(async move { promise.fill(work.await) })))
     }
 
     /// Runs `work` on the host, or drops it if the host has stopped.
@@ -137,6 +165,13 @@ impl Client {
             }
         }
     }
+}
+
+/// The effect that a task may have had if the host stops before it completes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    None,
+    Writes,
 }
 
 /// A waker that schedules a task to be polled or cancelled in the host's next turn.

@@ -18,8 +18,8 @@ use crate::{
         completion::Promise,
         local::LocalCall,
         notify::Subscription,
-        recipe::{Held, LeaderGuard, LockGuard, QueuePlace},
-        state::{place::PlaceCell, session::SessionCell},
+        recipe::{Held, LeaderGuard, LockGuard},
+        state::session::SessionCell,
         states::Observable,
     },
     id::{LeaseId, SessionId, Zxid},
@@ -244,11 +244,7 @@ impl Session {
 
     /// Starts a contender, whose result is passed through `guard`.
     pub(crate) fn contend<T>(&self, start: Start, guard: fn(Held) -> T) -> Acquire<T> {
-        let cell = Arc::new(PlaceCell::new(self.client().next_id()));
-        let place = QueuePlace::new(Arc::clone(&cell), self.clone());
-        let session = self.clone();
-        let held = self.client().request(|promise| Call::Contend { session, start, cell, promise });
-        Acquire::new(held, place, guard)
+        Acquire::start(self, start, guard)
     }
 }
 

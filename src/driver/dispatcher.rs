@@ -15,8 +15,8 @@ use crate::{
         call::{Call, Start, Timeout},
         completion::{Promise, wake},
         lease::LeaseCell,
-        recipe::Held,
-        state::{place::PlaceCell, session::SessionCell},
+        ownership::Ownership,
+        state::session::SessionCell,
     },
     driver::{
         follows::Follows,
@@ -139,10 +139,10 @@ impl Dispatcher {
                     self.detached(cell.id, owner, Detach::Moved, endpoint);
                 }
             }
-            Call::Contend { session, start, cell, promise } => {
-                self.contend(start, session, cell, promise)
+            Call::Contend { session, start, ownership, promise } => {
+                self.contend(start, session, ownership, promise)
             }
-            Call::Release { cell, promise } => self.recipes.release(cell.id, promise, self.now),
+            Call::Release { id, promise } => self.recipes.release(id, promise, self.now),
             Call::Observe { id, who, path, cell } => {
                 self.recipes.observe(id, Observer::new(path), who, cell);
             }
@@ -333,8 +333,8 @@ impl Dispatcher {
         &mut self,
         start: Start,
         session: Session,
-        cell: Arc<PlaceCell>,
-        grant: Promise<Held>,
+        ownership: Arc<Ownership>,
+        grant: Promise<()>,
     ) {
         if !self.routes.sessions.is_of_handle(session.cell()) {
             return grant.fill(Err(over(session.cell())));
@@ -351,7 +351,7 @@ impl Dispatcher {
                 (contender, matches!(role, Role::Lock | Role::Candidate))
             }
         };
-        self.recipes.contend(contender, is_exclusive, session, cell, grant);
+        self.recipes.contend(contender, is_exclusive, session, ownership, grant);
     }
 
     fn answer(&mut self, ticket: Ticket, output: Output, endpoint: &mut dyn Endpoint) {

@@ -17,10 +17,7 @@ use std::{
 use self::{contention::Contention, queues::Queues, refusals::Refusal, sweep::Sweep};
 use crate::{
     client::{
-        Error, NodeGone, Session,
-        completion::Promise,
-        recipe::Held,
-        state::{place::PlaceCell, stream::Stream},
+        Error, NodeGone, Session, completion::Promise, ownership::Ownership, state::stream::Stream,
     },
     driver::{
         ids::RecipeRequest,
@@ -104,16 +101,16 @@ impl Recipes {
         contender: Contender,
         is_exclusive: bool,
         session: Session,
-        cell: Arc<PlaceCell>,
-        grant: Promise<Held>,
+        ownership: Arc<Ownership>,
+        grant: Promise<()>,
     ) {
-        let id = cell.id;
+        let id = ownership.id;
         let shares_queue =
             is_exclusive && self.queues.join(contender.path(), session.client().identities());
         let contention = Contention {
             contender,
             session,
-            cell,
+            ownership,
             grant: Some(grant),
             released: Vec::new(),
             shares_queue,

@@ -8,7 +8,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::{RETRY_DELAY, session::SessionSlot, writes::WriteQueue};
+use super::{RETRY_DELAY, fitness::Fitness, session::SessionSlot, writes::WriteQueue};
 use crate::{
     client::{
         Client, Completion, Error, Session,
@@ -23,10 +23,12 @@ pub(super) struct Inner {
     pub(super) client: Client,
     pub(super) session: SessionSlot,
     pub(super) writes: WriteQueue,
-    /// Set when the shutdown begins. Partitions are then handed over, before `closing` is set.
+    pub(super) fitness: Fitness,
+    /// Set when the shutdown begins. Partitions and scheduled runs then get notice, before
+    /// `closing` is set.
     pub(super) draining: Latch<Error>,
-    /// The number of running calls of `partitions`.
-    groups: Mutex<usize>,
+    /// The number of [`DrainGuard`]s.
+    drains: Mutex<usize>,
     /// The error for new calls, set when the shutdown ends all jobs.
     pub(super) closing: Latch<Error>,
     /// The number of jobs that run under a lock or leadership.
@@ -44,8 +46,9 @@ impl Inner {
             client,
             session: SessionSlot::new(ttl),
             writes: WriteQueue::default(),
+            fitness: Fitness::default(),
             draining: Latch::new(),
-            groups: Mutex::new(0),
+            drains: Mutex::new(0),
             closing: Latch::new(),
             jobs: Mutex::new(0),
             job_ended: Notify::default(),
@@ -91,14 +94,17 @@ impl Inner {
         self.job_ended.notify_all();
     }
 
-    /// Counts a call of `partitions` as running until the result is dropped.
-    pub(super) fn begin_group(&self) -> GroupGuard<'_> {
-        *self.groups.lock() += 1;
-        GroupGuard(self)
+    /// Makes a shutdown wait, for up to [`JOB_GRACE`], until the result is dropped. Fails if the
+    /// shutdown has begun.
+    pub(super) fn delay_closing(&self) -> Result<DrainGuard<'_>, Error> {
+        // Counted first, so that a shutdown either sees the guard or is seen here.
+        *self.drains.lock() += 1;
+        let guard = DrainGuard(self);
+        self.draining.get().map_or(Ok(guard), Err)
     }
 
     fn is_drained(&self) -> bool {
-        *self.groups.lock() == 0
+        *self.drains.lock() == 0
     }
 
     fn is_idle(&self) -> bool {
@@ -160,12 +166,12 @@ impl Drop for Inner {
     }
 }
 
-/// Delays the end of all jobs in a shutdown, so that those of partitions get their notice.
-pub(super) struct GroupGuard<'a>(&'a Inner);
+/// Delays the end of all jobs in a shutdown, so that partitions and scheduled runs get notice.
+pub(super) struct DrainGuard<'a>(&'a Inner);
 
-impl Drop for GroupGuard<'_> {
+impl Drop for DrainGuard<'_> {
     fn drop(&mut self) {
-        *self.0.groups.lock() -= 1;
+        *self.0.drains.lock() -= 1;
         self.0.job_ended.notify_all();
     }
 }

@@ -1,34 +1,48 @@
-//! The guard of one run of a job, whatever recipe it runs under.
+//! The rules for every job, whatever recipe it runs under (docs/design/service.md, "Jobs").
 
-use std::{future::poll_fn, pin::pin, sync::Arc, task::Poll};
+use std::{
+    future::poll_fn,
+    pin::{Pin, pin},
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use super::{
     Term,
+    fitness::Monitored,
     inner::Inner,
     recipes::{Claim, Request},
 };
 use crate::{
-    client::{Completion, Error, LeaseState, States, completion::Promise},
+    client::{
+        Completion, Error, LeaseState, States, completion::Promise, notify::unless,
+        state::services::JOB_GRACE,
+    },
+    id::Zxid,
+    op::Guard,
     path::Path,
 };
 
 /// The handling of a job that is interrupted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
-    /// It runs again in the next term.
+    /// It runs again in the next term, and only on an instance that can write.
     Leadership,
     /// The call fails.
     Lock,
 }
 
-/// Holds a claim for a job. The service does not close its session while this exists, so it must be
-/// dropped only after the job has ended.
+/// One run of a job, with its term. The service does not close its session while this exists, so
+/// it must be dropped only after the job has ended.
 pub(super) struct JobGuard {
-    service: Arc<Inner>,
+    service: Monitored,
     term: Term,
-    /// `None` only during the drop.
+    /// `None` for a [nested](Self::nested) job.
     claim: Option<Claim>,
     released: Option<Promise<()>>,
+    /// The task that gives notice.
+    notice: Option<Completion<()>>,
 }
 
 impl JobGuard {
@@ -38,33 +52,69 @@ impl JobGuard {
         path: &Path,
         claim: Claim,
     ) -> Result<Option<Self>, Error> {
-        let term = Term::new(claim.ownership(), path, service);
+        let ownership = claim.ownership();
+        let term = Term::new(ownership, ownership.token(), ownership.fence(), path, service);
+        Self::begin(service, term, Some(claim))
+    }
+
+    /// Begins a job with a term of its own under this claim. Returns `None` if the lease has run
+    /// out. The result must be dropped before this guard.
+    pub(super) fn nested(&self, token: Zxid, fence: Guard) -> Result<Option<Self>, Error> {
+        Self::begin(&self.service, self.term.nested(token, fence, &self.service), None)
+    }
+
+    fn begin(
+        service: &Arc<Inner>,
+        term: Term,
+        claim: Option<Claim>,
+    ) -> Result<Option<Self>, Error> {
         if !term.is_held() {
             return Ok(None);
         }
         service.begin_job()?;
-        Ok(Some(Self { service: Arc::clone(service), term, claim: Some(claim), released: None }))
+        Ok(Some(Self { service: service.monitored(), term, claim, released: None, notice: None }))
     }
 
-    pub(super) fn term(&self) -> &Term {
-        &self.term
+    /// Asks the job to stop when `cause` completes, and ends its term `notice` later.
+    ///
+    /// This runs on the host, so that it also reaches a job that blocks its caller's thread.
+    pub(super) fn stop_on(
+        &mut self,
+        cause: impl Future<Output = ()> + Send + 'static,
+        notice: Duration,
+    ) {
+        let term = self.term.clone();
+        let client = self.service.client.clone();
+        self.notice = Some(self.service.client.run_cancellable(async move {
+            cause.await;
+            term.request_stop();
+            client.sleep(notice).await;
+            term.end();
+            Ok(())
+        }));
     }
 
-    /// Releases the claim after the job has returned. Returns `None` if it was not held until then,
-    /// so that the job's output does not count.
-    pub(super) fn finish(mut self, kind: Kind) -> Option<Completion<()>> {
-        let gave_up = kind == Kind::Leadership && self.term.was_interrupted();
-        if gave_up || !self.term.is_held() {
-            return None;
-        }
-        Some(self.released())
+    /// Runs `job` while its term is held, and then drops it. Returns its output if that counts.
+    pub(super) async fn run<T>(&self, job: impl Future<Output = T>) -> Option<T> {
+        run_while_held(self.term.states(), job).await.filter(|_| self.term.is_uninterrupted())
+    }
+
+    /// Releases the claim after the job has returned. Returns `None` if the job was interrupted, so
+    /// that its output does not count.
+    pub(super) fn finish(mut self) -> Option<Completion<()>> {
+        self.term.is_uninterrupted().then(|| self.released())
     }
 
     /// Returns the result of the release, which follows the drop of this guard.
     pub(super) fn released(&mut self) -> Completion<()> {
+        assert!(self.claim.is_some(), "a nested job releases nothing");
         let (released, promise) = self.service.client.promise();
         self.released = Some(promise);
         released
+    }
+
+    pub(super) fn term(&self) -> &Term {
+        &self.term
     }
 }
 
@@ -80,6 +130,28 @@ impl Drop for JobGuard {
     }
 }
 
+/// Waits for the claim of a job of this kind.
+pub(super) async fn acquire(request: Request, kind: Kind) -> Result<JobGuard, Error> {
+    let service = request.service.inner.monitored();
+    if kind == Kind::Lock {
+        return request.acquire().await;
+    }
+    let mut guard = acquire_while_fit(&request).await?;
+    guard.stop_on(service.fitness.lost(), JOB_GRACE);
+    Ok(guard)
+}
+
+/// Waits for a claim, and contends only while this instance can write.
+pub(super) async fn acquire_while_fit(request: &Request) -> Result<JobGuard, Error> {
+    let service = request.service.inner.monitored();
+    loop {
+        unless(service.closing.wait(), service.fitness.regained()).await?;
+        if let Ok(guard) = unless(service.fitness.lost(), request.clone().acquire()).await {
+            return guard;
+        }
+    }
+}
+
 /// Fails if the cluster refused a release. After any other error the release still takes effect,
 /// at the latest when the session expires.
 pub(super) fn check_released(result: Result<(), Error>) -> Result<(), Error> {
@@ -89,34 +161,40 @@ pub(super) fn check_released(result: Result<(), Error>) -> Result<(), Error> {
     }
 }
 
-/// Runs `job` once on this thread. Returns its output if the claim was held until it returned.
+/// Runs `job` once on this thread. Returns its output unless it was interrupted.
 pub(super) fn run_blocking<T>(
     request: &Request,
     kind: Kind,
     job: impl FnOnce(Term) -> T,
 ) -> Result<Option<T>, Error> {
-    let acquire = request.clone().acquire();
+    let acquire = acquire(request.clone(), kind);
     let guard = request.service.client().block_on(None, acquire).unwrap_or(Err(Error::Taken))?;
     let output = job(guard.term().clone());
-    let Some(released) = guard.finish(kind) else { return Ok(None) };
+    let Some(released) = guard.finish() else { return Ok(None) };
     check_released(released.wait())?;
     Ok(Some(output))
 }
 
-/// Polls `work` only right after `states` has confirmed the lease. Returns `None` once it does not.
+/// Runs `work` with [`poll_while_held`].
 pub(super) async fn run_while_held<T>(
     mut states: States,
     work: impl Future<Output = T>,
 ) -> Option<T> {
     let mut work = pin!(work);
-    poll_fn(|cx| {
-        loop {
-            match states.poll_next(cx) {
-                Poll::Ready(Some(LeaseState::Held { .. })) => {}
-                Poll::Ready(_) => return Poll::Ready(None),
-                Poll::Pending => return work.as_mut().poll(cx).map(Some),
-            }
+    poll_fn(|cx| poll_while_held(&mut states, work.as_mut(), cx)).await
+}
+
+/// Polls `work` only right after `states` has confirmed the lease. Returns `None` once it does not.
+pub(super) fn poll_while_held<T>(
+    states: &mut States,
+    work: Pin<&mut impl Future<Output = T>>,
+    cx: &mut Context<'_>,
+) -> Poll<Option<T>> {
+    loop {
+        match states.poll_next(cx) {
+            Poll::Ready(Some(LeaseState::Held { .. })) => {}
+            Poll::Ready(_) => return Poll::Ready(None),
+            Poll::Pending => return work.poll(cx).map(Some),
         }
-    })
-    .await
+    }
 }

@@ -27,6 +27,7 @@
 //! Each call states how long it can wait. The *request timeout* is 10 s by default; see
 //! [`Completion`].
 
+mod fitness;
 mod followed;
 mod inner;
 mod job;
@@ -180,8 +181,9 @@ impl Service {
 
     /// Shuts down this service and its clones, so that other instances take over.
     ///
-    /// If [`partitions`](Self::partitions) is running, its jobs first get notice and up to 5 s to
-    /// return. Until then the service and its other jobs work as usual. After that:
+    /// The jobs of [`partitions`](Self::partitions) and a running job of
+    /// [`schedule`](Self::schedule) first get notice and up to 5 s to return. Until then the
+    /// service and its other jobs work as usual. After that:
     ///
     /// 1. At once, [`Term::is_held`] becomes false. New writes, registrations and waits for a lock
     ///    fail with [`Error::ServiceClosed`]. Reads and followed values keep working.

@@ -99,7 +99,7 @@ impl Registration {
         let entry = Arc::new(Entry { parent, number, state, changed: Notify::default() });
         let registration = Self { entry: Arc::clone(&entry), service: Arc::clone(service) };
         client.spawn(Reconciler { entry, service: Arc::downgrade(service), znode: None }.run());
-        client.run_cancellable(async move {
+        client.await_write(async move {
             registration.entry.settled(0).await?;
             Ok(registration)
         })
@@ -122,7 +122,7 @@ impl Registration {
             state.wanted = Revision { number: state.wanted.number + 1, data };
             state.wanted.number
         });
-        self.service.client.run_cancellable(async move { entry.settled(number).await })
+        self.service.client.await_write(async move { entry.settled(number).await })
     }
 
     #[cfg(feature = "serde")]
@@ -250,7 +250,11 @@ impl Reconciler {
             let revision = self.entry.state.lock().target().clone();
             let number = revision.number;
             if let Err(error) = self.write(&service, revision).await {
-                let Err(error) = service.back_off(error).await else { continue };
+                let may_be_applied = error.outcome_unknown();
+                let Err(mut error) = service.back_off(error).await else { continue };
+                if let Error::Closed { submitted, .. } = &mut error {
+                    *submitted |= may_be_applied;
+                }
                 if !self.entry.state.lock().is_update(number) {
                     return Err(error);
                 }

@@ -10,7 +10,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::client::{Client, Completion, Error, Session, SessionKey, notify::Notify};
+use crate::client::{Client, Completion, Error, LeaseState, Session, SessionKey, notify::Notify};
 
 pub(super) struct SessionSlot {
     ttl: Duration,
@@ -85,6 +85,22 @@ impl SessionSlot {
             };
             outdated.push(std::mem::replace(&mut *state, next));
         }
+    }
+
+    /// Returns whether there is a session whose lease may have run out.
+    pub(super) fn is_suspended(&self) -> bool {
+        let state = self.state.lock();
+        matches!(&*state, State::Open(session) if session.state() == LeaseState::Suspended)
+    }
+
+    /// Lets the current session expire. The next call opens another.
+    pub(super) fn abandon(&self) {
+        let mut state = self.state.lock();
+        let State::Open(session) = &*state else { return };
+        let session = session.clone();
+        *state = State::Empty;
+        drop(state);
+        session.leave();
     }
 
     /// Takes the session if it is live, and opens no other.

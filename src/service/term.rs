@@ -23,13 +23,14 @@ use crate::{
         ownership::Ownership, state::session::SessionCell, states::Observable,
     },
     id::Zxid,
+    mutant::Mutant,
     op::{Guard, OpError, Txn},
     path::Path,
     request::RequestError,
 };
 
-/// One period of holding a lock, leadership, permit or partition. This is unrelated to Raft's
-/// terms.
+/// One period of holding a lock, leadership, permit or partition, or one scheduled run. This is
+/// unrelated to Raft's terms.
 ///
 /// A term can be cloned and kept. It does not keep the lock, and reports [`LeaseState::Lost`] once
 /// its job has ended or the service is shutting down.
@@ -49,7 +50,9 @@ use crate::{
 pub struct Term(Arc<TermState>);
 
 struct TermState {
-    ownership: Ownership,
+    ownership: Arc<Ownership>,
+    token: Zxid,
+    fence: Guard,
     /// The path of the recipe.
     path: Path,
     service: Weak<Inner>,
@@ -57,21 +60,34 @@ struct TermState {
     ended: Latch<()>,
     /// Set once the job has been asked to stop.
     stopping: Latch<()>,
-    /// Whether the job was last told that the term is not held.
-    reported_lost: AtomicBool,
+    /// Whether the job has ever been told to stop, or that the term is not held.
+    was_told: AtomicBool,
 }
 
 impl Term {
-    pub(super) fn new(ownership: &Ownership, path: &Path, service: &Arc<Inner>) -> Self {
+    pub(super) fn new(
+        ownership: &Arc<Ownership>,
+        token: Zxid,
+        fence: Guard,
+        path: &Path,
+        service: &Arc<Inner>,
+    ) -> Self {
         Self(Arc::new(TermState {
-            ownership: ownership.clone(),
+            ownership: Arc::clone(ownership),
+            token,
+            fence,
             path: path.clone(),
             stopping: Latch::new(),
             service: Arc::downgrade(service),
             closing: service.closing.clone(),
             ended: Latch::new(),
-            reported_lost: AtomicBool::new(false),
+            was_told: AtomicBool::new(false),
         }))
+    }
+
+    /// Returns a term that can end earlier than this one, under the same claim.
+    pub(super) fn nested(&self, token: Zxid, fence: Guard, service: &Arc<Inner>) -> Self {
+        Self::new(&self.0.ownership, token, fence, &self.0.path, service)
     }
 
     /// Returns the fencing token, which grows with each holder.
@@ -81,12 +97,13 @@ impl Term {
     /// holders overlap.
     #[doc(alias = "fencing_token")]
     pub fn token(&self) -> Zxid {
-        self.0.ownership.token()
+        self.0.token
     }
 
     /// Returns whether the job may continue. If so, no other instance holds the lock now.
     ///
-    /// This only reads the local clock, and never waits.
+    /// This only reads the local clock, and never waits. Once it has returned `false`, the job
+    /// counts as interrupted, even if the lease is renewed before the job returns.
     #[doc(alias = "hasLeadership", alias = "is_leader")]
     pub fn is_held(&self) -> bool {
         matches!(self.state(), LeaseState::Held { .. })
@@ -94,14 +111,17 @@ impl Term {
 
     /// Returns whether the job should save its progress and return. Once true, this stays true.
     ///
-    /// It becomes true when a [partition](super::Service::partitions) is about to move, and when
-    /// [`is_held`](Self::is_held) becomes false.
+    /// It becomes true when [`is_held`](Self::is_held) becomes false. It becomes true earlier if
+    /// the job gets notice: before a [partition](super::Service::partitions) moves, when a shutdown
+    /// waits for a partition or a [scheduled run](super::Service::schedule), and when an instance
+    /// that cannot write gives up its work. A job that has seen it true counts as interrupted.
     #[doc(alias = "is_revoked", alias = "is_cancelled")]
     pub fn is_stopping(&self) -> bool {
-        if !self.is_held() {
-            self.request_stop();
+        let is_stopping = !self.is_held() || self.was_asked_to_stop();
+        if is_stopping {
+            self.0.interrupt();
         }
-        self.was_asked_to_stop()
+        is_stopping
     }
 
     /// Waits until [`is_stopping`](Self::is_stopping) is true. This is cancel safe.
@@ -110,15 +130,13 @@ impl Term {
         let term = self.clone();
         async move {
             run_while_held(term.states(), term.0.stopping.wait()).await;
-            term.request_stop();
+            term.0.interrupt();
         }
     }
 
     /// Returns the current state, without waiting.
     pub fn state(&self) -> LeaseState {
-        let state = self.0.state(self.0.ownership.client());
-        self.0.reported_lost.store(!matches!(state, LeaseState::Held { .. }), Ordering::Relaxed);
-        state
+        self.0.state(self.0.ownership.client())
     }
 
     /// Returns the TTL that the cluster has granted to the session. An unrenewed term ends after at
@@ -167,7 +185,7 @@ impl Term {
     /// Returns a transaction guard that holds until the lock is released or lost. If it fails, a
     /// transaction with [`or_else`](Txn::or_else) takes that branch.
     pub fn fence(&self) -> Guard {
-        self.0.ownership.fence()
+        self.0.fence.clone()
     }
 
     pub(super) fn session(&self) -> &Arc<SessionCell> {
@@ -187,10 +205,11 @@ impl Term {
         self.0.ended.set(());
     }
 
-    /// Returns whether the job was asked to stop, or last told that the term is not held. It may
+    /// Returns whether a job that returns now has done all its work. One that was told to stop may
     /// have returned early for that reason, even if the lease has been renewed since.
-    pub(super) fn was_interrupted(&self) -> bool {
-        self.0.reported_lost.load(Ordering::Relaxed) || self.was_asked_to_stop()
+    pub(super) fn is_uninterrupted(&self) -> bool {
+        let was_told = self.0.was_told.load(Ordering::Acquire);
+        self.is_held() && (!was_told || Mutant::ForgetsInterruption.active())
     }
 
     /// Turns the error of a write into [`Error::TermLost`] if the loss of the term caused it.
@@ -207,7 +226,7 @@ impl Term {
     }
 
     pub(super) fn lost(&self, outcome_unknown: bool, cause: Option<&OpError>) -> Error {
-        self.0.reported_lost.store(true, Ordering::Relaxed);
+        self.0.interrupt();
         let path = self.0.path.clone();
         Error::TermLost { path, outcome_unknown, cause: cause.cloned().map(Box::new) }
     }
@@ -226,12 +245,23 @@ impl Term {
     }
 }
 
-impl Observable for Arc<TermState> {
-    fn state(&self, _: &Client) -> LeaseState {
-        if self.ended.get().is_some() || self.closing.get().is_some() {
-            return LeaseState::Lost;
+impl TermState {
+    fn interrupt(&self) {
+        if !self.was_told.swap(true, Ordering::AcqRel) {
+            self.stopping.set(());
         }
-        self.ownership.lease_state()
+    }
+}
+
+impl Observable for Arc<TermState> {
+    /// Every view of the state passes through here, so none can miss an interruption.
+    fn state(&self, _: &Client) -> LeaseState {
+        let is_over = self.ended.get().is_some() || self.closing.get().is_some();
+        let state = if is_over { LeaseState::Lost } else { self.ownership.lease_state() };
+        if !matches!(state, LeaseState::Held { .. }) {
+            self.interrupt();
+        }
+        state
     }
 
     fn subscribe(&self, client: &Client, subscription: &mut Subscription) {

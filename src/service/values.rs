@@ -60,7 +60,7 @@ impl Service {
     pub fn get(&self, path: impl AsRef<str>) -> Completion<Option<Bytes>> {
         with_path(path, |path| {
             let read = self.inner.read(path);
-            self.client().run(async move { Ok(read.await?.map(|(data, _)| data)) })
+            self.client().run_read(async move { Ok(read.await?.map(|(data, _)| data)) })
         })
     }
 

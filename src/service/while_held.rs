@@ -11,10 +11,10 @@ use std::{
 };
 
 use crate::{
-    client::{Completion, Error, LeaseState, States},
+    client::{Completion, Error, States},
     service::{
         Term,
-        job::{JobGuard, Kind, check_released},
+        job::{self, JobGuard, Kind, check_released, poll_while_held},
         recipes::Request,
     },
 };
@@ -90,7 +90,7 @@ impl<F, J: Future> WhileHeld<F, J> {
     fn end_job(&mut self, output: Option<J::Output>) -> Result<Step<J>, Error> {
         if let Step::Running { job, guard, .. } = std::mem::replace(&mut self.step, Step::New) {
             drop(job);
-            if let Some(released) = guard.finish(self.kind).filter(|_| output.is_some()) {
+            if let Some(released) = guard.finish().filter(|_| output.is_some()) {
                 return Ok(Step::Releasing { released, output });
             }
         }
@@ -108,7 +108,7 @@ impl<F, J: Future> Future for WhileHeld<F, J> {
         let this = &mut *self;
         loop {
             this.step = match &mut this.step {
-                Step::New => Step::Waiting(Box::pin(this.request.clone().acquire())),
+                Step::New => Step::Waiting(Box::pin(job::acquire(this.request.clone(), this.kind))),
                 Step::Waiting(acquire) => {
                     let acquired = ready!(acquire.as_mut().poll(cx));
                     this.step = Step::New;
@@ -117,14 +117,10 @@ impl<F, J: Future> Future for WhileHeld<F, J> {
                     let job = Box::pin(job.ok_or(Error::Taken)?);
                     Step::Running { job, states: guard.term().states(), guard }
                 }
-                Step::Running { job, states, .. } => match states.poll_next(cx) {
-                    Poll::Ready(Some(LeaseState::Held { .. })) => continue,
-                    Poll::Ready(_) => this.end_job(None)?,
-                    Poll::Pending => {
-                        let output = ready!(job.as_mut().poll(cx));
-                        this.end_job(Some(output))?
-                    }
-                },
+                Step::Running { job, states, .. } => {
+                    let output = ready!(poll_while_held(states, job.as_mut(), cx));
+                    this.end_job(output)?
+                }
                 Step::Releasing { released, output } => {
                     check_released(ready!(Pin::new(released).poll(cx)))?;
                     return Poll::Ready(output.take().ok_or(Error::Taken));

@@ -7,7 +7,6 @@ pub(crate) mod followed;
 pub(crate) mod gateway;
 pub(crate) mod latency;
 pub(crate) mod outgoing;
-pub(crate) mod place;
 pub(crate) mod remote_queue;
 pub(crate) mod services;
 pub(crate) mod session;

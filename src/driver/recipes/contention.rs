@@ -7,10 +7,10 @@ use crate::{
     client::{
         Error, LeaseState, Session,
         completion::Promise,
-        recipe::{Held, QueuePlace},
-        state::place::{PlaceCell, PlacePhase},
+        ownership::{Ownership, Standing},
     },
     recipes::contender::{Contender, Phase},
+    request::RequestError,
 };
 
 #[derive(Debug)]
@@ -18,9 +18,9 @@ pub(super) struct Contention {
     pub(super) contender: Contender,
     /// Keeps the session open until the place is given up.
     pub(super) session: Session,
-    pub(super) cell: Arc<PlaceCell>,
+    pub(super) ownership: Arc<Ownership>,
     /// The call that waits to become the holder.
-    pub(super) grant: Option<Promise<Held>>,
+    pub(super) grant: Option<Promise<()>>,
     pub(super) released: Vec<Promise<()>>,
     /// Whether the contender counts as a user of its path's shared queue.
     pub(super) shares_queue: bool,
@@ -31,46 +31,46 @@ pub(super) struct Contention {
 impl Contention {
     /// Publishes the contender's phase, and completes the calls that wait for it.
     pub(super) fn settle(&mut self) -> RecipeStatus {
-        let phase = match self.contender.phase() {
-            Phase::Held => PlacePhase::Held,
-            Phase::Lost => PlacePhase::Lost,
-            Phase::Failed(error) => PlacePhase::Failed(error.clone()),
-            _ if !self.contender.contends() => PlacePhase::Left,
-            _ => PlacePhase::Waiting(self.contender.ahead()),
-        };
-        self.cell.set(phase.clone());
-        match (&phase, self.contender.held()) {
-            (PlacePhase::Held, Some(_)) if self.grant.is_none() => RecipeStatus::Running,
-            // A guard must report `Held` when it is handed out.
-            (PlacePhase::Held, Some(_))
-                if !matches!(self.session.state(), LeaseState::Held { .. }) =>
-            {
-                RecipeStatus::Suspended
+        self.ownership.publish(match self.contender.phase() {
+            Phase::Held => Standing::First,
+            Phase::Lost | Phase::Failed(_) => Standing::Lost,
+            _ if !self.contender.contends() => Standing::Lost,
+            _ => Standing::Waiting(self.contender.ahead()),
+        });
+        match self.contender.phase() {
+            Phase::Held => self.grant(),
+            Phase::Lost => self.fail(Error::PlaceLost, &Ok(())),
+            Phase::Failed(error) => {
+                let error = Error::from(RequestError::Op(error.clone()));
+                self.fail(error.clone(), &Err(error))
             }
-            (PlacePhase::Held, Some(own)) => {
-                let place = QueuePlace::new(Arc::clone(&self.cell), self.session.clone());
-                let held = Held::new(place, own.path.clone(), own.token);
-                if let Some(grant) = self.grant.take() {
-                    grant.fill(Ok(held));
-                }
-                RecipeStatus::Running
-            }
-            (PlacePhase::Lost | PlacePhase::Failed(_), _) => {
-                if let Some(grant) = self.grant.take() {
-                    grant.fill(Err(phase.error()));
-                }
-                let released = if phase == PlacePhase::Lost { Ok(()) } else { Err(phase.error()) };
-                self.released.drain(..).for_each(|promise| promise.fill(released.clone()));
-                if self.contender.has_znode() { RecipeStatus::Orphaned } else { RecipeStatus::Over }
-            }
-            _ if *self.contender.phase() == Phase::Idle => {
-                for promise in self.released.drain(..) {
-                    promise.fill(Ok(()));
-                }
+            Phase::Idle => {
+                self.released.drain(..).for_each(|promise| promise.fill(Ok(())));
                 RecipeStatus::Over
             }
             _ => RecipeStatus::Running,
         }
+    }
+
+    fn grant(&mut self) -> RecipeStatus {
+        let Some(znode) = self.contender.held().filter(|_| self.grant.is_some()) else {
+            return RecipeStatus::Running;
+        };
+        // A guard must report `Held` when it is handed out.
+        if !matches!(self.session.state(), LeaseState::Held { .. }) {
+            return RecipeStatus::Suspended;
+        }
+        self.ownership.grant(znode.clone());
+        self.grant.take().into_iter().for_each(|grant| grant.fill(Ok(())));
+        RecipeStatus::Running
+    }
+
+    fn fail(&mut self, error: Error, released: &Result<(), Error>) -> RecipeStatus {
+        if let Some(grant) = self.grant.take() {
+            grant.fill(Err(error));
+        }
+        self.released.drain(..).for_each(|promise| promise.fill(released.clone()));
+        if self.contender.has_znode() { RecipeStatus::Orphaned } else { RecipeStatus::Over }
     }
 
     /// Returns whether a guard has been handed out, and has not been released.
@@ -79,14 +79,9 @@ impl Contention {
     }
 
     /// Completes the pending acquire and releases, because the place is lost.
-    pub(super) fn end(self, lost: &Error, released: Result<(), Error>) -> Contender {
-        self.cell.set(PlacePhase::Lost);
-        if let Some(grant) = self.grant {
-            grant.fill(Err(lost.clone()));
-        }
-        for promise in self.released {
-            promise.fill(released.clone());
-        }
+    pub(super) fn end(mut self, lost: &Error, released: Result<(), Error>) -> Contender {
+        self.ownership.publish(Standing::Lost);
+        self.fail(lost.clone(), &released);
         self.contender
     }
 }

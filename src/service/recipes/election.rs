@@ -26,6 +26,10 @@ impl Service {
     /// waits for the service's earlier writes, and then for at most the request timeout. Dropping
     /// the future also resigns.
     ///
+    /// An instance that cannot write while the cluster can, because its disk is full, stops
+    /// campaigning until it recovers. Its job gets [notice](Term::stopping) after 2 s, and loses the
+    /// leadership 5 s later.
+    ///
     /// Work that the job has handed off, such as a spawned task or a request to another system, is
     /// not stopped with it. Such work must check the [`Term`] or be fenced by its token.
     ///

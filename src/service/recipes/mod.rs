@@ -126,7 +126,7 @@ pub(super) struct Claim {
 }
 
 impl Claim {
-    pub(super) fn ownership(&self) -> &Ownership {
+    pub(super) fn ownership(&self) -> &Arc<Ownership> {
         self.fence.ownership()
     }
 

@@ -256,7 +256,7 @@ impl Scheduler {
             {
                 job(system_time(due), term.clone()).await;
             }
-            if term.was_interrupted() {
+            if !term.is_uninterrupted() {
                 return Err(Error::LockLost);
             }
             if !records_first {

@@ -78,7 +78,7 @@ impl Pipeline {
         self.subscription.reset(cx.waker());
         self.accept(arrivals, now.saturating_add(client.call_timeout()));
         loop {
-            self.receive(now, cx);
+            self.receive(service, now, cx);
             self.time_out(now);
             self.fail_lost_terms(client);
             if !self.send(service, now) {
@@ -120,12 +120,15 @@ impl Pipeline {
         }
     }
 
-    fn receive(&mut self, now: Duration, cx: &mut Context<'_>) {
+    fn receive(&mut self, service: &Inner, now: Duration, cx: &mut Context<'_>) {
         while let Some(attempt) = self.in_flight.front_mut() {
             let Poll::Ready(result) = Pin::new(&mut attempt.response).poll(cx) else { return };
             let position = attempt.position;
             self.in_flight_bytes -= attempt.bytes;
             self.in_flight.pop_front();
+            if matches!(result, Err(Error::Submit(SubmitError::DiskFull))) {
+                service.fitness.report_full_disk();
+            }
             self.handle_response(position, result, now);
         }
         self.is_draining = false;

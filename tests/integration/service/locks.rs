@@ -92,7 +92,7 @@ fn a_lock_that_cannot_be_created_reports_the_permission() {
 }
 
 /// Runs `future` while leaving `sim` unborrowed during its polls.
-fn wait_unborrowed<T>(sim: &RefCell<Sim>, future: impl Future<Output = T>) -> T {
+pub(super) fn wait_unborrowed<T>(sim: &RefCell<Sim>, future: impl Future<Output = T>) -> T {
     let mut future = pin!(future);
     for _ in 0..6_000 {
         if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {

@@ -15,6 +15,7 @@ mod embedding;
 mod fixture;
 mod followers;
 mod in_process;
+mod jobs;
 mod locks;
 mod memory;
 mod recipes;

@@ -70,8 +70,7 @@ impl GroupMember {
             own(request, partition, revoked, notice, start.clone())
         };
         let service = &self.service.inner;
-        let _running = service.begin_group();
-        service.draining.get().map_or(Ok(()), Err)?;
+        let _running = service.delay_closing()?;
         loop {
             let ended = unless(service.draining.wait(), self.take_part(&mut tasks, &mut task));
             let ended = ended.await.unwrap_or_else(Err);

@@ -96,7 +96,7 @@ pub(super) async fn own<T, J: Future<Output = Result<T, Error>>>(
         };
         if let Ok(Some(output)) = unless(notice_over, run_while_held(term.0.states(), job)).await {
             let output = output?;
-            if !term.0.was_interrupted() && term.0.is_held() {
+            if term.0.is_uninterrupted() && !term.0.was_asked_to_stop() {
                 return Ok(Some(output));
             }
         }

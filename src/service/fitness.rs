@@ -1,0 +1,216 @@
+//! The detection of an instance that cannot write while its cluster can (docs/design/service.md,
+//! "Instances that cannot write").
+//!
+//! The keep-alives of such an instance still commit, so its session does not expire. No safety rule
+//! depends on this check: a wrong verdict only moves work.
+
+use std::{
+    mem,
+    ops::Deref,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+
+use super::inner::Inner;
+use crate::{
+    client::{Client, Completion, notify::Notify},
+    mutant::Mutant,
+    node::{NotReady, Status, Waiting},
+};
+
+/// Whether an instance should take on leaderships, schedules and partitions.
+#[derive(Default)]
+pub(super) struct Fitness(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    state: Mutex<State>,
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    is_unfit: bool,
+    /// Whether a write was refused for lack of space since the last check.
+    has_met_full_disk: bool,
+    /// The number of [`Monitored`] handles.
+    users: usize,
+    /// The task that checks, which ends when it finds no users.
+    monitor: Option<Completion<()>>,
+}
+
+/// A service whose fitness is checked for as long as this exists.
+pub(super) struct Monitored(Arc<Inner>);
+
+/// The times at which the current conditions began.
+#[derive(Default)]
+struct Evidence {
+    /// The member's disk is full, and the leader's is not.
+    full_since: Option<Duration>,
+    room_since: Option<Duration>,
+    /// The session is suspended, and the member lacks entries that the cluster has committed.
+    stalled_since: Option<Duration>,
+}
+
+impl Inner {
+    pub(super) fn monitored(self: &Arc<Self>) -> Monitored {
+        let mut state = self.fitness.0.state.lock();
+        state.users += 1;
+        if state.monitor.is_none() {
+            // A placeholder, because starting a task calls wakers and so must not hold the lock.
+            state.monitor = Some(Completion::ready(Ok(())));
+            drop(state);
+            let task = monitor(Arc::downgrade(self), self.client.clone());
+            let task = self.client.run_cancellable(async {
+                task.await;
+                Ok(())
+            });
+            self.fitness.0.state.lock().monitor = Some(task);
+        }
+        Monitored(Arc::clone(self))
+    }
+}
+
+impl Fitness {
+    pub(super) fn report_full_disk(&self) {
+        self.0.state.lock().has_met_full_disk = true;
+    }
+
+    /// Waits until the instance must give up its work.
+    pub(super) fn lost(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.until(true)
+    }
+
+    /// Waits until the instance may take on work.
+    pub(super) fn regained(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.until(false)
+    }
+
+    pub(super) fn is_lost(&self) -> bool {
+        self.0.state.lock().is_unfit
+    }
+
+    fn until(&self, is_unfit: bool) -> impl Future<Output = ()> + Send + use<> {
+        let shared = Arc::clone(&self.0);
+        async move {
+            let is_reached = || (shared.state.lock().is_unfit == is_unfit).then_some(());
+            shared.changed.wait_for(is_reached).await;
+        }
+    }
+
+    fn set(&self, is_unfit: bool) {
+        if mem::replace(&mut self.0.state.lock().is_unfit, is_unfit) != is_unfit {
+            self.0.changed.notify_all();
+        }
+    }
+
+    /// Returns the monitor's own handle if it has no users, and so must end.
+    fn retire_monitor(&self) -> Option<Completion<()>> {
+        let mut state = self.0.state.lock();
+        if state.users > 0 {
+            return None;
+        }
+        mem::take(&mut *state).monitor
+    }
+}
+
+impl Drop for Fitness {
+    fn drop(&mut self) {
+        // The futures of jobs can outlive the service.
+        let monitor = self.0.state.lock().monitor.take();
+        drop(monitor);
+    }
+}
+
+impl Deref for Monitored {
+    type Target = Arc<Inner>;
+
+    fn deref(&self) -> &Arc<Inner> {
+        &self.0
+    }
+}
+
+impl Drop for Monitored {
+    fn drop(&mut self) {
+        self.0.fitness.0.state.lock().users -= 1;
+    }
+}
+
+/// Checks the member's status at intervals. It keeps the service alive only between its waits.
+async fn monitor(weak: Weak<Inner>, client: Client) {
+    let mut evidence = Evidence::default();
+    loop {
+        client.sleep(CHECK_INTERVAL).await;
+        let Some(service) = weak.upgrade() else { return };
+        if client.is_stopped() {
+            // The calls that wait then find that the member has stopped.
+            return service.fitness.set(false);
+        }
+        if service.fitness.retire_monitor().is_some() {
+            return;
+        }
+        // A remote client changes members by itself, and a status costs it a request. It asks only
+        // after it has found no member with space.
+        let was_refused = mem::take(&mut service.fitness.0.state.lock().has_met_full_disk);
+        let is_suspect = was_refused || evidence.full_since.is_some() || service.fitness.is_lost();
+        drop(service);
+        if client.is_remote() && !is_suspect {
+            continue;
+        }
+        let status = client.status().await;
+        if let (Ok(status), Some(service)) = (status, weak.upgrade()) {
+            if !Mutant::KeepsWorkUnfit.active() {
+                evidence.check_disk(&status, &service);
+                evidence.check_lag(&status, &service);
+            }
+        }
+    }
+}
+
+impl Evidence {
+    fn check_disk(&mut self, status: &Status, service: &Inner) {
+        let now = service.client.now();
+        // A leader with a full disk hands over, unless no voter has space.
+        let has_writable_leader =
+            status.leader.is_some_and(|leader| !status.full_disks.contains(&leader));
+        let is_left_out = status.disk.is_full && has_writable_leader;
+        if lasted(&mut self.full_since, is_left_out, now) >= FULL_MIN {
+            service.fitness.set(true);
+        }
+        if lasted(&mut self.room_since, !status.disk.is_full, now) >= ROOM_MIN {
+            service.fitness.set(false);
+        }
+    }
+
+    /// Gives up the session of a member that sends requests but does not apply their results. Its
+    /// contenders would otherwise reach the head of their queues without ever learning of it.
+    fn check_lag(&mut self, status: &Status, service: &Inner) {
+        let is_suspended = service.session.is_suspended();
+        let is_lagging = match status.check_ready() {
+            Err(NotReady::Lagging { .. }) => true,
+            // A member that waits for its disk learns nothing about the cluster.
+            Err(NotReady::Waiting(Waiting::Disk)) if is_suspended => return,
+            _ => false,
+        };
+        let now = service.client.now();
+        if lasted(&mut self.stalled_since, is_suspended && is_lagging, now) >= STALL_MIN {
+            service.session.abandon();
+        }
+    }
+}
+
+/// Returns the time for which a condition has held without a break.
+fn lasted(since: &mut Option<Duration>, holds: bool, now: Duration) -> Duration {
+    *since = holds.then(|| since.unwrap_or(now));
+    since.map_or(Duration::ZERO, |since| now.saturating_sub(since))
+}
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Long enough to hear of other disks that have filled at the same time.
+const FULL_MIN: Duration = Duration::from_millis(1_500);
+/// Keeps a disk that hovers at its limit from moving work back and forth.
+const ROOM_MIN: Duration = Duration::from_secs(5);
+/// Long enough for a member to catch up after an outage of the whole cluster.
+const STALL_MIN: Duration = Duration::from_secs(5);
