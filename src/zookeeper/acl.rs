@@ -17,9 +17,7 @@ use crate::{
 pub(super) fn acl_of(entries: &[AclEntry<'_>], who: &Identities) -> Option<Acl> {
     let mut grants: Vec<Grant> = Vec::with_capacity(entries.len().min(Acl::GRANTS_MAX));
     for entry in entries {
-        let rights = u8::try_from(entry.perms & i32::from(Rights::ALL.bits())).ok()?;
-        let rights = Rights::from_bits(rights)?;
-        let grant = Grant { principal: principal(&entry.id)?, rights };
+        let grant = grant_of(entry)?;
         if !grants.contains(&grant) {
             // `Acl::new` rejects a list that is one entry over the limit.
             if grants.len() > Acl::GRANTS_MAX {
@@ -30,6 +28,12 @@ pub(super) fn acl_of(entries: &[AclEntry<'_>], who: &Identities) -> Option<Acl> 
     }
     // Like ZooKeeper, validate the ACL before accessing any znode.
     Acl::new(grants).ok().filter(|acl| acl.resolve(who).is_some())
+}
+
+/// Converts an ACL entry. Returns `None` if its scheme is unsupported or its id is invalid.
+pub(super) fn grant_of(entry: &AclEntry<'_>) -> Option<Grant> {
+    let rights = u8::try_from(entry.perms & i32::from(Rights::ALL.bits())).ok()?;
+    Some(Grant { principal: principal(&entry.id)?, rights: Rights::from_bits(rights)? })
 }
 
 fn principal(id: &Id<'_>) -> Option<Principal> {

@@ -38,30 +38,7 @@ pub(crate) struct Encoder {
 impl Encoder {
     /// Creates an encoder. `members` and `removed` are as in `SnapshotHead`.
     pub(crate) fn new(state: Frozen, cluster: ClusterId, members: Bytes, removed: Bytes) -> Self {
-        let head = proto::SnapshotHead {
-            version: version_under(state.release),
-            cluster: Bytes::copy_from_slice(cluster.as_bytes()),
-            parameters: Some(state.parameters.to_record()),
-            clock_us: state.clock_us,
-            wall_ms: state.wall_ms,
-            zxid: state.zxid.as_u64(),
-            next_session: state.sessions.next_id(),
-            history_floor: state.history.floor().as_u64(),
-            members,
-            removed,
-            lineage: match state.lineage {
-                Lineage::NONE => Bytes::new(),
-                lineage => Bytes::copy_from_slice(lineage.as_bytes()),
-            },
-            release: state.release.to_told(),
-            widest: (state.widest != state.parameters).then(|| state.widest.to_record()),
-            predecessors: Lineage::encode_list(&state.ancestry.predecessors).into(),
-            awaited_voters: state.ancestry.awaited_voters,
-        };
-        let head = proto::SnapshotRecord { kind: Some(Kind::Head(head)) };
-        let head_crc = crc32c::crc32c(&head.encode_to_vec());
-        let mut pending = BytesMut::new();
-        put_delimited(&mut pending, &head);
+        let (pending, head_crc) = encode_head(&state, cluster, members, removed);
         let (next, record) = (Next::Session(None), Vec::new());
         Self { state, next, pending, record, changes_written: 0, head_crc }
     }
@@ -177,7 +154,41 @@ enum Next {
     Nothing,
 }
 
-fn put(out: &mut Vec<u8>, kind: Kind) {
+/// Returns the first record of a snapshot, and its checksum.
+pub(super) fn encode_head(
+    state: &Frozen,
+    cluster: ClusterId,
+    members: Bytes,
+    removed: Bytes,
+) -> (BytesMut, u32) {
+    let head = proto::SnapshotHead {
+        version: version_under(state.release),
+        cluster: Bytes::copy_from_slice(cluster.as_bytes()),
+        parameters: Some(state.parameters.to_record()),
+        clock_us: state.clock_us,
+        wall_ms: state.wall_ms,
+        zxid: state.zxid.as_u64(),
+        next_session: state.sessions.next_id(),
+        history_floor: state.history.floor().as_u64(),
+        members,
+        removed,
+        lineage: match state.lineage {
+            Lineage::NONE => Bytes::new(),
+            lineage => Bytes::copy_from_slice(lineage.as_bytes()),
+        },
+        release: state.release.to_told(),
+        widest: (state.widest != state.parameters).then(|| state.widest.to_record()),
+        predecessors: Lineage::encode_list(&state.ancestry.predecessors).into(),
+        awaited_voters: state.ancestry.awaited_voters,
+    };
+    let head = proto::SnapshotRecord { kind: Some(Kind::Head(head)) };
+    let head_crc = crc32c::crc32c(&head.encode_to_vec());
+    let mut encoded = BytesMut::new();
+    put_delimited(&mut encoded, &head);
+    (encoded, head_crc)
+}
+
+pub(super) fn put(out: &mut Vec<u8>, kind: Kind) {
     put_delimited(out, &proto::SnapshotRecord { kind: Some(kind) });
 }
 

@@ -6,6 +6,8 @@
 //! canonical: a state has exactly one encoding, and the decoder rejects any other. The code that
 //! stores or sends the bytes is responsible for checksumming them.
 
+#[cfg(feature = "zookeeper")]
+mod assemble;
 mod body;
 mod change;
 mod decode;
@@ -15,6 +17,8 @@ use thiserror::Error;
 
 use crate::{config::Parameters, id::ClusterId, op::Acl, path::Path, release::Release};
 
+#[cfg(feature = "zookeeper")]
+pub(crate) use self::assemble::{Assembler, ForeignZnode};
 pub(crate) use self::{decode::Decoder, encode::Encoder};
 
 /// The reason that a snapshot cannot be decoded.

@@ -1,0 +1,184 @@
+//! Encodes a snapshot from a stream of znodes, without building the tree.
+//!
+//! A znode's record precedes its descendants and includes the number of its children. The record of
+//! a parent therefore gets an empty chunk, which is filled after its last descendant.
+
+use std::{mem, sync::Arc};
+
+use bytes::Bytes;
+
+use crate::{
+    command::access::acl_to_bytes,
+    config::Parameters,
+    id::{ClusterId, Lineage, Zxid},
+    namespace::{
+        Frozen, Namespace,
+        access::KeptAcl,
+        digest,
+        history::History,
+        record::{end_to_record, stat_to_record},
+        snapshot::{
+            body::{listing_of, value_of},
+            encode::{encode_head, put},
+        },
+        tree::Tree,
+        znode::{Special, Znode},
+    },
+    op::{Acl, Stat},
+    path::Path,
+    proto::{self, snapshot_record::Kind},
+};
+
+/// An encoder of a state that has only znodes. They must arrive depth-first, with children in byte
+/// order. The decoder validates the result, like any other snapshot.
+#[derive(Debug)]
+pub(crate) struct Assembler {
+    /// The state without its znodes, except for their digest.
+    state: Frozen,
+    /// The most recent znode and its ancestors, starting with the root.
+    open: Vec<Open>,
+    /// The output. The first chunk is reserved for the head.
+    chunks: Vec<Bytes>,
+    /// The records after the last chunk.
+    pending: Vec<u8>,
+    znodes: u64,
+    /// The most recent ACL in its stored and its encoded form. Neighbors usually share an ACL.
+    last_acl: (Acl, Option<KeptAcl>, Bytes),
+}
+
+/// A persistent znode of another system.
+#[derive(Debug)]
+pub(crate) struct ForeignZnode {
+    pub(crate) path: Path,
+    pub(crate) data: Bytes,
+    pub(crate) acl: Acl,
+    /// The assembler sets `children`, and derives `cversion` from it and from `next_sequence`.
+    pub(crate) stat: Stat,
+    /// The number of children ever created.
+    pub(crate) next_sequence: u32,
+}
+
+/// A znode for which more descendants may follow.
+#[derive(Debug)]
+struct Open {
+    znode: ForeignZnode,
+    /// The index of the chunk that is reserved for the record, once there is a child.
+    chunk: Option<usize>,
+}
+
+impl Assembler {
+    pub(crate) fn new(parameters: Parameters, lineage: Lineage) -> Self {
+        let tree = Tree::empty(&parameters);
+        Self {
+            state: Frozen { tree, lineage, ..Namespace::new(parameters).freeze() },
+            open: Vec::new(),
+            chunks: vec![Bytes::new()],
+            pending: Vec::new(),
+            znodes: 0,
+            last_acl: (Acl::open(), None, Bytes::new()),
+        }
+    }
+
+    /// Adds a znode that [is next](Self::is_next).
+    pub(crate) fn add(&mut self, znode: ForeignZnode) {
+        let parent = znode.path.parent_str();
+        while self.open.last().is_some_and(|open| Some(open.znode.path.as_str()) != parent) {
+            self.close();
+        }
+        assert_eq!(self.open.is_empty(), znode.path.is_root(), "the parent must be open");
+        if let Some(mut parent) = self.open.pop() {
+            parent.znode.stat.children += 1;
+            if parent.chunk.is_none() {
+                self.flush();
+                parent.chunk = Some(self.chunks.len());
+                self.chunks.push(Bytes::new());
+            }
+            self.open.push(parent);
+        }
+        self.state.zxid = self.state.zxid.max(znode.stat.mzxid).max(znode.stat.pzxid);
+        self.znodes += 1;
+        self.open.push(Open { znode, chunk: None });
+    }
+
+    /// Returns the snapshot. Its zxid is at least `zxid`, and at least that of every znode.
+    pub(crate) fn finish(mut self, cluster: ClusterId, zxid: Zxid) -> Vec<Bytes> {
+        while !self.open.is_empty() {
+            self.close();
+        }
+        self.state.zxid = self.state.zxid.max(zxid);
+        self.state.history = History::new(self.state.zxid);
+        let (head, head_crc) = encode_head(&self.state, cluster, Bytes::new(), Bytes::new());
+        self.chunks[0] = head.freeze();
+        let end =
+            proto::SnapshotEnd { znodes: self.znodes, ..end_to_record(&self.state, head_crc) };
+        put(&mut self.pending, Kind::End(end));
+        self.flush();
+        self.chunks
+    }
+
+    /// Returns `true` if `path` may be added now: its parent is open, and has no later child.
+    pub(crate) fn is_next(&self, path: &Path) -> bool {
+        let Some(parent) = path.parent_str() else { return self.znodes == 0 };
+        let depth = self.open.iter().rposition(|open| open.znode.path.as_str() == parent);
+        depth.is_some_and(|depth| {
+            self.open.get(depth + 1).is_none_or(|sibling| sibling.znode.path < *path)
+        })
+    }
+
+    /// Returns the number of znodes so far.
+    pub(crate) fn znodes(&self) -> u64 {
+        self.znodes
+    }
+
+    /// Encodes the innermost open znode.
+    fn close(&mut self) {
+        let Some(Open { znode, chunk }) = self.open.pop() else { return };
+        let record = Kind::Znode(self.record_of(znode));
+        if let Some(index) = chunk {
+            let mut encoded = Vec::new();
+            put(&mut encoded, record);
+            self.chunks[index] = encoded.into();
+            return;
+        }
+        put(&mut self.pending, record);
+        if self.pending.len() >= CHUNK_BYTES {
+            self.flush();
+        }
+    }
+
+    /// Returns the record of a znode, and adds the znode to the digest.
+    fn record_of(&mut self, znode: ForeignZnode) -> proto::ZnodeRecord {
+        let ForeignZnode { path, data, acl, mut stat, next_sequence } = znode;
+        // Each child that no longer exists was both created and deleted. The casts wrap.
+        stat.cversion = next_sequence.wrapping_mul(2).wrapping_sub(stat.children as u32).into();
+        if self.last_acl.0 != acl {
+            let encoded = if acl.is_open() { Bytes::new() } else { acl_to_bytes(&acl) };
+            self.last_acl = (acl.clone(), KeptAcl::new(acl), encoded);
+        }
+        let (_, kept_acl, encoded_acl) = self.last_acl.clone();
+        let special = Special::new(kept_acl, stat.aversion, stat.lifetime, 0).map(Arc::new);
+        let value = value_of(&path, &stat, &[], special);
+        let metadata = Znode::new(value, listing_of(&stat, next_sequence.into()));
+        let hash = digest::of_path(path.as_str());
+        self.state.tree.sum.add(digest::of_znode(hash, &metadata));
+        self.state.tree.sum.add(digest::of_data(hash, (!stat.null).then_some(&data)));
+        proto::ZnodeRecord {
+            path: Bytes::copy_from_slice(path.as_str().as_bytes()),
+            data,
+            stat: Some(stat_to_record(&stat)),
+            next_sequence: next_sequence.into(),
+            acl: encoded_acl,
+            ..proto::ZnodeRecord::default()
+        }
+    }
+
+    fn flush(&mut self) {
+        if !self.pending.is_empty() {
+            self.pending.shrink_to_fit();
+            self.chunks.push(mem::take(&mut self.pending).into());
+        }
+    }
+}
+
+/// The size at which a chunk ends. The decoder copies each chunk, so it should fit in a CPU cache.
+const CHUNK_BYTES: usize = 64 << 10;

@@ -1,0 +1,354 @@
+//! Conversion of a ZooKeeper tree to a backup, from which a cluster can be restored.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use thiserror::Error;
+
+use crate::{
+    config::{Config, Parameters},
+    id::{ClusterId, Lineage, Zxid},
+    namespace::{Assembler, ForeignZnode},
+    op::{AccessError, Acl, CreateMode, Grant, Lifetime, Principal, Rights, Stat, reserved},
+    path::Path,
+    zookeeper::{
+        acl::{grant_of, stat_of},
+        record::{AclEntry, StatRecord},
+    },
+};
+
+/// A builder of a backup from the persistent znodes of Apache ZooKeeper, for
+/// [`Config::restoring`]. `quorate import` uses it.
+///
+/// It keeps the versions, sequence counters, zxids and times, which no write can set. The restored
+/// cluster issues higher zxids. TTLs and the grace period of empty containers start again.
+///
+/// ```
+/// use quorate::{Acl, ClusterId, Config, Lifetime, NodeId, Path};
+/// use quorate::zookeeper::{BackupBuilder, proto::StatRecord};
+///
+/// let cluster = ClusterId::named("orders");
+/// let id = NodeId::new(1).expect("1 is a valid id");
+/// let mut builder = BackupBuilder::new(&Config::founding(cluster, id, [id]).build()?);
+/// let open = Acl::open();
+/// builder.add(&Path::root(), None, &open, Lifetime::Unlimited, &StatRecord::default())?;
+/// let stat = StatRecord { czxid: 7, mzxid: 90_000, version: 20_000, ..StatRecord::default() };
+/// builder.add(&"/epoch".parse()?, Some(b"x"), &open, Lifetime::Unlimited, &stat)?;
+/// let config = Config::restoring(cluster, id, [id], builder.finish(90_000)?).build()?;
+/// # drop(config);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Debug)]
+pub struct BackupBuilder {
+    assembler: Assembler,
+    cluster: ClusterId,
+    parameters: Parameters,
+    has_system_znodes: bool,
+}
+
+/// The reason that a znode cannot be part of a backup.
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+#[non_exhaustive]
+pub enum BackupError {
+    /// An ACL entry has an unsupported scheme, or an id that is invalid in its scheme.
+    #[error(
+        "the ACL entry {scheme}:{id} is not supported: it must be world:anyone, or a valid id of \
+         the scheme digest, ip or x509"
+    )]
+    AclEntry {
+        /// The scheme of the entry.
+        scheme: String,
+        /// The id of the entry, without any password hash.
+        id: String,
+    },
+    /// The ACL is empty or has too many entries.
+    #[error("the ACL is not valid: {0}")]
+    Acl(#[from] AccessError),
+    /// The data exceeds [`Limits::payload_bytes_max`](crate::Limits::payload_bytes_max).
+    #[error("the data has {bytes} bytes, and the limit is {max}")]
+    DataTooLarge {
+        /// The size of the data.
+        bytes: u64,
+        /// The limit.
+        max: u64,
+    },
+    /// The tree would exceed [`Limits::nodes_max`](crate::Limits::nodes_max).
+    #[error("the tree has more than {max} znodes")]
+    TooManyZnodes {
+        /// The limit.
+        max: u64,
+    },
+    /// The znode is in `/zookeeper`, or would interfere with the znodes of the members in
+    /// `/quorate`.
+    #[error("the path is reserved for the cluster's own use")]
+    Reserved,
+    /// The parent was not added, or the znode is out of order.
+    #[error("the parent is missing, or the znode is not in depth-first order")]
+    OutOfOrder,
+    /// The TTL is out of range, or the root has a limited lifetime.
+    #[error("the znode cannot have the lifetime {0:?}")]
+    Lifetime(Lifetime),
+    /// A zxid is negative, or leaves no room for later ones.
+    #[error("zxid {0:#x} is out of range: it must be from 0 to {ZXID_MAX:#x}")]
+    Zxid(i64),
+}
+
+impl BackupBuilder {
+    /// Creates a builder for a cluster with the intervals and limits of `config`.
+    pub fn new(config: &Config) -> Self {
+        let parameters = config.parameters();
+        Self {
+            assembler: Assembler::new(parameters, Lineage::from_bytes(LINEAGE)),
+            cluster: config.cluster(),
+            parameters,
+            has_system_znodes: false,
+        }
+    }
+
+    /// Converts an ACL that ZooKeeper has stored. Duplicate entries are kept, unless there are more
+    /// than [`Acl::GRANTS_MAX`] entries.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`BackupError::AclEntry`] or [`BackupError::Acl`].
+    pub fn convert_acl(entries: &[AclEntry<'_>]) -> Result<Acl, BackupError> {
+        let mut grants = Vec::new();
+        for entry in entries {
+            let grant = grant_of(entry).filter(|grant| grant.principal != Principal::Auth);
+            let grant = grant.ok_or_else(|| unsupported(entry))?;
+            if entries.len() <= Acl::GRANTS_MAX || !grants.contains(&grant) {
+                grants.push(grant);
+            }
+            if grants.len() > Acl::GRANTS_MAX {
+                let value = entries.len();
+                Err(AccessError::TooMany { what: "entries", value, max: Acl::GRANTS_MAX })?;
+            }
+        }
+        Ok(Acl::new(grants)?)
+    }
+
+    /// Adds a znode. The root must come first, and the others depth-first, with siblings in the
+    /// byte order of their names. The builder adds `/zookeeper` itself.
+    ///
+    /// `data` is `None` for null data. `stat` is as in ZooKeeper's files, where `cversion` is the
+    /// number of children ever created, and thus the next sequence number. Its owner, data length
+    /// and number of children are ignored. The `czxid` of the root becomes 0, that of any other
+    /// znode at least 1, and `mzxid` and `pzxid` at least `czxid`.
+    ///
+    /// # Errors
+    ///
+    /// After a [`BackupError`], the builder can continue without this znode and its descendants.
+    pub fn add(
+        &mut self,
+        path: &Path,
+        data: Option<&[u8]>,
+        acl: &Acl,
+        lifetime: Lifetime,
+        stat: &StatRecord,
+    ) -> Result<(), BackupError> {
+        check_kind(path, lifetime)?;
+        if acl.grants().iter().any(|grant| grant.principal == Principal::Auth) {
+            return Err(BackupError::AclEntry { scheme: "auth".to_owned(), id: String::new() });
+        }
+        let bytes = data.map_or(0, <[u8]>::len) as u64;
+        let Parameters { payload_bytes_max, nodes_max, .. } = self.parameters;
+        if bytes > payload_bytes_max {
+            return Err(BackupError::DataTooLarge { bytes, max: payload_bytes_max });
+        }
+        let system_znodes = if self.has_system_znodes { 0 } else { reserved::ZOOKEEPER.len() };
+        if self.assembler.znodes() + system_znodes as u64 >= nodes_max {
+            return Err(BackupError::TooManyZnodes { max: nodes_max });
+        }
+        let znode = ForeignZnode {
+            path: path.clone(),
+            data: Bytes::copy_from_slice(data.unwrap_or_default()),
+            acl: acl.clone(),
+            stat: Stat {
+                lifetime,
+                data_length: bytes,
+                null: data.is_none(),
+                ..convert(path, stat)?
+            },
+            next_sequence: stat.cversion as u32,
+        };
+        if !self.assembler.is_next(path) {
+            return Err(BackupError::OutOfOrder);
+        }
+        if path.parent_str() == Some("/") && path.as_str() > SYSTEM_ROOT {
+            self.add_system_znodes();
+        }
+        self.assembler.add(znode);
+        Ok(())
+    }
+
+    /// Returns the chunks of the backup. `last_zxid` is that of ZooKeeper's last transaction.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the root was not added, or if `last_zxid` is out of range.
+    pub fn finish(mut self, last_zxid: i64) -> Result<Vec<Bytes>, BackupError> {
+        if self.assembler.znodes() == 0 {
+            return Err(BackupError::OutOfOrder);
+        }
+        self.add_system_znodes();
+        Ok(self.assembler.finish(self.cluster, zxid_of(last_zxid)?))
+    }
+
+    /// Adds the znodes that a listener would otherwise create, which would advance the counters of
+    /// the root.
+    fn add_system_znodes(&mut self) {
+        if std::mem::replace(&mut self.has_system_znodes, true) {
+            return;
+        }
+        let read = Grant { principal: Principal::World, rights: Rights::READ };
+        let readable = Acl::new([read]).expect("one entry is a valid ACL");
+        let first = Zxid::new(1);
+        let [root, config, quota] = reserved::ZOOKEEPER;
+        for (path, acl, next_sequence) in
+            [(root, Acl::open(), 2), (config, readable, 0), (quota, Acl::open(), 0)]
+        {
+            self.assembler.add(ForeignZnode {
+                path: Path::new(path).expect("reserved paths are valid"),
+                data: Bytes::new(),
+                acl,
+                stat: Stat { czxid: first, mzxid: first, pzxid: first, ..Stat::default() },
+                next_sequence,
+            });
+        }
+    }
+}
+
+/// The stat of a new tree's root, in which every field is 0.
+impl Default for StatRecord {
+    fn default() -> Self {
+        stat_of(&Stat::default())
+    }
+}
+
+/// Checks that a znode with this lifetime may exist at `path`.
+fn check_kind(path: &Path, lifetime: Lifetime) -> Result<(), BackupError> {
+    let text = path.as_str();
+    let is_limited = lifetime != Lifetime::Unlimited;
+    let rest = text.strip_prefix(SYSTEM_ROOT);
+    let is_system = rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+    if is_system || reserved::contains(text) || (text == reserved::ROOT && is_limited) {
+        return Err(BackupError::Reserved);
+    }
+    let ttls = Duration::from_millis(1)..=CreateMode::TTL_MAX;
+    let has_invalid_ttl = matches!(lifetime, Lifetime::Ttl(ttl)
+        if !ttls.contains(&ttl) || ttl.subsec_nanos() % 1_000_000 != 0);
+    if has_invalid_ttl || (path.is_root() && is_limited) {
+        return Err(BackupError::Lifetime(lifetime));
+    }
+    Ok(())
+}
+
+/// Converts the zxids, times and versions of a znode. A negative version has wrapped around.
+fn convert(path: &Path, stat: &StatRecord) -> Result<Stat, BackupError> {
+    let czxid = if path.is_root() { Zxid::ZERO } else { zxid_of(stat.czxid)?.max(Zxid::new(1)) };
+    Ok(Stat {
+        czxid,
+        mzxid: zxid_of(stat.mzxid)?.max(czxid),
+        pzxid: zxid_of(stat.pzxid)?.max(czxid),
+        ctime_ms: u64::try_from(stat.ctime).unwrap_or(0),
+        mtime_ms: u64::try_from(stat.mtime).unwrap_or(0),
+        version: (stat.version as u32).into(),
+        aversion: (stat.aversion as u32).into(),
+        ..Stat::default()
+    })
+}
+
+fn zxid_of(zxid: i64) -> Result<Zxid, BackupError> {
+    let valid = u64::try_from(zxid).ok().filter(|_| zxid <= ZXID_MAX);
+    valid.map(Zxid::new).ok_or(BackupError::Zxid(zxid))
+}
+
+fn unsupported(entry: &AclEntry<'_>) -> BackupError {
+    let scheme = entry.id.scheme;
+    let id = match entry.id.id.split_once(':') {
+        Some((user, _hash)) if scheme == "digest" => user,
+        _ => entry.id.id,
+    };
+    BackupError::AclEntry { scheme: scheme.to_owned(), id: id.to_owned() }
+}
+
+const SYSTEM_ROOT: &str = reserved::ZOOKEEPER[0];
+/// The predecessor of every imported cluster, by which it counts as restored.
+const LINEAGE: [u8; 16] = *b"ZooKeeper import";
+/// Half of the range of zxids, which ZooKeeper reaches after 2^29 elections.
+const ZXID_MAX: i64 = 1 << 61;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        config::Limits,
+        id::NodeId,
+        namespace::{Decoder, View},
+        zookeeper::record::Id,
+    };
+
+    fn builder(limits: Limits) -> BackupBuilder {
+        let id = NodeId::new(1).unwrap();
+        let config = Config::founding(ClusterId::named("test"), id, [id]).limits(limits);
+        BackupBuilder::new(&config.build().unwrap())
+    }
+
+    fn add(builder: &mut BackupBuilder, path: &str, data: &[u8]) -> Result<(), BackupError> {
+        let stat = StatRecord { version: -2, cversion: 9, ..StatRecord::default() };
+        builder.add(&path.parse().unwrap(), Some(data), &Acl::open(), Lifetime::Unlimited, &stat)
+    }
+
+    fn decode(builder: BackupBuilder) -> View {
+        let mut decoder = Decoder::of_backup();
+        builder.finish(5).unwrap().into_iter().for_each(|chunk| decoder.feed(chunk).unwrap());
+        decoder.finish().unwrap().0.view()
+    }
+
+    #[test]
+    fn a_backup_decodes_wherever_the_system_znodes_fall_among_the_others() {
+        let all = ["/", "/a", "/a/b", "/a/b/c", "/a/c", "/a-", "/zookeeper-", "/zz", "/zz/a"];
+        for count in 1..=all.len() {
+            let mut builder = builder(Limits::default());
+            all[..count].iter().for_each(|path| add(&mut builder, path, &[7; 40_000]).unwrap());
+            let view = decode(builder);
+            assert_eq!(view.descendants(&Path::root(), 100).unwrap().0, count as u64 + 2);
+            let stat = view.stat(&Path::root()).unwrap().unwrap();
+            assert_eq!((stat.version, stat.cversion), (0xffff_fffe, 18 - stat.children));
+            assert_eq!(view.zxid(), Zxid::new(5));
+        }
+    }
+
+    #[test]
+    fn a_refused_znode_leaves_the_builder_usable() {
+        let mut builder =
+            builder(Limits { payload_bytes_max: 3, nodes_max: 6, ..Limits::default() });
+        assert_eq!(add(&mut builder, "/a", b""), Err(BackupError::OutOfOrder));
+        add(&mut builder, "/", b"").unwrap();
+        add(&mut builder, "/b", b"").unwrap();
+        for path in ["/", "/a", "/b", "/c/d"] {
+            assert_eq!(add(&mut builder, path, b""), Err(BackupError::OutOfOrder), "{path}");
+        }
+        for path in ["/zookeeper", "/zookeeper/quota", "/quorate/stopping"] {
+            assert_eq!(add(&mut builder, path, b""), Err(BackupError::Reserved), "{path}");
+        }
+        let too_large = BackupError::DataTooLarge { bytes: 4, max: 3 };
+        assert_eq!(add(&mut builder, "/zz", b"four"), Err(too_large));
+        add(&mut builder, "/b/c", b"").unwrap();
+        assert_eq!(add(&mut builder, "/d", b""), Err(BackupError::TooManyZnodes { max: 6 }));
+        assert_eq!(decode(builder).descendants(&Path::root(), 100).unwrap().0, 5);
+    }
+
+    #[test]
+    fn duplicate_acl_entries_are_kept_if_they_fit() {
+        let entry = |scheme, id| AclEntry { perms: 1, id: Id { scheme, id } };
+        let entries = |count| {
+            let converted = BackupBuilder::convert_acl(&vec![entry("world", "anyone"); count]);
+            converted.map(|acl| acl.grants().len())
+        };
+        assert_eq!([entries(2), entries(65)], [Ok(2), Ok(1)]);
+        assert!(entries(0).is_err());
+        let refused = BackupBuilder::convert_acl(&[entry("digest", "ann:sec:ret")]).unwrap_err();
+        assert!(refused.to_string().contains("digest:ann is not supported"), "{refused}");
+    }
+}
