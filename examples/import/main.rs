@@ -9,6 +9,7 @@
     reason = "the importer uses sockets and threads"
 )]
 
+#[expect(dead_code, reason = "only the command line imports into a new store")]
 #[path = "../../cli/src/import/importer/mod.rs"]
 mod importer;
 

@@ -1,9 +1,14 @@
 //! The `import` command: copies ZooKeeper's data into a new store, or into a running cluster.
 
+mod fetch;
 mod importer;
 mod offline;
+mod state;
 
-use std::{net::TcpListener, path::PathBuf};
+use std::{
+    net::TcpListener,
+    path::{Path, PathBuf},
+};
 
 use clap::Args;
 use quorate::NodeId;
@@ -11,12 +16,13 @@ use quorate::NodeId;
 use crate::{
     cluster::Cluster,
     ended::Failure,
+    properties,
     serve::{
         server::{self, Named, listen::look_up},
         zoo_cfg::ZooCfg,
     },
 };
-use importer::{ends::Source, files};
+use importer::{ends::Source, files, progress::warn};
 
 #[derive(Args)]
 #[command(after_help = AFTER_HELP)]
@@ -37,13 +43,15 @@ pub(crate) struct Import {
 
 impl Import {
     pub(crate) fn run(self, cluster: &Cluster) -> Result<(), Failure> {
-        let Self { importer, data, id, jute_maxbuffer } = self;
+        let Self { mut importer, data, id, jute_maxbuffer } = self;
+        importer.policy.check().map_err(Failure::usage)?;
         if importer.to.is_some() {
             return importer.run().map_err(Failure::failed);
         }
         let mut options = server::Options { id, data, jute_maxbuffer, ..Default::default() };
         if let Some(file) = &cluster.config {
             options = ZooCfg::read(file, &[], options)?.options;
+            importer.policy.trust_empty_snapshot |= trusts_empty_snapshot(file)?;
         }
         let (Some(id), Some(data)) = (options.id, options.data.as_deref()) else {
             return Err(Failure::usage("name the target with --config, --data and --id, or --to"));
@@ -55,18 +63,29 @@ impl Import {
             (Some(data_dir), None, None) => {
                 check_stopped(&options)?;
                 let log = importer.from_log.as_ref().or(options.zoo_cfg.data_log_dir.as_ref());
-                Ok(Source::Files(files::read_server(data_dir, log.unwrap_or(data_dir))?))
+                Ok(Source::Files(files::read_server(
+                    data_dir,
+                    log.unwrap_or(data_dir),
+                    &importer.policy,
+                )?))
             }
             _ => importer.source(),
         };
         offline::import(&importer, source, data, id, options.limits()).map_err(Failure::failed)?;
-        eprintln!(
+        warn(format_args!(
             "imported into {}: start `quorate serve` on all servers, and do not import on the \
              others, which join this one",
             data.display()
-        );
+        ));
         Ok(())
     }
+}
+
+/// Returns the value of ZooKeeper's setting for logs without a snapshot.
+fn trusts_empty_snapshot(zoo_cfg: &Path) -> Result<bool, Failure> {
+    let setting =
+        properties::read(zoo_cfg)?.into_iter().rfind(|(key, _)| key == "snapshot.trust.empty");
+    Ok(setting.is_some_and(|(_, value)| value.trim().eq_ignore_ascii_case("true")))
 }
 
 /// Fails if a client port is in use, because a running ZooKeeper may still accept writes.

@@ -1,29 +1,29 @@
 //! Imports into a new store, without a running server.
 //!
-//! A temporary member receives the tree. Its state is then restored like a backup, so that the
-//! other servers join the new cluster, and its zxids start above those of ZooKeeper. The store
-//! appears in the data directory only when it is complete.
+//! The tree is encoded as a backup and restored, so that the other servers join the new cluster,
+//! and its zxids start above those of ZooKeeper. The store appears in the data directory only when
+//! it is complete.
 
-use std::{
-    fs::{self, File},
-    io,
-    net::{Ipv4Addr, SocketAddr},
-    path::Path,
-};
+use std::{fs, io, mem, path::Path};
 
-use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate::{
-    ClusterId, Config, ConfigBuilder, DigestId, Limits, NodeId,
+    ClusterId, Config, ConfigBuilder, Identities, Limits, NodeId, View,
     driver::{Driver, Host, Inbox, MemoryNetwork},
-    node::{Consistency, Image},
+    node::Consistency,
     wal::is_store_file,
-    zookeeper::{Listener, ListenerOptions},
 };
 
-use super::importer::{Failure, Options, client::Client, ends::Source};
-use crate::serve::server::{
-    CLUSTER,
-    store::{self, Store},
+use super::{
+    fetch::fetch,
+    importer::{Failure, Options, ends::Source, progress::warn, tally::Tally},
+    state::State,
+};
+use crate::{
+    progress,
+    serve::server::{
+        CLUSTER,
+        store::{self, Store},
+    },
 };
 
 /// Creates the store of member `id` in `data`, from the tree that `source` opens.
@@ -71,62 +71,50 @@ fn build(
     id: NodeId,
     limits: Limits,
 ) -> Result<(), Failure> {
+    options.check_source(&source)?;
+    let tally = Tally::default();
+    let tree = match source {
+        Source::Files(tree) => tree,
+        Source::Server(_) => fetch(&source, options, &tally)?,
+    };
     let cluster = ClusterId::named(CLUSTER);
-    let data_bytes_max = limits.payload_bytes_max;
-    let config = Config::founding(cluster, id, [id]).limits(limits.clone());
-    let temporary = start(config, &staging.join("temporary"))?;
-    let image = receive(options, source, &temporary, data_bytes_max)?;
-    stop(temporary)?;
-    eprintln!("writing the store");
-    let config = Config::restoring(cluster, id, [id], image.chunks()).limits(limits);
-    stop(start(config, &staging.join(RESTORED))?)
+    let config = Config::founding(cluster, id, [id]).limits(limits.clone()).build()?;
+    let mut state = State::new(&options.policy, &tally);
+    let backup = state.encode(&tree, &options.below, &config)?;
+    if !tally.has_failures() {
+        warn(format_args!("writing the store"));
+        let config = Config::restoring(cluster, id, [id], backup).limits(limits);
+        let describe = || "writing the store".to_owned();
+        let view = progress::report(describe, || restore(config, &staging.join(RESTORED)))?;
+        state.compare(&view);
+        // The process is about to exit, which frees millions of znodes much faster.
+        mem::forget(view);
+    }
+    drop(state);
+    mem::forget(tree);
+    Ok(tally.conclude(&options.policy)?)
 }
 
-/// Copies the tree into the member, and returns its state.
-fn receive(
-    options: &Options,
-    source: Source,
-    member: &Driver,
-    data_bytes_max: usize,
-) -> Result<Image, Failure> {
-    let mut random = [0; 24];
-    io::Read::read_exact(&mut File::open("/dev/urandom")?, &mut random)?;
-    let password = STANDARD.encode(random);
-    let mut served = ListenerOptions::default();
-    let superuser = DigestId::of_password("super", &password)?;
-    served.connection.super_digest = Some(format!("super:{}", superuser.hash()));
-    // A znode that is too large must fail by itself, instead of closing the connection.
-    served.connection.packet_bytes_max = PACKET_BYTES_MAX;
-    // The importer takes the only connection, so no other local user can read or write the tree.
-    served.connections_max = 1;
-    let listener =
-        Listener::spawn(member.client(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), served)?;
-    let credentials = format!("super:{password}");
-    let target =
-        Client::connect(&listener.local_addr().to_string(), Some(("digest", &credentials)))?;
-    let copied = options.transfer(source, &target);
-    let image = member.client().image().wait();
-    listener.stop();
-    copied.map_err(|error| {
-        format!("{error}. For data of more than {data_bytes_max} bytes, raise jute.maxbuffer")
-    })?;
-    Ok(image?)
-}
-
-/// Starts a sole member, and waits until it leads.
-fn start(config: ConfigBuilder, dir: &Path) -> Result<Driver, Failure> {
-    let (config, inbox) = (config.found_at_once(true).build()?, Inbox::new());
+/// Runs a sole member until it has committed its initial state, and returns that state.
+fn restore(config: ConfigBuilder, dir: &Path) -> Result<View, Failure> {
+    let config = config.found_at_once(true).build()?;
+    let inbox = Inbox::new();
     let network = MemoryNetwork::new().connect(config.id(), inbox.clone());
     let driver = Driver::spawn(Host::open(config, dir, network, inbox)?)?;
-    match driver.client().exists(&quorate::Path::root(), Consistency::Linearizable).wait() {
-        // A denial by the ACL of the root also shows that the member serves.
-        Err(error) if error.op().is_none() => Err(stop(driver).err().unwrap_or(error.into())),
-        _ => Ok(driver),
+    let client = driver.client().with_identities(Identities::superuser());
+    let read = || client.exists(&quorate::Path::root(), Consistency::Linearizable).wait();
+    let mut result = read();
+    // Writing a large snapshot can take longer than the timeout of a request.
+    for _ in 0..READ_RETRIES {
+        if result.as_ref().is_err_and(|error| error.is_transient()) && driver.is_running() {
+            result = read();
+        }
     }
-}
-
-fn stop(driver: Driver) -> Result<(), Failure> {
-    driver.stop().map_or(Ok(()), |why| Err(why.into()))
+    let view = result.and_then(|_| client.view().wait());
+    match driver.stop() {
+        Some(why) => Err(why.into()),
+        None => Ok(view?),
+    }
 }
 
 /// Moves the files of a store. The data directory may be a mount point, so it cannot be replaced.
@@ -151,6 +139,6 @@ fn remove(dir: &Path) -> io::Result<()> {
 
 /// The subdirectory of the data directory in which the store is built.
 const STAGING: &str = "quorate-import";
-/// Twice the size of the largest possible znode.
-const PACKET_BYTES_MAX: usize = 128 << 20;
+/// With a request timeout of 10 s, this allows ten minutes.
+const READ_RETRIES: usize = 60;
 const RESTORED: &str = "restored";

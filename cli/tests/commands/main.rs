@@ -2,6 +2,7 @@
 #![cfg(unix)]
 
 mod backups;
+mod import;
 mod input_output;
 #[cfg(target_os = "linux")]
 mod jobs;

@@ -18,6 +18,8 @@ pub(crate) enum Error {
     Refused(i32),
     /// The response cannot be decoded, or does not match the request.
     Malformed,
+    /// The source has hidden the password hashes of an ACL.
+    MaskedAcl,
 }
 
 impl PendingResponse {
@@ -47,11 +49,19 @@ impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Lost => f.write_str("the connection was lost"),
+            Self::Refused(_) if self.is(ErrorCode::NoAuth) => f.write_str(
+                "permission denied (NoAuth): authenticate as a superuser with --from-auth and \
+                 --to-auth",
+            ),
             Self::Refused(code) => match ErrorCode::from_number(*code) {
                 Some(name) => write!(f, "the request failed with {name:?}"),
                 None => write!(f, "the request failed with error {code}"),
             },
             Self::Malformed => f.write_str("malformed response"),
+            Self::MaskedAcl => f.write_str(
+                "the source hides the password hashes in its ACL: authenticate as its superuser \
+                 with --from-auth",
+            ),
         }
     }
 }

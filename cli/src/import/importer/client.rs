@@ -50,6 +50,11 @@ impl Client {
         format!("{}{below}", self.root)
     }
 
+    /// Returns `true` if the client has authenticated under the usual name of the superuser.
+    pub(crate) fn is_super(&self) -> bool {
+        self.auth.as_ref().is_some_and(|(_, proof)| proof.starts_with("super:"))
+    }
+
     /// Sends a request, ordered after all earlier ones.
     pub(crate) fn send_request(&self, request: &Request<'_>) -> Result<PendingResponse, Error> {
         let mut connection = self.connection.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,5 +1,7 @@
 //! The first pass, which writes every znode that is missing or differs.
 
+use quorate::zookeeper::ErrorCode;
+
 use super::{
     answer::Error,
     ends::Endpoints,
@@ -11,7 +13,11 @@ use super::{
 
 /// Copies a znode, and returns the names of its children.
 pub(crate) fn copy(ends: &Endpoints<'_>, path: &str) -> Result<Vec<String>, Error> {
-    let Some(source) = ends.from.node(path)? else {
+    if ends.policy.skips(path) {
+        ends.tally.count(Outcome::Skipped);
+        return Ok(Vec::new());
+    }
+    let Some(source) = ends.source(path)? else {
         ends.tally.count(Outcome::Gone);
         return Ok(Vec::new());
     };
@@ -20,49 +26,99 @@ pub(crate) fn copy(ends: &Endpoints<'_>, path: &str) -> Result<Vec<String>, Erro
         return Ok(Vec::new());
     }
     let children = ends.from.children(&source, path)?;
-    let found = match Node::read(ends.to, path)? {
-        None => {
-            let sets = sets(0, source.version, ends.counters_max);
-            make(ends.to, path, &source, sets)?;
-            set_acl(ends, path, &source, 0)?;
-            Outcome::Made
+    let mut written = write(ends, path, &source, &[]);
+    // The target deletes a container or TTL znode that is still waiting for its children.
+    for _ in 0..EXPIRIES_MAX {
+        if written
+            .is_err_and(|error| error.is(ErrorCode::NoNode) || error.is(ErrorCode::NodeExists))
+        {
+            written = write(ends, path, &source, &expired_ancestors(ends, path)?);
         }
-        Some(target) => match amend(ends, path, &source, &target)? {
-            true => Outcome::Changed,
-            false => Outcome::Same,
-        },
-    };
-    ends.tally.count(found);
+    }
+    match written {
+        Err(error) if error.is(ErrorCode::NoNode) && source.kind.expires() => {}
+        written => ends.tally.count(written?),
+    }
     Ok(children)
+}
+
+/// Returns the number of increments from one counter to another, or `None` if `from` is higher. A
+/// negative counter has wrapped around.
+pub(crate) fn distance(from: i32, to: i32) -> Option<usize> {
+    (to as u32).checked_sub(from as u32).map(|distance| distance as usize)
+}
+
+/// Creates or updates the copy of `source`. To create it, creates the `ancestors` first.
+fn write(
+    ends: &Endpoints<'_>,
+    path: &str,
+    source: &Node,
+    ancestors: &[(&str, Node)],
+) -> Result<Outcome, Error> {
+    if let Some(target) = Node::read(ends.to, path)? {
+        let is_changed = amend(ends, path, source, &target)?;
+        return Ok(if is_changed { Outcome::Changed } else { Outcome::Same });
+    }
+    make(ends.to, ancestors, (path, source), sets(ends, 0, source.znode.stat.version))?;
+    set_acl(ends, path, source, 0)?;
+    for (path, ancestor) in ancestors {
+        if let Some(target) = Node::read(ends.to, path)? {
+            amend(ends, path, ancestor, &target)?;
+        }
+    }
+    Ok(Outcome::Made)
+}
+
+/// Returns the ancestors of `path` that have expired in the target, topmost first.
+fn expired_ancestors<'a>(
+    ends: &Endpoints<'_>,
+    mut path: &'a str,
+) -> Result<Vec<(&'a str, Node)>, Error> {
+    let mut ancestors = Vec::new();
+    while let Some((parent, _)) = path.rsplit_once('/').filter(|(parent, _)| !parent.is_empty()) {
+        let source = ends.source(parent)?;
+        match source.filter(|source| source.kind.expires()) {
+            Some(source) if Node::read(ends.to, parent)?.is_none() => {
+                ancestors.push((parent, source))
+            }
+            _ => break,
+        }
+        path = parent;
+    }
+    ancestors.reverse();
+    Ok(ancestors)
 }
 
 /// Updates the target znode to match the source. Returns `false` if it already matched.
 fn amend(ends: &Endpoints<'_>, path: &str, source: &Node, target: &Node) -> Result<bool, Error> {
-    let mut sets = sets(target.version, source.version, ends.counters_max);
-    if sets == 0 && source.data != target.data {
+    let mut sets = sets(ends, target.znode.stat.version, source.znode.stat.version);
+    if sets == 0 && source.data() != target.data() {
         sets = 1;
     }
-    set(ends.to, path, &source.data, sets)?;
-    let mut listed = set_acl(ends, path, source, target.aversion)?;
-    if !listed && !rights::are_equal(&source.acl, &target.acl) {
-        write::set_acl(ends.to, path, &source.acl)?;
+    set(ends.to, path, source.znode.data.as_deref(), sets)?;
+    let mut listed = set_acl(ends, path, source, target.znode.stat.aversion)?;
+    if !listed && !rights::are_equal(&source.znode.acl, &target.znode.acl) {
+        write::set_acl(ends.to, path, &source.znode.acl)?;
         listed = true;
     }
     Ok(sets > 0 || listed)
 }
 
-/// Returns the number of writes that raise a version from `from` to `to`.
-fn sets(from: i32, to: i32, counters_max: usize) -> usize {
-    let sets = usize::try_from(i64::from(to) - i64::from(from)).unwrap_or(0);
-    // If the gap is too large, only the data is copied and the version is not matched.
-    if sets > counters_max { 0 } else { sets }
+/// Returns the number of writes that raise a version from `from` to `to`. If that takes too many,
+/// only the content is copied, and the second pass reports the version.
+fn sets(ends: &Endpoints<'_>, from: i32, to: i32) -> usize {
+    distance(from, to).filter(|sets| *sets <= ends.counters_max).unwrap_or(0)
 }
 
 /// Sets the ACL until its version matches the source. Returns `false` if nothing was written.
 fn set_acl(ends: &Endpoints<'_>, path: &str, source: &Node, from: i32) -> Result<bool, Error> {
-    let times = sets(from, source.aversion, ends.counters_max);
+    let times = sets(ends, from, source.znode.stat.aversion);
     for _ in 0..times {
-        write::set_acl(ends.to, path, &source.acl)?;
+        write::set_acl(ends.to, path, &source.znode.acl)?;
     }
     Ok(times > 0)
 }
+
+/// The number of times that a write is repeated after it has raced with an expiry, or with the
+/// sibling that creates the expired parent again.
+const EXPIRIES_MAX: usize = 8;

@@ -5,31 +5,31 @@
 //!
 //! `examples/import` includes this module, so it uses nothing else of the command line.
 
-mod answer;
-pub(crate) mod client;
+pub(crate) mod answer;
+mod client;
 mod connection;
 mod copy;
+mod digest;
 pub(crate) mod ends;
 pub(crate) mod files;
-mod node;
-mod progress;
-mod records;
-mod replay;
-mod rights;
-mod snappy;
-mod tally;
-mod tree;
+pub(crate) mod node;
+pub(crate) mod policy;
+pub(crate) mod progress;
+pub(crate) mod rights;
+pub(crate) mod tally;
+pub(crate) mod tree;
 mod verify;
-mod walk;
+pub(crate) mod walk;
 mod write;
 
-use std::{error::Error, path::PathBuf};
+use std::{error::Error, path::PathBuf, sync::Mutex};
 
 use clap::Args;
 
 use client::Client;
 use copy::copy;
 use ends::{Endpoints, Source};
+use policy::{Loss, Policy, subtree};
 use progress::say;
 use tally::Tally;
 use verify::verify;
@@ -61,18 +61,26 @@ pub(crate) struct Options {
     to_auth: Option<String>,
     /// Subtree to copy
     #[arg(long, value_name = "PATH", default_value = "/", value_parser = subtree)]
-    below: String,
+    pub(crate) below: String,
     /// Number of znodes to copy concurrently
     #[arg(long, value_name = "N", default_value = "128", value_parser = number)]
     window: usize,
-    /// Largest version or sequence number to preserve; each step takes one write
-    #[arg(long, value_name = "N", default_value = "10000", value_parser = number)]
+    /// With --to, the largest version or sequence number to preserve; each step takes one write.
+    /// A value below the default implies --accept-loss counters
+    #[arg(long, value_name = "N", default_value_t = COUNTERS_MAX, value_parser = number)]
     counters_max: usize,
+    #[command(flatten)]
+    pub(crate) policy: Policy,
 }
 
 impl Options {
     /// Copies the tree to the running cluster in `--to`.
-    pub(crate) fn run(&self) -> Result<(), Failure> {
+    pub(crate) fn run(mut self) -> Result<(), Failure> {
+        self.policy.check()?;
+        // The only reason to lower the limit is to give up counters for speed.
+        if self.counters_max < COUNTERS_MAX {
+            self.policy.accept_loss.push(Loss::Counters);
+        }
         let to = self.to.as_ref().ok_or("--to is missing: name a server to write to")?;
         let from = self.source()?;
         self.transfer(from, &connect(to, "--to-auth", self.to_auth.as_deref())?)
@@ -81,7 +89,9 @@ impl Options {
     /// Reads the files in `--from-data`, or connects to `--from`.
     pub(crate) fn source(&self) -> Result<Source, Failure> {
         match (&self.from_data, &self.from) {
-            (Some(data), None) => Ok(Source::Files(files::read(data, self.from_log.as_deref())?)),
+            (Some(data), None) => {
+                Ok(Source::Files(files::read(data, self.from_log.as_deref(), &self.policy)?))
+            }
             (None, Some(servers)) => {
                 Ok(Source::Server(connect(servers, "--from-auth", self.from_auth.as_deref())?))
             }
@@ -90,25 +100,48 @@ impl Options {
         }
     }
 
+    /// Returns the subtree to copy, and the number of znodes to visit concurrently.
+    pub(crate) fn scope(&self) -> (&str, usize) {
+        (&self.below, self.window.max(1))
+    }
+
+    /// Fails if the subtree to copy does not exist, and warns of the limitations of the source.
+    pub(crate) fn check_source(&self, source: &Source) -> Result<(), Failure> {
+        if let Ok(None) = source.node(&self.below, &self.policy) {
+            return Err(format!("{} does not exist in the source", self.below).into());
+        }
+        if let Source::Server(_) = source {
+            say(format_args!("{HIDDEN}"));
+        }
+        let quotas = source.node("/zookeeper/quota", &self.policy);
+        if matches!(quotas, Ok(Some(quotas)) if quotas.has_children) {
+            say(format_args!("the quotas in /zookeeper/quota are not copied: set them again"));
+        }
+        Ok(())
+    }
+
     /// Copies the tree and compares the result. Fails if a znode cannot be copied or still differs.
-    pub(crate) fn transfer(&self, from: Source, to: &Client) -> Result<(), Failure> {
+    fn transfer(&self, from: Source, to: &Client) -> Result<(), Failure> {
+        let ends = Endpoints {
+            from,
+            to,
+            policy: &self.policy,
+            counters_max: self.counters_max,
+            tally: Tally::default(),
+            given_up: Mutex::default(),
+        };
+        ends.sync()?;
+        self.check_source(&ends.from)?;
         // The ancestors are not copied, but must exist.
-        let above = self.below.rsplit_once('/').map_or("", |it| it.0);
+        let above = self.below.rsplit_once('/').map_or("", |(above, _)| above);
         if !above.is_empty() {
             write::make_all(to, above)?;
         }
-        let ends = Endpoints { from, to, counters_max: self.counters_max, tally: Tally::default() };
-        let scope = (&*self.below, self.window.max(1));
+        let give_up = |path: &str, error| ends.give_up(path, error);
+        walk("copied", self.scope(), |path| copy(&ends, path), give_up);
         ends.sync()?;
-        walk("copied", scope, &ends.tally, |path| copy(&ends, path));
-        ends.sync()?;
-        walk("verified", scope, &ends.tally, |path| verify(&ends, path));
-        let equal = ends.tally.print();
-        if let Source::Server(_) = ends.from {
-            say(format_args!("{HIDDEN}"));
-        }
-        say(format_args!("the trees {}", if equal { "are equal" } else { "differ" }));
-        if equal { Ok(()) } else { Err("the import is incomplete: see the znodes above".into()) }
+        walk("verified", self.scope(), |path| verify(&ends, path), give_up);
+        Ok(ends.tally.conclude(&self.policy)?)
     }
 }
 
@@ -119,13 +152,10 @@ fn connect(servers: &str, option: &str, auth: Option<&str>) -> Result<Client, Fa
     connected.map_err(|error| format!("cannot open a session at {servers}: {error}").into())
 }
 
-fn subtree(text: &str) -> Result<String, &'static str> {
-    text.starts_with('/').then(|| text.to_owned()).ok_or("must start with '/'")
-}
-
 fn number(text: &str) -> Result<usize, &'static str> {
     text.trim().replace('_', "").parse().map_err(|_| "must be a non-negative integer")
 }
 
+const COUNTERS_MAX: usize = 10_000;
 const HIDDEN: &str = "ZooKeeper's protocol does not identify container and TTL znodes, so they \
-    were copied as persistent znodes. To preserve them, import its files with --from-data DIR";
+    are copied as persistent znodes. To preserve them, import its files with --from-data DIR";

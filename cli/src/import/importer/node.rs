@@ -1,19 +1,19 @@
 //! Reads a znode through the ZooKeeper protocol.
 
-use quorate::zookeeper::{ErrorCode, PathRecord, Request, Response, WatchedRequest};
+use quorate::zookeeper::{ErrorCode, PathRecord, Request, Response, StatRecord, WatchedRequest};
 
-use super::{answer::Error, client::Client, rights::AclItem};
+use super::{
+    answer::Error,
+    client::Client,
+    rights::AclItem,
+    tree::{Stat, Znode},
+};
 
-/// The properties of a znode that are copied.
+/// A znode of the source or the target.
 pub(crate) struct Node {
-    pub(crate) data: Vec<u8>,
-    pub(crate) acl: Vec<AclItem>,
+    pub(crate) znode: Znode,
     pub(crate) kind: Kind,
-    pub(crate) version: i32,
-    pub(crate) aversion: i32,
     pub(crate) has_children: bool,
-    /// The number of children ever created, which is the next sequence number.
-    pub(crate) children_made: i64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -35,7 +35,7 @@ impl Node {
         let data = client.send_request(&Request::GetData(WatchedRequest { path, watch: false }))?;
         let acl = client.send_request(&Request::GetAcl(PathRecord { path }))?;
         let data = data.take(|response| match response {
-            Response::Node(it) => Some((it.data.unwrap_or_default().to_vec(), it.stat)),
+            Response::Node(it) => Some((it.data.map(<[u8]>::to_vec), it.stat)),
             _ => None,
         });
         let acl = acl.take(|response| match response {
@@ -44,17 +44,18 @@ impl Node {
         });
         match (data, acl) {
             (Ok((data, stat)), Ok(acl)) => Ok(Some(Self {
-                data,
-                acl,
-                kind: Kind::of(stat.ephemeral_owner),
-                version: stat.version,
-                aversion: stat.aversion,
+                znode: Znode { data, acl, stat: stored(&stat) },
+                kind: Kind::reported(stat.ephemeral_owner),
                 has_children: stat.num_children != 0,
-                children_made: (i64::from(stat.cversion) + i64::from(stat.num_children)) / 2,
             })),
             (Err(error), _) | (_, Err(error)) if error.is(ErrorCode::NoNode) => Ok(None),
             (Err(error), _) | (_, Err(error)) => Err(error),
         }
+    }
+
+    /// Returns the data. Null data is empty.
+    pub(crate) fn data(&self) -> &[u8] {
+        self.znode.data.as_deref().unwrap_or_default()
     }
 
     /// Returns the names of the children. The protocol has no paging, so they arrive in one packet.
@@ -78,14 +79,50 @@ impl Node {
 }
 
 impl Kind {
-    /// Decodes the kind from the `ephemeralOwner` field (ZooKeeper's `EphemeralType`).
-    pub(crate) fn of(owner: i64) -> Self {
+    pub(crate) const CONTAINER_OWNER: i64 = i64::MIN;
+    /// The marker in the owner field of a TTL znode. The low bits hold the TTL in milliseconds.
+    pub(crate) const TTL_OWNER: i64 = 0xff << 56;
+
+    /// Decodes the owner field in ZooKeeper's files. Release 3.5.3 marked a TTL like a container.
+    ///
+    /// A session id starts with the id of its server and the uptime of its machine, so one of
+    /// server 255 or 128 can look like a TTL. `Tree::kind` knows the sessions.
+    pub(crate) fn in_files(owner: i64) -> Self {
+        let ms = owner & TTL_MASK;
+        if ms > 0 && [Self::TTL_OWNER, Self::CONTAINER_OWNER].contains(&(owner & !TTL_MASK)) {
+            return Self::Ttl { ms };
+        }
+        Self::reported(owner)
+    }
+
+    /// Decodes the owner field in a response, which never has the marker of a TTL.
+    fn reported(owner: i64) -> Self {
         match owner {
             0 => Self::Persistent,
-            i64::MIN => Self::Container,
-            owner if (owner as u64) >> 56 == 0xff => Self::Ttl { ms: owner & TTL_MASK },
+            Self::CONTAINER_OWNER => Self::Container,
             _ => Self::Ephemeral,
         }
+    }
+
+    /// Returns `true` if a server deletes such a znode after some time without children.
+    pub(crate) fn expires(self) -> bool {
+        matches!(self, Self::Container | Self::Ttl { .. })
+    }
+}
+
+fn stored(stat: &StatRecord) -> Stat {
+    // `cversion` counts creations and deletions, and wraps around before the sequence number does.
+    let twice = stat.cversion.wrapping_add(stat.num_children) as u32;
+    Stat {
+        czxid: stat.czxid,
+        mzxid: stat.mzxid,
+        pzxid: stat.pzxid,
+        ctime: stat.ctime,
+        mtime: stat.mtime,
+        version: stat.version,
+        aversion: stat.aversion,
+        children_made: (twice / 2) as i32,
+        owner: stat.ephemeral_owner,
     }
 }
 

@@ -1,16 +1,25 @@
 //! ACL entries, and their comparison between servers.
 
-use std::net::IpAddr;
+use std::{collections::HashSet, net::IpAddr, sync::Arc};
 
-use quorate::zookeeper::{AclEntry, Id};
+use quorate::{
+    Acl,
+    zookeeper::{AclEntry, BackupBuilder, BackupError, Id},
+};
 
 /// An ACL entry.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct AclItem {
-    perms: i32,
-    scheme: String,
-    id: String,
+    pub(crate) perms: i32,
+    pub(crate) scheme: String,
+    pub(crate) id: String,
 }
+
+pub(crate) type SharedAcl = Arc<[AclItem]>;
+
+/// The distinct ACLs of a tree, which usually has few.
+#[derive(Default)]
+pub(crate) struct AclTable(HashSet<SharedAcl>);
 
 impl AclItem {
     pub(crate) fn new(entry: &AclEntry<'_>) -> Self {
@@ -20,7 +29,12 @@ impl AclItem {
 
     /// Returns the entry that grants all permissions to `world:anyone`.
     pub(crate) fn world() -> Self {
-        Self { perms: 31, scheme: "world".to_owned(), id: "anyone".to_owned() }
+        Self { perms: ALL_PERMISSIONS, scheme: "world".to_owned(), id: "anyone".to_owned() }
+    }
+
+    /// Returns the placeholder for an ACL that a snapshot refers to, but does not have.
+    pub(crate) fn unknown(id: i64) -> Self {
+        Self { perms: ALL_PERMISSIONS, scheme: UNKNOWN.to_owned(), id: id.to_string() }
     }
 
     pub(crate) fn entry(&self) -> AclEntry<'_> {
@@ -32,17 +46,57 @@ impl AclItem {
         let (address, bits) = self.id.split_once('/').unwrap_or((&self.id, ""));
         match address.parse::<IpAddr>() {
             Ok(address) if self.scheme == "ip" => {
-                let all = if address.is_ipv4() { "32" } else { "128" };
-                format!("{address}/{}", if bits.is_empty() { all } else { bits })
+                let all = if address.is_ipv4() { 32 } else { 128 };
+                format!("{address}/{}", bits.parse::<u8>().unwrap_or(all))
             }
             _ => self.id.clone(),
         }
     }
 }
 
-/// Returns `true` if the ACLs are equal after normalizing IP addresses. quorate omits a prefix
-/// length that covers the whole address.
-pub(crate) fn are_equal(one: &[AclItem], other: &[AclItem]) -> bool {
-    let grant = |it: &AclItem| (it.perms, it.scheme.clone(), it.plain_id());
-    one.iter().map(grant).eq(other.iter().map(grant))
+impl AclTable {
+    pub(crate) fn share(&mut self, acl: Vec<AclItem>) -> SharedAcl {
+        if let Some(known) = self.0.get(&acl[..]) {
+            return known.clone();
+        }
+        let acl = SharedAcl::from(acl);
+        self.0.insert(acl.clone());
+        acl
+    }
 }
+
+/// Returns `true` if the ACLs grant the same. A server removes duplicate entries and undefined
+/// permissions, and quorate omits a prefix length that covers the whole address.
+pub(crate) fn are_equal(one: &[AclItem], other: &[AclItem]) -> bool {
+    let grant =
+        |item: &AclItem| (item.perms & ALL_PERMISSIONS, item.scheme.clone(), item.plain_id());
+    let grants = |acl: &[AclItem]| acl.iter().map(grant).collect::<HashSet<_>>();
+    one == other || grants(one) == grants(other)
+}
+
+/// Converts an ACL to quorate's form. The error gives the cause and the remedy.
+pub(crate) fn convert(acl: &[AclItem]) -> Result<Acl, String> {
+    let entries: Vec<_> = acl.iter().map(AclItem::entry).collect();
+    BackupBuilder::convert_acl(&entries).map_err(|error| match &error {
+        BackupError::AclEntry { scheme, id } if scheme == UNKNOWN => format!(
+            "neither the snapshot nor the log has its ACL: name one with --map-acl {UNKNOWN}:{id} \
+             SCHEME:ID"
+        ),
+        BackupError::AclEntry { .. } => format!("{error}; replace it with --map-acl"),
+        _ if acl.is_empty() => "--map-acl removes every entry of its ACL".to_owned(),
+        _ => format!("{error}; remove some with --map-acl"),
+    })
+}
+
+/// Returns `true` if a server may have hidden the password hashes, as it does from a client without
+/// the admin permission.
+pub(crate) fn is_masked(acl: &[AclItem]) -> bool {
+    let is_hidden = |item: &AclItem| item.scheme == "digest" && item.id.ends_with(":x");
+    let admits_all = |item: &AclItem| item.scheme == "world" && item.perms & ADMIN != 0;
+    acl.iter().any(is_hidden) && !acl.iter().any(admits_all)
+}
+
+const ADMIN: i32 = 16;
+const ALL_PERMISSIONS: i32 = 31;
+/// The scheme of [`AclItem::unknown`].
+const UNKNOWN: &str = "unknown";

@@ -2,7 +2,10 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::progress::say;
+use super::{
+    policy::{Loss, Policy},
+    progress::{say, warn},
+};
 
 /// The outcome for one znode.
 #[derive(Clone, Copy)]
@@ -12,6 +15,9 @@ pub(crate) enum Outcome {
     Same,
     Ephemeral,
     Gone,
+    Skipped,
+    Abandoned,
+    Expired,
     Equal,
     OtherVersion,
     LowerSequence,
@@ -32,27 +38,58 @@ impl Tally {
 
     /// Counts an outcome, and prints it with the znode's path.
     pub(crate) fn report(&self, found: Outcome, path: &str, what: &str) {
-        eprintln!("{path}: {what}");
+        warn(format_args!("{path}: {what}"));
         self.count(found);
     }
 
-    /// Prints the summary. Returns `false` if the trees differ.
-    pub(crate) fn print(&self) -> bool {
+    /// Reports a znode that cannot be copied. This fails the import, unless the user accepts it.
+    pub(crate) fn abandon(&self, policy: &Policy, path: &str, cause: &str) {
+        let problem = format!("{path}: {cause}");
+        match policy.accept(Loss::Znodes, &problem, "to leave it out, name it with --skip") {
+            Ok(()) => self.count(Outcome::Abandoned),
+            Err(error) => {
+                warn(format_args!("{error}"));
+                self.count(Outcome::Failed);
+            }
+        }
+    }
+
+    pub(crate) fn has_failures(&self) -> bool {
+        [Outcome::Differing, Outcome::Unknown, Outcome::Failed].into_iter().any(|one| self.has(one))
+    }
+
+    /// Prints the summary. Fails if the trees differ in a way that the user has not accepted.
+    pub(crate) fn conclude(&self, policy: &Policy) -> Result<(), &'static str> {
         for (text, count) in TEXTS.iter().zip(&self.0) {
             say(format_args!("{text:<44} {:>10}", count.load(Ordering::Relaxed)));
         }
-        let none = |found: Outcome| self.0[found as usize].load(Ordering::Relaxed) == 0;
-        [Outcome::Differing, Outcome::Unknown, Outcome::Failed].into_iter().all(none)
+        if self.has_failures() {
+            say(format_args!("the trees differ"));
+            return Err("the import is incomplete: see the znodes above");
+        }
+        if policy.has_accepted_loss() || self.has(Outcome::Skipped) {
+            say(format_args!("the trees differ only by the accepted losses"));
+        } else {
+            say(format_args!("the trees are equal"));
+        }
+        Ok(())
+    }
+
+    fn has(&self, outcome: Outcome) -> bool {
+        self.0[outcome as usize].load(Ordering::Relaxed) > 0
     }
 }
 
 /// The labels, in the order of [`Outcome`].
-const TEXTS: [&str; 12] = [
+const TEXTS: [&str; 15] = [
     "copied: made",
     "copied: changed",
     "already equal",
     "skipped: ephemeral",
     "skipped: deleted while it was copied",
+    "skipped: subtrees in --skip",
+    "skipped: subtrees that cannot be copied",
+    "expired in the target",
     "verified: equal",
     "verified: of these, with a different version",
     "verified: of these, lower sequence number",

@@ -1,146 +1,312 @@
-//! An in-memory ZooKeeper tree, built from its data files.
+//! An in-memory ZooKeeper tree.
+//!
+//! Its changes replay transactions on a fuzzy snapshot, which may already include their effects, or
+//! those of later ones. The tree is exact once all transactions up to the end of the snapshot have
+//! been replayed.
+//!
+//! Invariants:
+//! - The root exists, and so does the parent of every other znode.
+//! - `digest` and `owned` reflect all znodes.
 
 use std::{
-    collections::{BTreeSet, HashMap},
-    sync::Arc,
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+    ops::Bound,
 };
 
 use super::{
+    digest::Digest,
     node::{Kind, Node},
-    rights::AclItem,
+    rights::{AclItem, SharedAcl},
 };
 
 #[derive(Default)]
 pub(crate) struct Tree {
-    /// The znodes by path. The path of the root is empty.
-    znodes: HashMap<String, Znode>,
-    /// The ephemeral znodes of each session.
-    owned: HashMap<i64, BTreeSet<String>>,
+    /// The zxid of the last transaction, if it is known.
+    pub(crate) zxid: i64,
+    znodes: BTreeMap<Key, Box<Znode>>,
+    /// The znodes of each owner, other than persistent ones and containers.
+    owned: HashMap<i64, BTreeSet<Key>>,
+    /// The sessions whose ids look like the marker of a TTL znode.
+    ambiguous_sessions: HashSet<i64>,
+    digest: Digest,
 }
 
-#[derive(Default)]
+#[derive(Clone)]
 pub(crate) struct Znode {
-    pub(crate) data: Vec<u8>,
-    pub(crate) acl: Arc<Vec<AclItem>>,
+    /// `None` for null data.
+    pub(crate) data: Option<Vec<u8>>,
+    pub(crate) acl: SharedAcl,
+    pub(crate) stat: Stat,
+}
+
+/// The metadata of a znode, as ZooKeeper stores it.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub(crate) struct Stat {
+    pub(crate) czxid: i64,
+    pub(crate) mzxid: i64,
+    pub(crate) pzxid: i64,
+    pub(crate) ctime: i64,
+    pub(crate) mtime: i64,
     pub(crate) version: i32,
     pub(crate) aversion: i32,
-    /// The number of children ever created.
-    pub(crate) cversion: i32,
+    /// The number of children ever created, which is the next sequence number.
+    pub(crate) children_made: i32,
     /// The owning session, or the marker of a container or TTL znode.
     pub(crate) owner: i64,
-    pub(crate) children: BTreeSet<String>,
 }
+
+/// A path with NUL for each slash, so that keys sort depth-first. That of the root is empty.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Key(Vec<u8>);
 
 impl Tree {
     /// Returns the tree of a new server.
-    pub(crate) fn empty() -> Self {
-        let (acl, mut tree) = (Arc::new(vec![AclItem::world()]), Self::default());
-        tree.insert(String::new(), Znode { acl, ..Znode::default() });
-        tree
+    pub(crate) fn initial() -> Self {
+        let paths = ["/", "/zookeeper", "/zookeeper/config", "/zookeeper/quota"];
+        let znodes = paths.map(|path| (path.to_owned(), Box::new(Znode::open())));
+        Self::from_znodes(znodes.into()).expect("each of them has its parent")
     }
 
-    pub(crate) fn node(&self, path: &str) -> Option<Node> {
-        let znode = self.znodes.get(path.trim_end_matches('/'))?;
-        Some(Node {
-            data: znode.data.clone(),
-            acl: znode.acl.to_vec(),
-            kind: Kind::of(znode.owner),
-            version: znode.version,
-            aversion: znode.aversion,
-            has_children: !znode.children.is_empty(),
-            children_made: i64::from(znode.cversion),
-        })
-    }
-
-    pub(crate) fn children(&self, path: &str) -> Vec<String> {
-        let znode = self.znodes.get(path.trim_end_matches('/'));
-        znode.map_or(Vec::new(), |it| it.children.iter().cloned().collect())
-    }
-
-    pub(crate) fn get_mut(&mut self, path: &str) -> Option<&mut Znode> {
-        self.znodes.get_mut(path.trim_end_matches('/'))
-    }
-
-    /// Inserts a znode. Returns `false` if its parent does not exist.
-    pub(crate) fn insert(&mut self, path: String, znode: Znode) -> bool {
-        if let Some((above, name)) = path.rsplit_once('/') {
-            let Some(parent) = self.znodes.get_mut(above) else {
-                return false;
-            };
-            parent.children.insert(name.to_owned());
+    /// Creates a tree from its znodes and their paths, in any order.
+    pub(crate) fn from_znodes(znodes: Vec<(String, Box<Znode>)>) -> Result<Self, String> {
+        let mut tree = Self::default();
+        let mut keyed = Vec::with_capacity(znodes.len());
+        for (path, znode) in znodes {
+            if path.contains('\0') || !(path.is_empty() || path.starts_with('/')) {
+                return Err(format!("{path:?} is not a valid path"));
+            }
+            tree.digest.add(stored_path(&path), &znode);
+            let key = Key::from(path);
+            tree.own(&key, znode.stat.owner);
+            keyed.push((key, znode));
         }
-        if Kind::of(znode.owner) == Kind::Ephemeral {
-            self.owned.entry(znode.owner).or_default().insert(path.clone());
-        }
-        self.znodes.insert(path, znode);
-        true
+        keyed.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+        check_parents(keyed.iter().map(|(key, _)| key))?;
+        tree.znodes = keyed.into_iter().collect();
+        Ok(tree)
     }
 
-    /// Replays the creation of a znode, after which its parent had `cversion`. A fuzzy snapshot may
-    /// already contain the znode.
-    pub(crate) fn create(&mut self, path: String, znode: Znode, cversion: i32) {
-        let above = path.rsplit_once('/').map_or("", |it| it.0).to_owned();
-        let exists = self.znodes.contains_key(&path);
-        if !exists && !self.insert(path, znode) || exists && cversion < 0 {
+    /// Records that `session` is the id of a session, so that its znodes count as ephemeral.
+    pub(crate) fn note_session(&mut self, session: i64) {
+        if matches!(Kind::in_files(session), Kind::Ttl { .. }) {
+            self.ambiguous_sessions.insert(session);
+        }
+    }
+
+    /// Replays the creation of a znode, which raised the counter of its parent to `children_made`.
+    pub(crate) fn create(&mut self, path: &str, mut znode: Znode, children_made: Option<i32>) {
+        let Some((parent, _)) = path.rsplit_once('/').filter(|_| path != "/") else { return };
+        let zxid = znode.stat.czxid;
+        let key = Key::of(path);
+        let exists = self.znodes.contains_key(&key);
+        let has_parent = self.change(parent, |parent| {
+            let stat = &mut parent.stat;
+            let counted = stat.children_made.wrapping_add(i32::from(!exists));
+            let children_made = children_made.unwrap_or(counted);
+            if children_made > stat.children_made {
+                stat.children_made = children_made;
+                stat.pzxid = zxid;
+            }
+        });
+        if !has_parent {
             return;
         }
-        if let Some(parent) = self.znodes.get_mut(&above) {
-            // Servers before 3.4 did not log the parent's cversion.
-            let cversion = if cversion < 0 { parent.cversion + 1 } else { cversion };
-            parent.cversion = parent.cversion.max(cversion);
+        if let Some(existing) = self.remove(&key) {
+            if existing.stat.mzxid > zxid {
+                // The snapshot shows a later write, but its table of ACLs may lack this one.
+                znode = Znode { acl: znode.acl, ..*existing };
+            } else {
+                // Its data may come from a replayed write to an earlier znode at this path.
+                znode.stat.children_made = existing.stat.children_made;
+                znode.stat.pzxid = existing.stat.pzxid.max(zxid);
+            }
         }
+        self.digest.add(path, &znode);
+        self.own(&key, znode.stat.owner);
+        self.znodes.insert(key, Box::new(znode));
+    }
+
+    /// Changes a znode, but not its owner. Returns `false` if it does not exist.
+    pub(crate) fn change(&mut self, path: &str, change: impl FnOnce(&mut Znode)) -> bool {
+        let Some(znode) = self.znodes.get_mut(&Key::of(path)) else { return false };
+        self.digest.remove(stored_path(path), znode);
+        change(znode);
+        self.digest.add(stored_path(path), znode);
+        true
     }
 
     /// Replays the deletion of a znode. It had no children then, so any that a fuzzy snapshot shows
     /// belong to a later znode at the same path, and later transactions create them again.
-    pub(crate) fn remove(&mut self, path: &str) {
-        let mut left = vec![path.to_owned()];
-        while let Some(path) = left.pop() {
-            let Some(znode) = self.znodes.remove(&path) else { continue };
-            if let Some(owned) = self.owned.get_mut(&znode.owner) {
-                owned.remove(&path);
-            }
-            left.extend(znode.children.iter().map(|name| format!("{path}/{name}")));
-        }
-        let parent = path.rsplit_once('/').and_then(|it| Some((self.znodes.get_mut(it.0)?, it.1)));
-        if let Some((parent, name)) = parent {
-            parent.children.remove(name);
+    pub(crate) fn delete(&mut self, path: &str, zxid: i64) {
+        let Some((parent, _)) = path.rsplit_once('/').filter(|_| path != "/") else { return };
+        self.change(parent, |parent| parent.stat.pzxid = parent.stat.pzxid.max(zxid));
+        let top = Key::of(path);
+        let subtree = self.znodes.range(&top..&top.after_subtree());
+        for key in subtree.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+            self.remove(&key);
         }
     }
 
     /// Deletes the ephemeral znodes of a closed session.
-    pub(crate) fn end(&mut self, session: i64) {
-        for path in self.owned.remove(&session).unwrap_or_default() {
-            self.remove(&path);
+    pub(crate) fn close_session(&mut self, session: i64, zxid: i64) {
+        for key in self.owned.remove(&session).unwrap_or_default() {
+            self.delete(&key.path(), zxid);
         }
+    }
+
+    pub(crate) fn node(&self, path: &str) -> Option<Node> {
+        let key = Key::of(path);
+        let znode = self.znodes.get(&key)?;
+        let has_children = self.first_child(&key, &key).is_some();
+        Some(Node { znode: Znode::clone(znode), kind: self.kind(znode), has_children })
+    }
+
+    pub(crate) fn children(&self, path: &str) -> Vec<String> {
+        let parent = Key::of(path);
+        let first = self.first_child(&parent, &parent);
+        let keys = std::iter::successors(first, |key| self.first_child(&parent, key));
+        keys.map(|key| String::from_utf8_lossy(&key.0[parent.0.len() + 1..]).into_owned()).collect()
+    }
+
+    /// Returns all znodes with their paths, depth-first and with siblings in byte order.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (String, &Znode)> {
+        self.znodes.iter().map(|(key, znode)| (key.path(), &**znode))
+    }
+
+    pub(crate) fn kind(&self, znode: &Znode) -> Kind {
+        match Kind::in_files(znode.stat.owner) {
+            Kind::Ttl { .. } if self.ambiguous_sessions.contains(&znode.stat.owner) => {
+                Kind::Ephemeral
+            }
+            kind => kind,
+        }
+    }
+
+    pub(crate) fn has_digest(&self, recorded: u64) -> bool {
+        self.digest.matches(recorded)
     }
 
     pub(crate) fn len(&self) -> usize {
         self.znodes.len()
     }
+
+    /// Returns the first child of `parent` after `after`, which is a child or the parent itself.
+    fn first_child(&self, parent: &Key, after: &Key) -> Option<&Key> {
+        let start = if after == parent {
+            Bound::Excluded(Cow::Borrowed(parent))
+        } else {
+            Bound::Included(Cow::Owned(after.after_subtree()))
+        };
+        let start = start.as_ref().map(|key| &**key);
+        let (key, _) = self.znodes.range::<Key, _>((start, Bound::Unbounded)).next()?;
+        (key.parent() == Some(&parent.0)).then_some(key)
+    }
+
+    fn own(&mut self, key: &Key, owner: i64) {
+        if owner != 0 && owner != Kind::CONTAINER_OWNER {
+            self.owned.entry(owner).or_default().insert(key.clone());
+        }
+    }
+
+    /// Removes a znode, but not its descendants.
+    fn remove(&mut self, key: &Key) -> Option<Box<Znode>> {
+        let znode = self.znodes.remove(key)?;
+        self.digest.remove(&key.path(), &znode);
+        if let Some(owned) = self.owned.get_mut(&znode.stat.owner) {
+            owned.remove(key);
+        }
+        Some(znode)
+    }
+}
+
+impl Znode {
+    /// Returns an empty znode with an open ACL.
+    pub(crate) fn open() -> Self {
+        Self { data: Some(Vec::new()), acl: [AclItem::world()].into(), stat: Stat::default() }
+    }
+}
+
+impl Key {
+    fn of(path: &str) -> Self {
+        Self::from(path.to_owned())
+    }
+
+    fn path(&self) -> String {
+        let mut bytes = if self.0.is_empty() { vec![0] } else { self.0.clone() };
+        bytes.iter_mut().filter(|byte| **byte == 0).for_each(|byte| *byte = b'/');
+        String::from_utf8(bytes).expect("a key is a string with other ASCII separators")
+    }
+
+    fn parent(&self) -> Option<&[u8]> {
+        Some(&self.0[..self.0.iter().rposition(|byte| *byte == 0)?])
+    }
+
+    /// Returns the lowest key after this one and its descendants.
+    fn after_subtree(&self) -> Self {
+        Self([&self.0[..], &[1]].concat())
+    }
+}
+
+impl From<String> for Key {
+    fn from(path: String) -> Self {
+        let mut bytes = if path == "/" { Vec::new() } else { path.into_bytes() };
+        bytes.iter_mut().filter(|byte| **byte == b'/').for_each(|byte| *byte = 0);
+        Self(bytes)
+    }
+}
+
+/// Returns a path as ZooKeeper stores it: that of the root is empty.
+fn stored_path(path: &str) -> &str {
+    if path == "/" { "" } else { path }
+}
+
+/// Checks that sorted keys are those of a tree.
+fn check_parents<'a>(mut keys: impl Iterator<Item = &'a Key>) -> Result<(), String> {
+    let root = keys.next().filter(|key| key.0.is_empty()).ok_or("the root is missing")?;
+    let mut open = vec![root];
+    for key in keys {
+        if open.last() == Some(&key) {
+            return Err(format!("{} occurs twice", key.path()));
+        }
+        while open.last().is_some_and(|last| Some(&last.0[..]) != key.parent()) {
+            open.pop();
+        }
+        if open.is_empty() {
+            return Err(format!("the parent of {} is missing", key.path()));
+        }
+        open.push(key);
+    }
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn create(tree: &mut Tree, paths: &[&str], children_made: i32) {
+        paths.iter().for_each(|path| tree.create(path, Znode::open(), Some(children_made)));
+    }
+
     /// The snapshot was written after all of the replayed transactions.
     #[test]
     fn a_znode_that_was_recreated_during_a_snapshot_keeps_its_descendants() {
-        let mut tree = Tree::empty();
-        let paths = ["/a", "/a/b", "/a/b/c"];
-        paths.iter().for_each(|path| assert!(tree.insert((*path).to_owned(), Znode::default())));
-        tree.remove("/a");
-        paths.iter().for_each(|path| tree.create((*path).to_owned(), Znode::default(), 1));
-        assert_eq!([tree.children("/a"), tree.children("/a/b")], [["b"], ["c"]]);
+        let mut tree = Tree::initial();
+        let paths = ["/a", "/a/b", "/a/b/c", "/a/b-", "/a-"];
+        create(&mut tree, &paths, 1);
+        tree.delete("/a", 1);
+        assert_eq!(tree.children("/"), ["a-", "zookeeper"]);
+        create(&mut tree, &paths, 1);
+        assert_eq!(tree.children("/a"), ["b", "b-"]);
+        assert_eq!(tree.children("/a/b"), ["c"]);
     }
 
     /// The snapshot has the parent from before the creation, and the child from after it.
     #[test]
     fn replaying_the_creation_of_an_existing_znode_advances_the_sequence_number() {
-        let mut tree = Tree::empty();
-        tree.insert("/a".to_owned(), Znode::default());
-        tree.create("/a".to_owned(), Znode::default(), 7);
-        assert_eq!(tree.node("/").map(|root| root.children_made), Some(7));
+        let mut tree = Tree::initial();
+        create(&mut tree, &["/a"], 0);
+        create(&mut tree, &["/a"], 7);
+        assert_eq!(tree.node("/").map(|root| root.znode.stat.children_made), Some(7));
     }
 }

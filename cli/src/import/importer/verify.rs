@@ -2,10 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use quorate::zookeeper::ErrorCode;
+
 use super::{
     answer::Error,
+    copy::distance,
     ends::Endpoints,
     node::{Kind, Node},
+    policy::Loss,
+    progress::warn,
     rights,
     tally::Outcome,
     walk::join,
@@ -14,22 +19,31 @@ use super::{
 
 /// Compares a znode with its copy, and returns the names of its children.
 pub(crate) fn verify(ends: &Endpoints<'_>, path: &str) -> Result<Vec<String>, Error> {
-    let source = ends.from.node(path)?;
-    let target = Node::read(ends.to, path)?;
-    let Some(source) = source.filter(|it| it.kind != Kind::Ephemeral) else {
+    if ends.policy.skips(path) || ends.given_up().contains(path) {
         return Ok(Vec::new());
-    };
-    let Some(target) = target else {
-        ends.tally.report(Outcome::Differing, path, "missing in the target");
+    }
+    let source = ends.source(path)?;
+    let target = Node::read(ends.to, path)?;
+    let Some(source) = source.filter(|source| source.kind != Kind::Ephemeral) else {
         return Ok(Vec::new());
     };
     let names = ends.from.children(&source, path)?;
+    let Some(target) = target else {
+        if source.kind.expires() {
+            ends.tally.count(Outcome::Expired);
+            return Ok(names);
+        }
+        ends.tally.report(Outcome::Differing, path, "missing in the target");
+        return Ok(Vec::new());
+    };
     let others = target.children(ends.to, path)?;
     find_unknown(ends, path, &names, others)?;
     let differs = |what| ends.tally.report(Outcome::Differing, path, what);
     match () {
-        () if source.data != target.data => differs("its data differs"),
-        () if !rights::are_equal(&source.acl, &target.acl) => differs("its ACL differs"),
+        () if source.data() != target.data() => differs("its data differs"),
+        () if !rights::are_equal(&source.znode.acl, &target.znode.acl) => {
+            differs("its ACL differs")
+        }
         () if ends.from.differs(source.kind, target.kind) => differs("its kind differs"),
         () => compare_counters(ends, path, &source, &target)?,
     }
@@ -46,6 +60,9 @@ fn find_unknown(
     let names: BTreeSet<&String> = names.iter().collect();
     for name in others.iter().filter(|it| !names.contains(it)) {
         let child = join(path, name);
+        if ends.policy.skips(&child) {
+            continue;
+        }
         let node = Node::read(ends.to, &child)?;
         if node.is_some_and(|it| it.kind != Kind::Ephemeral) {
             ends.tally.report(Outcome::Unknown, &child, "it is in the target only");
@@ -60,22 +77,55 @@ fn compare_counters(
     source: &Node,
     target: &Node,
 ) -> Result<(), Error> {
+    let wanted = &source.znode.stat;
+    let found = &target.znode.stat;
+    let mut losses = Vec::new();
+    // A higher sequence number keeps the order of the children.
+    let behind = distance(found.children_made, wanted.children_made).unwrap_or(0);
+    if behind > ends.counters_max {
+        let numbers = (found.children_made, wanted.children_made);
+        losses.push((Outcome::LowerSequence, "sequence number", numbers));
+    } else {
+        match make_and_remove(ends.to, &join(path, PLACEHOLDER), behind) {
+            Err(error) if error.is(ErrorCode::NoNode) && source.kind.expires() => {}
+            raised => raised?,
+        }
+    }
+    if found.version != wanted.version {
+        losses.push((Outcome::OtherVersion, "version", (found.version, wanted.version)));
+    } else if found.aversion != wanted.aversion {
+        losses.push((Outcome::OtherVersion, "ACL version", (found.aversion, wanted.aversion)));
+    }
+    let errors =
+        losses.iter().filter_map(|(_, name, numbers)| accept(ends, path, name, *numbers).err());
+    if errors.inspect(|error| warn(format_args!("{error}"))).count() > 0 {
+        ends.tally.count(Outcome::Differing);
+        return Ok(());
+    }
     ends.tally.count(Outcome::Equal);
+    losses.into_iter().for_each(|(outcome, ..)| ends.tally.count(outcome));
     if source.kind != target.kind {
         ends.tally.count(Outcome::HiddenKind);
     }
-    let versions = |it: &Node| (it.version, it.aversion);
-    if versions(source) != versions(target) {
-        ends.tally.count(Outcome::OtherVersion);
-    }
-    let behind = source.children_made - target.children_made;
-    let behind = usize::try_from(behind).unwrap_or(0);
-    if behind > ends.counters_max {
-        let what = format!("the sequence number is {behind} behind, more than --counters-max");
-        ends.tally.report(Outcome::LowerSequence, path, &what);
-        return Ok(());
-    }
-    make_and_remove(ends.to, &join(path, PLACEHOLDER), behind)
+    Ok(())
+}
+
+/// Fails unless the user accepts that the counter `name` differs.
+fn accept(
+    ends: &Endpoints<'_>,
+    path: &str,
+    name: &str,
+    (found, wanted): (i32, i32),
+) -> Result<(), String> {
+    let remedy = match distance(found, wanted) {
+        Some(behind) if behind > ends.counters_max => {
+            format!("raise --counters-max to {behind}, import into a new store")
+        }
+        Some(_) => "stop the writers of the source and import again".to_owned(),
+        None => "delete the znode in the target and import again".to_owned(),
+    };
+    let problem = format!("{path}: its {name} is {found} instead of {wanted}");
+    ends.policy.accept(Loss::Counters, &problem, &remedy)
 }
 
 /// The name of a child that is created and deleted to raise its parent's sequence counter.

@@ -1,7 +1,7 @@
 //! Concurrent tree traversal that visits parents before their children.
 
 use std::{
-    sync::{Condvar, Mutex, MutexGuard, PoisonError},
+    sync::{Condvar, Mutex, MutexGuard, PoisonError, RwLock},
     thread,
     time::{Duration, Instant},
 };
@@ -11,27 +11,29 @@ use quorate::zookeeper::ErrorCode;
 use super::{
     answer::Error,
     progress::{REPORT_INTERVAL, say},
-    tally::{Outcome, Tally},
 };
 
 /// Visits every znode from `root` down, at most `window` at a time. `visit` returns the names of
 /// the children to visit next, and may be called again for a znode after a lost connection.
+/// `give_up` gets the error of its last attempt.
 ///
 /// At most one list of children is held per level and per visit in flight, so the tree may be
 /// larger than memory as long as each list fits.
 pub(crate) fn walk(
     what: &str,
     (root, window): (&str, usize),
-    tally: &Tally,
     visit: impl Fn(&str) -> Result<Vec<String>, Error> + Sync,
+    give_up: impl Fn(&str, Error) + Sync,
 ) {
     let walk = Walk::new(what, root);
+    let turn = RwLock::new(());
     thread::scope(|scope| {
         for _ in 0..window {
             scope.spawn(|| {
                 while let Some(path) = walk.next() {
-                    let children = attempts(&path, &visit).unwrap_or_else(|error| {
-                        tally.report(Outcome::Failed, &path, &error.to_string());
+                    let children = attempts(&path, &visit, &turn).unwrap_or_else(|error| {
+                        let _alone = turn.write();
+                        give_up(&path, error);
                         Vec::new()
                     });
                     walk.visited(path, children);
@@ -110,19 +112,27 @@ impl<'a> Walk<'a> {
 }
 
 /// Visits a znode, and retries with backoff after a lost connection or throttling.
+///
+/// A retry has `turn` to itself. A server closes the shared connection when a request is too large,
+/// which would otherwise fail the retries of the other znodes too.
 fn attempts(
     path: &str,
     visit: impl Fn(&str) -> Result<Vec<String>, Error>,
+    turn: &RwLock<()>,
 ) -> Result<Vec<String>, Error> {
+    let shared = turn.read();
+    let mut result = visit(path);
+    drop(shared);
     for attempt in 1..=ATTEMPTS {
-        match visit(path) {
-            Err(error) if error == Error::Lost || error.is(ErrorCode::ThrottledOp) => {
-                thread::sleep(Duration::from_millis(200) * attempt);
-            }
-            ended => return ended,
+        if !matches!(result, Err(error) if error == Error::Lost || error.is(ErrorCode::ThrottledOp))
+        {
+            break;
         }
+        thread::sleep(Duration::from_millis(200) * attempt);
+        let _alone = turn.write();
+        result = visit(path);
     }
-    visit(path)
+    result
 }
 
 pub(crate) fn join(parent: &str, name: &str) -> String {

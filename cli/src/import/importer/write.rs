@@ -12,12 +12,26 @@ use super::{
     rights::AclItem,
 };
 
-/// Creates a copy of `source`, and sets its data `sets` times to raise its version.
-pub(crate) fn make(client: &Client, path: &str, source: &Node, sets: usize) -> Result<(), Error> {
+/// Creates a copy of `source`, and sets its data `sets` times to raise its version. The same
+/// transaction first creates the `ancestors`, so that none of them can expire in between.
+pub(crate) fn make(
+    client: &Client,
+    ancestors: &[(&str, Node)],
+    (path, source): (&str, &Node),
+    sets: usize,
+) -> Result<(), Error> {
+    let paths: Vec<_> = ancestors.iter().map(|(path, _)| client.at(path)).collect();
+    let above = paths.iter().zip(ancestors);
+    let above = above.map(|(path, (_, node))| create(path, node, node.znode.data.as_deref()));
     let path = &*client.at(path);
-    let data = Some(if sets == 0 { &*source.data } else { &[] });
-    let acl = source.acl.iter().map(AclItem::entry).collect();
-    let create = match source.kind {
+    let data = source.znode.data.as_deref();
+    let own = create(path, source, if sets == 0 { data } else { Some(&[]) });
+    commit(client, above.chain([own]).chain(data_sets(path, data, sets)))
+}
+
+fn create<'a>(path: &'a str, source: &'a Node, data: Option<&'a [u8]>) -> Request<'a> {
+    let acl = source.znode.acl.iter().map(AclItem::entry).collect();
+    match source.kind {
         Kind::Persistent | Kind::Ephemeral => {
             Request::Create(OpCode::Create, CreateRequest { path, data, acl, flags: 0 })
         }
@@ -27,19 +41,27 @@ pub(crate) fn make(client: &Client, path: &str, source: &Node, sets: usize) -> R
         Kind::Ttl { ms } => {
             Request::CreateTtl(CreateTtlRequest { path, data, acl, flags: 5, ttl: ms })
         }
-    };
-    commit(client, [create].into_iter().chain(data_sets(path, &source.data, sets)))
+    }
 }
 
 /// Sets a znode's data `times` times.
-pub(crate) fn set(client: &Client, path: &str, data: &[u8], times: usize) -> Result<(), Error> {
+pub(crate) fn set(
+    client: &Client,
+    path: &str,
+    data: Option<&[u8]>,
+    times: usize,
+) -> Result<(), Error> {
     commit(client, data_sets(&client.at(path), data, times))
 }
 
 /// Returns `times` requests, of which only the last carries the data.
-fn data_sets<'a>(path: &'a str, data: &'a [u8], times: usize) -> impl Iterator<Item = Request<'a>> {
+fn data_sets<'a>(
+    path: &'a str,
+    data: Option<&'a [u8]>,
+    times: usize,
+) -> impl Iterator<Item = Request<'a>> {
     (0..times).rev().map(move |left| {
-        let data = Some(if left == 0 { data } else { &[] });
+        let data = if left == 0 { data } else { Some(&[][..]) };
         Request::SetData(SetDataRequest { path, data, version: -1 })
     })
 }

@@ -1,0 +1,74 @@
+//! Reads the tree of a running server into memory.
+
+use std::sync::{Mutex, PoisonError};
+
+use quorate::zookeeper::ErrorCode;
+
+use super::importer::{
+    Failure, Options,
+    answer::Error,
+    ends::Source,
+    node::Kind,
+    rights::AclTable,
+    tally::{Outcome, Tally},
+    tree::{Tree, Znode},
+    walk::walk,
+};
+
+/// Reads the subtree in `--below`. A traversal is not atomic, so a second one must find the same
+/// persistent znodes.
+pub(super) fn fetch(source: &Source, options: &Options, tally: &Tally) -> Result<Tree, Failure> {
+    let first = read(source, options, |_, _| {})?;
+    let second = read(source, options, |path, error| {
+        if error == Error::MaskedAcl || error.is(ErrorCode::NoAuth) {
+            tally.abandon(&options.policy, path, &error.to_string());
+        } else {
+            tally.report(Outcome::Failed, path, &error.to_string());
+        }
+    })?;
+    if !tally.has_failures() && !revisions(&first).eq(revisions(&second)) {
+        return Err("the source changed while it was read: stop its writers, or use --to".into());
+    }
+    Ok(second)
+}
+
+fn read(
+    source: &Source,
+    options: &Options,
+    give_up: impl Fn(&str, Error) + Sync,
+) -> Result<Tree, Failure> {
+    source.sync()?;
+    let below = &options.below;
+    let placeholder = |path: &str| (path.to_owned(), Box::new(Znode::open()));
+    let ancestors = below.match_indices('/').filter(|_| below != "/");
+    let ancestors: Vec<_> = ancestors.map(|(end, _)| placeholder(&below[..end])).collect();
+    let found = Mutex::new((ancestors, AclTable::default()));
+    let lock = || found.lock().unwrap_or_else(PoisonError::into_inner);
+    let visit = |path: &str| {
+        if options.policy.skips(path) {
+            lock().0.push(placeholder(path));
+            return Ok(Vec::new());
+        }
+        let Some(mut node) = source.node(path, &options.policy)? else { return Ok(Vec::new()) };
+        let children = source.children(&node, path)?;
+        if node.kind == Kind::Ephemeral {
+            node.znode.stat.owner = ANY_SESSION;
+        }
+        let (znodes, acls) = &mut *lock();
+        node.znode.acl = acls.share(node.znode.acl.to_vec());
+        znodes.push((path.to_owned(), Box::new(node.znode)));
+        Ok(children)
+    };
+    walk("read", options.scope(), visit, give_up);
+    let znodes = std::mem::take(&mut lock().0);
+    Ok(Tree::from_znodes(znodes)?)
+}
+
+/// Returns what identifies the content of each persistent znode.
+fn revisions(tree: &Tree) -> impl Iterator<Item = (String, i64, i32)> {
+    let persistent = tree.iter().filter(|(_, znode)| tree.kind(znode) != Kind::Ephemeral);
+    persistent.map(|(path, znode)| (path, znode.stat.mzxid, znode.stat.aversion))
+}
+
+/// An owner that cannot be mistaken for the marker of a TTL znode.
+const ANY_SESSION: i64 = 1;

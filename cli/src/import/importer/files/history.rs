@@ -1,0 +1,175 @@
+//! Replays the logs after a snapshot, and checks that no transaction is missing or misread.
+//!
+//! Zxids show a gap only within an epoch. Other evidence of missing transactions is a snapshot with
+//! a zxid that the logs do not have, and a digest that differs.
+//!
+//! The last digest decides. Earlier ones differ while the replay is within a fuzzy snapshot, and a
+//! difference that a later transaction overwrites does no harm.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    path::{Path, PathBuf},
+};
+
+use super::super::{
+    policy::{Loss, Policy},
+    progress::say,
+    rights::AclTable,
+    tree::Tree,
+};
+use super::{log::Log, replay::Txn, snapshot::Snapshot};
+
+pub(super) struct History<'a> {
+    policy: &'a Policy,
+    /// Its zxid is that of the last transaction replayed.
+    tree: Tree,
+    acls: AclTable,
+    /// The zxid and the digest at the end of the snapshot, until the replay reaches them.
+    snapshot_end: Option<(i64, u64)>,
+    /// The damaged snapshots by their zxid, until the replay is known to include that zxid.
+    skipped: BTreeMap<i64, PathBuf>,
+    comparison: Comparison,
+}
+
+/// The result of the most recent comparisons of digests.
+#[derive(Clone, Copy)]
+enum Comparison {
+    None,
+    EqualAt(i64),
+    DifferentSince(i64),
+}
+
+impl<'a> History<'a> {
+    /// Starts at a snapshot that began after `zxid`. `skipped` has the newer, damaged ones.
+    pub(super) fn new(
+        snapshot: Snapshot,
+        zxid: i64,
+        skipped: BTreeMap<i64, PathBuf>,
+        policy: &'a Policy,
+    ) -> Self {
+        let mut history = Self {
+            policy,
+            tree: snapshot.tree,
+            acls: AclTable::default(),
+            // A snapshot from the start of an epoch may have a digest of an earlier transaction.
+            snapshot_end: snapshot.digest.filter(|(end, _)| *end >= zxid),
+            skipped,
+            comparison: Comparison::None,
+        };
+        history.advance(zxid, None);
+        history
+    }
+
+    /// Replays the logs, which are sorted by their first zxid, and returns the tree.
+    pub(super) fn replay(mut self, logs: &[(i64, PathBuf)]) -> Result<Tree, String> {
+        let next = self.tree.zxid.saturating_add(1);
+        let first = logs.iter().rposition(|(zxid, _)| *zxid <= next).unwrap_or(0);
+        for (_, path) in &logs[first..] {
+            self.replay_log(path)?;
+        }
+        self.finish()
+    }
+
+    /// Replays one log, up to any damage that the user accepts.
+    fn replay_log(&mut self, path: &Path) -> Result<(), String> {
+        let named = |error: io::Error| format!("{}: {error}", path.display());
+        let mut log = match Log::open(path) {
+            Ok(Some(log)) => log,
+            Ok(None) => return Ok(()),
+            Err(error) => return self.report(&named(error)),
+        };
+        loop {
+            let txn = match log.next().and_then(|bytes| bytes.map(Txn::decode).transpose()) {
+                Ok(Some(txn)) if txn.zxid <= self.tree.zxid => continue,
+                Ok(Some(txn)) => txn,
+                Ok(None) => return Ok(()),
+                Err(error) => return self.report(&named(error)),
+            };
+            self.check_follows(txn.zxid, path)?;
+            match txn.apply(&mut self.tree, &mut self.acls) {
+                Ok(digest) => self.advance(txn.zxid, digest),
+                Err(error) => {
+                    let problem = format!("{} (transaction {:x})", named(error), txn.zxid);
+                    return self.report(&problem);
+                }
+            }
+        }
+    }
+
+    fn check_follows(&self, zxid: i64, path: &Path) -> Result<(), String> {
+        // The counter restarts at 1 in each epoch. That of a standalone server overflows into it.
+        let next = self.tree.zxid + 1;
+        let wanted = next.max((zxid & !COUNTER) + 1);
+        if zxid == next || zxid == wanted {
+            return Ok(());
+        }
+        let first = wanted.min(zxid - 1);
+        let path = path.display();
+        self.report(&format!("transactions {first:x} to {:x} are missing before {path}", zxid - 1))
+    }
+
+    /// Records that the tree includes the transaction `zxid`, which has the digest `logged`.
+    fn advance(&mut self, zxid: i64, logged: Option<u64>) {
+        self.tree.zxid = zxid;
+        self.skipped.remove(&zxid);
+        if let Some((_, digest)) = self.snapshot_end.take_if(|(end, _)| *end == zxid) {
+            self.compare(digest);
+        } else if let Some(digest) = logged {
+            self.compare(digest);
+        }
+    }
+
+    fn compare(&mut self, digest: u64) {
+        let zxid = self.tree.zxid;
+        if self.tree.has_digest(digest) {
+            self.comparison = Comparison::EqualAt(zxid);
+            // The tree is right, whichever transactions led to it.
+            self.skipped.retain(|skipped, _| *skipped > zxid);
+            self.snapshot_end.take_if(|(end, _)| *end <= zxid);
+        } else if !matches!(self.comparison, Comparison::DifferentSince(_)) {
+            self.comparison = Comparison::DifferentSince(zxid);
+        }
+    }
+
+    fn finish(mut self) -> Result<Tree, String> {
+        let last = self.tree.zxid;
+        if let Some((end, digest)) = self.snapshot_end {
+            if self.tree.has_digest(digest) {
+                self.advance(end.max(last), Some(digest));
+            } else {
+                self.report(&format!(
+                    "the snapshot was written up to transaction {end:x}, which the logs do not have"
+                ))?;
+            }
+        }
+        if let Some((zxid, path)) = self.skipped.last_key_value() {
+            self.report(&format!(
+                "{} is damaged, and the older files do not lead to its transaction {zxid:x}",
+                path.display()
+            ))?;
+        }
+        say(format_args!("read {} znodes, up to transaction {last:x}", self.tree.len()));
+        match self.comparison {
+            Comparison::None => {
+                say(format_args!("the files have no digest to check the tree with"))
+            }
+            Comparison::EqualAt(zxid) => {
+                say(format_args!("the tree matches ZooKeeper's digest at transaction {zxid:x}"));
+            }
+            Comparison::DifferentSince(zxid) => self.report(&format!(
+                "the tree differs from ZooKeeper's digests since transaction {zxid:x}: a log is \
+                 missing, or this server had diverged"
+            ))?,
+        }
+        Ok(self.tree)
+    }
+
+    /// Fails because of `problem`, unless the user accepts the loss of transactions.
+    fn report(&self, problem: &str) -> Result<(), String> {
+        self.policy.accept(Loss::Transactions, problem, "import the files of another server")
+    }
+}
+
+/// The bits of a zxid that count transactions within an epoch.
+pub(super) const COUNTER: i64 = 0xffff_ffff;

@@ -1,0 +1,157 @@
+//! Decodes ZooKeeper's transactions, and applies them to a tree.
+
+use std::io;
+
+use super::super::{
+    digest,
+    node::Kind,
+    rights::AclTable,
+    tree::{Stat, Tree, Znode},
+};
+use super::records::Records;
+
+/// A transaction whose header has been decoded.
+#[derive(Clone, Copy)]
+pub(super) struct Txn<'a> {
+    session: i64,
+    pub(super) zxid: i64,
+    time: i64,
+    kind: i32,
+    body: &'a [u8],
+}
+
+impl<'a> Txn<'a> {
+    pub(super) fn decode(bytes: &'a [u8]) -> io::Result<Self> {
+        let mut from = Records(bytes);
+        let session = from.long()?;
+        let _cxid = from.int()?;
+        Ok(Self {
+            session,
+            zxid: from.long()?,
+            time: from.long()?,
+            kind: from.int()?,
+            body: from.0,
+        })
+    }
+
+    /// Applies the transaction. Returns the digest of the resulting tree, if the server logged one.
+    pub(super) fn apply(self, tree: &mut Tree, acls: &mut AclTable) -> io::Result<Option<u64>> {
+        tree.note_session(self.session);
+        let from = &mut Records(self.body);
+        match self.kind {
+            CREATE | CREATE_2 | CREATE_CONTAINER | CREATE_TTL => self.create(from, tree, acls)?,
+            DELETE | DELETE_CONTAINER => tree.delete(&from.text()?, self.zxid),
+            SET_DATA | RECONFIG => {
+                let path = from.text()?;
+                let data = from.buffer()?;
+                let version = from.int()?;
+                tree.change(&path, |znode| {
+                    znode.data = data;
+                    znode.stat = Stat { version, mzxid: self.zxid, mtime: self.time, ..znode.stat };
+                });
+            }
+            SET_ACL => {
+                let path = from.text()?;
+                let acl = acls.share(from.acl()?);
+                let aversion = from.int()?;
+                tree.change(&path, |znode| {
+                    znode.acl = acl;
+                    znode.stat.aversion = aversion;
+                });
+            }
+            MULTI => self.apply_parts(from, tree, acls)?,
+            CLOSE_SESSION => self.close_session(from, tree)?,
+            FAILED | CREATE_SESSION => drop(from.int()?),
+            CHECK => return Ok(None),
+            kind => return Err(io::Error::other(format!("unknown transaction type {kind}"))),
+        }
+        let has_digest = from.int().is_ok_and(|version| version == digest::VERSION);
+        Ok(from.long().ok().filter(|_| has_digest).map(|value| value as u64))
+    }
+
+    fn create(
+        self,
+        from: &mut Records<&[u8]>,
+        tree: &mut Tree,
+        acls: &mut AclTable,
+    ) -> io::Result<()> {
+        let path = from.text()?;
+        let data = from.buffer()?;
+        let acl = acls.share(from.acl()?);
+        let is_ephemeral = matches!(self.kind, CREATE | CREATE_2) && from.array()? != [0];
+        // Servers before 3.4 did not log the parent's counter.
+        let children_made = from.int().ok().filter(|&count| count != -1);
+        let owner = match self.kind {
+            CREATE_CONTAINER => Kind::CONTAINER_OWNER,
+            CREATE_TTL => Kind::TTL_OWNER | from.long()?,
+            _ if is_ephemeral => self.session,
+            _ => 0,
+        };
+        let Self { zxid, time, .. } = self;
+        let stat = Stat {
+            czxid: zxid,
+            mzxid: zxid,
+            pzxid: zxid,
+            ctime: time,
+            mtime: time,
+            owner,
+            ..Stat::default()
+        };
+        tree.create(&path, Znode { data, acl, stat }, children_made);
+        Ok(())
+    }
+
+    fn apply_parts(
+        self,
+        from: &mut Records<&[u8]>,
+        tree: &mut Tree,
+        acls: &mut AclTable,
+    ) -> io::Result<()> {
+        let mut parts = Vec::new();
+        for _ in 0..from.int()? {
+            parts.push((from.int()?, from.buffer()?.unwrap_or_default()));
+        }
+        // If one operation failed, none was applied.
+        if parts.iter().any(|(kind, _)| *kind == FAILED) {
+            return Ok(());
+        }
+        for (kind, body) in &parts {
+            if *kind == MULTI {
+                return Err(io::Error::other("a multi contains another multi"));
+            }
+            Txn { kind: *kind, body, ..self }.apply(tree, acls)?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the znodes that the session owned. Servers log their paths since 3.6, because a
+    /// fuzzy snapshot may show a later znode at such a path.
+    fn close_session(self, from: &mut Records<&[u8]>, tree: &mut Tree) -> io::Result<()> {
+        // Two paths would not fit in the size of a digest.
+        let is_digest = from.0.len() == DIGEST_BYTES && Records(from.0).int()? >= digest::VERSION;
+        if !from.0.is_empty() && !is_digest {
+            for _ in 0..from.int()? {
+                tree.delete(&from.text()?, self.zxid);
+            }
+        }
+        tree.close_session(self.session, self.zxid);
+        Ok(())
+    }
+}
+
+const FAILED: i32 = -1;
+const CREATE: i32 = 1;
+const DELETE: i32 = 2;
+const SET_DATA: i32 = 5;
+const SET_ACL: i32 = 7;
+const CHECK: i32 = 13;
+const MULTI: i32 = 14;
+const CREATE_2: i32 = 15;
+const RECONFIG: i32 = 16;
+const CREATE_CONTAINER: i32 = 19;
+const DELETE_CONTAINER: i32 = 20;
+const CREATE_TTL: i32 = 21;
+const CREATE_SESSION: i32 = -10;
+const CLOSE_SESSION: i32 = -11;
+/// The size of the version and the value of a digest.
+const DIGEST_BYTES: usize = 12;

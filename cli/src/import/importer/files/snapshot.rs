@@ -1,0 +1,115 @@
+//! Decodes a snapshot of ZooKeeper.
+//!
+//! A snapshot is fuzzy: the server continues to apply transactions while it writes the sessions,
+//! the table of ACLs, the znodes and the digest, in this order.
+
+use std::{
+    collections::HashMap,
+    io::{self, BufReader, Read},
+    path::Path,
+};
+
+use flate2::bufread::MultiGzDecoder;
+
+use super::super::{
+    digest,
+    progress::ReportingFile,
+    rights::{AclItem, AclTable},
+    tree::{Stat, Tree, Znode},
+};
+use super::{
+    records::{Checksummed, Records},
+    snappy::Snappy,
+};
+
+pub(super) struct Snapshot {
+    pub(super) tree: Tree,
+    /// The zxid and the digest of the server's tree when it had written the last znode.
+    pub(super) digest: Option<(i64, u64)>,
+}
+
+pub(super) fn read(path: &Path) -> io::Result<Snapshot> {
+    let mut from = Records(Checksummed::new(open(path)?));
+    let tree = read_tree(&mut from).map_err(|error| match error.kind() {
+        io::ErrorKind::UnexpectedEof => io::Error::other("the file is incomplete"),
+        _ => error,
+    })?;
+    // Servers before 3.6 write no digest, and the tree is intact without one.
+    Ok(Snapshot { tree, digest: read_digest(&mut from).ok().flatten() })
+}
+
+fn open(path: &Path) -> io::Result<Box<dyn Read>> {
+    let file = BufReader::with_capacity(1 << 16, ReportingFile::open(path)?);
+    Ok(match path.extension().and_then(|extension| extension.to_str()) {
+        Some("gz") => Box::new(BufReader::new(MultiGzDecoder::new(file))),
+        Some("snappy") => Box::new(Snappy::new(file)?),
+        _ => Box::new(file),
+    })
+}
+
+fn read_tree<R: Read>(from: &mut Records<Checksummed<R>>) -> io::Result<Tree> {
+    from.check_header(*b"ZKSN")?;
+    let mut sessions = Vec::new();
+    for _ in 0..from.int()? {
+        sessions.push(from.long()?);
+        let _timeout = from.int()?;
+    }
+    let mut table = AclTable::default();
+    let mut acls = HashMap::from([(OPEN_ACL_ID, table.share(vec![AclItem::world()]))]);
+    for _ in 0..from.int()? {
+        acls.insert(from.long()?, table.share(from.acl()?));
+    }
+    let mut znodes = Vec::new();
+    loop {
+        let path = from.text()?;
+        if path == "/" {
+            break;
+        }
+        let data = from.buffer()?;
+        // One read for all numbers is much faster than a checksum update for each.
+        let numbers = from.array::<68>()?;
+        let numbers = &mut Records(&numbers[..]);
+        let id = numbers.long()?;
+        // An ACL that is newer than the table comes from the log.
+        let acl = acls.entry(id).or_insert_with(|| table.share(vec![AclItem::unknown(id)])).clone();
+        znodes.push((path, Box::new(Znode { data, acl, stat: read_stat(numbers)? })));
+    }
+    check_seal(from)?;
+    let mut tree = Tree::from_znodes(znodes).map_err(io::Error::other)?;
+    sessions.into_iter().for_each(|session| tree.note_session(session));
+    Ok(tree)
+}
+
+fn read_stat(from: &mut Records<&[u8]>) -> io::Result<Stat> {
+    Ok(Stat {
+        czxid: from.long()?,
+        mzxid: from.long()?,
+        ctime: from.long()?,
+        mtime: from.long()?,
+        version: from.int()?,
+        children_made: from.int()?,
+        aversion: from.int()?,
+        owner: from.long()?,
+        pzxid: from.long()?,
+    })
+}
+
+fn read_digest<R: Read>(from: &mut Records<Checksummed<R>>) -> io::Result<Option<(i64, u64)>> {
+    let _end_of_seal = from.array::<5>()?;
+    let zxid = from.long()?;
+    let version = from.int()?;
+    let value = from.long()? as u64;
+    check_seal(from)?;
+    Ok((zxid > 0 && version == digest::VERSION).then_some((zxid, value)))
+}
+
+/// Reads the checksum of all preceding bytes.
+fn check_seal<R: Read>(from: &mut Records<Checksummed<R>>) -> io::Result<()> {
+    let sum = from.0.sum();
+    if from.long()? != sum {
+        return Err(io::Error::other("checksum mismatch"));
+    }
+    Ok(())
+}
+
+const OPEN_ACL_ID: i64 = -1;

@@ -1,0 +1,76 @@
+//! Files that have lost transactions.
+
+use super::*;
+
+/// Returns the files of a ZooKeeper 3.8 with these names.
+fn real_files(names: &[&str]) -> Migration {
+    let migration = Migration::new();
+    let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/zookeeper/files");
+    for name in names {
+        fs::copy(files.join(name), migration.dir().join(name)).unwrap();
+    }
+    migration
+}
+
+fn edit(file: &Path, change: impl FnOnce(&mut Vec<u8>)) {
+    let mut bytes = fs::read(file).unwrap();
+    change(&mut bytes);
+    fs::write(file, bytes).unwrap();
+}
+
+#[test]
+fn a_damaged_length_fails_the_import_unless_the_loss_is_accepted() {
+    let migration = Migration::of(&Snapshot::default());
+    let txns = ["/a", "/b", "/c"].map(|path| Txn::create(path, "", OPEN, None));
+    write_log(migration.dir(), 2, &txns);
+    edit(&migration.dir().join("log.2"), |log| {
+        let second = 16 + 12 + usize::from(log[16 + 11]) + 1;
+        log[second + 9] = 0x64;
+    });
+    assert_contains(&migration.import(&[]).unwrap_err(), "log.2: the length");
+    let output = migration.import(&["--accept-loss", "transactions"]).unwrap();
+    assert_contains(&output, "the trees differ only by the accepted losses");
+    let member = migration.start();
+    assert_eq!(["/a", "/b"].map(|path| member.stat(path).is_some()), [true, false]);
+}
+
+#[test]
+fn an_older_snapshot_is_used_only_if_the_logs_lead_to_the_damaged_one() {
+    let migration = Migration::new();
+    let create = |path| Txn::create(path, "", OPEN, None);
+    Snapshot::default().write(migration.dir(), 0x1_0000_0001);
+    fs::write(migration.dir().join("snapshot.100000003"), "ZKSN").unwrap();
+    write_log(migration.dir(), 0x1_0000_0002, &[create("/a")]);
+    write_log(migration.dir(), 0x2_0000_0001, &[create("/c")]);
+    assert_contains(
+        &migration.import(&[]).unwrap_err(),
+        "do not lead to its transaction 100000003",
+    );
+    write_log(migration.dir(), 0x1_0000_0003, &[create("/b")]);
+    migration.import(&[]).unwrap();
+    assert!(migration.start().stat("/b").is_some());
+}
+
+#[test]
+fn the_replay_is_checked_against_the_digests() {
+    let migration = real_files(&["snapshot.0", "log.1", "log.11", "log.1a"]);
+    let output = migration.import(&[]).unwrap();
+    assert_contains(&output, "the tree matches ZooKeeper's digest at transaction 1e");
+    // Other data with the same Adler-32 checksum.
+    edit(&migration.dir().join("log.11"), |log| {
+        let at = log.windows(3).position(|bytes| bytes == b"two").unwrap();
+        log[at..at + 3].copy_from_slice(b"uup");
+    });
+    assert_contains(&migration.import(&[]).unwrap_err(), "differs from ZooKeeper's digests");
+}
+
+#[test]
+fn a_snapshot_that_is_ahead_of_its_logs_fails_the_import() {
+    let migration = real_files(&["snapshot.10.gz", "log.1"]);
+    assert_contains(&migration.import(&[]).unwrap(), "digest at transaction 10");
+    // Now it seems to have begun earlier, and replaying an older write makes it fuzzy.
+    let dir = migration.dir();
+    fs::rename(dir.join("snapshot.10.gz"), dir.join("snapshot.1.gz")).unwrap();
+    write_log(dir, 2, &[Txn::set("/plain", "older", 0)]);
+    assert_contains(&migration.import(&[]).unwrap_err(), "up to transaction 10, which the logs");
+}

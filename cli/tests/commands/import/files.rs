@@ -1,0 +1,132 @@
+//! Writes snapshots and logs in ZooKeeper's format.
+
+use std::{fs, path::Path};
+
+pub(super) type Acl<'a> = &'a [(i32, &'a str, &'a str)];
+
+pub(super) const OPEN: Acl<'static> = &[(31, "world", "anyone")];
+/// The `ctime` of every znode in a snapshot. Its `mtime` is one more.
+pub(super) const TIME_MS: i64 = 1_600_000_000_000;
+
+/// A znode in a snapshot.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Znode<'a> {
+    pub(super) path: &'a str,
+    pub(super) data: Option<&'a [u8]>,
+    /// The position in the snapshot's table of ACLs, or `None` for an open ACL.
+    pub(super) acl: Option<i64>,
+    pub(super) zxid: i64,
+    pub(super) version: i32,
+    pub(super) children_made: i32,
+    pub(super) aversion: i32,
+    pub(super) owner: i64,
+}
+
+pub(super) fn znode(path: &str) -> Znode<'_> {
+    Znode { path, data: Some(b""), zxid: 1, ..Znode::default() }
+}
+
+#[derive(Default)]
+pub(super) struct Snapshot<'a> {
+    pub(super) sessions: &'a [i64],
+    pub(super) acls: &'a [Acl<'a>],
+    /// The znodes other than the root and `/zookeeper`.
+    pub(super) znodes: &'a [Znode<'a>],
+}
+
+impl Snapshot<'_> {
+    pub(super) fn write(&self, dir: &Path, zxid: i64) {
+        let mut out = Record(b"ZKSN".to_vec()).int(2).long(-1).count(self.sessions);
+        for session in self.sessions {
+            out = out.long(*session).int(4_000);
+        }
+        out = out.count(self.acls);
+        for (id, acl) in (0..).zip(self.acls) {
+            out = out.long(id).acl(acl);
+        }
+        let system = ["", "/zookeeper"].map(|path| Znode { zxid: 0, ..znode(path) });
+        for znode in system.iter().chain(self.znodes) {
+            out = out.text(znode.path).buffer(znode.data).long(znode.acl.unwrap_or(-1));
+            out = out.long(znode.zxid).long(znode.zxid).long(TIME_MS).long(TIME_MS + 1);
+            out = out.int(znode.version).int(znode.children_made).int(znode.aversion);
+            out = out.long(znode.owner).long(znode.zxid);
+        }
+        out = out.text("/");
+        let checksum = adler2::adler32_slice(&out.0).into();
+        fs::write(dir.join(format!("snapshot.{zxid:x}")), out.long(checksum).text("/").0).unwrap();
+    }
+}
+
+pub(super) struct Txn {
+    session: i64,
+    kind: i32,
+    body: Record,
+}
+
+impl Txn {
+    pub(super) fn create(path: &str, data: &str, acl: Acl<'_>, owner: Option<i64>) -> Self {
+        let mut body = Record::default().text(path).text(data).acl(acl);
+        body.0.push(owner.is_some().into());
+        Self { session: owner.unwrap_or(1), kind: 1, body: body.int(1) }
+    }
+
+    pub(super) fn set(path: &str, data: &str, version: i32) -> Self {
+        Self { session: 1, kind: 5, body: Record::default().text(path).text(data).int(version) }
+    }
+
+    /// Closes a session. Servers before 3.6 log no paths.
+    pub(super) fn close(session: i64, paths: Option<&[&str]>) -> Self {
+        let list = |paths: &[&str]| {
+            paths.iter().fold(Record::default().count(paths), |list, path| list.text(path))
+        };
+        Self { session, kind: -11, body: paths.map(list).unwrap_or_default() }
+    }
+}
+
+/// Writes a log whose first transaction has the zxid `first`.
+pub(super) fn write_log(dir: &Path, first: i64, txns: &[Txn]) {
+    let mut out = Record(b"ZKLG".to_vec()).int(2).long(0);
+    for (zxid, txn) in (first..).zip(txns) {
+        let header = Record::default().long(txn.session).int(0).long(zxid).long(TIME_MS);
+        let bytes = [&header.int(txn.kind).0[..], &txn.body.0].concat();
+        out = out.long(adler2::adler32_slice(&bytes).into()).buffer(Some(&bytes));
+        out.0.push(b'B');
+    }
+    out.0.extend([0; 64]);
+    fs::write(dir.join(format!("log.{first:x}")), out.0).unwrap();
+}
+
+#[derive(Default)]
+struct Record(Vec<u8>);
+
+impl Record {
+    fn int(mut self, value: i32) -> Self {
+        self.0.extend(value.to_be_bytes());
+        self
+    }
+
+    fn long(mut self, value: i64) -> Self {
+        self.0.extend(value.to_be_bytes());
+        self
+    }
+
+    fn count<T>(self, items: &[T]) -> Self {
+        self.int(items.len().try_into().unwrap())
+    }
+
+    fn buffer(self, bytes: Option<&[u8]>) -> Self {
+        let Some(bytes) = bytes else { return self.int(-1) };
+        let mut record = self.count(bytes);
+        record.0.extend(bytes);
+        record
+    }
+
+    fn text(self, text: &str) -> Self {
+        self.buffer(Some(text.as_bytes()))
+    }
+
+    fn acl(self, acl: Acl<'_>) -> Self {
+        acl.iter()
+            .fold(self.count(acl), |out, (perms, scheme, id)| out.int(*perms).text(scheme).text(id))
+    }
+}
