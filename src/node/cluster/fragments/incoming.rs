@@ -1,0 +1,249 @@
+//! The receiver's side: assembles frames, and requests their missing pieces in rounds.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    mem,
+};
+
+use bytes::Bytes;
+
+use super::{BYTES_MAX, FRAMES_MAX, RETAINED_TICKS, WINDOW_FIRST};
+use crate::{
+    id::NodeId,
+    node::Message,
+    wire::{Fragment, MISSING_MAX, Split},
+};
+
+#[derive(Debug, Default)]
+pub(super) struct Incoming {
+    tick: u64,
+    pub(super) frames: BTreeMap<(NodeId, Split), Incomplete>,
+    /// Invariant: the memory that `frames` use.
+    pub(super) bytes: usize,
+    /// The senders whose pieces have been requested recently.
+    pulls: BTreeMap<NodeId, Pull>,
+    /// The frames that were completed last. Late duplicates of their pieces are ignored.
+    completed: VecDeque<(NodeId, Split)>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Incomplete {
+    pieces: BTreeMap<u32, Bytes>,
+    /// The memory that the pieces use.
+    bytes: usize,
+    /// No piece below this index is missing.
+    first_missing: u32,
+    progress_tick: u64,
+    /// Whether the missing pieces will not arrive unless they are requested.
+    is_stalled: bool,
+}
+
+/// The requests to one sender.
+#[derive(Debug)]
+struct Pull {
+    /// The number of pieces per round.
+    window: usize,
+    /// Whether a round has lost its tail. Until then the window doubles.
+    has_overflowed: bool,
+    /// The ticks that the first piece of the last round took to arrive.
+    round_trip_ticks: u64,
+    /// The pieces of the current round, in the order in which they are sent.
+    round: BTreeSet<(Split, u32)>,
+    /// The tick at which the round was first requested, until one of its pieces arrives.
+    unanswered_since: Option<u64>,
+    /// The tick of the last request, or of the last requested piece.
+    active_tick: u64,
+    /// The number of consecutive requests that have timed out without any piece.
+    failures: u32,
+}
+
+impl Incoming {
+    /// Stores a piece. Returns the frame that it completes.
+    pub(super) fn add_piece(
+        &mut self,
+        key: (NodeId, Split),
+        index: u32,
+        piece: &[u8],
+        out: &mut Vec<Message>,
+    ) -> Option<Bytes> {
+        let (from, split) = key;
+        if !self.frames.contains_key(&key) && self.completed.contains(&key) {
+            return None;
+        }
+        let frame = self.frames.entry(key).or_default();
+        if frame.pieces.contains_key(&index) {
+            return None;
+        }
+        // Copied, because the message may keep a much larger buffer of the transport alive.
+        frame.pieces.insert(index, Bytes::copy_from_slice(piece));
+        frame.bytes += piece.len() + PIECE_OVERHEAD_BYTES;
+        self.bytes += piece.len() + PIECE_OVERHEAD_BYTES;
+        frame.progress_tick = self.tick;
+        // The sender of a burst begins with the first piece. One that waits for requests sends only
+        // the last.
+        let is_announced = frame.pieces.len() == 1
+            && index + 1 == split.pieces()
+            && split.pieces() as usize > WINDOW_FIRST;
+        frame.is_stalled |= is_announced;
+        let is_complete = frame.pieces.len() == split.pieces() as usize;
+        let whole = if is_complete { self.complete(key) } else { None };
+        let tick = self.tick;
+        let mut pull = self.pulls.get_mut(&from);
+        if let Some(round) = pull.as_mut().and_then(|pull| pull.receive((split, index), tick)) {
+            // The rest of that round may only have been overtaken.
+            self.request(from, &round, usize::MAX, out);
+        } else if is_announced && pull.is_none_or(|pull| pull.round.is_empty()) {
+            // This may be a reordered burst, which a single request does not slow down.
+            self.request(from, &BTreeSet::new(), MISSING_MAX, out);
+        }
+        while self.bytes > BYTES_MAX || self.frames.len() > FRAMES_MAX {
+            let all = self.frames.iter();
+            let stalest = all.min_by_key(|(_, frame)| (frame.progress_tick, frame.bytes));
+            self.take(*stalest.expect("an empty map is within the bounds").0);
+        }
+        whole
+    }
+
+    pub(super) fn tick(&mut self, out: &mut Vec<Message>) {
+        self.tick += 1;
+        let tick = self.tick;
+        self.pulls.retain(|_, pull| tick - pull.active_tick <= RETAINED_TICKS);
+        let mut abandoned = Vec::new();
+        for (&from, pull) in self.pulls.iter_mut().filter(|(_, pull)| pull.is_overdue(tick)) {
+            abandoned.extend(pull.time_out().into_iter().map(|(split, _)| (from, split)));
+        }
+        let mut senders = BTreeSet::new();
+        for (&key, frame) in &mut self.frames {
+            let idle_ticks = tick - frame.progress_tick;
+            // A piece that was only overtaken arrives within a tick.
+            frame.is_stalled |= idle_ticks > 1;
+            if idle_ticks > RETAINED_TICKS {
+                abandoned.push(key);
+            } else if frame.is_stalled {
+                senders.insert(key.0);
+            }
+        }
+        for key in abandoned {
+            self.take(key);
+        }
+        for from in senders {
+            if self.pulls.get(&from).is_none_or(|pull| pull.round.is_empty()) {
+                self.request(from, &BTreeSet::new(), usize::MAX, out);
+            }
+        }
+    }
+
+    /// Begins a round with up to `pieces_max` missing pieces of a sender's oldest stalled frames,
+    /// other than those in `skipped`.
+    fn request(
+        &mut self,
+        from: NodeId,
+        skipped: &BTreeSet<(Split, u32)>,
+        pieces_max: usize,
+        out: &mut Vec<Message>,
+    ) {
+        let pull = self.pulls.entry(from).or_insert_with(|| Pull::new(self.tick));
+        debug_assert!(pull.round.is_empty(), "the previous round has not ended");
+        let mut room = pull.window.min(pieces_max);
+        for (&(sender, split), frame) in &mut self.frames {
+            if sender != from || !frame.is_stalled || room == 0 {
+                continue;
+            }
+            while frame.pieces.contains_key(&frame.first_missing) {
+                frame.first_missing += 1;
+            }
+            let missing = (frame.first_missing..split.pieces())
+                .filter(|index| !frame.pieces.contains_key(index))
+                .filter(|index| !skipped.contains(&(split, *index)));
+            let indexes: Vec<u32> = missing.take(room).collect();
+            room -= indexes.len();
+            pull.round.extend(indexes.iter().map(|index| (split, *index)));
+            for indexes in indexes.chunks(MISSING_MAX) {
+                let request = Fragment::Missing { id: split.id, indexes: indexes.to_vec() };
+                out.push(Message::new(from, request.encode()));
+            }
+        }
+        if !pull.round.is_empty() {
+            pull.active_tick = self.tick;
+            let since = pull.unanswered_since.filter(|_| pull.failures > 0);
+            pull.unanswered_since = Some(since.unwrap_or(self.tick));
+        }
+    }
+
+    fn complete(&mut self, key: (NodeId, Split)) -> Option<Bytes> {
+        if self.completed.len() == FRAMES_MAX {
+            self.completed.pop_front();
+        }
+        self.completed.push_back(key);
+        let mut frame = Vec::with_capacity(key.1.frame_bytes);
+        self.take(key)?.pieces.into_values().for_each(|piece| frame.extend_from_slice(&piece));
+        Some(frame.into())
+    }
+
+    fn take(&mut self, key: (NodeId, Split)) -> Option<Incomplete> {
+        self.frames.remove(&key).inspect(|frame| self.bytes -= frame.bytes)
+    }
+}
+
+impl Pull {
+    fn new(tick: u64) -> Self {
+        Self {
+            window: WINDOW_FIRST,
+            has_overflowed: false,
+            round_trip_ticks: 0,
+            round: BTreeSet::new(),
+            unanswered_since: None,
+            active_tick: tick,
+            failures: 0,
+        }
+    }
+
+    /// Records the arrival of a piece. If it is the last of the round, ends and returns the round.
+    fn receive(&mut self, piece: (Split, u32), tick: u64) -> Option<BTreeSet<(Split, u32)>> {
+        if !self.round.contains(&piece) {
+            return None;
+        }
+        if let Some(since) = self.unanswered_since.take() {
+            self.round_trip_ticks = (tick - since).min(ROUND_TRIP_TICKS_MAX);
+        }
+        self.active_tick = tick;
+        self.failures = 0;
+        if self.round.last() != Some(&piece) {
+            return None;
+        }
+        if self.round.len() >= self.window {
+            let growth = if self.has_overflowed { 1 } else { self.window };
+            self.window = WINDOW_MAX.min(self.window + growth);
+        }
+        Some(mem::take(&mut self.round))
+    }
+
+    fn is_overdue(&self, tick: u64) -> bool {
+        let is_answered = self.unanswered_since.is_none();
+        let timeout = if is_answered { 1 } else { self.round_trip_ticks + (1 << self.failures) };
+        !self.round.is_empty() && tick - self.active_tick > timeout
+    }
+
+    /// Ends an overdue round. Returns its pieces if the sender no longer has them.
+    fn time_out(&mut self) -> BTreeSet<(Split, u32)> {
+        let round = mem::take(&mut self.round);
+        if self.unanswered_since.is_none() {
+            self.has_overflowed = true;
+            self.window = self.window.div_ceil(2);
+        } else if self.failures < FAILURES_MAX {
+            self.failures += 1;
+        } else {
+            self.failures = 0;
+            return round;
+        }
+        BTreeSet::new()
+    }
+}
+
+/// An estimate of the memory that a piece uses besides its bytes.
+const PIECE_OVERHEAD_BYTES: usize = 96;
+const WINDOW_MAX: usize = 32 * MISSING_MAX;
+/// A longer measurement includes a lost request.
+const ROUND_TRIP_TICKS_MAX: u64 = 8;
+/// The number of repetitions of an unanswered request, after which its frames are abandoned.
+const FAILURES_MAX: u32 = 3;

@@ -1,0 +1,184 @@
+//! Splitting and reassembly of frames that exceed the transport's size limit
+//! (docs/design/frames.md, "Fragments").
+//!
+//! A frame is normally sent in one burst, and the receiver requests the pieces that were lost. A
+//! transport with a short queue drops the tail of every such burst, so after a heavy loss the
+//! receiver pulls all pieces for a while, at a pace that it adapts.
+//!
+//! Invariant: retained and incomplete frames are each bounded in number, size and age.
+
+mod incoming;
+mod outgoing;
+
+use bytes::Bytes;
+
+use self::{incoming::Incoming, outgoing::Outgoing};
+use crate::{
+    id::NodeId,
+    node::Message,
+    wire::{FRAME_BYTES_MAX, Fragment, FrameError},
+};
+
+#[derive(Debug)]
+pub(in crate::node) struct Fragments {
+    outgoing: Outgoing,
+    incoming: Incoming,
+}
+
+impl Fragments {
+    pub(in crate::node) fn new(limit: Option<usize>, nonce: u64) -> Self {
+        Self { outgoing: Outgoing::new(limit, nonce), incoming: Incoming::default() }
+    }
+
+    /// Queues a frame, in pieces if it exceeds the limit.
+    pub(in crate::node) fn send(&mut self, message: Message, out: &mut Vec<Message>) {
+        self.outgoing.send(message, out);
+    }
+
+    /// Processes a message from the transport. Returns the frame that it is or completes.
+    pub(in crate::node) fn receive(
+        &mut self,
+        from: NodeId,
+        message: Bytes,
+        out: &mut Vec<Message>,
+    ) -> Result<Option<Bytes>, FrameError> {
+        Ok(match Fragment::decode(&message)? {
+            None => Some(message),
+            Some(Fragment::Piece { frame, index, bytes }) => {
+                self.incoming.add_piece((from, frame), index, &bytes, out)
+            }
+            Some(Fragment::Missing { id, indexes }) => {
+                self.outgoing.resend(from, id, &indexes, out);
+                None
+            }
+        })
+    }
+
+    /// Discards old frames, and requests the pieces of those that have stalled.
+    pub(in crate::node) fn tick(&mut self, out: &mut Vec<Message>) {
+        self.outgoing.tick();
+        self.incoming.tick(out);
+    }
+}
+
+/// The bound on the size of retained frames, and on that of incomplete ones. The largest frame fits
+/// even in the smallest pieces.
+const BYTES_MAX: usize = FRAME_BYTES_MAX / 2 * 3;
+/// The bound on the number of retained, of incomplete and of recently completed frames.
+const FRAMES_MAX: usize = 1_024;
+/// The time for which an unused frame is kept.
+const RETAINED_TICKS: u64 = 40;
+/// The number of pieces in the first request. A frame with no more pieces is always sent whole.
+const WINDOW_FIRST: usize = 8;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::Split;
+
+    fn id(id: u64) -> NodeId {
+        NodeId::new(id).unwrap()
+    }
+
+    fn frame(bytes: usize) -> Bytes {
+        (0..bytes).map(|at| (at % 251) as u8).collect()
+    }
+
+    fn split(sender: &mut Fragments, frame: &Bytes) -> Vec<Message> {
+        let mut out = Vec::new();
+        sender.send(Message::new(id(2), frame.clone()), &mut out);
+        out
+    }
+
+    #[test]
+    fn only_frames_above_the_limit_are_split() {
+        let unlimited = split(&mut Fragments::new(None, 0), &frame(100_000));
+        assert_eq!(unlimited, [Message::new(id(2), frame(100_000))]);
+        let mut sender = Fragments::new(Some(256), 0);
+        assert_eq!(split(&mut sender, &frame(256)), [Message::new(id(2), frame(256))]);
+        let lengths = split(&mut sender, &frame(257)).into_iter().map(|it| it.bytes.len());
+        assert!(lengths.eq([256, 49]));
+    }
+
+    #[test]
+    fn reordered_and_duplicated_pieces_give_the_frame_once() {
+        let pieces = split(&mut Fragments::new(Some(300), u64::MAX), &frame(5_000));
+        let mut receiver = Fragments::new(None, 0);
+        let arrivals = pieces.iter().rev().flat_map(|it| [it, it]).chain(&pieces);
+        let receive = |it: &Message| receiver.receive(id(1), it.bytes.clone(), &mut Vec::new());
+        let frames: Vec<Bytes> = arrivals.map(receive).filter_map(Result::unwrap).collect();
+        assert_eq!(frames, [frame(5_000)]);
+        assert!(receiver.incoming.frames.is_empty() && receiver.incoming.bytes == 0);
+    }
+
+    /// The transport carries 6 messages per round trip, and the sender keeps repeating the frame.
+    #[test]
+    fn a_frame_passes_a_short_queue_without_flooding_it() {
+        let (mut sender, mut receiver) = (Fragments::new(Some(256), 0), Fragments::new(None, 0));
+        let (large, mut requests) = (frame(70_000), Vec::<Message>::new());
+        let mut sent = 0;
+        for round in 0..1_000 {
+            let mut pieces = Vec::new();
+            for request in requests.drain(..) {
+                assert!(request.bytes.len() <= 256);
+                assert_eq!(sender.receive(id(2), request.bytes, &mut pieces), Ok(None));
+            }
+            if round % 20 == 0 {
+                pieces.extend(split(&mut sender, &large));
+            }
+            sent += pieces.len();
+            for piece in pieces.into_iter().take(6) {
+                if let Some(whole) = receiver.receive(id(1), piece.bytes, &mut requests).unwrap() {
+                    assert!(sent < 4 * 70_000 / 232, "{sent} pieces were sent");
+                    return assert_eq!(whole, large);
+                }
+            }
+            if round % 10 == 9 {
+                sender.tick(&mut Vec::new());
+                receiver.tick(&mut requests);
+            }
+        }
+        panic!("the frame never arrived");
+    }
+
+    #[test]
+    fn frames_that_never_complete_are_bounded_and_expire() {
+        let (mut sender, mut receiver) = (Fragments::new(Some(256), 0), Fragments::new(None, 0));
+        for _ in 0..FRAMES_MAX + 50 {
+            let first = split(&mut sender, &frame(300)).remove(0);
+            assert_eq!(receiver.receive(id(1), first.bytes, &mut Vec::new()), Ok(None));
+        }
+        assert_eq!(
+            (sender.outgoing.frames.len(), receiver.incoming.frames.len()),
+            (FRAMES_MAX, FRAMES_MAX)
+        );
+        let piece = Bytes::from(vec![0; (16 << 20) - 24]);
+        for id_of_frame in 0..2 * BYTES_MAX / piece.len() {
+            let frame = Split::new(id_of_frame as u64, FRAME_BYTES_MAX, 16 << 20);
+            let message = Fragment::Piece { frame, index: 0, bytes: piece.clone() }.encode();
+            assert_eq!(receiver.receive(id(1), message, &mut Vec::new()), Ok(None));
+            assert!(receiver.incoming.bytes <= BYTES_MAX);
+        }
+        for side in [&mut sender, &mut receiver] {
+            (0..2 * RETAINED_TICKS).for_each(|_| side.tick(&mut Vec::new()));
+            assert_eq!((side.outgoing.bytes, side.incoming.bytes), (0, 0));
+        }
+    }
+
+    #[test]
+    fn damaged_messages_never_panic_or_give_a_frame() {
+        let mut sender = Fragments::new(Some(256), 0);
+        let piece = split(&mut sender, &frame(1_000)).remove(1).bytes;
+        let request = Fragment::Missing { id: 0, indexes: vec![0, 4] }.encode();
+        for valid in [piece, request] {
+            for (at, byte) in (4..valid.len().min(24)).flat_map(|at| [(at, 0), (at, 255)]) {
+                let mut changed = valid.to_vec();
+                changed[at] = byte;
+                for message in [changed.into(), valid.slice(..at)] {
+                    let result = sender.receive(id(2), message, &mut Vec::new());
+                    assert!(!matches!(result, Ok(Some(_))));
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! The sender's side: splits frames, and retains them for requests of missing pieces.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+
+use super::{BYTES_MAX, FRAMES_MAX, RETAINED_TICKS, WINDOW_FIRST};
+use crate::{
+    id::NodeId,
+    node::Message,
+    wire::{Fragment, MISSING_MAX, Split},
+};
+
+#[derive(Debug)]
+pub(super) struct Outgoing {
+    /// The transport's size limit.
+    limit: Option<usize>,
+    /// It starts at the boot nonce, so that ids differ between boots.
+    next_id: u64,
+    tick: u64,
+    /// The split frames, from the least to the most recently used.
+    pub(super) frames: VecDeque<Sent>,
+    /// Invariant: the total size of `frames`.
+    pub(super) bytes: usize,
+    /// The peers that have recently lost much of a burst, each with the tick of the last sign of
+    /// it.
+    congested: BTreeMap<NodeId, u64>,
+}
+
+#[derive(Debug)]
+pub(super) struct Sent {
+    to: NodeId,
+    split: Split,
+    frame: Bytes,
+    used_tick: u64,
+    /// The number of pieces that have been requested, or `None` if they were not sent in a burst.
+    requested: Option<usize>,
+}
+
+impl Outgoing {
+    pub(super) fn new(limit: Option<usize>, nonce: u64) -> Self {
+        Self {
+            limit,
+            next_id: nonce,
+            tick: 0,
+            frames: VecDeque::new(),
+            bytes: 0,
+            congested: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn send(&mut self, message: Message, out: &mut Vec<Message>) {
+        let Some(limit) = self.limit.filter(|limit| message.bytes.len() > *limit) else {
+            return out.push(message);
+        };
+        let is_congested = self.congested.contains_key(&message.to);
+        let is_pulled = |sent: &Sent| is_congested || sent.requested != Some(0);
+        let is_copy = |sent: &Sent| sent.to == message.to && sent.frame == message.bytes;
+        let mut recent =
+            self.frames.iter().rev().take_while(|sent| self.tick - sent.used_tick <= 2);
+        if recent.any(|sent| is_pulled(sent) && is_copy(sent)) {
+            // This is a retransmission of a frame that is still on its way.
+            return;
+        }
+        let split = Split::new(self.next_id, message.bytes.len(), limit);
+        self.next_id = self.next_id.wrapping_add(1);
+        let is_burst = !is_congested || split.pieces() as usize <= WINDOW_FIRST;
+        let sent = Sent {
+            to: message.to,
+            split,
+            frame: message.bytes,
+            used_tick: self.tick,
+            requested: is_burst.then_some(0),
+        };
+        // The last piece alone makes the receiver request the others.
+        let first = if is_burst { 0 } else { split.pieces() - 1 };
+        out.extend((first..split.pieces()).filter_map(|index| sent.piece(index)));
+        self.bytes += split.frame_bytes;
+        self.frames.push_back(sent);
+        while self.bytes > BYTES_MAX || self.frames.len() > FRAMES_MAX {
+            self.forget_oldest();
+        }
+    }
+
+    pub(super) fn resend(&mut self, to: NodeId, id: u64, indexes: &[u32], out: &mut Vec<Message>) {
+        let at = self.frames.iter().position(|sent| (sent.to, sent.split.id) == (to, id));
+        let Some(mut sent) = at.and_then(|at| self.frames.remove(at)) else { return };
+        out.extend(indexes.iter().filter_map(|index| sent.piece(*index)));
+        // Only a burst shows what the transport can take. One request does not, because reordering
+        // can cause it, and neither does the loss of a few pieces.
+        if let Some(requested) = &mut sent.requested {
+            let is_first = *requested == 0;
+            *requested = requested.saturating_add(indexes.len());
+            let tolerated = (sent.split.pieces() as usize / 4).clamp(WINDOW_FIRST, MISSING_MAX);
+            if !is_first && *requested > tolerated {
+                self.congested.insert(to, self.tick);
+            }
+        }
+        sent.used_tick = self.tick;
+        self.frames.push_back(sent);
+    }
+
+    pub(super) fn tick(&mut self) {
+        self.tick += 1;
+        let tick = self.tick;
+        while self.frames.front().is_some_and(|sent| tick - sent.used_tick > RETAINED_TICKS) {
+            self.forget_oldest();
+        }
+        self.congested.retain(|_, since| tick - *since <= CONGESTED_TICKS);
+    }
+
+    fn forget_oldest(&mut self) {
+        self.bytes -= self.frames.pop_front().map_or(0, |sent| sent.frame.len());
+    }
+}
+
+impl Sent {
+    fn piece(&self, index: u32) -> Option<Message> {
+        let bytes = self.frame.slice(self.split.range(index)?);
+        Some(Message::new(self.to, Fragment::Piece { frame: self.split, index, bytes }.encode()))
+    }
+}
+
+/// The time after a heavy loss at which the sender tries a burst again.
+const CONGESTED_TICKS: u64 = 20;
