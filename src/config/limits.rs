@@ -238,13 +238,13 @@ settings! {
     /// Maximum number of watches on one member. Default: 1,000,000.
     watches_max: usize = 1_000_000, "watches", 1..=1 << 32;
     /// Maximum size of the commands in one log entry, in bytes. A single command may be larger.
-    /// Default: 1 MiB.
-    entry_bytes_max: usize = 1 << 20, "entry bytes", 1 << 10..=SIZE_MAX;
+    /// Default: 64 KiB.
+    entry_bytes_max: usize = 64 << 10, "entry bytes", 1 << 10..=SIZE_MAX;
     /// Maximum size of the proposed but uncommitted log entries, in bytes. Default: 32 MiB.
     uncommitted_bytes_max: usize = 32 << 20, "uncommitted bytes", 1 << 10..=1 << 40;
-    /// Maximum size of the entries in one message to a follower, in bytes. A single entry may be
-    /// larger. Default: 1 MiB.
-    message_bytes_max: usize = 1 << 20, "message bytes", 1 << 10..=SIZE_MAX;
+    /// Maximum size of the entries or commands in one message between members, in bytes. A single
+    /// one may be larger. Heartbeats wait while a message is being sent. Default: 64 KiB.
+    message_bytes_max: usize = 64 << 10, "message bytes", 1 << 10..=SIZE_MAX;
     /// Maximum number of unacknowledged messages per follower. Writes take an additional round
     /// trip if the leader proposes more entries than this in one. Default: 1,024.
     inflight_max: usize = 1_024, "in-flight messages", 1..=1 << 16;

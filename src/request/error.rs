@@ -373,13 +373,17 @@ pub enum RequestError {
         /// The voters in the new configuration that are unresponsive or far behind.
         silent: BTreeSet<NodeId>,
     },
-    /// No leader was found before the timeout. The request had no effect: it was never sent, or is
-    /// known to have been lost.
+    /// No leader took the request before the timeout, because there was none or because earlier
+    /// writes of this member were still waiting. The request had no effect: it was never sent, or
+    /// is known to have been lost.
     ///
     /// If the node's configuration differs from that of its peers,
     /// [`Status::waiting`](crate::node::Status::waiting) shows what it is waiting for. The
     /// transport's status shows whether the peers are reachable.
-    #[error("request timed out with no leader, and was not applied; check the member's status")]
+    #[error(
+        "request timed out with no leader to take it, and was not applied; check the member's \
+         status and its load"
+    )]
     NoLeader,
     /// A read timed out.
     #[error("read timed out")]

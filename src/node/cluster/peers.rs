@@ -405,6 +405,8 @@ impl Node {
         if self.leadership.is_none() || term != self.consensus.term() {
             return Ok(());
         }
+        // The sender's responses to heartbeats may be queued behind its commands.
+        self.consensus.note_alive(from);
         if self.waits_after_restore().is_some() {
             // The sender does not know of the wait yet. It repeats the frame.
             return Ok(());

@@ -102,7 +102,7 @@ impl Node {
         // A forwarded write takes as many round trips as a read, and a commit.
         let answer_ticks = (2 * self.reads.rounds.round_ticks()).min(3 * election);
         let resend = (!self.is_leader()).then_some(Resend { first_ticks: election, answer_ticks });
-        self.pending.tick(self.clock.tick, resend, give_up, zxid, &mut self.drain.outputs);
+        self.pending.tick(&self.clock, resend, give_up, zxid, &mut self.drain.outputs);
         for waiting in self.reads.tick(self.clock.tick, give_up) {
             let (ticket, result) = (waiting.ticket, Err(RequestError::TimedOut));
             self.drain.outputs.push(Output::Read { ticket, zxid, result });

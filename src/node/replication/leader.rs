@@ -81,9 +81,9 @@ impl Leadership {
         self.buffer_bytes == 0 || self.buffer_bytes + bytes <= bytes_max
     }
 
-    /// Returns whether the next batch fits into `room` bytes of log space.
-    fn next_fits(&self, room: usize) -> bool {
-        room > self.buffer.first().map_or(0, Bytes::len)
+    /// Returns the size of the next batch, which an entry must take whole.
+    fn next_bytes(&self) -> usize {
+        self.buffer.first().map_or(0, Bytes::len)
     }
 
     /// Buffers commands for the next entry.
@@ -214,9 +214,10 @@ impl Node {
             outbox.keep_alives.into_iter().for_each(|it| leadership.hold(it));
         }
         // While the disk or the followers lag, commands accumulate into fewer, larger entries.
+        let next_bytes = leadership.next_bytes();
         if self.disk.has_room()
-            && leadership.next_fits(self.disk.room_for_entries())
-            && self.consensus.has_room(self.config.limits.entry_bytes_max)
+            && next_bytes < self.disk.room_for_entries()
+            && self.consensus.has_room(next_bytes.max(self.config.limits.entry_bytes_max))
         {
             self.propose_waiting();
         }
@@ -254,7 +255,9 @@ impl Node {
         }
         let (bytes_max, wall_ms) = (self.config.limits.entry_bytes_max, self.clock.now.wall_ms);
         let mut room = self.disk.room_for_entries();
-        while self.consensus.has_room(bytes_max) && leadership.next_fits(room) {
+        while self.consensus.has_room(bytes_max.max(leadership.next_bytes()))
+            && leadership.next_bytes() < room
+        {
             let bytes_max = bytes_max.min(room);
             let Some(entry) = leadership.take_entry(bytes_max, wall_ms, clock_due) else {
                 return;

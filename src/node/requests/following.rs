@@ -97,6 +97,11 @@ impl Node {
                 self.send_forward(leader, number, commands.concat().into());
             }
             let Outbox { commands, keep_alives, plain } = self.pending.take_outbox(term, true);
+            for items in keep_alives.chunks(KEEP_ALIVES_MAX) {
+                let command = Command::KeepAlives(items.to_vec()).encode();
+                let number = self.following.next_number();
+                self.send_forward(leader, number, command);
+            }
             let (mut at, mut plain) = (0, &plain[..]);
             while at < commands.len() {
                 let end = at + fitting(&commands[at..], self.config.limits.message_bytes_max);
@@ -105,11 +110,6 @@ impl Node {
                 let (sent, later) = plain.split_at(plain.partition_point(|it| it.0 < end));
                 self.pending.sent_in(number, sent);
                 (at, plain) = (end, later);
-            }
-            for items in keep_alives.chunks(KEEP_ALIVES_MAX) {
-                let command = Command::KeepAlives(items.to_vec()).encode();
-                let number = self.following.next_number();
-                self.send_forward(leader, number, command);
             }
         }
         if let Some(RoundRequest { context, is_deferrable }) = self.begin_round() {

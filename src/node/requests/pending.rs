@@ -5,9 +5,10 @@
 
 pub(in crate::node) mod outbox;
 mod session_queue;
+mod window;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     time::Duration,
 };
 
@@ -16,12 +17,15 @@ use bytes::Bytes;
 use self::{
     outbox::{CommandKey, Sent},
     session_queue::SessionQueue,
+    window::Window,
 };
 use crate::{
     config::{Config, Limits},
     id::{LeaseId, SessionId, Zxid},
     mutant::Mutant,
-    node::{cluster::changes::PendingChange, requests::keep_alives::KeepAlives},
+    node::{
+        cluster::changes::PendingChange, requests::keep_alives::KeepAlives, run_loop::clock::Clock,
+    },
     op::{OpError, Outcome},
     request::{Output, RequestError, Seq, SubmitError, Ticket, Unknown},
 };
@@ -40,15 +44,21 @@ pub(crate) struct PendingCommands {
     /// Invariant: the number and total size of the commands in `sessions` and `plain`.
     count: usize,
     bytes: usize,
-    /// Sessions whose commands must be resent.
+    /// Sessions whose commands in flight must be resent.
     pub(in crate::node) resend: BTreeSet<SessionId>,
-    /// The commands to send to the leader, in order.
-    outbox: Vec<CommandKey>,
+    /// Sessions whose newest command in flight must be resent.
+    probes: BTreeSet<SessionId>,
+    /// The commands that the current leader has not been sent, in order. Some may have ended.
+    outbox: VecDeque<CommandKey>,
+    /// Invariant: counts the commands in flight of `sessions`, and those of `plain` that were sent.
+    window: Window,
     /// The tickets of sessionless commands whose frames must be retransmitted.
     retransmits: BTreeSet<u64>,
     /// The highest frame from which a sessionless command was answered.
     answered_frame: u64,
-    /// The tick of the last such answer.
+    /// The latest tick at which a command was sent that has been answered.
+    answered_sent_tick: u64,
+    /// The tick of the last answer.
     answered_tick: u64,
     pub(in crate::node) keep_alives: KeepAlives,
     /// The last ticket issued.
@@ -115,7 +125,7 @@ impl PendingCommands {
         }
         self.count += 1;
         self.bytes += command.len();
-        self.outbox.push(CommandKey::Session { session, seq });
+        self.outbox.push_back(CommandKey::Session { session, seq });
         queue.push(ticket, place, command, self.tick);
     }
 
@@ -132,7 +142,7 @@ impl PendingCommands {
     pub(crate) fn push_plain(&mut self, ticket: Ticket, session: Option<Duration>, command: Bytes) {
         self.count += 1;
         self.bytes += command.len();
-        self.outbox.push(CommandKey::Plain { ticket: ticket.0 });
+        self.outbox.push_back(CommandKey::Plain { ticket: ticket.0 });
         let (sent, tick) = (None, self.tick);
         self.plain.insert(ticket.0, PlainCommand { ticket, session, command, sent, tick });
     }
@@ -187,7 +197,7 @@ impl PendingCommands {
     /// commands.
     pub(crate) fn tick(
         &mut self,
-        tick: u64,
+        clock: &Clock,
         resend: Option<outbox::Resend>,
         give_up_ticks: u64,
         zxid: Zxid,
@@ -195,7 +205,10 @@ impl PendingCommands {
     ) {
         debug_assert!(self.count >= self.plain.len() + self.waiting.len(), "count is too low");
         debug_assert!(self.count > 0 || self.bytes == 0, "bytes are counted without a command");
+        debug_assert!(self.window.in_flight() <= self.bytes, "more is in flight than is pending");
+        let tick = clock.tick;
         self.tick = tick;
+        self.window.tick(clock.now.mono);
         if let Some(resend) = resend {
             self.repeat_due(resend);
         }
@@ -217,13 +230,15 @@ impl PendingCommands {
             };
             self.fail_plain(ticket, error, zxid, out);
         }
+        self.prune_outbox();
     }
 
     /// Attaches a session to this member.
     pub(crate) fn attach(&mut self, session: SessionId, epoch: u64, ttl_us: u64, last_seq: u64) {
         self.keep_alives.end_session(session);
         self.keep_alives.begin(session, None, epoch, ttl_us);
-        self.sessions.insert(session, SessionQueue::new(epoch, last_seq));
+        let previous = self.sessions.insert(session, SessionQueue::new(epoch, last_seq));
+        debug_assert!(previous.is_none_or(|queue| !queue.is_waiting()), "it was not detached");
     }
 
     /// Detaches a session, and fails its pending commands with an unknown outcome.
@@ -241,6 +256,9 @@ impl PendingCommands {
         for pending in queue.into_commands() {
             self.count -= 1;
             self.bytes -= pending.command.len();
+            if pending.sent_tick.is_some() {
+                self.window.withdraw(pending.command.len());
+            }
             if let Some(ticket) = pending.ticket {
                 let result = Err(match Mutant::EndedNotDone.active() {
                     true => RequestError::Op(OpError::SessionEnded { session }),
@@ -269,13 +287,19 @@ impl PendingCommands {
         }
         self.count -= 1;
         self.bytes -= pending.command.len();
+        if let Some(sent_tick) = pending.sent_tick {
+            self.note_answer(sent_tick, pending.command.len());
+        }
         Some(Output::Reply { ticket: pending.ticket?, zxid, result: result.map(Some) })
     }
 
     /// Removes and returns a sessionless command.
     pub(crate) fn take_plain(&mut self, ticket: u64) -> Option<PlainCommand> {
         let plain = self.remove_plain(ticket)?;
-        self.note_answer(plain.sent);
+        if let Some(sent) = plain.sent {
+            self.answered_frame = self.answered_frame.max(sent.frame);
+            self.note_answer(sent.first_tick, plain.command.len());
+        }
         Some(plain)
     }
 
@@ -309,7 +333,7 @@ impl PendingCommands {
             // Opening and attaching are idempotent (docs/design/sessions.md, "Opening and
             // attaching").
             if is_session || Mutant::PlainInstalledAgain.active() {
-                self.outbox.push(CommandKey::Plain { ticket });
+                self.outbox.push_back(CommandKey::Plain { ticket });
                 continue;
             }
             let error = RequestError::Unknown(Unknown::SnapshotInstalled);
@@ -346,6 +370,9 @@ impl PendingCommands {
         let Some(plain) = self.remove_plain(ticket) else {
             return;
         };
+        if plain.sent.is_some() {
+            self.window.withdraw(plain.command.len());
+        }
         let ticket = plain.ticket;
         out.push(match plain.session {
             Some(_) => Output::Session { ticket, result: Err(error) },

@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, mem};
 
 use bytes::Bytes;
 
-use super::{PendingCommands, session_queue::SessionQueue};
+use super::{PendingCommands, session_queue::SessionQueue, window};
 use crate::{command::KeepAlive, id::SessionId, mutant::Mutant};
 
 /// The commands and keep-alives to send to the leader.
@@ -44,28 +44,47 @@ pub(super) struct Sent {
     /// The leader's term. The command can appear only in an entry of this term.
     term: u64,
     /// The frame number, by which the leader deduplicates, or 0 if this member is the leader.
-    frame: u64,
+    pub(super) frame: u64,
+    pub(super) first_tick: u64,
     /// The tick of the last transmission.
     tick: u64,
     repeats: u32,
+}
+
+/// The transmissions of an unanswered command.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Attempt {
+    pub(super) first_tick: u64,
+    /// The tick at which its retry timer started.
+    pub(super) tick: u64,
+    pub(super) repeats: u32,
 }
 
 impl PendingCommands {
     /// Queues everything that is safe to resend for a new leader, starting with the newest
     /// keep-alives.
     pub(crate) fn leader_changed(&mut self) {
-        self.outbox.clear();
         self.retransmits.clear();
-        self.resend.extend(&self.waiting);
-        self.sessions.values_mut().for_each(SessionQueue::reset_backoff);
+        self.resend.clear();
+        self.probes.clear();
         let sessions = &self.sessions;
         self.keep_alives
             .resend_uncommitted(|session| sessions.get(&session).map_or(0, SessionQueue::acked));
+        let mut unsent = Vec::with_capacity(self.count);
         for (&ticket, plain) in &self.plain {
             if plain.sent.is_none() || plain.session.is_some() || Mutant::PlainSentAgain.active() {
-                self.outbox.push(CommandKey::Plain { ticket });
+                unsent.push((plain.tick, CommandKey::Plain { ticket }));
             }
         }
+        for &session in &self.waiting {
+            let Some(queue) = self.sessions.get_mut(&session) else { continue };
+            self.window.withdraw(queue.restart());
+            let key = |(tick, seq)| (tick, CommandKey::Session { session, seq });
+            unsent.extend(queue.submissions().map(key));
+        }
+        // The sort is stable, so the commands of a session keep their order.
+        unsent.sort_by_key(|(tick, _)| *tick);
+        self.outbox = unsent.into_iter().map(|(_, key)| key).collect();
     }
 
     /// Handles the first applied entry of `term`. No entry of an earlier term can follow, so
@@ -78,7 +97,8 @@ impl PendingCommands {
         for (&ticket, plain) in self.plain.range_mut(known_from..) {
             if plain.session.is_none() && plain.sent.is_some_and(|sent| sent.term < term) {
                 plain.sent = None;
-                self.outbox.push(CommandKey::Plain { ticket });
+                self.window.withdraw(plain.command.len());
+                self.outbox.push_back(CommandKey::Plain { ticket });
             }
         }
         if let Some(change) = &mut self.change {
@@ -94,36 +114,61 @@ impl PendingCommands {
         }
     }
 
-    /// Takes the commands, each once, and the keep-alives to send to the leader of `term`. If the
-    /// leader has no `room`, the commands stay queued.
+    /// Takes the commands, each once, and the keep-alives to send to the leader of `term`. Commands
+    /// stay queued while the window is full, or the leader has no `room`.
     pub(crate) fn take_outbox(&mut self, term: u64, room: bool) -> Outbox {
         let keep_alives = mem::take(&mut self.keep_alives.outbox).into_values().collect();
+        let mut outbox = Outbox { keep_alives, ..Outbox::default() };
         if !room {
-            return Outbox { keep_alives, ..Outbox::default() };
+            return outbox;
         }
-        let (mut commands, mut outside) = (Vec::with_capacity(self.outbox.len()), Vec::new());
-        for key in self.outbox.drain(..) {
-            match key {
-                CommandKey::Session { session, .. } if self.resend.contains(&session) => {}
-                CommandKey::Session { session, seq } => {
-                    commands.extend(self.sessions.get(&session).and_then(|it| it.command(seq)));
-                }
-                CommandKey::Plain { ticket } => {
-                    if let Some(plain) = self.plain.get_mut(&ticket) {
-                        let (frame, tick, repeats) = (0, self.tick, 0);
-                        plain.sent = Some(Sent { term, frame, tick, repeats });
-                        outside.push((commands.len(), ticket));
-                        commands.push(plain.command.clone());
+        self.take_repeats(&mut outbox.commands);
+        while self.window.has_room() {
+            match self.outbox.pop_front() {
+                Some(CommandKey::Session { session, seq }) => {
+                    let queue = self.sessions.get_mut(&session);
+                    if let Some(command) = queue.and_then(|queue| queue.send(seq, self.tick)) {
+                        self.window.send(command.len());
+                        outbox.commands.push(command);
                     }
                 }
+                Some(CommandKey::Plain { ticket }) => {
+                    let Some(plain) = self.plain.get_mut(&ticket) else { continue };
+                    let tick = self.tick;
+                    let sent = Sent { term, frame: 0, first_tick: tick, tick, repeats: 0 };
+                    if plain.sent.replace(sent).is_none() {
+                        self.window.send(plain.command.len());
+                    }
+                    outbox.plain.push((outbox.commands.len(), ticket));
+                    outbox.commands.push(plain.command.clone());
+                }
+                None => break,
             }
+        }
+        outbox
+    }
+
+    /// Takes the copies of session commands in flight, which the window has already admitted.
+    fn take_repeats(&mut self, commands: &mut Vec<Bytes>) {
+        for session in mem::take(&mut self.probes).difference(&self.resend) {
+            let queue = self.sessions.get_mut(session);
+            commands.extend(queue.and_then(|queue| queue.repeat_newest(self.tick)));
         }
         for session in mem::take(&mut self.resend) {
             if let Some(queue) = self.sessions.get_mut(&session) {
                 commands.extend(queue.repeat(self.tick));
             }
         }
-        Outbox { commands, keep_alives, plain: outside }
+    }
+
+    /// Drops the keys of commands that have ended unsent, which pile up while nothing is sent.
+    pub(super) fn prune_outbox(&mut self) {
+        if self.outbox.len() > 2 * self.count {
+            self.outbox.retain(|key| match key {
+                CommandKey::Session { session, .. } => self.waiting.contains(session),
+                CommandKey::Plain { ticket } => self.plain.contains_key(ticket),
+            });
+        }
     }
 
     /// Records the frame in which sessionless commands were sent.
@@ -135,12 +180,11 @@ impl PendingCommands {
         }
     }
 
-    /// Records that a sessionless command has been answered.
-    pub(super) fn note_answer(&mut self, sent: Option<Sent>) {
-        if let Some(sent) = sent {
-            self.answered_frame = self.answered_frame.max(sent.frame);
-            self.answered_tick = self.tick;
-        }
+    /// Records the answer to a command of `bytes` that was first sent at `sent_tick`.
+    pub(super) fn note_answer(&mut self, sent_tick: u64, bytes: usize) {
+        self.window.answer(bytes);
+        self.answered_sent_tick = self.answered_sent_tick.max(sent_tick);
+        self.answered_tick = self.tick;
     }
 
     /// Schedules a resend of all unanswered commands, which the leader may have rejected or never
@@ -168,64 +212,71 @@ impl PendingCommands {
     }
 
     pub(crate) fn has_outbox(&self) -> bool {
-        let commands = !(self.outbox.is_empty() && self.resend.is_empty());
-        commands || !self.keep_alives.outbox.is_empty() || !self.retransmits.is_empty()
+        let has_repeats =
+            !(self.resend.is_empty() && self.probes.is_empty() && self.retransmits.is_empty());
+        has_repeats || !self.outbox.is_empty() || !self.keep_alives.outbox.is_empty()
     }
 
     /// Schedules a resend of the commands that have been unanswered for too long.
     pub(super) fn repeat_due(&mut self, resend: Resend) {
         let tick = self.tick;
-        // A large backlog is more likely queued than lost, and copies would lengthen the queue
-        // without bound. Its newest command is enough to find out.
-        let is_backlog = self.bytes > REPEATED_BYTES_MAX;
+        let answered_tick = self.answered_tick;
+        // A large backlog is more likely queued than lost. Its newest command is enough to find
+        // out.
+        let is_backlog = self.window.in_flight() > window::BYTES_MIN;
+        // While earlier commands are being answered, this one is probably queued behind them, and a
+        // copy would only lengthen the queue.
+        let is_due = |attempt: Attempt, is_queued: bool| {
+            let since = if is_queued { attempt.tick.max(answered_tick) } else { attempt.tick };
+            let queueing = if is_backlog && is_queued { BACKLOG_TIMEOUTS } else { 0 };
+            tick - since >= resend.timeout_ticks(attempt.repeats) + queueing * resend.first_ticks
+        };
         // Visit only the sessions with pending commands, because a million may be attached.
         for &session in &self.waiting {
-            let queue = self.sessions.get_mut(&session);
-            let Some(queue) = queue.filter(|queue| queue.is_due(tick, resend)) else {
-                continue;
-            };
-            if is_backlog {
-                self.outbox.push(CommandKey::Session { session, seq: queue.repeat_newest(tick) });
-            } else {
-                self.resend.insert(session);
+            let attempt = self.sessions.get(&session).and_then(SessionQueue::attempt);
+            let Some(attempt) = attempt else { continue };
+            if is_due(attempt, attempt.first_tick >= self.answered_sent_tick) {
+                let repeats = if is_backlog { &mut self.probes } else { &mut self.resend };
+                repeats.insert(session);
             }
         }
         let frames = self.plain.values().filter_map(|plain| Some(plain.sent?.frame));
         let newest_frame = frames.max().filter(|_| is_backlog);
-        let is_overdue = |sent: Sent| {
-            // While earlier frames are being answered, this one is probably queued behind them, and
-            // a copy would only lengthen the queue.
-            let is_queued = sent.frame >= self.answered_frame;
-            if is_queued && newest_frame.is_some_and(|newest| sent.frame < newest) {
-                return false;
+        for (&ticket, plain) in &self.plain {
+            let Some(Sent { frame, first_tick, tick, repeats, .. }) = plain.sent else { continue };
+            let is_queued = frame >= self.answered_frame && first_tick >= self.answered_sent_tick;
+            let is_probed = is_queued && newest_frame.is_some_and(|newest| frame < newest);
+            let attempt = Attempt { first_tick, tick, repeats };
+            if !is_probed && is_due(attempt, is_queued) && !Mutant::PlainNotRepeated.active() {
+                self.retransmits.insert(ticket);
             }
-            let since = if is_queued { sent.tick.max(self.answered_tick) } else { sent.tick };
-            is_due(tick, resend, (since, sent.repeats))
-        };
-        let repeated = self.plain.iter().filter(|(_, it)| it.sent.is_some_and(is_overdue));
-        if !Mutant::PlainNotRepeated.active() {
-            self.retransmits.extend(repeated.map(|(&ticket, _)| ticket));
         }
     }
 }
 
-/// Returns whether a retry is due, given the last transmission and the number of retries so far.
-pub(super) fn is_due(tick: u64, resend: Resend, (sent_tick, repeats): (u64, u32)) -> bool {
-    tick - sent_tick >= (resend.first_ticks << repeats.min(DOUBLINGS_MAX)).max(resend.answer_ticks)
+impl Resend {
+    fn timeout_ticks(self, repeats: u32) -> u64 {
+        let timeout = self.first_ticks << repeats.min(DOUBLINGS_MAX);
+        timeout.max(self.answer_ticks)
+    }
 }
 
-/// The size of the pending commands up to which a timeout resends all of them.
-const REPEATED_BYTES_MAX: usize = 256 << 10;
+/// The first timeouts that are added for a backlog, which the window lets queue for seconds.
+const BACKLOG_TIMEOUTS: u64 = 5;
 /// The maximum number of times that the retry interval doubles.
 const DOUBLINGS_MAX: u32 = 2;
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::{
         id::Zxid,
+        node::run_loop::clock::Clock,
         op::Outcome,
         request::{Output, RequestError, Seq, Ticket},
+        time::Now,
     };
 
     const RESEND: Resend = Resend { first_ticks: 10, answer_ticks: 0 };
@@ -248,7 +299,12 @@ mod tests {
     }
 
     fn tick(pending: &mut PendingCommands, tick: u64) {
-        pending.tick(tick, Some(RESEND), 200, Zxid::ZERO, &mut Vec::new());
+        pending.tick(&clock(tick), Some(RESEND), 200, Zxid::ZERO, &mut Vec::new());
+    }
+
+    fn clock(tick: u64) -> Clock {
+        let now = Now { mono: Duration::from_millis(50 * tick), wall_ms: 0 };
+        Clock { now, tick, last_index: 0 }
     }
 
     /// What leaves now, as numbers.
@@ -349,7 +405,7 @@ mod tests {
         pending.push_plain(Ticket(1), None, Bytes::from_static(b"12345678"));
         assert!(pending.take_outbox(1, false).commands.is_empty());
         let mut out = Vec::new();
-        pending.tick(200, None, 200, Zxid::ZERO, &mut out);
+        pending.tick(&clock(200), None, 200, Zxid::ZERO, &mut out);
         let unsent = Err(RequestError::NoLeader);
         let reply = Output::Reply { ticket: Ticket(1), zxid: Zxid::ZERO, result: unsent };
         assert_eq!(out, [reply]);

@@ -1,13 +1,10 @@
 //! The pending commands of one session: sequence numbers, limits and retry timing.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, mem};
 
 use bytes::Bytes;
 
-use super::{
-    outbox::{Resend, is_due},
-    refuse_if,
-};
+use super::{outbox::Attempt, refuse_if};
 use crate::{
     config::{Config, Limits},
     id::SessionId,
@@ -26,6 +23,8 @@ pub(crate) struct SessionQueue {
     /// Invariant: the sequence numbers are consecutive.
     pending: VecDeque<SessionCommand>,
     pending_bytes: usize,
+    /// The number of commands at the front of `pending` that the current leader has been sent.
+    in_flight: usize,
     pub(super) bucket: Bucket,
     /// The tick at which the retry timer started: the first send, the last resend or the last
     /// reply.
@@ -43,6 +42,8 @@ pub(super) struct SessionCommand {
     seq: u64,
     pub(super) command: Bytes,
     tick: u64,
+    /// The tick at which it was first sent to the current leader.
+    pub(super) sent_tick: Option<u64>,
     times_out: bool,
 }
 
@@ -115,12 +116,26 @@ impl SessionQueue {
         debug_assert_eq!(seq, self.next_seq, "sequence numbers must be consecutive");
         self.next_seq = seq + 1;
         self.acknowledge(acked);
-        if self.pending.is_empty() {
+        self.pending_bytes += command.len();
+        self.pending.push_back(SessionCommand {
+            ticket: Some(ticket),
+            seq,
+            command,
+            tick,
+            sent_tick: None,
+            times_out: true,
+        });
+    }
+
+    /// Returns the command with sequence number `seq` for sending, if it is the next one to send.
+    pub(super) fn send(&mut self, seq: u64, tick: u64) -> Option<Bytes> {
+        let next = self.pending.get_mut(self.in_flight).filter(|next| next.seq == seq)?;
+        next.sent_tick = Some(tick);
+        if self.in_flight == 0 {
             self.sent_tick = tick;
         }
-        self.pending_bytes += command.len();
-        let ticket = Some(ticket);
-        self.pending.push_back(SessionCommand { ticket, seq, command, tick, times_out: true });
+        self.in_flight += 1;
+        Some(next.command.clone())
     }
 
     /// Exempts the newest command from the request timeout, if it has this ticket.
@@ -139,6 +154,8 @@ impl SessionQueue {
         let pending = self.pending.pop_front()?;
         self.pending_bytes -= pending.command.len();
         debug_assert!(self.is_waiting() || self.pending_bytes == 0, "an empty queue has no bytes");
+        // It may have been sent only to an earlier leader.
+        self.in_flight = self.in_flight.saturating_sub(1);
         self.answered = seq;
         self.sent_tick = tick;
         self.repeats = 0;
@@ -152,31 +169,48 @@ impl SessionQueue {
         late.filter(|it| it.times_out).filter_map(|it| it.ticket.take())
     }
 
-    /// Records a resend, and returns all pending commands in order.
+    /// Records a resend, and returns the commands in flight in order.
     pub(super) fn repeat(&mut self, tick: u64) -> impl Iterator<Item = Bytes> + '_ {
-        self.sent_tick = tick;
-        self.repeats += 1;
-        self.repeated_from = self.pending.front().map_or(0, |it| it.seq);
-        self.pending.iter().map(|it| it.command.clone())
+        if self.in_flight > 0 {
+            self.sent_tick = tick;
+            self.repeats += 1;
+            self.repeated_from = self.pending[0].seq;
+        }
+        self.pending.range(..self.in_flight).map(|sent| sent.command.clone())
     }
 
-    /// Records a resend of only the newest command, and returns its sequence number. If earlier
-    /// commands were lost, it reveals the gap.
-    pub(super) fn repeat_newest(&mut self, tick: u64) -> u64 {
+    /// Records a resend of only the newest command in flight, and returns it. If earlier commands
+    /// were lost, it reveals the gap.
+    pub(super) fn repeat_newest(&mut self, tick: u64) -> Option<Bytes> {
+        let newest = &self.pending[self.in_flight.checked_sub(1)?];
         self.sent_tick = tick;
         self.repeats += 1;
         self.repeated_from = 0;
-        self.next_seq - 1
+        Some(newest.command.clone())
     }
 
-    /// Resets the retry backoff for a new leader.
-    pub(super) fn reset_backoff(&mut self) {
+    /// Marks all commands as unsent, for a new leader. Returns the size of those that were in
+    /// flight.
+    pub(super) fn restart(&mut self) -> usize {
         self.repeats = 0;
+        self.repeated_from = 0;
+        let mut bytes = 0;
+        for sent in self.pending.range_mut(..mem::take(&mut self.in_flight)) {
+            sent.sent_tick = None;
+            bytes += sent.command.len();
+        }
+        bytes
     }
 
-    /// Returns whether a resend is due.
-    pub(super) fn is_due(&self, tick: u64, resend: Resend) -> bool {
-        is_due(tick, resend, (self.sent_tick, self.repeats))
+    /// Returns the submission tick and the sequence number of each command.
+    pub(super) fn submissions(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
+        self.pending.iter().map(|pending| (pending.tick, pending.seq))
+    }
+
+    /// Returns the transmissions of the oldest command, if it is in flight.
+    pub(super) fn attempt(&self) -> Option<Attempt> {
+        let oldest = self.pending.front()?;
+        Some(Attempt { first_tick: oldest.sent_tick?, tick: self.sent_tick, repeats: self.repeats })
     }
 
     /// Returns whether the last resend started at the oldest pending command.
@@ -201,13 +235,6 @@ impl SessionQueue {
     /// Returns the sequence numbers of the pending commands.
     pub(super) fn unanswered(&self) -> Vec<u64> {
         self.pending.iter().map(|it| it.seq).collect()
-    }
-
-    /// Returns the pending command with sequence number `seq`.
-    pub(super) fn command(&self, seq: u64) -> Option<Bytes> {
-        let at = seq.checked_sub(self.pending.front()?.seq)?;
-        let pending = self.pending.get(usize::try_from(at).ok()?)?;
-        Some(pending.command.clone())
     }
 
     pub(super) fn into_commands(self) -> VecDeque<SessionCommand> {
