@@ -258,6 +258,11 @@ impl Node {
     /// leadership to a voter that has free space.
     pub fn set_disk(&mut self, disk: DiskUse) {
         let was_out_of_space = self.disk.is_out_of_space();
+        if self.disk.usage.is_full && !disk.is_full {
+            // A snapshot that was dropped for lack of space may fit now.
+            self.disk.stages_at = 0;
+            self.freshness.doubt();
+        }
         self.disk.usage = disk;
         if self.disk.is_out_of_space() && !was_out_of_space {
             slog::warn!(self.config.logger, "{}", Waiting::DiskFull);

@@ -30,7 +30,7 @@ pub enum NotReady {
     /// The disk is nearly full, so the member rejects writes that grow the tree.
     #[error("the disk is nearly full, so writes that grow the tree are rejected: free space")]
     DiskFull,
-    /// The tree lacks writes that may be older than `limit`.
+    /// The tree lacks writes that may be older than `limit`, or the member needs a snapshot.
     #[error(
         "the member is catching up: it is {entries} entries behind the leader, and may be so by \
          more than {limit:?}"
@@ -46,8 +46,8 @@ pub enum NotReady {
     /// member's log have not been committed for that long.
     #[error(
         "waiting for the leader to confirm a read or commit the pending writes: if this takes \
-         over {limit:?}, check that the members can reach each other in both directions, and that \
-         the disks of the voters have space"
+         over {limit:?} and the member is not catching up, check that the members can reach each \
+         other in both directions, and that the disks of the voters have space"
     )]
     #[non_exhaustive]
     Unconfirmed {
@@ -70,6 +70,8 @@ pub(in crate::node) struct Freshness {
     limit: Duration,
     /// The tree has all that was committed at this time.
     current_at: Option<Duration>,
+    /// Whether `current_at` has had a value since the member started.
+    has_been_current: bool,
     /// The read indexes that have not been applied yet, each with the time at which its round
     /// began. Invariant: the times are distinct, ascending, and at most `limit` apart.
     awaited: VecDeque<(u64, Duration)>,
@@ -142,7 +144,13 @@ impl Node {
     }
 
     pub(in crate::node) fn lag(&self) -> Option<Lag> {
-        let lag = self.freshness.lag(self.clock.now.mono, self.log.applied);
+        let applied = self.log.applied;
+        // A member that needs a snapshot completes no call, however recent its tree is.
+        let snapshot = self.transfers.incoming.as_ref().map(|incoming| incoming.id.index);
+        let lag = match snapshot.filter(|index| *index > applied) {
+            Some(index) => Some(Lag { entries: index - applied, limit: self.freshness.limit }),
+            None => self.freshness.lag(self.clock.now.mono, applied),
+        };
         lag.filter(|_| !Mutant::ReadyWhileBehind.active())
     }
 }
@@ -174,6 +182,7 @@ impl Freshness {
         Self {
             limit: config.election_timeout() * LAG_ELECTIONS,
             current_at: None,
+            has_been_current: false,
             awaited: VecDeque::new(),
             commit: 0,
             committed_at: None,
@@ -198,8 +207,20 @@ impl Freshness {
     pub(in crate::node) fn applied(&mut self, applied: u64) {
         while let Some(&(_, began)) = self.awaited.front().filter(|(index, _)| *index <= applied) {
             self.current_at = Some(began);
+            self.has_been_current = true;
             self.awaited.pop_front();
         }
+    }
+
+    /// Returns `true` if the member has caught up with a leader since it started.
+    pub(in crate::node) fn has_been_current(&self) -> bool {
+        self.has_been_current
+    }
+
+    /// Discards the evidence, because the member may have refused entries since.
+    pub(in crate::node) fn doubt(&mut self) {
+        self.current_at = None;
+        self.awaited.clear();
     }
 
     /// Returns `true` if the member is not known to be current, or soon will not be.

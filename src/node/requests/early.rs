@@ -1,9 +1,10 @@
-//! Requests that arrive before this member knows which release's rules are in force
+//! Requests that arrive before this member knows which rules and limits are in force
 //! (docs/design/releases.md, "Early requests").
 //!
-//! The applied state of a new, restarted or joining member names older rules than the cluster has.
-//! A request that needs later ones waits here until they are applied, or until the member has
-//! caught up with a leader. A session's requests never wait, because attaching it has caught up.
+//! The applied state of a new, restarted or joining member may have older rules and lower limits
+//! than the cluster. A request that it would refuse waits here until that changes, or until the
+//! member has caught up with a leader. A session's requests never wait, because attaching it has
+//! caught up.
 
 use std::{collections::VecDeque, mem};
 
@@ -32,33 +33,33 @@ pub(in crate::node) struct EarlyRequests {
 struct EarlyRequest {
     ticket: Ticket,
     request: Request,
-    needed: Release,
     bytes: usize,
     tick: u64,
 }
 
 impl Node {
-    /// Returns the rules that `request` needs, if it must wait. A transaction also waits behind
-    /// earlier ones, so that it does not overtake them.
-    pub(super) fn awaited_rules(&self, request: &Request) -> Option<Release> {
-        let is_first = self.early.waiting.is_empty();
-        if is_first && self.namespace.release() >= Release::NEWEST_RULES {
-            return None;
+    /// Returns whether `request` must wait. A transaction also waits behind earlier ones, so that
+    /// it does not overtake them.
+    pub(super) fn is_early(&self, request: &Request) -> bool {
+        if self.early.waiting.is_empty() {
+            !self.can_decide(request)
+        } else {
+            sessionless_release(request).is_some() || !self.can_decide(request)
         }
-        let needed = sessionless_release(request)?;
-        (!is_first || !self.can_decide(needed)).then_some(needed)
     }
 
-    /// Makes a request wait for the rules of `needed`.
+    /// Makes a request wait.
     pub(super) fn hold_early(
         &mut self,
         ticket: Ticket,
         request: Request,
-        needed: Release,
     ) -> Result<(), SubmitError> {
         let mut bytes = 0;
         if let Request::Txn { txn, .. } = &request {
-            self.check_txn(txn)?;
+            self.check_txn_locally(txn)?;
+            if !self.may_lack_changes() {
+                self.check_txn(txn)?;
+            }
             bytes = txn.bytes();
         }
         let early = &mut self.early;
@@ -68,7 +69,7 @@ impl Node {
         refuse_if(early.bytes > 0 && early.bytes + bytes > max, "pending_bytes_max", max)?;
         early.bytes += bytes;
         let tick = self.clock.tick;
-        early.waiting.push_back(EarlyRequest { ticket, request, needed, bytes, tick });
+        early.waiting.push_back(EarlyRequest { ticket, request, bytes, tick });
         Ok(())
     }
 
@@ -108,16 +109,30 @@ impl Node {
     /// Returns whether the oldest waiting request can be submitted.
     pub(in crate::node) fn may_release_early(&self) -> bool {
         // Until the requests from before a snapshot are resolved, an old ticket would count as one.
-        self.early.waiting.front().is_some_and(|first| self.can_decide(first.needed))
+        self.early.waiting.front().is_some_and(|first| self.can_decide(&first.request))
             && self.pending.installed_at.is_none()
             && !self.is_out()
     }
 
-    /// Returns whether the applied state shows if the cluster has the rules of `needed`.
-    fn can_decide(&self, needed: Release) -> bool {
+    /// Returns whether the applied state either accepts `request`, or is current.
+    fn can_decide(&self, request: &Request) -> bool {
+        let release = self.namespace.release();
+        let lacks_rules = release < Release::NEWEST_RULES
+            && sessionless_release(request).is_some_and(|needed| release < needed);
+        let is_refused = || match request {
+            Request::Txn { txn, .. } => txn.excess(self.namespace.parameters()).is_some(),
+            Request::FinishUpgrade => self.finishable().is_err(),
+            _ => false,
+        };
         // The entry that gives a new cluster its lineage also raises its rules.
         let is_current = || self.namespace.lineage() != Lineage::NONE && self.lag().is_none();
-        self.namespace.release() >= needed || is_current()
+        !(lacks_rules || self.may_lack_changes() && is_refused()) || is_current()
+    }
+
+    /// Returns whether this member has not caught up since it started. The caller of a bare node
+    /// gets its refusals at once all the same, because no output can carry one.
+    fn may_lack_changes(&self) -> bool {
+        self.mistakes.is_hosted && !self.freshness.has_been_current()
     }
 
     fn fail_early(&mut self, ticket: Ticket) {

@@ -137,6 +137,20 @@ impl KeepAlives {
         }
     }
 
+    /// Repeats the uncommitted keep-alives under new numbers, after a snapshot that may include
+    /// them. The log ignores a number that it has seen, so no copy would be acknowledged.
+    pub(crate) fn renumber(&mut self, now: Duration) {
+        let mut repeated = Vec::new();
+        for (&key, renewals) in &mut self.renewals {
+            if let Some((number, _)) = renewals.sent.back_mut() {
+                renewals.number += 1;
+                *number = renewals.number;
+                repeated.extend(renewals.resend_at.map(|_| key));
+            }
+        }
+        repeated.into_iter().for_each(|(session, lease)| self.send_newest(session, lease, now));
+    }
+
     /// Handles a committed keep-alive. Returns the submission time of the newest keep-alive that it
     /// covers, and the TTL.
     pub(crate) fn committed(&mut self, keep_alive: &KeepAlive) -> Option<(Duration, u64)> {

@@ -35,9 +35,10 @@ impl Node {
             self.check_no_conflict()?;
         }
         let ticket = self.pending.next_ticket();
-        match self.awaited_rules(&request) {
-            Some(needed) => self.hold_early(ticket, request, needed)?,
-            None => self.submit_as(ticket, request)?,
+        if self.is_early(&request) {
+            self.hold_early(ticket, request)?;
+        } else {
+            self.submit_as(ticket, request)?;
         }
         self.drain.is_due = true;
         Ok(self.pending.take_ticket())
@@ -200,18 +201,24 @@ impl Node {
 
     /// Checks a transaction, except for the release that it needs.
     pub(super) fn check_txn(&self, txn: &Txn) -> Result<(), SubmitError> {
-        if self.disk.usage.is_full && txn.ops().any(grows) {
-            return Err(SubmitError::DiskFull);
-        }
-        txn.check_created_paths()?;
-        if let Some(path) = txn.reserved_path() {
-            return Err(SubmitError::Reserved { path: path.to_owned() });
-        }
+        self.check_txn_locally(txn)?;
         if let Some((limit, value, max)) = txn.excess(self.namespace.parameters()) {
             return Err(SubmitError::Limit { limit, value, max });
         }
         // Check before encoding, because one long path may be repeated many times.
         refuse_above(COMMAND_NAMES_MAX, txn.bytes())
+    }
+
+    /// Makes the checks of a transaction that do not depend on the replicated state.
+    pub(super) fn check_txn_locally(&self, txn: &Txn) -> Result<(), SubmitError> {
+        if self.disk.usage.is_full && txn.ops().any(grows) {
+            return Err(SubmitError::DiskFull);
+        }
+        txn.check_created_paths()?;
+        match txn.reserved_path() {
+            Some(path) => Err(SubmitError::Reserved { path: path.to_owned() }),
+            None => Ok(()),
+        }
     }
 
     fn origin_id(&self, ticket: Ticket) -> OriginId {

@@ -105,6 +105,7 @@ impl Node {
                 self.end_lease(session, lease);
             }
         }
+        self.pending.keep_alives.renumber(self.clock.now.mono);
         self.pending.answer_installed(zxid, &mut self.drain.outputs);
     }
 }

@@ -84,6 +84,8 @@ fn a_member_with_a_full_disk_is_not_ready() {
     cluster.node(at).set_disk(DiskUse { is_full: true, ..DiskUse::default() });
     assert_eq!(readiness(&cluster, at), Err(NotReady::DiskFull));
     cluster.node(at).set_disk(DiskUse::default());
+    assert!(readiness(&cluster, at).is_err(), "it may have refused entries");
+    cluster.run(10);
     assert_eq!(readiness(&cluster, at), Ok(()));
 }
 
