@@ -77,7 +77,12 @@ pub(crate) struct Identity {
     rolled_back: bool,
     /// Whether this member has bootstrapped a second cluster alone, although the first exists.
     second: bool,
+    /// Whether the local record has a change that must be durable before the node continues.
     changed: bool,
+    /// Whether it has a change that need only precede later writes.
+    amended: bool,
+    /// The number of records that are being written.
+    records_out: usize,
 }
 
 /// The reason why the local record in a store is rejected.
@@ -180,6 +185,8 @@ impl Identity {
             rolled_back: false,
             second: false,
             changed: true,
+            amended: false,
+            records_out: 0,
         }
     }
 
@@ -255,7 +262,7 @@ impl Identity {
     pub(crate) fn forget(&mut self, removed: &BTreeSet<NodeId>) {
         let known = self.pins.len();
         self.pins.retain(|id, _| *id == self.id || !removed.contains(id));
-        self.changed |= self.pins.len() != known;
+        self.amended |= self.pins.len() != known;
         // A removed member keeps sending, because peers may need its messages to learn of the
         // removal.
         self.durable.retain(|id, _| *id == self.id || !removed.contains(id));
@@ -282,9 +289,12 @@ impl Identity {
 
     /// Returns the local record to persist, if it has changed since the last call.
     pub(crate) fn take_record(&mut self) -> Option<Bytes> {
-        if !std::mem::take(&mut self.changed) {
+        if !self.has_record() {
             return None;
         }
+        self.changed = false;
+        self.amended = false;
+        self.records_out += 1;
         debug_assert!(!(self.founded && self.listens), "listening ends with the bootstrap");
         let mut pins = BytesMut::new();
         for pin in pins_of(&self.pins) {
@@ -309,9 +319,10 @@ impl Identity {
         Some(record.encode_to_vec().into())
     }
 
-    /// Notes that the last record is durable.
+    /// Notes that the oldest record in flight is durable.
     pub(crate) fn persisted(&mut self) {
-        if !self.changed {
+        self.records_out -= 1;
+        if self.records_out == 0 && !self.has_record() {
             self.durable.clone_from(&self.pins);
         }
         self.try_complete_bootstrap();
@@ -368,8 +379,15 @@ impl Identity {
                 return Err(Refusal::NotAMember);
             }
         }
-        self.pins.insert(from, sender);
-        self.changed = true;
+        let is_first = self.pins.insert(from, sender).is_none();
+        // Nothing depends on a learner before its promotion, which follows this record in the log.
+        // A barrier would silence a leader with a slow disk for longer than an election timeout.
+        let is_learner = membership.members.get(&from).is_some_and(|member| !member.voter);
+        if is_first && is_learner && self.founded && self.may_send() {
+            self.amended = true;
+        } else {
+            self.changed = true;
+        }
         Ok(())
     }
 
@@ -503,6 +521,11 @@ impl Identity {
 
     /// Returns `true` if the local record needs to be written.
     pub(crate) fn has_record(&self) -> bool {
+        self.changed || self.amended
+    }
+
+    /// Returns `true` if the node must wait until the next record is durable.
+    pub(crate) fn needs_barrier(&self) -> bool {
         self.changed
     }
 

@@ -213,8 +213,8 @@ impl Node {
     /// Returns `true` if the node accepts no input and produces no output until a write is durable.
     ///
     /// A limited number of writes may be in flight without blocking the node, if they contain only
-    /// log entries or its own snapshot. Any other write blocks it: a term, a vote, a received
-    /// snapshot or its installation, or the local record.
+    /// log entries or its own snapshot. Other writes block it: a term, a vote, a received snapshot
+    /// or its installation, and most changes of the local record.
     ///
     /// A write that has taken an election timeout also blocks the node, because a member with a
     /// stalled disk should not be the leader. A disk that is always slow gets more time.
@@ -279,11 +279,11 @@ impl Node {
         let mut write = mem::take(&mut self.disk.next);
         let whole = |step: &SnapshotWrite| matches!(step, SnapshotWrite::Finish { .. });
         let staged = self.transfers.incoming.is_some() && write.snapshot.iter().any(whole);
+        let own_snapshot = self.transfers.incoming.is_none() && write.only_takes_snapshot();
+        let barrier = !(write.is_empty() || own_snapshot) || self.identity.needs_barrier();
         let record = self.identity.take_record();
         let local_record = record.is_some();
         write.local = record.or(write.local);
-        let own_snapshot = self.transfers.incoming.is_none() && write.only_takes_snapshot();
-        let barrier = !(write.is_empty() || own_snapshot);
         let (raft_waits, install) = (raft.is_some(), None);
         let mut effects =
             Effects { barrier, own_snapshot, raft: raft_waits, local_record, staged, install };
