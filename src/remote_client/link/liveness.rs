@@ -31,8 +31,11 @@ pub(super) struct Liveness {
 impl Liveness {
     /// Returns the time that a member gets to answer a ping.
     fn timeout(&self) -> Duration {
-        let latency = self.dial_time.max(self.commit_time).min(LATENCY_MAX);
-        ((PING_TIMEOUT + latency) * (1 << self.timeouts)).min(SILENCE_MAX)
+        (self.first_timeout() * (1 << self.timeouts)).min(SILENCE_MAX)
+    }
+
+    fn first_timeout(&self) -> Duration {
+        PING_TIMEOUT + self.dial_time.max(self.commit_time).min(LATENCY_MAX)
     }
 
     /// Returns the time that a member gets to report its state on a new connection.
@@ -104,13 +107,20 @@ impl Link {
             return self.heard();
         }
         match self.liveness.pinged_at {
-            Some(at) if now.saturating_sub(at) >= self.liveness.timeout() => {
+            Some(at) if self.has_ping_timed_out(now.saturating_sub(at)) => {
                 self.liveness.timed_out(now);
                 self.leave("it does not respond");
             }
             None if now.saturating_sub(self.liveness.quiet_since) >= PING_AFTER => self.ping(),
             _ => {}
         }
+    }
+
+    fn has_ping_timed_out(&self, waited: Duration) -> bool {
+        // A lease whose keep-alive is overdue has no time for a doubled timeout.
+        waited >= self.liveness.timeout()
+            || waited >= self.liveness.first_timeout()
+                && self.has_overdue_keep_alive(Duration::ZERO)
     }
 
     fn expects_prompt_response(&self) -> bool {

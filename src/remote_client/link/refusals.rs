@@ -20,6 +20,7 @@ pub(super) struct Throttle {
     resume_at: Duration,
     /// The number of requests to send next. It grows slowly, and a refusal halves it.
     batch: usize,
+    grows_at: Duration,
 }
 
 impl Link {
@@ -95,10 +96,13 @@ impl Link {
             self.send_request(number);
         }
         if waiting.len() > throttle.batch {
-            // A refusal arrives a round trip later, and all that is sent meanwhile is in vain.
-            let batch = throttle.batch + throttle.batch / 32 + 1;
-            let resume_at = self.now.saturating_add(BATCH_INTERVAL);
-            self.set_throttle(session, Some(Throttle { resume_at, batch }));
+            let mut next =
+                Throttle { resume_at: self.now.saturating_add(BATCH_INTERVAL), ..throttle };
+            if self.now >= throttle.grows_at {
+                next.batch += throttle.batch / 8 + 1;
+                next.grows_at = self.now.saturating_add(GROWTH_INTERVAL);
+            }
+            self.set_throttle(session, Some(next));
         }
     }
 
@@ -116,7 +120,8 @@ impl Link {
         let resume_at = self.now.saturating_add(delay.min(RETRY_DELAY_MAX));
         let earlier = self.sessions.get(&session).and_then(|its| its.throttle);
         let batch = earlier.map_or(FIRST_BATCH, |throttle| throttle.batch.div_ceil(2));
-        self.set_throttle(session, Some(Throttle { resume_at, batch }));
+        let grows_at = resume_at.saturating_add(GROWTH_INTERVAL);
+        self.set_throttle(session, Some(Throttle { resume_at, batch, grows_at }));
     }
 
     fn set_throttle(&mut self, session: SessionId, throttle: Option<Throttle>) {
@@ -180,5 +185,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(3);
 /// The shortest time between two batches.
 const BATCH_INTERVAL: Duration = Duration::from_millis(40);
+/// Longer than a round trip, because a refusal takes one, and all that is sent meanwhile is in
+/// vain.
+const GROWTH_INTERVAL: Duration = Duration::from_millis(500);
 /// Small, because everything behind the next refusal is sent in vain.
 const FIRST_BATCH: usize = 128;

@@ -32,6 +32,8 @@ pub(super) struct LinkWatch {
     cursor: Option<(Zxid, Lineage)>,
     /// Whether the member may be sending events from its history.
     is_replaying: bool,
+    /// The number of events for which requests still wait, if the watch is catching up.
+    replay_credit: u32,
     /// The zxid up to which the application has requested a progress notification.
     wanted_progress: Option<Zxid>,
 }
@@ -97,6 +99,7 @@ impl Link {
             known: false,
             cursor: None,
             is_replaying: false,
+            replay_credit: u32::MAX,
             wanted_progress: content.then_some(Zxid::ZERO),
         };
         self.watches.insert(number, watch);
@@ -131,6 +134,7 @@ impl Link {
         let is_large = its.watch.credit > REPLAY_WINDOW;
         its.is_replaying = its.known || its.watch.from.is_some() && is_large;
         its.granted = its.window();
+        its.replay_credit = if its.content.is_some() { u32::MAX } else { its.watch.credit };
         its.content_floor = self.seen;
         let mut watch = Watch { credit: its.granted, ..its.watch.clone() };
         // Without progress notifications, an idle watch's cursor would fall out of the history.
@@ -246,7 +250,9 @@ impl Link {
         its.watch.credit = its.watch.credit.saturating_sub(count);
         its.granted = its.granted.saturating_sub(count);
         its.cursor = Some((zxid, its.cursor.map_or(lineage, |it| it.1)));
-        let is_full = its.watch.credit == 0;
+        its.replay_credit = its.replay_credit.saturating_sub(count);
+        // A watch that has needed its whole buffer may never catch up with the load.
+        let is_full = its.watch.credit == 0 || its.replay_credit == 0;
         let has_fired = its.watch.once;
         self.saw(zxid);
         self.grant(number, u32::MAX);

@@ -215,9 +215,9 @@ impl RemoteServer {
         let its = self.clients.get_mut(&id).and_then(|it| it.sessions.get_mut(&session));
         let Some(its) = its else { return };
         let mut newest = None;
-        its.renewals.retain(|it| {
-            let covered = it.lease == lease && it.until <= until;
-            newest = if covered { Some(it.number) } else { newest };
+        its.renewals.retain(|renewal| {
+            let covered = renewal.lease == lease && renewal.until <= until;
+            newest = if covered { Some(renewal.number) } else { newest };
             !covered
         });
         if let Some(number) = newest {

@@ -186,6 +186,56 @@ fn a_rollback_ends_sessions_and_watches_and_reloads_followers() {
 }
 
 #[test]
+fn a_registration_returns_after_a_rollback_that_gives_its_session_the_same_id() {
+    let mut out = RemoteClient::new();
+    let client = out.client.clone();
+    let service = Service::new(client.clone());
+    let mut registering = service.register("/workers", "one");
+    let _registration = out.until("it", |_| registering.try_take()).expect("a leader");
+    let workers = || client.list(List::of(path("/workers")), Consistency::Linearizable);
+    let before = out.wait(workers()).expect("it is registered").children;
+    out.disconnect();
+    let copy = Trio::new();
+    out.trio.hosts = copy.hosts;
+    out.trio.board = copy.board;
+    out.run(Duration::from_secs(3));
+    assert_eq!(out.wait(workers()).expect("it is registered again").children, before);
+}
+
+#[test]
+fn a_session_with_a_hundred_leases_stays_with_its_member() {
+    let mut out = RemoteClient::new();
+    let session = out.session(10);
+    let grants: Vec<_> = (0..100).map(|_| session.grant_lease(Duration::from_secs(6))).collect();
+    let leases: Vec<_> = grants.into_iter().map(|grant| out.wait(grant).expect("room")).collect();
+    let connections = out.lines;
+    out.run(Duration::from_secs(8));
+    assert_eq!(out.lines, connections);
+    assert!(leases.iter().all(|lease| matches!(lease.state(), LeaseState::Held { .. })));
+}
+
+#[test]
+fn a_watch_that_cannot_keep_up_does_not_hold_requests_back_after_a_move() {
+    let mut out = RemoteClient::new();
+    let client = out.client.clone();
+    out.wait(client.create(&path("/a"), "", CreateMode::Persistent)).expect("a leader");
+    let watch = Watch::of(Filter::Node(path("/a")), 8);
+    let mut watcher = out.wait(client.watch_with(watch)).expect("there is room");
+    let writer = out.trio.client(1);
+    out.go_offline();
+    let mut writes: Vec<_> = (0..500).map(|_| writer.set(&path("/a"), "", None)).collect();
+    out.wait(writes.pop().expect("there are some")).expect("a leader");
+    let read = client.exists(&path("/a"), Consistency::Local);
+    out.go_online();
+    let mut events = 0;
+    out.until("the response", |_| {
+        events += take_events(&mut watcher);
+        read.is_done().then_some(())
+    });
+    assert!((8..100).contains(&events), "{events} events came first");
+}
+
+#[test]
 fn a_member_announces_the_addresses_of_the_current_members_when_they_change() {
     let mut out = RemoteClient::new();
     out.run(Duration::from_millis(100));
