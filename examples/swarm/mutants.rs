@@ -106,6 +106,10 @@ fn search(mutant: Mutant, from: u64, end: u64, threads: u64) -> Option<Found> {
     // Short links give the most interleavings for the time spent.
     swarm.harsh_world = NEED_HARSH_WORLD.contains(&mutant);
     swarm.checks_progress = NEED_PROGRESS_CHECK.contains(&mutant) || swarm.harsh_world;
+    if matches!(mutant, Mutant::SplitsVotes | Mutant::DialsOneByOne) {
+        // Random faults would excuse the delay. The failures that follow them are enough.
+        swarm.faults = Faults::none();
+    }
     if mutant == Mutant::DropsKeepAlive {
         // A keep-alive must be lost, and the cluster must then stay calm until the next one is due.
         swarm.nodes = Some(3);

@@ -5,6 +5,7 @@ use std::{ops::RangeInclusive, path::Path, time::Duration};
 use crate::{
     id::NodeId,
     node::Node,
+    node::Waiting,
     sim::{
         Cluster, Distribution, FaultEvent, FaultId, FaultKind, Rng,
         faults::Schedule,
@@ -200,6 +201,13 @@ impl Cluster {
         let Some(at) = self.members.iter().position(running) else {
             return false;
         };
+        let is_founding = |member: &Member| {
+            let waiting = member.process().and_then(|process| process.node().status().waiting);
+            matches!(waiting, Some(Waiting::Founders(_)))
+        };
+        // Until another founder has completed the bootstrap, a new store may take the place.
+        let is_replaceable = self.members.len() > 1
+            && self.members.iter().filter(|member| member.id != id).all(is_founding);
         let member = &mut self.members[at];
         match event.id.kind {
             FaultKind::BitRot => {
@@ -218,7 +226,8 @@ impl Cluster {
                 return false;
             }
             FaultKind::Wipe => {
-                (member.destroyed, member.wiped) = (true, true);
+                member.destroyed = true;
+                member.wiped |= !is_replaceable;
                 member.state = State::Down(until);
                 member.disk.replace(MemoryFs::new());
             }

@@ -156,7 +156,7 @@ impl Worker {
                         let watch = Watch { from, progress_ticks, ..Watch::of(filter, CREDIT) };
                         at.client.watch_with(watch)
                     }
-                    false => at.client.watch(filter, from),
+                    false => at.client.watch_with(Watch { from, ..Watch::of(filter, AMPLE) }),
                 };
                 Watching::Arming(Box::new(arming), from)
             }
@@ -457,4 +457,6 @@ pub(super) const REGISTERS: u64 = 5;
 const IN_FLIGHT_MAX: usize = 6;
 /// The credit of a watch that requests progress notifications.
 const CREDIT: u32 = 8;
+/// A credit that no burst of events uses up, so that no response may overtake the watch.
+const AMPLE: u32 = 1 << 16;
 const MARK_TICKS: u32 = 4;

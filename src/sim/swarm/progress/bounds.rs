@@ -37,9 +37,9 @@ impl Bounds {
         self.sum(200, 3, 10) + self.client_trip()
     }
 
-    /// Returns the time to acquire a free lock.
+    /// Returns the time to acquire a free lock. If its parent is missing, that takes three writes.
     pub(super) fn lock(self) -> Duration {
-        2 * self.call()
+        3 * self.call()
     }
 
     /// Returns the time from the moment at which a keep-alive is due to its acknowledgement.
