@@ -5,11 +5,11 @@ use std::time::Duration;
 use super::manual_faults::path;
 use crate::{
     Consistency, Limits,
-    client::Completion,
+    client::{Completion, LeaseState},
     id::NodeId,
     node::NotReady,
-    op::CreateMode,
-    sim::{Builder, Cluster},
+    op::{CreateMode, Op},
+    sim::{Builder, Cluster, FaultKind, Faults},
     wal::Keep,
 };
 
@@ -42,10 +42,14 @@ fn ready(builder: Builder) -> (Cluster, NodeId, NodeId) {
 }
 
 /// Returns the time that a successful call takes.
-fn time<T>(cluster: &mut Cluster, mut call: Completion<T>) -> Duration {
+fn time<T>(cluster: &mut Cluster, call: Completion<T>) -> Duration {
     let began = cluster.now();
-    cluster.run_until(LONG, |_| call.try_take()).expect("a response").expect("it succeeds");
+    finish(cluster, call);
     cluster.now() - began
+}
+
+fn finish<T>(cluster: &mut Cluster, mut call: Completion<T>) -> T {
+    cluster.run_until(LONG, |_| call.try_take()).expect("a response").expect("it succeeds")
 }
 
 fn write(cluster: &mut Cluster, node: NodeId, bytes: usize) -> Duration {
@@ -214,4 +218,149 @@ fn a_burst_that_outlasts_the_bound_on_the_lag_leaves_the_leader_ready() {
     cluster.run_until(LONG, is_done).expect("the burst ends");
     assert!(cluster.now() - began > 5 * SECOND);
     cluster.run_until(2 * SECOND, |cluster| are_all_ready(cluster).then_some(())).expect("ready");
+}
+
+/// The burst is 12 s of the link's time.
+#[test]
+fn a_burst_on_a_narrow_link_costs_no_lease_and_no_election() {
+    let (mut cluster, leader, follower) = ready(apart(100 * MILLISECOND).bandwidth(5_000_000));
+    let clients = cluster.nodes().into_iter().map(|node| cluster.client(node).expect("it runs"));
+    let clients: Vec<_> = clients.collect();
+    let open = |client: &crate::Client| finish(&mut cluster, client.open_session(10 * SECOND));
+    let sessions: Vec<_> = clients.iter().map(open).collect();
+    let before = term(&cluster, leader);
+    let mut writes = Vec::new();
+    for _ in 0..25 {
+        for (client, session) in clients.iter().zip(&sessions) {
+            writes.push(client.set(&path("/"), vec![7; 50_000], None));
+            writes.push(session.set(&path("/"), vec![7; 50_000], None));
+        }
+    }
+    for _ in 0..170 {
+        cluster.run_for(100 * MILLISECOND).expect("nothing breaks");
+        let is_held = |state| matches!(state, LeaseState::Held { .. });
+        assert!(sessions.iter().all(|session| is_held(session.state())), "{:?}", cluster.now());
+    }
+    assert!(writes.iter().all(Completion::is_done));
+    assert!(write(&mut cluster, follower, 1) <= 250 * MILLISECOND);
+    assert_eq!(term(&cluster, leader), before);
+}
+
+#[test]
+fn large_writes_fill_a_long_link() {
+    let (mut cluster, _, follower) = ready(apart(250 * MILLISECOND).bandwidth(20_000_000));
+    let client = cluster.client(follower).expect("it runs");
+    let writes = (0..100).map(|_| client.set(&path("/"), vec![7; 100_000], None));
+    let last = writes.collect::<Vec<_>>().pop().expect("there are some");
+    let took = time(&mut cluster, last);
+    assert!(took <= 7 * SECOND, "{took:?} for 4 s of the link's time");
+}
+
+#[test]
+fn a_short_loss_does_not_slow_down_split_frames_for_long() {
+    let round_trip = 200 * MILLISECOND;
+    let builder = apart(round_trip).config(|config| config.frame_bytes_max(1_200));
+    let (mut cluster, leader, follower) = ready(builder.bandwidth(10_000_000));
+    let client = cluster.client(follower).expect("it runs");
+    for step in 0..160 {
+        let _load = client.set(&path("/"), vec![step; 20_000], None);
+        cluster.run_for(5 * MILLISECOND).expect("nothing breaks");
+        if step == 20 {
+            cluster.cut(leader, follower);
+            cluster.run_for(120 * MILLISECOND).expect("nothing breaks");
+            cluster.mend(leader, follower);
+        }
+        cluster.run_for(45 * MILLISECOND).expect("nothing breaks");
+    }
+    assert!(write(&mut cluster, follower, 20_000) <= 2 * round_trip + 2 * TICK);
+}
+
+#[test]
+fn learners_that_join_do_not_depose_a_leader_with_a_slow_disk() {
+    let builder = apart(Duration::ZERO).commit_latency(300 * MILLISECOND);
+    let (mut cluster, leader, _) = ready(builder);
+    let before = term(&cluster, leader);
+    cluster.set_load(25);
+    for _ in 0..8 {
+        let learner = cluster.join();
+        let client = cluster.client(leader).expect("it runs");
+        finish(&mut cluster, client.add_learner(learner));
+        let is_ready = |cluster: &mut Cluster| readiness(cluster, learner).ok();
+        cluster.run_until(LONG, is_ready).expect("it catches up");
+        cluster.kill(learner);
+        finish(&mut cluster, client.remove(learner));
+        assert_eq!(term(&cluster, leader), before);
+    }
+}
+
+#[test]
+fn a_keep_alive_that_a_snapshot_includes_is_acknowledged() {
+    let limits = Limits { log_tail_bytes_max: 1 << 10, ..Limits::default() };
+    let builder = apart(10 * MILLISECOND).config(move |config| config.limits(limits.clone()));
+    let (mut cluster, leader, follower) = ready(builder);
+    let client = cluster.client(follower).expect("it runs");
+    let session = finish(&mut cluster, client.open_session(LONG));
+    cluster.run_for(LONG / 2).expect("nothing breaks");
+    let before = session.state();
+    let LeaseState::Held { until } = before else { panic!("{before:?}") };
+    let next_keep_alive = until - LONG * 2 / 3;
+    cluster.run_for(next_keep_alive - client.now() - 200 * MILLISECOND).expect("nothing breaks");
+    cluster.cut_one_way(leader, follower);
+    cluster.run_for(SECOND).expect("nothing breaks");
+    for _ in 0..5 {
+        write(&mut cluster, leader, 2_000);
+    }
+    cluster.mend(leader, follower);
+    let is_renewed = |_: &mut Cluster| (session.state() != before).then_some(());
+    cluster.run_until(3 * SECOND, is_renewed).expect("it is renewed before the next one is due");
+}
+
+#[test]
+fn a_snapshot_on_a_thin_link_survives_a_pause_of_its_receiver() {
+    let limits =
+        Limits { log_tail_bytes_max: 1 << 18, history_bytes_max: 1 << 10, ..Limits::default() };
+    let builder = apart(50 * MILLISECOND).nodes(1).bandwidth(1_500_000);
+    let mut cluster = builder.config(move |config| config.limits(limits.clone())).build().unwrap();
+    let leader = cluster.run_until(LONG, |cluster| cluster.leader()).expect("it elects itself");
+    for _ in 0..8 {
+        write(&mut cluster, leader, 250_000);
+    }
+    let learner = cluster.join();
+    let client = cluster.client(leader).expect("it runs");
+    finish(&mut cluster, client.add_learner(learner));
+    cluster.run_for(4 * SECOND).expect("nothing breaks");
+    cluster.pause(learner, 800 * MILLISECOND);
+    let is_ready = |cluster: &mut Cluster| readiness(cluster, learner).ok();
+    cluster.run_until(20 * SECOND, is_ready).expect("it takes about twice the link's time");
+}
+
+#[test]
+fn a_restarted_member_accepts_an_early_write_within_raised_limits() {
+    let (mut cluster, leader, follower) = ready(apart(100 * MILLISECOND));
+    cluster.crash(follower, None, 2 * SECOND);
+    let mut limits = Limits::default();
+    limits.payload_bytes_max *= 2;
+    limits.window_bytes_max *= 2;
+    let put = |bytes: usize| Op::Put { path: path("/large"), data: vec![7; bytes].into() };
+    let max = limits.payload_bytes_max;
+    let client = cluster.client(leader).expect("it runs");
+    finish(&mut cluster, client.set_limits(limits));
+    let client = cluster.run_until(LONG, |cluster| cluster.client(follower)).expect("a restart");
+    let mut too_large = client.txn(put(max + 1).into());
+    let large = client.txn(put(max - 100).into());
+    let upgrade = client.finish_upgrade();
+    finish(&mut cluster, large);
+    finish(&mut cluster, upgrade);
+    let refusal = too_large.try_take().expect("it has ended").expect_err("it is too large");
+    assert!(!refusal.is_transient(), "{refusal}");
+}
+
+#[test]
+fn a_founder_that_loses_its_disk_during_a_slow_bootstrap_may_be_replaced() {
+    for seed in 0..SEEDS {
+        let builder = apart(300 * MILLISECOND).commit_latency(300 * MILLISECOND).seed(seed);
+        let faults = Faults::none().every(FaultKind::Wipe, 200 * MILLISECOND);
+        let mut cluster = builder.faults(faults).grace(2 * SECOND).build().expect("valid");
+        cluster.run_for(15 * SECOND).expect("no check fails");
+    }
 }

@@ -7,7 +7,7 @@ use crate::{
     client::LeaseState,
     node::Consistency,
     op::CreateMode,
-    sim::{Cluster, Program},
+    sim::{Cluster, Program, sleep},
 };
 
 const FAR: Duration = Duration::from_millis(300);
@@ -70,4 +70,35 @@ fn a_distant_client_stays_with_its_member_and_keeps_its_leases() {
         distant_clients += members.into_iter().filter(is_distant).count();
     }
     assert!(distant_clients > 0);
+}
+
+#[test]
+fn a_distant_session_below_its_rate_limit_catches_up_after_an_outage() {
+    let results = Rc::new(RefCell::new(Vec::new()));
+    let recorded = Rc::clone(&results);
+    let builder = Cluster::builder().outside(true).round_trips(|_, _| FAR);
+    let builder = builder.config(|config| config.session_rate(200, 20)).application(move |_| {
+        let recorded = Rc::clone(&recorded);
+        Program::new(move |client| async move {
+            let session = client.open_session(3 * TTL).await.expect("a leader");
+            let write = || session.set(&path("/"), "", None);
+            for _ in 0..200 {
+                let _steady: Vec<_> = (0..6).map(|_| write()).collect();
+                sleep(&client, Duration::from_millis(100)).await;
+            }
+            let began = client.now();
+            let result = write().await;
+            recorded.borrow_mut().push((result.is_ok(), client.now() - began));
+        })
+    });
+    let mut cluster = builder.build().expect("a valid configuration");
+    cluster.run_for(Duration::from_secs(7)).expect("nothing breaks");
+    let nodes = cluster.nodes();
+    (0..3).for_each(|at| cluster.cut(nodes[at], nodes[(at + 1) % 3]));
+    cluster.run_for(Duration::from_secs(3)).expect("nothing breaks");
+    cluster.heal();
+    let have_ended = |_: &mut Cluster| (results.borrow().len() == 3).then_some(());
+    cluster.run_until(6 * TTL, have_ended).expect("they end");
+    let results = results.borrow();
+    assert!(results.iter().all(|&(is_ok, took)| is_ok && took <= 4 * FAR), "{results:?}");
 }
