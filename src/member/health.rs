@@ -1,20 +1,29 @@
 //! Liveness, readiness and pre-stop probes.
 
 use std::{
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
+use crossbeam_channel::Sender;
+use parking_lot::Mutex;
 use thiserror::Error;
 
 use super::{
     Member,
+    background::Background,
     controller::Controller,
+    runtime::Signal,
     stopping::{self, StopRequest},
 };
 use crate::{
+    client::Client,
     id::NodeId,
     node::{NotReady, Status, Waiting},
+    tcp::TcpHandle,
 };
 
 /// The liveness and readiness of an instance. Each `Err` holds the reason as text;
@@ -104,7 +113,7 @@ impl Health {
 
 impl Member {
     /// Returns the liveness and readiness of this member. Blocks for at most 1 s, or for 2 s the
-    /// first time that the member is ready.
+    /// first time that the member is ready. In async code use [`health_async`](Self::health_async).
     ///
     /// ```no_run
     /// # fn example(member: &quorate::Member) {
@@ -113,18 +122,22 @@ impl Member {
     /// # }
     /// ```
     pub fn health(&self) -> Health {
-        let ready = self.status().and_then(|status| {
-            let peers = self.transport.status().peers;
-            let is_connected = |id| peers.iter().any(|peer| peer.peer == id && peer.connected);
-            readiness(&status, &self.controller.lock(), is_connected).map(|()| status.id)
-        });
-        if let Ok(id) = ready {
-            if !self.is_back.swap(true, Ordering::Relaxed) {
-                // The release continues if this gives up.
-                let _ = stopping::release(&self.client, id).wait_timeout(TIMEOUT);
-            }
-        }
-        Health::new(ready.err(), self.controller.lock().report().warnings.clone())
+        self.prober().health()
+    }
+
+    /// Returns the [`health`](Self::health) without blocking the caller, on any runtime.
+    ///
+    /// The check runs on a thread of its own, so that it also completes if the member's thread
+    /// hangs. Concurrent calls share one check.
+    ///
+    /// ```no_run
+    /// # async fn example(member: &quorate::Member) {
+    /// let code = if member.health_async().await.ready.is_ok() { 200 } else { 503 };
+    /// # }
+    /// ```
+    pub async fn health_async(&self) -> Health {
+        let prober = self.prober();
+        self.probes.health.run(move || prober.health()).await
     }
 
     /// Checks that the cluster keeps its quorum without this instance. For a pre-stop probe.
@@ -140,12 +153,77 @@ impl Member {
     ///
     /// Returns the reason why the instance should not stop yet. Retry later.
     pub fn may_stop(&self) -> Result<(), String> {
+        self.prober().may_stop()
+    }
+
+    /// Checks as [`may_stop`](Self::may_stop) does, without blocking the caller.
+    ///
+    /// Concurrent calls share one check. Dropping the future does not cancel it, so the instance
+    /// may still get the permission.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why the instance should not stop yet. Retry later.
+    pub async fn may_stop_async(&self) -> Result<(), String> {
+        let prober = self.prober();
+        self.probes.may_stop.run(move || prober.may_stop()).await
+    }
+
+    fn prober(&self) -> Prober {
+        Prober {
+            client: self.client.clone(),
+            controller: Arc::clone(&self.controller),
+            transport: self.transport.clone(),
+            signals: self.signals.clone(),
+            state: Arc::clone(&self.probes),
+        }
+    }
+}
+
+/// The state that the probes of an instance share.
+#[derive(Debug, Default)]
+pub(super) struct Probes {
+    /// Whether a permission to stop from before this start no longer needs to be released.
+    is_back: AtomicBool,
+    health: Background<Health>,
+    may_stop: Background<Result<(), String>>,
+}
+
+/// The parts of a [`Member`] that its probes need. Dropping this does not stop the instance.
+#[derive(Clone)]
+struct Prober {
+    client: Client,
+    controller: Arc<Mutex<Controller>>,
+    transport: TcpHandle,
+    signals: Sender<Signal>,
+    state: Arc<Probes>,
+}
+
+impl Prober {
+    fn health(&self) -> Health {
+        let ready = self.status().and_then(|status| {
+            let peers = self.transport.status().peers;
+            let is_connected = |id| peers.iter().any(|peer| peer.peer == id && peer.connected);
+            readiness(&status, &self.controller.lock(), is_connected).map(|()| status.id)
+        });
+        if let Ok(id) = ready {
+            if !self.state.is_back.swap(true, Ordering::Relaxed) {
+                // The release continues if this gives up.
+                let _ = stopping::release(&self.client, id).wait_timeout(TIMEOUT);
+            }
+        }
+        Health::new(ready.err(), self.controller.lock().report().warnings.clone())
+    }
+
+    fn may_stop(&self) -> Result<(), String> {
         let status = self.status().map_err(|it| it.to_string())?;
         if !status.members.get(&status.id).is_some_and(|it| it.voter) {
             return Ok(());
         }
-        self.is_back.store(true, Ordering::Relaxed);
-        let request = StopRequest::new(&self.client, Arc::clone(&self.controller), || self.wake());
+        self.state.is_back.store(true, Ordering::Relaxed);
+        // A full channel already has a signal.
+        let wake = || drop(self.signals.try_send(Signal::Wake));
+        let request = StopRequest::new(&self.client, Arc::clone(&self.controller), wake);
         let timeout = request.timeout();
         // The request keeps its own deadline, unless the node's thread hangs.
         let result = self.client.block_on(Some(timeout + TIMEOUT), request.run(status.id));
@@ -155,7 +233,8 @@ impl Member {
     fn status(&self) -> Result<Status, Unhealthy> {
         let result = self.client.status().wait_timeout(TIMEOUT).ok_or(Unhealthy::Unresponsive)?;
         result.map_err(|error| {
-            Unhealthy::Stopped(self.waiting().unwrap_or_else(|| error.to_string()))
+            let waiting = self.controller.lock().waiting().map(str::to_owned);
+            Unhealthy::Stopped(waiting.unwrap_or_else(|| error.to_string()))
         })
     }
 }

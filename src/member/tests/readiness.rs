@@ -80,3 +80,24 @@ fn a_burst_of_writes_leaves_the_instances_ready() {
         writes.retain_mut(|write| write.try_take().is_none());
     }
 }
+
+#[tokio::test]
+async fn the_async_probes_leave_the_runtime_free_and_agree_with_the_blocking_ones() {
+    let [first, second, third] = Founders::new().start_all();
+    assert_eq!(first.health_async().await.ready, Ok(()));
+    until("it may stop", || first.may_stop().ok());
+    assert_eq!(first.may_stop_async().await, Ok(()));
+    assert!(second.may_stop_async().await.is_err(), "the first has the permission");
+
+    let (entered, has_entered) = crossbeam_channel::bounded(1);
+    let (resume, resumed) = crossbeam_channel::bounded(1);
+    third.client().spawn(async move {
+        entered.send(()).expect("the test waits");
+        resumed.recv().expect("the test resumes the thread");
+    });
+    has_entered.recv().expect("the member's thread runs the task");
+    let mut probe = Box::pin(third.health_async());
+    assert!(futures_util::FutureExt::now_or_never(&mut probe).is_none(), "it does not block");
+    assert_eq!(probe.await.check_alive(), Err(Unhealthy::Unresponsive));
+    resume.send(()).expect("the task waits");
+}
