@@ -27,7 +27,7 @@ use crate::{
     },
     id::{LeaseId, Secret, SessionId},
     op::{Identities, Op, Outcome, Txn},
-    recipes::{Observer, contender::Contender, layout::Role},
+    recipes::{Observer, contender::Contender},
     request::{
         Attachment, Caller, Consistency, Detach, Endpoint, Output, Read, ReadOp, ReadOutcome,
         Request, Ticket,
@@ -339,8 +339,8 @@ impl Dispatcher {
         if !self.routes.sessions.is_of_handle(session.cell()) {
             return grant.fill(Err(over(session.cell())));
         }
-        let (contender, is_exclusive) = match start {
-            Start::Adopt(znode) => (Contender::holding(znode), false),
+        let contender = match start {
+            Start::Adopt(znode) => Contender::holding(znode),
             Start::Join { layout, role, path, data } => {
                 let id = match self.entropy.random_bytes() {
                     Ok(id) => id,
@@ -348,10 +348,10 @@ impl Dispatcher {
                 };
                 let mut contender = Contender::new(path);
                 contender.contend(layout.prefix(role, id), data);
-                (contender, matches!(role, Role::Lock | Role::Candidate))
+                contender
             }
         };
-        self.recipes.contend(contender, is_exclusive, session, ownership, grant);
+        self.recipes.contend(contender, session, ownership, grant);
     }
 
     fn answer(&mut self, ticket: Ticket, output: Output, endpoint: &mut dyn Endpoint) {

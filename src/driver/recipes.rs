@@ -95,18 +95,17 @@ enum RecipeStatus {
 }
 
 impl Recipes {
-    /// Starts a contender. One that `is_exclusive` can get its position from a shared queue.
+    /// Starts a contender. One that has yet to join can get its position from a shared queue.
     pub(super) fn contend(
         &mut self,
         contender: Contender,
-        is_exclusive: bool,
         session: Session,
         ownership: Arc<Ownership>,
         grant: Promise<()>,
     ) {
         let id = ownership.id;
-        let shares_queue =
-            is_exclusive && self.queues.join(contender.path(), session.client().identities());
+        let shares_queue = contender.held().is_none()
+            && self.queues.join(contender.path(), session.client().identities());
         let contention = Contention {
             contender,
             session,

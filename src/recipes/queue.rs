@@ -10,9 +10,14 @@ use std::{collections::VecDeque, mem};
 
 use crate::{
     id::Zxid,
+    mutant::Mutant,
     op::{Event, EventKind, Filter},
     path::Path,
-    recipes::{Action, Failure, Input, layout::sequence, listing::Position},
+    recipes::{
+        Action, Failure, Input,
+        layout::{is_curator_writer, is_reader, sequence},
+        listing::Position,
+    },
 };
 
 #[derive(Debug)]
@@ -21,11 +26,15 @@ pub(crate) struct SharedQueue {
     phase: Phase,
     /// Sorted by number.
     entries: VecDeque<Entry>,
+    /// The entries that are not readers.
+    exclusive: VecDeque<Entry>,
     /// The zxid of the newest event or listing. Each entry has all its live predecessors in
     /// `entries` if it was created at or before this.
     zxid: Zxid,
     /// The zxid of the first page of the last listing.
     listed_at: Zxid,
+    /// The zxid of its last page.
+    listed_until: Zxid,
     /// The number that the next child gets, once a creation has been seen.
     next_number: Option<i128>,
     /// The events that have arrived during the listing.
@@ -42,7 +51,7 @@ enum Phase {
     Failed,
 }
 
-#[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Entry {
     number: i128,
     name: String,
@@ -55,8 +64,10 @@ impl SharedQueue {
             path,
             phase: Phase::FirstPage,
             entries: VecDeque::new(),
+            exclusive: VecDeque::new(),
             zxid: Zxid::ZERO,
             listed_at: Zxid::ZERO,
+            listed_until: Zxid::ZERO,
             next_number: None,
             backlog: Vec::new(),
             is_watching: false,
@@ -98,8 +109,16 @@ impl SharedQueue {
         let as_of = self.zxid()?;
         let entry = Entry::new(name.to_owned())?;
         self.entries.binary_search(&entry).ok()?;
-        let ahead = self.entries.partition_point(|other| other.number < entry.number);
-        let predecessor = ahead.checked_sub(1).map(|index| self.entries[index].name.clone());
+        let is_writer = is_curator_writer(name);
+        let shares = is_reader(name) || (Mutant::WriterJoinsReaders.active() && is_writer);
+        let rivals = if shares { &self.exclusive } else { &self.entries };
+        let ahead = rivals.partition_point(|other| other.number < entry.number);
+        // Pages from before and after a downgrade may show neither of its znodes, and its events
+        // may not have arrived yet (docs/design/recipes.md, "Read-write lock").
+        if is_writer && ahead == 0 && as_of < self.listed_until {
+            return None;
+        }
+        let predecessor = ahead.checked_sub(1).map(|index| rivals[index].name.clone());
         Some(Position { ahead, predecessor, as_of })
     }
 
@@ -129,6 +148,9 @@ impl SharedQueue {
             return;
         }
         self.entries.make_contiguous().sort_unstable();
+        let exclusive = self.entries.iter().filter(|entry| !is_reader(&entry.name));
+        self.exclusive = exclusive.cloned().collect();
+        self.listed_until = zxid;
         self.phase = Phase::Current;
         for event in mem::take(&mut self.backlog) {
             self.event(event);
@@ -152,15 +174,15 @@ impl SharedQueue {
                 if expected != Some(entry.number) && event.zxid > self.listed_at {
                     return self.load(event.zxid);
                 }
-                if let Err(index) = self.entries.binary_search(&entry) {
-                    self.entries.insert(index, entry);
+                if !is_reader(&entry.name) {
+                    entry.clone().insert_into(&mut self.exclusive);
                 }
+                entry.insert_into(&mut self.entries);
             }
             (EventKind::Created, None) => self.next_number = self.next_number.map(|next| next + 1),
             (EventKind::Deleted, Some(entry)) => {
-                if let Ok(index) = self.entries.binary_search(&entry) {
-                    self.entries.remove(index);
-                }
+                entry.remove_from(&mut self.exclusive);
+                entry.remove_from(&mut self.entries);
             }
             _ => {}
         }
@@ -171,5 +193,17 @@ impl SharedQueue {
 impl Entry {
     fn new(name: String) -> Option<Self> {
         Some(Self { number: sequence(&name)?, name })
+    }
+
+    fn insert_into(self, sorted: &mut VecDeque<Self>) {
+        if let Err(index) = sorted.binary_search(&self) {
+            sorted.insert(index, self);
+        }
+    }
+
+    fn remove_from(&self, sorted: &mut VecDeque<Self>) {
+        if let Ok(index) = sorted.binary_search(self) {
+            sorted.remove(index);
+        }
     }
 }
