@@ -142,6 +142,7 @@ mutants! {
     HeldPastLease, "held-past-lease", "recipes", "a holder ignores its lease deadline";
     WriterJoinsReaders, "writer-joins-readers", "recipes", "a writer does not wait for readers";
     ExtraPermit, "extra-permit", "recipes", "a semaphore grants one permit more than its limit";
+    OnePermitAtATime, "one-permit-at-a-time", "recipes", "a semaphore serves its waiters serially";
     BarrierOpensEarly, "barrier-opens-early", "recipes", "a barrier opens for one participant less";
     MovesUnderJob, "moves-under-job", "recipes", "a partition is released when its notice begins";
     UpdateUnguarded, "update-unguarded", "recipes", "an update ignores a concurrent write";

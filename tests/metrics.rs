@@ -10,11 +10,12 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt;
 use metrics::{
     Counter, CounterFn, Gauge, GaugeFn, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder,
     SharedString, Unit,
 };
-use quorate::{CreateMode, Member, client::Error, node::SubmitError};
+use quorate::{CreateMode, Member, Service, client::Error, node::SubmitError};
 use testkit::{cluster::drivers, ports, wait};
 
 /// An exporter that keeps the last value of each series, and the sample count of each histogram.
@@ -233,6 +234,45 @@ fn an_instance_publishes_while_it_waits_and_retires_the_series_of_an_old_id() {
     assert_eq!(peers, BTreeSet::from(["other".to_owned()]));
 }
 
+#[test]
+fn recipes_count_their_holders_and_waiters_under_a_bounded_number_of_paths() {
+    let exporter = Exporter::default();
+    let value = |name: &str, recipe: &str, path: &str| {
+        let labels = [("recipe", recipe.to_owned()), ("path", path.to_owned())];
+        let key = Key::from_parts(format!("quorate_recipe_{name}"), &labels);
+        exporter.0.lock().unwrap().values.get(&key).copied()
+    };
+    let data = tempfile::tempdir().unwrap();
+    let members = drivers(data.path(), [31], |config| config);
+    let service = Service::new(members[0].client().clone());
+    metrics::with_local_recorder(&exporter, || {
+        let permit = service.semaphore("/s", 1);
+        let counts = || ["holders", "waiters"].map(|name| value(name, "semaphore", "/s"));
+        let job = |_| {
+            let mut waiter = Box::pin(permit.run(async |_| ()));
+            assert!(waiter.as_mut().now_or_never().is_none());
+            assert_eq!(counts(), [Some(1.0), Some(1.0)]);
+        };
+        permit.run_blocking(job).unwrap();
+        assert_eq!(counts(), [Some(0.0), Some(0.0)]);
+        assert_eq!(value("wait_seconds", "semaphore", "/s"), Some(1.0));
+
+        service.barrier("/b", 1).wait().unwrap();
+        assert_eq!(value("waiters", "barrier", "/b"), Some(0.0));
+        assert_eq!(value("wait_seconds", "barrier", "/b"), Some(1.0));
+
+        for order in 0..70 {
+            service.with_lock_blocking(format!("/orders/{order}"), |_| ()).unwrap();
+        }
+        assert_eq!(value("wait_seconds", "lock", "/orders/63"), Some(1.0));
+        assert_eq!(value("wait_seconds", "lock", "other"), Some(6.0));
+    });
+    let page = include_str!("../docs/observing.md");
+    for (name, (kind, _)) in &exporter.0.lock().unwrap().described {
+        assert!(page.contains(&format!("| `{name}` | {kind} |")), "{name}");
+    }
+}
+
 /// `docs/observing.md` must list the name, kind, unit and labels of each metric.
 #[test]
 fn the_manual_lists_every_metric() {
@@ -255,7 +295,8 @@ fn the_manual_lists_every_metric() {
     exporter.until("each has a series", |_| published().len() >= described());
     let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/observing.md"));
     let page = page.unwrap().replace('`', "");
-    let rows = page.lines().filter(|line| line.starts_with("| quorate_"));
+    let (of_members, _) = page.split_once("### Recipes").unwrap();
+    let rows = of_members.lines().filter(|line| line.starts_with("| quorate_"));
     let cells = |row: &str| row.split('|').map(|it| it.trim().to_owned()).collect::<Vec<_>>();
     let told = rows.map(|row| <[String; 4]>::try_from(cells(row)[1..=4].to_vec()).unwrap());
     assert_eq!(published(), told.collect::<BTreeSet<_>>());

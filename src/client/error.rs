@@ -163,6 +163,19 @@ pub enum Error {
         /// The error from the operating system.
         why: String,
     },
+    /// Other writes came between the read and the write of every attempt of an
+    /// [`update`](crate::service::Service::update), for the request timeout. It was not applied.
+    #[error(
+        "{path} was changed during each of {attempts} attempts to update it, and the update was \
+         not applied; retry, or make the other writers use `update` so that they take turns"
+    )]
+    #[non_exhaustive]
+    Contended {
+        /// The path of the znode.
+        path: Path,
+        /// The number of times that the update was attempted.
+        attempts: u32,
+    },
 }
 
 /// The reason why a node sends no more responses.
@@ -204,7 +217,7 @@ impl Error {
             Self::Request(error) => error.is_retryable(),
             Self::Closed { .. } => false,
             Self::Withheld | Self::Full { .. } | Self::NoRandomness { .. } => true,
-            Self::PlaceLost | Self::NotAcquired { .. } => true,
+            Self::PlaceLost | Self::NotAcquired { .. } | Self::Contended { .. } => true,
             Self::WatchEnded(_) | Self::SessionOver { .. } | Self::Taken => false,
             Self::LockLost | Self::TermLost { .. } | Self::NotReleased(_) => false,
             Self::ServiceClosed | Self::Conflict { .. } | Self::InvalidArgument { .. } => false,

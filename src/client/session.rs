@@ -135,7 +135,7 @@ impl Session {
 
     /// Waits, without a timeout, to become the leader at `path` in Curator's `LeaderLatch` layout.
     /// An election must not share its path with a lock. See [`campaign_with`](Self::campaign_with).
-    #[doc(alias("election", "LeaderLatch", "LeaderSelector"))]
+    #[doc(alias("election", "LeaderLatch"))]
     pub fn campaign(&self, path: &Path, proposal: impl Into<Bytes>) -> Acquire<LeaderGuard> {
         self.campaign_with(Layout::Curator, path, proposal)
     }

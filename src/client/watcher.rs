@@ -97,6 +97,12 @@ impl Watcher {
         &self.view
     }
 
+    /// Drops the znodes of the view, so that a long-lived watch does not retain an old tree.
+    pub(crate) fn without_view(mut self) -> Self {
+        self.view = View::absent(self.view.lineage(), self.view.zxid());
+        self
+    }
+
     /// Returns credit to the node in batches of half the buffer.
     fn took(&mut self, next: Option<Result<Changes, Error>>) -> Option<Result<Changes, Error>> {
         if let Some(Ok(changes)) = &next {

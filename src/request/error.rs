@@ -385,8 +385,11 @@ pub enum RequestError {
          status and its load"
     )]
     NoLeader,
-    /// A read timed out.
-    #[error("read timed out")]
+    /// A read, or the wait for a lock, got no response from a quorum in time. It had no effect.
+    #[error(
+        "timed out waiting for a quorum; check that a majority of the voters is running and \
+         reachable"
+    )]
     TimedOut,
 }
 

@@ -8,7 +8,10 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::{RETRY_DELAY, fitness::Fitness, session::SessionSlot, writes::WriteQueue};
+use super::{
+    RETRY_DELAY, fitness::Fitness, recipes::Monitor, registry::Registry, session::SessionSlot,
+    turns::LocalQueue, writes::WriteQueue,
+};
 use crate::{
     client::{
         Client, Completion, Error, Session,
@@ -23,6 +26,9 @@ pub(super) struct Inner {
     pub(super) client: Client,
     pub(super) session: SessionSlot,
     pub(super) writes: WriteQueue,
+    /// The semaphores at which calls wait, by the path of their mutex.
+    pub(super) semaphores: Registry<Monitor>,
+    pub(super) updates: Registry<Mutex<LocalQueue>>,
     pub(super) fitness: Fitness,
     /// Set when the shutdown begins. Partitions and scheduled runs then get notice, before
     /// `closing` is set.
@@ -46,6 +52,8 @@ impl Inner {
             client,
             session: SessionSlot::new(ttl),
             writes: WriteQueue::default(),
+            semaphores: Registry::default(),
+            updates: Registry::default(),
             fitness: Fitness::default(),
             draining: Latch::new(),
             drains: Mutex::new(0),

@@ -86,16 +86,59 @@ impl Service {
     /// # Errors
     ///
     /// Fails with [`Error::Decode`] if the first value does not decode, or as
-    /// [`follow`](Self::follow) does.
+    /// [`follow`](Self::follow) does. For a value that an instance reads when it starts, prefer
+    /// [`follow_json_or`](Self::follow_json_or).
     pub fn follow_json<T>(&self, path: impl AsRef<str>) -> Operation<'static, FollowedJson<T>>
     where
         T: DeserializeOwned + Clone + Send + 'static,
     {
-        let (client, path) = (self.client().clone(), parse_path(path));
+        self.follow_decoded(path, None)
+    }
+
+    /// Like [`follow_json`](Self::follow_json), but uses `fallback` while there is no value, and
+    /// until one decodes. The followed value is therefore never `None`.
+    ///
+    /// A malformed value then cannot keep an instance from starting, which could cost the quorum in
+    /// a rolling restart. Such an instance differs from those that have an earlier good value, so
+    /// alert on [`FollowedJson::error`].
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`follow`](Self::follow) does.
+    ///
+    /// ```no_run
+    /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+    /// let limit = service.follow_json_or("/config/limit", 100_u32).await?;
+    /// if let Some(error) = limit.error() {
+    ///     eprintln!("using the default limit: {error}");
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn follow_json_or<T>(
+        &self,
+        path: impl AsRef<str>,
+        fallback: T,
+    ) -> Operation<'static, FollowedJson<T>>
+    where
+        T: DeserializeOwned + Clone + Send + 'static,
+    {
+        self.follow_decoded(path, Some(fallback))
+    }
+
+    fn follow_decoded<T>(
+        &self,
+        path: impl AsRef<str>,
+        fallback: Option<T>,
+    ) -> Operation<'static, FollowedJson<T>>
+    where
+        T: DeserializeOwned + Clone + Send + 'static,
+    {
+        let client = self.client().clone();
+        let path = parse_path(path);
         Operation::new(self.client(), async move {
             let path = path?;
             let followed = Followed::value(&client, path.clone()).loaded().await?;
-            FollowedJson::new(client, path, followed)
+            FollowedJson::new(client, path, followed, fallback)
         })
     }
 
@@ -158,7 +201,8 @@ impl Registration {
     }
 }
 
-/// A [`Followed`] value that is decoded from JSON. It is `None` while there is no value.
+/// A [`Followed`] value that is decoded from JSON. It is `None` while there is no value, unless it
+/// has a [fallback](Service::follow_json_or).
 ///
 /// If a new value does not decode, [`latest`](Self::latest) keeps the last one that did, and
 /// [`changed`](Self::changed) and [`error`](Self::error) report the error. A value that is replaced
@@ -202,14 +246,30 @@ struct UnreadState {
 
 struct Decoded<T> {
     good: Option<T>,
+    fallback: Option<T>,
     error: Option<Error>,
 }
 
+impl<T: Clone> Decoded<T> {
+    fn value(&self) -> Option<T> {
+        self.good.as_ref().or(self.fallback.as_ref()).cloned()
+    }
+}
+
 impl<T: DeserializeOwned + Clone> FollowedJson<T> {
-    fn new(client: Client, path: Path, followed: Followed<Option<Bytes>>) -> Result<Self, Error> {
+    fn new(
+        client: Client,
+        path: Path,
+        followed: Followed<Option<Bytes>>,
+        fallback: Option<T>,
+    ) -> Result<Self, Error> {
         let (data, version) = followed.read();
-        let decoded =
-            Arc::new(Mutex::new(Decoded { good: decode_optional(&path, data)?, error: None }));
+        let decoded = match decode_optional(&path, data) {
+            Ok(good) => Decoded { good, fallback, error: None },
+            Err(error) if fallback.is_none() => return Err(error),
+            Err(error) => Decoded { good: None, fallback, error: Some(error) },
+        };
+        let decoded = Arc::new(Mutex::new(decoded));
         let state = Mutex::new(UnreadState { version, values: VecDeque::new() });
         let unread = Arc::new(Unread { followed: followed.clone(), state });
         let shared = Arc::clone(&unread);
@@ -224,7 +284,7 @@ impl<T: DeserializeOwned + Clone> FollowedJson<T> {
 
     /// Returns the newest value that decoded, without waiting.
     pub fn latest(&self) -> Option<T> {
-        self.read(|decoded| decoded.good.clone())
+        self.read(Decoded::value)
     }
 
     /// Returns the error if the newest value does not decode.
@@ -240,7 +300,7 @@ impl<T: DeserializeOwned + Clone> FollowedJson<T> {
     /// one. Fails with [`Error::Closed`] once the member has stopped.
     pub async fn changed(&self) -> Result<Option<T>, Error> {
         self.followed.changed().await?;
-        self.read(|it| it.error.clone().map_or_else(|| Ok(it.good.clone()), Err))
+        self.read(|decoded| decoded.error.clone().map_or_else(|| Ok(decoded.value()), Err))
     }
 
     /// Blocks for at most `timeout` until [`changed`](Self::changed) completes. Returns `None` on

@@ -33,15 +33,18 @@ mod inner;
 mod job;
 #[cfg(feature = "serde")]
 mod json;
+mod meter;
 mod operation;
 mod recipes;
 mod registration;
+mod registry;
 mod session;
 mod snapshots;
 mod term;
 #[cfg(test)]
 mod tests;
 mod time;
+mod turns;
 mod update;
 mod values;
 mod while_held;

@@ -7,7 +7,9 @@ use bytes::Bytes;
 use super::{
     Operation, Service,
     inner::Inner,
-    parse_path, with_path,
+    parse_path,
+    turns::Turn,
+    with_path,
     writes::{Creation, Origin},
 };
 use crate::{
@@ -22,13 +24,21 @@ impl Service {
     /// Atomically replaces the value at `path` with `change(old)`, and returns the new value. `old`
     /// is `None` if there is no znode, which is then created as by [`put`](Self::put).
     ///
-    /// If another write comes between the read and the write, this backs off and calls `change`
-    /// again, so `change` should have no side effects. On success, exactly one of its results was
-    /// written. Each read and write waits for at most the request timeout.
+    /// If another write comes between the read and the write, this calls `change` again, so
+    /// `change` should have no side effects. On success, exactly one of its results was written.
+    /// Each read and write waits for at most the request timeout.
+    ///
+    /// Concurrent updates take turns, so a slow or distant caller is not starved. Those of one
+    /// service run in order of arrival. Those of several services queue below `/quorate-updates`
+    /// once one has lost twice, if the ACL of the root lets them. Other writers, such as `put`,
+    /// ZooKeeper clients and release 0.3, do not take turns.
     ///
     /// # Errors
     ///
-    /// Fails as [`get`](Self::get) and [`put`](Self::put) do. The update was then not applied,
+    /// Fails with [`Error::Contended`] once at least five lost attempts have taken the request
+    /// timeout in all. The wait for a turn does not count.
+    ///
+    /// Also fails as [`get`](Self::get) and [`put`](Self::put) do. The update was then not applied,
     /// unless [`Error::outcome_unknown`] is true; in that case it is applied at most once.
     ///
     /// ```no_run
@@ -88,9 +98,26 @@ impl Inner {
         path: &Path,
         mut change: impl FnMut(Option<Bytes>) -> Result<(Bytes, T), E>,
     ) -> Result<Result<T, E>, Error> {
-        let mut backoff = BACKOFF_MIN;
+        let client = &self.client;
+        let mut turn = Turn::new(self, path);
+        let mut must_queue = false;
+        let mut conflicts = 0;
+        let mut last_attempt = Duration::ZERO;
+        let mut time_lost = Duration::ZERO;
         loop {
+            turn.wait().await;
+            if must_queue {
+                turn.wait_in_cluster(last_attempt).await?;
+            }
+            let start = client.now();
+            let others_wait = (!must_queue).then(|| turn.others_wait());
             let (old, stat) = self.read(path.clone()).await?.unzip();
+            if let Some(others_wait) = others_wait {
+                must_queue = others_wait.await;
+                if must_queue {
+                    continue;
+                }
+            }
             let (new, output) = match change(old) {
                 Ok(changed) => changed,
                 Err(refusal) => return Ok(Err(refusal)),
@@ -98,12 +125,28 @@ impl Inner {
             if self.compare_and_put(path.clone(), stat, new).await? {
                 return Ok(Ok(output));
             }
-            // Derived from the clock, so that a simulation is reproducible.
-            let seed = (self.client.now(), self.client.next_id());
-            let jitter = foldhash::quality::FixedState::default().hash_one(seed) % 1024;
-            self.client.sleep(backoff * jitter as u32 / 1024).await;
-            backoff = BACKOFF_MAX.min(backoff * 2);
+            conflicts += 1;
+            last_attempt = client.now().saturating_sub(start);
+            time_lost += last_attempt;
+            if conflicts < ATTEMPTS_MIN {
+                turn.extend(last_attempt);
+            } else if time_lost >= client.call_timeout() {
+                return Err(Error::Contended { path: path.clone(), attempts: conflicts });
+            }
+            must_queue |= conflicts >= CONFLICTS_BEFORE_QUEUEING;
+            let backoff = self.backoff(conflicts);
+            time_lost += backoff;
+            client.sleep(backoff).await;
         }
+    }
+
+    /// Returns a random delay, which separates writers that do not take turns.
+    fn backoff(&self, conflicts: u32) -> Duration {
+        let longest = BACKOFF_MAX.min(BACKOFF_MIN * 2_u32.saturating_pow(conflicts - 1));
+        // Derived from the clock, so that a simulation is reproducible.
+        let seed = (self.client.now(), self.client.next_id());
+        let jitter = foldhash::quality::FixedState::default().hash_one(seed) % 1024;
+        longest * jitter as u32 / 1024
     }
 
     /// Queues a `put` that applies only if the znode is as it was when `seen` was read, where
@@ -188,6 +231,11 @@ fn was_applied<T>(result: Result<T, Error>) -> Result<bool, Error> {
     }
 }
 
+/// The number of conflicts after which a call asks other services to wait for it.
+const CONFLICTS_BEFORE_QUEUEING: u32 = 2;
+/// The fewest attempts before a call gives up. Attempts that others had begun before its turn can
+/// still beat it.
+const ATTEMPTS_MIN: u32 = 5;
 /// The range of the longest delay after a conflict, which doubles with each one.
 const BACKOFF_MIN: Duration = Duration::from_millis(2);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);

@@ -2,24 +2,27 @@
 //!
 //! The version of the barrier's znode numbers the rounds. A participant adds an ephemeral znode,
 //! and the last one instead deletes all of those and starts the next round, in the same
-//! transaction.
+//! transaction. A participant learns of that from a watch, so it needs no quorum to return.
 
-use std::sync::Arc;
+use std::{future::pending, sync::Arc};
 
 use bytes::Bytes;
 
 use super::{
-    Attempt, check_range,
+    Attempt, WAIT, WAITERS, check_range,
     definition::{Definition, foreign},
 };
 use crate::{
-    client::{Error, notify::unless, state::session::SessionCell},
+    client::{Error, Watcher, notify::unless, state::session::SessionCell},
     id::Zxid,
     mutant::Mutant,
-    op::{Check, Children, CreateMode, Field, Guard, List, Op, Relation, Stat, Txn},
+    op::{
+        Check, Children, CreateMode, EventKind, Field, Filter, Guard, List, Op, Outcome, Relation,
+        Stat, Txn,
+    },
     path::Path,
-    request::Consistency,
-    service::{Operation, Service, inner::Latch, parse_path, writes::Origin},
+    request::{Consistency, Watch},
+    service::{Operation, Service, inner::Latch, meter::Meter, parse_path, writes::Origin},
 };
 
 impl Service {
@@ -48,15 +51,14 @@ impl Service {
     pub fn barrier(&self, path: impl AsRef<str>, participants: u32) -> Operation<'static, u64> {
         let (service, path) = (self.clone(), parse_path(path));
         Operation::new(self.client(), async move {
-            let inner = Arc::clone(&service.inner);
             let mut participant = Participant::new(service, path?, participants)?;
-            loop {
-                match unless(inner.closing.wait(), participant.attend()).await? {
-                    Ok(Some(round)) => return Ok(round),
-                    Ok(None) => {}
-                    Err(error) => inner.back_off(error).await?,
+            participant.pass().await.map_err(|error| match error {
+                // The others may have counted the arrival.
+                Error::Closed { why, .. } if participant.arrival.is_some() => {
+                    Error::Closed { why, submitted: true }
                 }
-            }
+                error => error,
+            })
         })
     }
 }
@@ -75,6 +77,8 @@ struct Arrival {
     znode: Path,
     session: Arc<SessionCell>,
     round: Round,
+    /// Reports the end of the round, once the arrival is known to be counted.
+    watcher: Option<Watcher>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -99,14 +103,37 @@ impl Participant {
         Ok(Self { service, definition, waiting, size, arrival: None })
     }
 
+    /// Waits until a round is complete, and returns its number.
+    async fn pass(&mut self) -> Result<u64, Error> {
+        let inner = Arc::clone(&self.service.inner);
+        let meter = Meter::new("barrier", &self.definition.path);
+        let _waiter = meter.count(&WAITERS);
+        let start = inner.client.now();
+        loop {
+            match unless(inner.closing.wait(), self.attend()).await? {
+                Ok(Some(round)) => {
+                    meter.record(&WAIT, inner.client.now().saturating_sub(start));
+                    return Ok(round);
+                }
+                Ok(None) => {}
+                Err(error) => inner.back_off(error).await?,
+            }
+        }
+    }
+
     /// Returns the number of the round once it is complete. Otherwise arrives, and returns `None`
     /// when the participant's znode is gone.
     async fn attend(&mut self) -> Result<Option<u64>, Error> {
         let inner = Arc::clone(&self.service.inner);
-        inner.check_open()?;
-        self.definition.ensure(&inner).await?;
-        let (_, stat) = inner.read(self.definition.path.clone()).await?.ok_or(Error::PlaceLost)?;
-        let round = Round::of(&stat);
+        let read = async {
+            inner.check_open()?;
+            self.definition.ensure(&inner).await?;
+            inner.read(self.definition.path.clone()).await?.ok_or(Error::PlaceLost)
+        };
+        let round = match unless(read, opened(self.arrival.as_mut())).await {
+            Ok(()) => return Ok(self.complete()),
+            Err(read) => Round::of(&read?.1),
+        };
         if let Some(arrival) = &self.arrival {
             if arrival.round.barrier == round.barrier && arrival.round.version < round.version {
                 return Ok(self.complete());
@@ -126,10 +153,26 @@ impl Participant {
         };
         let txn = self.transaction(&attempt, &znode, round);
         let session = Arc::clone(attempt.session.cell());
-        let earlier = self.arrival.replace(Arrival { znode: znode.clone(), session, round });
+        let arrival = Arrival { znode: znode.clone(), session, round, watcher: None };
+        let earlier = self.arrival.replace(arrival);
         match attempt.claim(txn).await {
-            Ok((_, Some(claim))) => claim.ownership().states().lost().await,
-            Ok((_, None)) => return Ok(self.complete()),
+            Ok((results, claim)) => {
+                let arrival = self.arrival.as_mut().expect("it was just set");
+                if let Some(Outcome::Exists(Some(stat))) = results.first() {
+                    arrival.round = Round::of(stat);
+                }
+                let Some(claim) = claim else { return Ok(self.complete()) };
+                let watch = Watch {
+                    kinds: vec![EventKind::DataChanged],
+                    once: true,
+                    from: Some(claim.ownership().token()),
+                    ..Watch::of(Filter::Node(self.definition.path.clone()), 1)
+                };
+                // Without the watch, a read reveals the end of the round.
+                let watcher = inner.client.watch_with(watch).await.ok();
+                arrival.watcher = watcher.map(Watcher::without_view);
+                claim.ownership().states().lost().await;
+            }
             // The round has ended without this arrival, or the earlier znode still exists.
             Err(error) if error.failed_guard().is_some() || error.is_no_node() => {
                 self.arrival = earlier;
@@ -161,12 +204,17 @@ impl Participant {
     fn transaction(&self, attempt: &Attempt, znode: &Path, round: Round) -> Txn {
         let path = &self.definition.path;
         let check = |path: &Path, check| Op::Check(Guard { path: path.clone(), check });
-        let checks = [
+        let mut checks = vec![
+            Op::Exists { path: path.clone() },
             check(path, Check::Czxid(round.barrier)),
-            check(path, Check::Version(round.version)),
             check(&self.waiting, Check::Exists(true)),
             check(znode, Check::Exists(false)),
         ];
+        // A first arrival may count in any round. Otherwise each round would fail all arrivals in
+        // flight, and a burst of calls would take quadratic time.
+        if self.arrival.is_some() {
+            checks.push(check(path, Check::Version(round.version)));
+        }
         let wait = attempt.create(znode.clone(), CreateMode::Ephemeral);
         let open = [
             Op::DeleteTree { path: self.waiting.clone() },
@@ -180,6 +228,19 @@ impl Participant {
             .guard(Guard { path: self.waiting.clone(), check: is_early })
             .or_else(checks.into_iter().chain(open))
     }
+}
+
+/// Waits until the watch reports the end of the round of `arrival`. That never happens without an
+/// arrival, or if the watch has ended.
+async fn opened(arrival: Option<&mut Arrival>) {
+    if let Some(Arrival { watcher: Some(watcher), round, .. }) = arrival {
+        let changes = watcher.next_async().await.and_then(Result::ok);
+        let mut events = changes.into_iter().flat_map(|changes| changes.events);
+        if events.any(|event| event.czxid == round.barrier) {
+            return;
+        }
+    }
+    pending().await
 }
 
 impl Round {

@@ -103,7 +103,8 @@ impl Definition {
         }
     }
 
-    fn accepts(&self, data: &[u8]) -> bool {
+    /// Returns whether `data` is that of this recipe, with a size that the caller accepts.
+    pub(super) fn accepts(&self, data: &[u8]) -> bool {
         match self.size {
             Some(size) => {
                 Size::parse(self.marker, data).is_some_and(|it| it.is_set || it.value == size)

@@ -47,7 +47,7 @@ impl Service {
     /// # Ok(())
     /// # }
     /// ```
-    #[doc(alias = "election", alias = "campaign", alias = "LeaderSelector")]
+    #[doc(alias = "election", alias = "campaign", alias = "LeaderLatch")]
     pub fn lead<F, J>(&self, path: impl AsRef<str>, job: F) -> WhileHeld<F, J>
     where
         F: FnMut(Term) -> J,

@@ -23,6 +23,7 @@ use crate::{
 
 impl Service {
     /// Returns a source of unique ids, which reserves `block` of them with each write to `path`.
+    /// If more callers than that are waiting, one write reserves as many blocks as they need.
     /// Instances may use different block sizes.
     #[doc(alias = "sequence", alias = "allocator", alias = "unique_id")]
     pub fn ids(&self, path: impl AsRef<str>, block: u32) -> Ids {
@@ -34,8 +35,12 @@ impl Service {
 /// A source of ids that are unique in the cluster. Clones share one block.
 ///
 /// The ids of one source grow. Those of different sources interleave, and the rest of a block is
-/// lost when its source is dropped, so keep the source. Deleting the znode, or restoring an older
-/// backup, makes ids repeat.
+/// lost when its source is dropped, so keep the source.
+///
+/// Ids repeat if the cluster loses a reservation: when the znode is deleted, an older backup is
+/// restored, or a rescue continues from a member that lacks the latest writes. Before ids are used
+/// again after that, continue above the highest that may have been reserved, with
+/// [`starting_at`](Self::starting_at). Fencing tokens do not repeat after a restore or rescue.
 ///
 /// ```no_run
 /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
@@ -57,6 +62,8 @@ struct State {
     reserved: Range<u64>,
     /// The result of the reservation in progress, which all callers wait for.
     reserving: Option<Latch<Result<(), Error>>>,
+    /// The number of those callers, including any that were cancelled.
+    waiting: u64,
 }
 
 impl Ids {
@@ -82,6 +89,7 @@ impl Ids {
                     if let Some(id) = state.reserved.next() {
                         return Ok(id);
                     }
+                    state.waiting += 1;
                     state.reserving.get_or_insert_with(|| ids.start_reserving()).clone()
                 };
                 let stopped = ids.service.client.sleep(Duration::MAX);
@@ -98,7 +106,7 @@ impl Ids {
         self.service.client.spawn(async move {
             let reserved = ids.reserve().await;
             *ids.state.lock() =
-                State { reserved: reserved.clone().unwrap_or_default(), reserving: None };
+                State { reserved: reserved.clone().unwrap_or_default(), ..State::default() };
             done.set(reserved.map(drop));
         });
         result
@@ -123,7 +131,9 @@ impl Ids {
                     format!("at most the {} ids that are left", u64::MAX - start),
                 )
             };
-            let end = start.checked_add(self.block.into()).ok_or_else(left)?;
+            let size = u64::from(self.block);
+            let needed = self.state.lock().waiting.next_multiple_of(size).max(size);
+            let end = start.checked_add(needed).or(start.checked_add(size)).ok_or_else(left)?;
             let block = start..end + u64::from(Mutant::BlocksOverlap.active());
             Ok((format!("{MARKER}{end}").into(), block))
         };

@@ -13,7 +13,7 @@ use crate::{
     client::{Error, notify::unless},
     op::List,
     path::Path,
-    recipes::layout::{Role, is_reader, sequence},
+    recipes::layout::{Role, sequence},
     request::Consistency,
     service::{
         Service, Term, WhileHeld,
@@ -45,7 +45,7 @@ impl Service {
     /// # Ok(())
     /// # }
     /// ```
-    #[doc(alias = "mutex", alias = "InterProcessMutex")]
+    #[doc(alias = "mutex", alias = "InterProcessMutex", alias = "LeaderSelector")]
     pub fn with_lock<F, J>(&self, path: impl AsRef<str>, work: F) -> WhileHeld<F, J>
     where
         F: FnOnce(Term) -> J,
@@ -118,6 +118,9 @@ impl Service {
     }
 
     /// Returns the exclusive side of the [read-write lock](Self::read_lock) at `path`.
+    ///
+    /// Curator's `InterProcessReadWriteLock` does not see a plain [`lock`](Self::lock), so use this
+    /// on a path that is shared with it.
     pub fn write_lock(&self, path: impl AsRef<str>) -> Lock {
         Lock(self.queue(path, Role::Writer))
     }
@@ -203,16 +206,13 @@ struct Queue {
 }
 
 impl Queue {
-    /// Returns whether a contender that joined now would have to wait.
+    /// Returns whether an exclusive contender that joined now would have to wait.
     async fn is_taken(&self, attempt: &Attempt) -> Result<bool, Error> {
         let list =
             attempt.inner().client.list(List::of(self.path.clone()), Consistency::Linearizable);
-        let blocks = |name: &str| {
-            sequence(name).is_some() && !(self.role == Role::Reader && is_reader(name))
-        };
         match list.await {
             Err(error) if error.is_no_node() => Ok(false),
-            page => Ok(page?.children.iter().any(|child| blocks(&child.name))),
+            page => Ok(page?.children.iter().any(|child| sequence(&child.name).is_some())),
         }
     }
 }
@@ -222,13 +222,20 @@ impl Recipe for Queue {
         &self.path
     }
 
+    fn label(&self) -> Option<&'static str> {
+        Some(match self.role {
+            Role::Lock => "lock",
+            Role::Candidate => "election",
+            Role::Writer => "write_lock",
+            Role::Reader => "read_lock",
+        })
+    }
+
     fn acquire<'a>(&'a self, attempt: &'a Attempt) -> BoxFuture<'a, Result<Claim, Error>> {
         Box::pin(async move {
             // Callers that give up at once must not queue, or their znodes would refuse each other.
-            let brief = BRIEF.max(attempt.inner().client.shared().write_latency.allowance(1));
-            if attempt.timeout.is_some_and(|timeout| timeout < brief)
-                && self.is_taken(attempt).await?
-            {
+            // Those of readers do not, and a listing for each would make a burst of them slow.
+            if attempt.is_brief() && self.role != Role::Reader && self.is_taken(attempt).await? {
                 attempt.report_blocked().await;
             }
             let mut place = attempt.join(self.role, &self.path);
@@ -247,6 +254,14 @@ impl Recipe for Queue {
             attempt.report_blocked().await;
             Ok(place.await?.into())
         })
+    }
+}
+
+impl Attempt {
+    /// Returns whether the caller's timeout may be over before it has joined a queue.
+    pub(super) fn is_brief(&self) -> bool {
+        let brief = BRIEF.max(self.inner().client.shared().write_latency.allowance(1));
+        self.timeout.is_some_and(|timeout| timeout < brief)
     }
 }
 

@@ -18,6 +18,7 @@ use std::{convert::identity, future::poll_fn, mem, sync::Arc, task::Poll, time::
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
+pub(super) use self::semaphore::Monitor;
 pub use self::{
     counter::Counter,
     ids::Ids,
@@ -29,6 +30,7 @@ use super::{
     Service,
     inner::{Inner, Latch},
     job::JobGuard,
+    meter::{Counted, Meter, Metric},
     writes::Origin,
 };
 use crate::{
@@ -46,6 +48,12 @@ use crate::{
 pub(super) trait Recipe: Send + Sync {
     /// Returns the path that errors name.
     fn path(&self) -> &Path;
+
+    /// Returns the label under which holders and waiters are counted, or `None` if the recipe has
+    /// metrics of its own.
+    fn label(&self) -> Option<&'static str> {
+        None
+    }
 
     /// Waits for a claim in the attempt's session. After a transient error it is called again.
     /// Dropping the future must leave no ephemeral znode behind.
@@ -77,6 +85,9 @@ impl Request {
         let recipe = self.recipe.clone()?;
         let service = &self.service.inner;
         let blocked = Latch::new();
+        let meter = recipe.label().map(|label| Meter::new(label, recipe.path()));
+        let _waiter = meter.as_ref().map(|meter| meter.count(&WAITERS));
+        let start = service.client.now();
         let acquire = async {
             loop {
                 let attempt = async {
@@ -84,8 +95,12 @@ impl Request {
                     recipe.acquire(&Attempt { timeout: self.timeout, ..attempt }).await
                 };
                 match unless(service.closing.wait(), attempt).await? {
-                    Ok(claim) => {
+                    Ok(mut claim) => {
+                        claim.holder = meter.as_ref().map(|meter| meter.count(&HOLDERS));
                         if let Some(guard) = JobGuard::new(service, recipe.path(), claim)? {
+                            if let Some(meter) = &meter {
+                                meter.record(&WAIT, service.client.now().saturating_sub(start));
+                            }
                             return Ok(guard);
                         }
                     }
@@ -123,6 +138,7 @@ pub(super) struct Claim {
     /// The znode that fences the holder's writes. It is deleted last.
     fence: Held,
     others: Vec<Held>,
+    holder: Option<Counted>,
 }
 
 impl Claim {
@@ -132,6 +148,7 @@ impl Claim {
 
     /// Deletes the znodes, and then fills `promise`.
     pub(super) fn release(self, promise: Option<Promise<()>>) {
+        drop(self.holder);
         drop(self.others);
         self.fence.release(promise);
     }
@@ -139,7 +156,7 @@ impl Claim {
 
 impl From<Held> for Claim {
     fn from(fence: Held) -> Self {
-        Self { fence, others: Vec::new() }
+        Self { fence, others: Vec::new(), holder: None }
     }
 }
 
@@ -220,7 +237,7 @@ impl Attempt {
             for held in adopting {
                 others.push(held.await?);
             }
-            Ok((results, others.pop().map(|fence| Claim { fence, others })))
+            Ok((results, others.pop().map(|fence| Claim { fence, others, holder: None })))
         })
     }
 }
@@ -232,6 +249,10 @@ fn check_range(name: &'static str, value: u32, max: u32) -> Result<u32, Error> {
         false => Err(Error::invalid(name, value, format!("from 1 to {max}"))),
     }
 }
+
+const HOLDERS: Metric = Metric::new("quorate_recipe_holders", "calls that hold a claim");
+const WAITERS: Metric = Metric::new("quorate_recipe_waiters", "calls that are waiting");
+const WAIT: Metric = Metric::new("quorate_recipe_wait_seconds", "duration of a successful wait");
 
 /// The writes for which a claim gets time after the request timeout, if they keep succeeding. Each
 /// missing parent takes two.

@@ -1,13 +1,21 @@
 //! Many contenders of one host wait for the same lock.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{
+    collections::VecDeque,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
 use super::{path, remote::RemoteClient};
 use crate::{
-    client::{Acquire, LockGuard, Session},
+    client::{Acquire, Error, LockGuard, Session},
     op::{Acl, CreateMode, Grant, Identities, Op, Principal, Rights},
     path::Path,
     remote::ServerPayload,
+    service::Service,
 };
 
 fn open_session(world: &mut RemoteClient, member: u64) -> Session {
@@ -59,6 +67,34 @@ fn a_handover_does_not_list_the_queue() {
         let mut next = waiters.pop_front().unwrap();
         holder = world.until("the next holder", |_| next.try_take()).unwrap();
     }
+    assert_eq!(listings(&world), 0);
+}
+
+#[test]
+fn a_burst_of_readers_and_writers_lists_the_queue_only_a_few_times() {
+    let mut world = RemoteClient::new();
+    let service = Service::new(world.client.clone());
+    let completed = Arc::new(AtomicUsize::new(0));
+    world.wait(service.put("/lock", "")).unwrap();
+    for number in 0..200 {
+        let lock = match number % 50 {
+            0 => service.write_lock("/lock"),
+            1..25 => service.read_lock("/lock"),
+            _ => service.read_lock("/lock").timeout(Duration::ZERO),
+        };
+        let completed = Arc::clone(&completed);
+        world.client.spawn(async move {
+            let result = lock.run(async |_| ()).await;
+            assert!(matches!(result, Ok(()) | Err(Error::NotAcquired { .. })), "{result:?}");
+            completed.fetch_add(1, Ordering::Relaxed);
+        });
+    }
+    world.until("all calls", |_| (completed.load(Ordering::Relaxed) == 200).then_some(()));
+    assert!(listings(&world) < 10, "{} listings", listings(&world));
+}
+
+/// Returns the number of listings that the remote client has received.
+fn listings(world: &RemoteClient) -> usize {
     let is_listing = |telling: &ServerPayload| match telling {
         ServerPayload::Reply { result, .. } => {
             matches!(result, Ok(Some(crate::Outcome::Listed(_))))
@@ -68,7 +104,7 @@ fn a_handover_does_not_list_the_queue() {
         }
         _ => false,
     };
-    assert_eq!(world.told.iter().filter(|tell| is_listing(&tell.what)).count(), 0);
+    world.told.iter().filter(|tell| is_listing(&tell.what)).count()
 }
 
 /// No event reports a contender whose znode this host may not read.

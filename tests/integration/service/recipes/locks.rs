@@ -33,6 +33,7 @@ fn a_timeout_covers_only_the_wait_for_other_holders() {
         sim.lose_quorum();
         let error = sim.wait(service.try_lock("/a").run(async |_| ())).unwrap_err();
         assert_eq!(error, RequestError::TimedOut.into());
+        assert!(error.to_string().contains("quorum"), "{error}");
     });
 }
 

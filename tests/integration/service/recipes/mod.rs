@@ -3,7 +3,9 @@
 mod conflicts;
 mod fleet;
 mod locks;
+mod overload;
 mod partitions;
+mod semaphore;
 mod values;
 
 use std::{

@@ -1,0 +1,119 @@
+//! The metrics of recipes (docs/observing.md, "Recipes"). Without the feature `metrics`, they do
+//! nothing.
+
+#![cfg_attr(not(feature = "metrics"), allow(dead_code, unused_variables, clippy::unused_self))]
+
+#[cfg(feature = "metrics")]
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+#[cfg(feature = "metrics")]
+use metrics::{Key, Label, Level, Metadata, Unit, with_recorder};
+#[cfg(feature = "metrics")]
+use parking_lot::Mutex;
+
+use crate::path::Path;
+
+/// The series of one recipe at one path.
+#[derive(Clone, Debug)]
+pub(super) struct Meter {
+    #[cfg(feature = "metrics")]
+    labels: [Label; 2],
+}
+
+/// The name and description of a metric.
+#[derive(Debug)]
+pub(super) struct Metric {
+    name: &'static str,
+    help: &'static str,
+}
+
+/// One unit of a gauge, which is subtracted when this is dropped.
+#[derive(Debug)]
+#[must_use = "dropping it decrements the gauge"]
+pub(super) struct Counted {
+    #[cfg(feature = "metrics")]
+    gauge: metrics::Gauge,
+}
+
+impl Meter {
+    pub(super) fn new(recipe: &'static str, path: &Path) -> Self {
+        Self {
+            #[cfg(feature = "metrics")]
+            labels: [Label::new("recipe", recipe), path_label(recipe, path)],
+        }
+    }
+
+    /// Adds 1 to a gauge until the result is dropped.
+    pub(super) fn count(&self, metric: &Metric) -> Counted {
+        Counted {
+            #[cfg(feature = "metrics")]
+            gauge: with_recorder(|recorder| {
+                recorder.describe_gauge(metric.name.into(), Some(Unit::Count), metric.help.into());
+                let gauge = recorder.register_gauge(&self.key(metric), &METADATA);
+                gauge.increment(1.0);
+                gauge
+            }),
+        }
+    }
+
+    /// Adds 1 to a counter.
+    pub(super) fn increment(&self, metric: &Metric) {
+        #[cfg(feature = "metrics")]
+        with_recorder(|recorder| {
+            recorder.describe_counter(metric.name.into(), Some(Unit::Count), metric.help.into());
+            recorder.register_counter(&self.key(metric), &METADATA).increment(1);
+        });
+    }
+
+    /// Adds a sample to a histogram.
+    pub(super) fn record(&self, metric: &Metric, duration: Duration) {
+        #[cfg(feature = "metrics")]
+        with_recorder(|recorder| {
+            let unit = Some(Unit::Seconds);
+            recorder.describe_histogram(metric.name.into(), unit, metric.help.into());
+            recorder.register_histogram(&self.key(metric), &METADATA).record(duration);
+        });
+    }
+
+    #[cfg(feature = "metrics")]
+    fn key(&self, metric: &Metric) -> Key {
+        Key::from_parts(metric.name, self.labels.to_vec())
+    }
+}
+
+impl Metric {
+    pub(super) const fn new(name: &'static str, help: &'static str) -> Self {
+        Self { name, help }
+    }
+}
+
+#[cfg(feature = "metrics")]
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.gauge.decrement(1.0);
+    }
+}
+
+/// Returns the label of `path`. An application may have a lock for each of its records, and the
+/// facade cannot delete a series, so only the first paths of each recipe get one of their own.
+#[cfg(feature = "metrics")]
+fn path_label(recipe: &'static str, path: &Path) -> Label {
+    static LABELLED: Mutex<BTreeMap<&str, BTreeSet<Path>>> = Mutex::new(BTreeMap::new());
+    let mut labelled = LABELLED.lock();
+    let paths = labelled.entry(recipe).or_default();
+    if paths.len() < PATHS_MAX {
+        paths.insert(path.clone());
+    }
+    if paths.contains(path) {
+        Label::new("path", path.as_str().to_owned())
+    } else {
+        Label::new("path", "other")
+    }
+}
+
+/// The most values of the label `path` for one kind of recipe.
+const PATHS_MAX: usize = 64;
+
+#[cfg(feature = "metrics")]
+static METADATA: Metadata<'static> = Metadata::new("quorate", Level::INFO, Some(module_path!()));

@@ -1,0 +1,311 @@
+//! A fair semaphore in the layouts of Curator and kazoo (docs/design/recipes.md, "Semaphore").
+//!
+//! Permits are ephemeral znodes, which one transaction creates if there is room. A caller that has
+//! to wait gets a place in the mutex, and exchanges it for permits once the limit covers it.
+
+mod monitor;
+mod queue;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+
+pub(in crate::service) use self::monitor::Monitor;
+use self::{
+    monitor::Waiter,
+    queue::{Key, Part, place_prefix},
+};
+use super::{
+    Attempt, Claim, Lock, Recipe, Request, check_range,
+    definition::{Definition, Size, conflict},
+};
+use crate::{
+    client::{Error, notify::unless},
+    mutant::Mutant,
+    op::{Check, CreateMode, Field, Guard, List, Op, Relation, Txn},
+    path::Path,
+    recipes::Layout,
+    request::Consistency,
+    service::{Operation, RETRY_DELAY, Service, parse_path},
+};
+
+impl Service {
+    /// Returns one permit of the semaphore at `path`, which has `limit` permits in the whole
+    /// cluster.
+    ///
+    /// Waiters are served in order of arrival: a caller passes earlier ones only if the free
+    /// permits are enough for them as well. A process that crashes therefore blocks only the
+    /// permits that it held or waited for, until its session expires.
+    ///
+    /// The first caller stores the limit, and a job fails with [`Error::Conflict`] if its caller
+    /// names another one. Use
+    /// [`set_semaphore_limit`](Self::set_semaphore_limit) to change it.
+    ///
+    /// ```no_run
+    /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+    /// # async fn upload() {}
+    /// let uploads = service.semaphore("/uploads", 8);
+    /// uploads.run(|_| upload()).await?;
+    /// # Ok(()) }
+    /// ```
+    #[doc(alias = "InterProcessSemaphoreV2", alias = "concurrency_limit")]
+    pub fn semaphore(&self, path: impl AsRef<str>, limit: u32) -> Lock {
+        self.permits(path, limit, 1)
+    }
+
+    /// Returns `count` permits of a [`semaphore`](Self::semaphore), which are acquired together or
+    /// not at all. `count` must be at most the limit, and at most 1,024.
+    pub fn permits(&self, path: impl AsRef<str>, limit: u32, count: u32) -> Lock {
+        let semaphore =
+            parse_path(path).and_then(|path| Semaphore::new(self.layout, path, limit, count));
+        Lock(Request::new(self, semaphore))
+    }
+
+    /// Sets the limit of the semaphore at `path`, for current waiters and all later callers.
+    /// Holders keep their permits.
+    ///
+    /// From then on, this limit applies whichever one a caller names. In kazoo's layout a caller
+    /// with another limit fails instead, as kazoo's own clients do.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `limit` is 0 or the path has another use, and otherwise as
+    /// [`update`](Self::update) does.
+    pub fn set_semaphore_limit(&self, path: impl AsRef<str>, limit: u32) -> Operation<'static, ()> {
+        let (service, layout, path) = (Arc::clone(&self.inner), self.layout, parse_path(path));
+        Operation::new(self.client(), async move {
+            let semaphore = Semaphore::new(layout, path?, limit, 1)?;
+            let definition = &semaphore.znodes.definition;
+            if service.read(definition.path.clone()).await?.is_none_or(|(data, _)| data.is_empty())
+            {
+                definition.ensure(&service).await?;
+            }
+            let change = |old: Option<Bytes>| {
+                old.map(|old| semaphore.limit(&old)).transpose()?;
+                let limit = Size { value: limit, is_set: layout == Layout::Curator };
+                Ok((format!("{}{limit}", definition.marker).into(), ()))
+            };
+            service.modify(&definition.path, change).await?
+        })
+    }
+}
+
+struct Semaphore {
+    layout: Layout,
+    znodes: Znodes,
+    count: u32,
+    /// The data of the semaphore's znode at the last arrival.
+    last_stored: Mutex<Bytes>,
+}
+
+#[derive(Clone)]
+struct Znodes {
+    definition: Definition,
+    mutex: Path,
+    /// The parent of the permits.
+    permits: Path,
+}
+
+impl Semaphore {
+    fn new(layout: Layout, path: Path, limit: u32, count: u32) -> Result<Self, Error> {
+        check_range("semaphore limit", limit, i32::MAX as u32)?;
+        check_range("number of permits", count, limit.min(COUNT_MAX))?;
+        let (marker, mutex, permits) = match layout {
+            Layout::Curator => ("quorate:semaphore ", path.join("locks")?, path.join("leases")?),
+            Layout::Kazoo => ("", parse_path(format!("{path}-__lock__"))?, path.clone()),
+        };
+        let parts = [&mutex, &permits].into_iter().filter(|part| **part != path);
+        let parts = parts.map(|part| (part.clone(), Bytes::new())).collect();
+        // A kazoo client creates the znodes only once.
+        let is_container = layout == Layout::Curator;
+        let definition =
+            Definition { path, marker, size: Some(limit), is_container, is_shared: true, parts };
+        let last_stored = Mutex::new(definition.data());
+        Ok(Self { layout, znodes: Znodes { definition, mutex, permits }, count, last_stored })
+    }
+
+    fn limit(&self, data: &[u8]) -> Result<Size, Error> {
+        let unexpected =
+            || conflict(self.path(), data, format!("a semaphore in the {:?} layout", self.layout));
+        Size::parse(self.znodes.definition.marker, data).ok_or_else(unexpected)
+    }
+
+    /// Returns the limit in `stored`, unless it is too low for this call.
+    fn sufficient_limit(&self, stored: &[u8]) -> Result<u32, Error> {
+        let limit = self.limit(stored)?.value;
+        check_range("number of permits", self.count, limit)?;
+        Ok(limit)
+    }
+
+    async fn take(&self, attempt: &Attempt) -> Result<Claim, Error> {
+        // Callers that give up at once must not queue, or their znodes would refuse each other.
+        if attempt.is_brief() && self.is_taken(attempt).await? {
+            attempt.report_blocked().await;
+        }
+        let claim = self.arrive(attempt).await?;
+        if claim.ownership().path().parent_str() == Some(self.znodes.permits.as_str()) {
+            return Ok(claim);
+        }
+        self.exchange(attempt, &claim).await
+    }
+
+    /// Returns whether a caller that arrived now would have to wait.
+    async fn is_taken(&self, attempt: &Attempt) -> Result<bool, Error> {
+        let Znodes { definition, mutex, permits } = &self.znodes;
+        let client = &attempt.inner().client;
+        let stored = client.get(&definition.path, Consistency::Linearizable);
+        let taken = client.exists(permits, Consistency::Linearizable);
+        let places = client.list(List::of(mutex.clone()), Consistency::Linearizable);
+        let stored = match stored.await {
+            Ok((stored, _)) if definition.accepts(&stored) => stored,
+            Err(error) if !error.is_no_node() => return Err(error),
+            // The arrival creates the semaphore, or reports the conflict.
+            _ => return Ok(false),
+        };
+        let places = match places.await {
+            Err(error) if error.is_no_node() => Vec::new(),
+            page => page?.children,
+        };
+        let places = places.iter().filter_map(|child| Key::new(Part::Mutex, &child.name));
+        let requested: u64 = places.map(|place| place.demand()).sum();
+        let taken = taken.await?.map_or(0, |stat| stat.children);
+        Ok(taken + requested + u64::from(self.count) > self.sufficient_limit(&stored)?.into())
+    }
+
+    /// Creates the permits if they are free and the mutex is empty, and otherwise a place in the
+    /// mutex.
+    async fn arrive(&self, attempt: &Attempt) -> Result<Claim, Error> {
+        let mut stored = self.last_stored.lock().clone();
+        loop {
+            match attempt.claim(self.arrival(attempt, &stored)?).await {
+                Ok((_, claim)) => {
+                    *self.last_stored.lock() = stored;
+                    return claim.ok_or(Error::PlaceLost);
+                }
+                Err(error) if error.failed_guard().is_some() => {
+                    stored = self.znodes.definition.ensure(attempt.inner()).await?;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    fn arrival(&self, attempt: &Attempt, stored: &Bytes) -> Result<Txn, Error> {
+        let Znodes { mutex, permits, .. } = &self.znodes;
+        let checks = [self.is_unchanged(stored), exists(mutex), exists(permits)].map(Op::Check);
+        let place = mutex.join(&place_prefix(self.layout, &attempt.unique_name(), self.count))?;
+        let wait = attempt.create(place, CreateMode::EphemeralSequential);
+        Ok(Txn::all(checks.clone().into_iter().chain(self.create_permits(attempt)?))
+            .guard(has_fewer_children(mutex, 1))
+            .guard(self.has_room(stored)?)
+            .or_else(checks.into_iter().chain([wait])))
+    }
+
+    /// Waits until the limit covers `place`, and then replaces that with the permits.
+    async fn exchange(&self, attempt: &Attempt, place: &Claim) -> Result<Claim, Error> {
+        let client = &attempt.inner().client;
+        let place = place.ownership();
+        let waiter = Waiter::new(attempt.inner(), &self.znodes, place);
+        loop {
+            let covered = self.wait_until_covered(attempt, &waiter);
+            let stored =
+                unless(place.states().lost(), covered).await.unwrap_or(Err(Error::PlaceLost))?;
+            if Mutant::OnePermitAtATime.active() {
+                client.sleep(RETRY_DELAY).await;
+            }
+            let txn = Txn::all(self.create_permits(attempt)?)
+                .then(Op::Delete { path: place.path().clone(), version: None })
+                .guard(place.fence())
+                .guard(self.is_unchanged(&stored))
+                .guard(self.has_room(&stored)?);
+            let error = match attempt.claim(txn).await {
+                Ok((_, claim)) => return claim.ok_or(Error::PlaceLost),
+                Err(error) => error,
+            };
+            match error.failed_guard() {
+                None => return Err(error),
+                Some(0) => return Err(Error::PlaceLost),
+                Some(_) => waiter.report_refusal(),
+            }
+            // The cluster may have deleted the empty parent of the permits.
+            self.znodes.definition.ensure(attempt.inner()).await?;
+            client.sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Waits until the limit covers the waiter's place, and returns the data that has this limit.
+    async fn wait_until_covered(&self, attempt: &Attempt, waiter: &Waiter) -> Result<Bytes, Error> {
+        let definition = &self.znodes.definition;
+        let mut seen = None;
+        loop {
+            let standing = waiter.changed(seen.as_ref()).await?;
+            if !definition.accepts(&standing.stored) {
+                // This reports the conflict, unless it is already over.
+                definition.ensure(attempt.inner()).await?;
+                return Err(Error::PlaceLost);
+            }
+            self.sufficient_limit(&standing.stored)?;
+            if standing.is_covered {
+                return Ok(standing.stored);
+            }
+            attempt.report_blocked().await;
+            seen = Some(standing);
+        }
+    }
+
+    fn create_permits(&self, attempt: &Attempt) -> Result<Vec<Op>, Error> {
+        let create = |_| {
+            let id = attempt.unique_name();
+            let (name, mode) = match self.layout {
+                Layout::Curator => (format!("_c_{id}-lease-"), CreateMode::EphemeralSequential),
+                Layout::Kazoo => (id, CreateMode::Ephemeral),
+            };
+            Ok(attempt.create(self.znodes.permits.join(&name)?, mode))
+        };
+        (0..self.count).map(create).collect()
+    }
+
+    fn is_unchanged(&self, stored: &Bytes) -> Guard {
+        let check = Check::Value { is: Relation::Equal, to: stored.clone() };
+        Guard { path: self.path().clone(), check }
+    }
+
+    /// Returns the guard that this call's permits fit under the limit in `stored`.
+    fn has_room(&self, stored: &[u8]) -> Result<Guard, Error> {
+        let others_max = capacity(self.sufficient_limit(stored)?) - u64::from(self.count);
+        Ok(has_fewer_children(&self.znodes.permits, others_max + 1))
+    }
+}
+
+impl Recipe for Semaphore {
+    fn path(&self) -> &Path {
+        &self.znodes.definition.path
+    }
+
+    fn label(&self) -> Option<&'static str> {
+        Some("semaphore")
+    }
+
+    fn acquire<'a>(&'a self, attempt: &'a Attempt) -> BoxFuture<'a, Result<Claim, Error>> {
+        Box::pin(self.take(attempt))
+    }
+}
+
+/// Returns the number of permits that may be held under `limit`.
+fn capacity(limit: u32) -> u64 {
+    u64::from(limit) + u64::from(Mutant::ExtraPermit.active())
+}
+
+fn has_fewer_children(path: &Path, than: u64) -> Guard {
+    let check = Check::Compare { field: Field::Children, is: Relation::Less, to: than };
+    Guard { path: path.clone(), check }
+}
+
+fn exists(path: &Path) -> Guard {
+    Guard { path: path.clone(), check: Check::Exists(true) }
+}
+
+/// The most permits of one call. Each is a znode.
+const COUNT_MAX: u32 = 1024;

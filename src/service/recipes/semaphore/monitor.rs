@@ -1,0 +1,351 @@
+//! A copy of a semaphore's [`Queue`] that all waiters of a service share.
+//!
+//! A task on the host lists the znodes and then applies their events, so a change costs the same
+//! for any number of waiters, and wakes only those that it covers.
+//!
+//! The copy may contain znodes that are gone, but must never miss a place that is ahead of a
+//! waiter. An ACL can hide a creation, which shows as a gap in the sequence numbers and causes a
+//! new listing. A missed permit is harmless, because the waiter's transaction counts them again.
+
+use std::{collections::BTreeMap, future::poll_fn, sync::Arc, task::Poll, time::Duration};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::{
+    Znodes, capacity,
+    queue::{Key, Part, Queue},
+};
+use crate::{
+    client::{
+        Client, Completion, Error, Watcher,
+        notify::{Notify, unless},
+        ownership::Ownership,
+    },
+    id::Zxid,
+    op::{Children, Event, EventKind, Filter, List},
+    path::Path,
+    request::{Consistency, ReadOp, ReadOutcome, Watch},
+    service::{
+        RETRY_DELAY,
+        inner::{Inner, Latch},
+        recipes::{
+            RECHECK_INTERVAL,
+            definition::{Size, foreign},
+        },
+        registry::Registered,
+    },
+};
+
+/// The copy of one semaphore. Its task is cancelled when the last waiter has left.
+pub(in crate::service) struct Monitor {
+    state: Arc<Mutex<State>>,
+    _task: Mutex<Completion<()>>,
+}
+
+#[derive(Default)]
+struct State {
+    /// `None` while the znodes are being listed.
+    replica: Option<Replica>,
+    /// The permanent error that has ended the task.
+    failure: Option<Error>,
+    waiters: BTreeMap<Key, Notify>,
+    /// Set when a waiter finds that the copy is wrong. Each listing gets a new one.
+    doubt: Option<Latch<()>>,
+}
+
+struct Replica {
+    queue: Queue,
+    /// The data of the semaphore's znode, and the zxid at which it was read.
+    stored: Bytes,
+    stored_at: Zxid,
+    /// By [`Part`], the zxid of the first page of the listing.
+    listed_at: [Zxid; 2],
+    /// The zxid up to which no place is missing.
+    complete_to: Zxid,
+}
+
+/// The interest of one caller in its own place.
+pub(super) struct Waiter {
+    monitor: Registered<Monitor>,
+    key: Key,
+    czxid: Zxid,
+    changed: Notify,
+}
+
+/// The situation of a waiter.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Standing {
+    /// The data of the semaphore's znode, which has the limit.
+    pub(super) stored: Bytes,
+    pub(super) is_covered: bool,
+}
+
+impl Waiter {
+    pub(super) fn new(service: &Inner, znodes: &Znodes, place: &Ownership) -> Self {
+        let start = || Monitor::start(&service.client, znodes.clone());
+        let monitor = service.semaphores.get_or_create(&znodes.mutex, start);
+        let key = Key::new(Part::Mutex, place.path().name()).expect("a place is a contender");
+        let changed = Notify::default();
+        monitor.state.lock().waiters.insert(key.clone(), changed.clone());
+        Self { monitor, key, czxid: place.token(), changed }
+    }
+
+    /// Waits until the waiter's standing is known, and differs from `seen`.
+    pub(super) async fn changed(&self, seen: Option<&Standing>) -> Result<Standing, Error> {
+        let check = || {
+            let state = self.monitor.state.lock();
+            if let Some(error) = &state.failure {
+                return Some(Err(error.clone()));
+            }
+            let replica = state.replica.as_ref()?;
+            if replica.complete_to < self.czxid {
+                return None;
+            }
+            let is_covered = replica.queue.is_covered(&self.key)?;
+            let standing = Standing { stored: replica.stored.clone(), is_covered };
+            (seen != Some(&standing)).then_some(Ok(standing))
+        };
+        self.changed.wait_for(check).await
+    }
+
+    /// Reports that there was no room although the waiter is covered, which causes a new listing.
+    pub(super) fn report_refusal(&self) {
+        let doubt = self.monitor.state.lock().doubt.take();
+        if let Some(doubt) = doubt {
+            doubt.set(());
+        }
+    }
+}
+
+impl Drop for Waiter {
+    fn drop(&mut self) {
+        self.monitor.state.lock().waiters.remove(&self.key);
+    }
+}
+
+impl Monitor {
+    fn start(client: &Client, znodes: Znodes) -> Self {
+        let state = Arc::<Mutex<State>>::default();
+        let task = Task { client: client.clone(), znodes, state: Arc::clone(&state) };
+        Self { state, _task: Mutex::new(client.run_cancellable(task.run())) }
+    }
+}
+
+struct Task {
+    client: Client,
+    znodes: Znodes,
+    state: Arc<Mutex<State>>,
+}
+
+/// The progress of the watches.
+struct Cursor {
+    zxid: Zxid,
+    /// The number that the next child of the mutex gets, once a creation has been seen.
+    next_number: Option<i128>,
+}
+
+impl Task {
+    async fn run(self) -> Result<(), Error> {
+        loop {
+            let error = self.follow().await.err();
+            self.state.lock().replica = None;
+            if let Some(error) = error.filter(|error| !error.is_transient()) {
+                self.publish(|state| state.failure = Some(error));
+                return Ok(());
+            }
+            self.client.sleep(RETRY_DELAY).await;
+            if self.client.is_stopped() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Keeps the copy current until a request fails or a watch ends.
+    async fn follow(&self) -> Result<(), Error> {
+        let path = &self.znodes.definition.path;
+        let mut cursor = Cursor { zxid: Zxid::ZERO, next_number: None };
+        let mut watchers = Vec::new();
+        let outside = Some(&self.znodes.mutex).filter(|mutex| !path.contains(mutex));
+        for root in [path].into_iter().chain(outside) {
+            let watch = Watch::of(Filter::Subtree(root.clone()), CREDIT);
+            let watcher = self.client.watch_with(watch).await?.without_view();
+            cursor.zxid = cursor.zxid.max(watcher.view().zxid());
+            watchers.push(watcher);
+        }
+        while !self.client.is_stopped() {
+            let replica = self.load(cursor.zxid).await?;
+            let doubt = Latch::new();
+            self.publish(|state| {
+                state.replica = Some(replica);
+                state.doubt = Some(doubt.clone());
+            });
+            // An ACL can also hide a deletion, which only another listing reveals.
+            let reload_at = self.client.now() + REPLICA_AGE_MAX;
+            while self.client.now() < reload_at && doubt.get().is_none() {
+                let quiet = unless(doubt.wait(), self.client.sleep(RECHECK_INTERVAL));
+                let Ok(events) = unless(quiet, next_events(&mut watchers)).await else { break };
+                let Some(events) = events? else { return Ok(()) };
+                if !self.apply(&events, &mut cursor) {
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the semaphore from a tree that has applied `at_least`.
+    async fn load(&self, at_least: Zxid) -> Result<Replica, Error> {
+        let Znodes { definition, mutex, permits } = &self.znodes;
+        let persistent = List::of(permits.clone()).only(Children::Persistent).limit(1);
+        let persistent = self.client.list(persistent, Consistency::AtLeast(at_least));
+        // In this order, a place that becomes a permit meanwhile is counted twice, not missed. The
+        // limit is read last, so that no waiter sees one that is older than its place.
+        let mut keys = Vec::new();
+        let mutex_at = self.list(Part::Mutex, mutex, at_least, &mut keys).await?;
+        let permits_at = self.list(Part::Permits, permits, mutex_at, &mut keys).await?;
+        let (stored_at, outcome) =
+            self.read(ReadOp::Get(definition.path.clone()), permits_at).await?;
+        let stored = match outcome {
+            Some(ReadOutcome::Node { data, .. }) => data,
+            _ => Bytes::new(),
+        };
+        // A persistent znode would take a permit for ever.
+        if let Some(child) = persistent.await.ok().and_then(|mut page| page.children.pop()) {
+            return Err(foreign(&permits.join(&child.name)?, &definition.data()));
+        }
+        let limit = Size::parse(definition.marker, &stored).map_or(0, |size| size.value);
+        let mut queue = Queue::new(capacity(limit));
+        keys.into_iter().for_each(|key| queue.insert(key));
+        queue.settle(|_| {});
+        let listed_at = [permits_at, mutex_at];
+        Ok(Replica { queue, stored, stored_at, listed_at, complete_to: mutex_at })
+    }
+
+    /// Adds the children of `parent` to `keys`, and returns the zxid of the first page.
+    async fn list(
+        &self,
+        part: Part,
+        parent: &Path,
+        at_least: Zxid,
+        keys: &mut Vec<Key>,
+    ) -> Result<Zxid, Error> {
+        let mut first_page_at = None;
+        let mut after = None;
+        loop {
+            let list = ReadOp::List(List { after, ..List::of(parent.clone()) });
+            let (zxid, outcome) = self.read(list, first_page_at.unwrap_or(at_least)).await?;
+            let listed_at = *first_page_at.get_or_insert(zxid);
+            let Some(ReadOutcome::Listed(page)) = outcome else { return Ok(listed_at) };
+            keys.extend(page.children.iter().filter_map(|child| Key::new(part, &child.name)));
+            if page.resume.is_none() {
+                return Ok(listed_at);
+            }
+            after = page.resume;
+        }
+    }
+
+    /// Returns the result of a read, or `None` for a missing znode, with a zxid that it reflects.
+    async fn read(&self, op: ReadOp, at_least: Zxid) -> Result<(Zxid, Option<ReadOutcome>), Error> {
+        match self.client.read(op, Consistency::AtLeast(at_least)).await {
+            Ok(answer) => Ok((answer.zxid, Some(answer.outcome))),
+            Err(error) if error.is_no_node() => Ok((at_least, None)),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Applies events, and wakes the waiters that they concern. Returns `false` if the znodes must
+    /// be listed again.
+    fn apply(&self, events: &[Event], cursor: &mut Cursor) -> bool {
+        let mut state = self.state.lock();
+        let State { replica: slot, waiters, .. } = &mut *state;
+        let replica = slot.as_mut().expect("events are applied only after a listing");
+        let mut woken = Vec::new();
+        let mut wake = |key: &Key| woken.extend(waiters.get(key).cloned());
+        let mut is_current = true;
+        for event in events {
+            cursor.zxid = cursor.zxid.max(event.zxid);
+            is_current &= replica.apply(&self.znodes, event, cursor, &mut wake);
+        }
+        if !is_current {
+            *slot = None;
+            return false;
+        }
+        replica.queue.settle(wake);
+        drop(state);
+        woken.iter().for_each(Notify::notify_all);
+        true
+    }
+
+    /// Changes the state, and wakes all waiters.
+    fn publish(&self, change: impl FnOnce(&mut State)) {
+        let mut state = self.state.lock();
+        change(&mut state);
+        let waiters: Vec<_> = state.waiters.values().cloned().collect();
+        drop(state);
+        waiters.iter().for_each(Notify::notify_all);
+    }
+}
+
+impl Replica {
+    /// Applies an event, and reports a new place. Returns `false` if the copy is no longer valid.
+    fn apply(
+        &mut self,
+        znodes: &Znodes,
+        event: &Event,
+        cursor: &mut Cursor,
+        mut on_new_place: impl FnMut(&Key),
+    ) -> bool {
+        if event.path == znodes.mutex {
+            // The numbers start again if the mutex is created again.
+            cursor.next_number = None;
+        }
+        let part = match event.path.parent_str() {
+            Some(parent) if parent == znodes.mutex.as_str() => Part::Mutex,
+            Some(parent) if parent == znodes.permits.as_str() => Part::Permits,
+            _ => return event.path != znodes.definition.path || event.zxid <= self.stored_at,
+        };
+        let key = Key::new(part, event.path.name());
+        let mut has_gap = false;
+        if part == Part::Mutex && event.kind == EventKind::Created {
+            let number = key.as_ref().and_then(|key| key.number);
+            has_gap = number.is_some() && number != cursor.next_number;
+            cursor.next_number = number.or(cursor.next_number).map(|number| number + 1);
+        }
+        if event.zxid <= self.listed_at[part as usize] {
+            return true;
+        }
+        match (event.kind, key) {
+            (EventKind::Created, Some(key)) => {
+                if part == Part::Mutex {
+                    self.complete_to = event.zxid;
+                    on_new_place(&key);
+                }
+                self.queue.insert(key);
+            }
+            (EventKind::Deleted, Some(key)) => self.queue.remove(&key),
+            _ => {}
+        }
+        !has_gap
+    }
+}
+
+/// Waits for events, and returns all that have arrived. Returns `None` if a watch has ended.
+async fn next_events(watchers: &mut [Watcher]) -> Result<Option<Vec<Event>>, Error> {
+    poll_fn(|cx| {
+        let mut events = Vec::new();
+        for watcher in &mut *watchers {
+            while let Poll::Ready(changes) = watcher.poll_next(cx) {
+                let Some(changes) = changes.transpose()? else { return Poll::Ready(Ok(None)) };
+                events.extend(changes.events);
+            }
+        }
+        if events.is_empty() { Poll::Pending } else { Poll::Ready(Ok(Some(events))) }
+    })
+    .await
+}
+
+/// The most events that wait for the task.
+const CREDIT: u32 = 1 << 14;
+/// The time after which the znodes are listed again even though events keep arriving.
+const REPLICA_AGE_MAX: Duration = Duration::from_secs(30);

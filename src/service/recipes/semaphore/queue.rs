@@ -1,0 +1,174 @@
+//! The order in which a semaphore serves its znodes, and the part of it that the limit covers.
+//!
+//! The permits come first, and then the places in the mutex. A znode is *covered* if the limit is
+//! enough for it and for all znodes before it.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    mutant::Mutant,
+    recipes::{Layout, layout::sequence},
+};
+
+/// Invariant: every key in `covered` sorts before every key in `uncovered`.
+#[derive(Debug)]
+pub(super) struct Queue {
+    limit: u64,
+    /// The number of permits that each znode needs.
+    covered: BTreeMap<Key, u64>,
+    uncovered: BTreeMap<Key, u64>,
+    /// The sum of `covered`.
+    used: u64,
+}
+
+/// A znode's position in the queue.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct Key {
+    pub(super) part: Part,
+    /// The sequence number of a place. The order of the permits does not matter.
+    pub(super) number: Option<i128>,
+    name: String,
+}
+
+/// The parent of a znode.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Part {
+    Permits,
+    Mutex,
+}
+
+impl Queue {
+    pub(super) fn new(limit: u64) -> Self {
+        Self { limit, covered: BTreeMap::new(), uncovered: BTreeMap::new(), used: 0 }
+    }
+
+    /// Adds a znode, unless it is known. Call [`settle`](Self::settle) before the next query.
+    pub(super) fn insert(&mut self, key: Key) {
+        let demand = key.demand();
+        if self.covered.last_key_value().is_none_or(|(last, _)| *last < key) {
+            self.uncovered.insert(key, demand);
+        } else if self.covered.insert(key, demand).is_none() {
+            self.used += demand;
+        }
+    }
+
+    /// Removes a znode, if it is known. Call [`settle`](Self::settle) before the next query.
+    pub(super) fn remove(&mut self, key: &Key) {
+        self.used -= self.covered.remove(key).unwrap_or(0);
+        self.uncovered.remove(key);
+    }
+
+    /// Moves the boundary to where the limit ends, and reports each znode that becomes covered.
+    pub(super) fn settle(&mut self, mut on_covered: impl FnMut(&Key)) {
+        while self.used > self.limit {
+            let (key, demand) = self.covered.pop_last().expect("`used` is the sum of `covered`");
+            self.used -= demand;
+            self.uncovered.insert(key, demand);
+        }
+        while let Some(next) = self.uncovered.first_entry() {
+            let is_place = |(key, _): (&Key, _)| key.part == Part::Mutex;
+            if self.used + next.get() > self.limit
+                || (Mutant::OnePermitAtATime.active()
+                    && self.covered.last_key_value().is_some_and(is_place))
+            {
+                break;
+            }
+            let (key, demand) = next.remove_entry();
+            on_covered(&key);
+            self.used += demand;
+            self.covered.insert(key, demand);
+        }
+    }
+
+    /// Returns whether a znode is covered, or `None` if it is unknown.
+    pub(super) fn is_covered(&self, key: &Key) -> Option<bool> {
+        if self.covered.contains_key(key) {
+            return Some(true);
+        }
+        self.uncovered.contains_key(key).then_some(false)
+    }
+}
+
+impl Key {
+    /// Returns `None` for a child of the mutex that is no contender.
+    pub(super) fn new(part: Part, name: &str) -> Option<Self> {
+        let number = match part {
+            Part::Permits => None,
+            Part::Mutex => Some(sequence(name)?),
+        };
+        Some(Self { part, number, name: name.to_owned() })
+    }
+
+    /// Returns the number of permits that the znode holds or waits for.
+    ///
+    /// A place that does not state a number belongs to Curator, kazoo or release 0.3. Those rely on
+    /// the mutex, so no limit covers it, and it holds up every place behind it.
+    pub(super) fn demand(&self) -> u64 {
+        if self.part == Part::Permits {
+            return 1;
+        }
+        let count = self.name.split_once(COUNT_MARK).and_then(|(_, rest)| {
+            rest.split(|character: char| !character.is_ascii_digit()).next()?.parse::<u32>().ok()
+        });
+        count.map_or(1 << 33, u64::from)
+    }
+}
+
+/// Returns the name, without its sequence number, of a place that waits for `count` permits.
+pub(super) fn place_prefix(layout: Layout, id: &str, count: u32) -> String {
+    match layout {
+        Layout::Curator => format!("_c_{id}{COUNT_MARK}{count}-lock-"),
+        Layout::Kazoo => format!("{id}{COUNT_MARK}{count}__lock__"),
+    }
+}
+
+const COUNT_MARK: &str = "-permits-";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn place(layout: Layout, count: u32, number: u32) -> Key {
+        let name = format!("{}{number:010}", place_prefix(layout, "ab", count));
+        Key::new(Part::Mutex, &name).unwrap()
+    }
+
+    fn settled(queue: &mut Queue) -> Vec<Key> {
+        let mut covered = Vec::new();
+        queue.settle(|key| covered.push(key.clone()));
+        covered
+    }
+
+    #[test]
+    fn a_place_states_its_demand_in_both_layouts() {
+        assert_eq!(place(Layout::Curator, 12, 7).demand(), 12);
+        assert_eq!(place(Layout::Kazoo, 3, 7).demand(), 3);
+        assert_eq!(Key::new(Part::Mutex, "notes"), None);
+    }
+
+    #[test]
+    fn no_limit_covers_a_place_behind_that_of_another_library() {
+        let mut queue = Queue::new(u32::MAX.into());
+        let before = place(Layout::Curator, 1, 1);
+        let foreign = Key::new(Part::Mutex, "_c_ff-lock-0000000002").unwrap();
+        let behind = place(Layout::Curator, 1, 3);
+        [&behind, &foreign, &before].into_iter().for_each(|key| queue.insert(key.clone()));
+        assert_eq!(settled(&mut queue), [before]);
+        queue.remove(&foreign);
+        assert_eq!(settled(&mut queue), [behind]);
+    }
+
+    #[test]
+    fn a_new_permit_takes_precedence_over_the_last_covered_place() {
+        let mut queue = Queue::new(3);
+        let places = [place(Layout::Kazoo, 2, 1), place(Layout::Kazoo, 1, 2)];
+        places.iter().for_each(|key| queue.insert(key.clone()));
+        assert_eq!(settled(&mut queue), places);
+        for _ in 0..2 {
+            queue.insert(Key::new(Part::Permits, "0123").unwrap());
+            assert_eq!(settled(&mut queue), []);
+            assert_eq!(queue.is_covered(&places[0]), Some(true));
+            assert_eq!(queue.is_covered(&places[1]), Some(false));
+        }
+    }
+}

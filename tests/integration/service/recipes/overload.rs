@@ -1,0 +1,183 @@
+//! Updates, ids and barriers with many callers, and beside callers that are slow or have stopped.
+
+use std::{collections::BTreeSet, pin::pin, time::Duration};
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use quorate::{Acl, Consistency, Error, Grant, Path, Principal, Rights, Service};
+
+use super::{Log, SETTLE};
+use crate::service::fixture::{
+    Access, SECOND, Sim, Task, concurrently, on_member_and_remote, path,
+};
+
+fn increment(old: Option<Bytes>) -> String {
+    let old = old.map_or(0, |old| String::from_utf8_lossy(&old).parse::<u64>().unwrap());
+    (old + 1).to_string()
+}
+
+/// Adds to the counter every few milliseconds, and logs each addition.
+fn keep_adding(sim: &mut Sim, service: &Service, log: &Log<()>) -> Task<()> {
+    let service = service.clone();
+    let log = log.clone();
+    sim.spawn(async move {
+        while service.counter("/count").add(1).await.is_ok() {
+            log.push(());
+            service.sleep(Duration::from_millis(5)).await.unwrap();
+        }
+    })
+}
+
+/// Runs `future`, but polls it only every 20 ms, like a task on a busy runtime.
+fn wait_slowly<T>(sim: &mut Sim, future: impl Future<Output = T>) -> T {
+    let mut future = pin!(future);
+    for _ in 0..1_000 {
+        if let Some(output) = future.as_mut().now_or_never() {
+            return output;
+        }
+        sim.run_for(Duration::from_millis(20));
+    }
+    panic!("it has not completed");
+}
+
+#[test]
+fn concurrent_updates_rarely_repeat_their_change() {
+    concurrently([1, 3], |instances| {
+        let mut sim = Sim::new(Access::Member);
+        let nodes = sim.cluster.nodes().into_iter().take(instances);
+        let services: Vec<_> = nodes.map(|node| sim.service(node)).collect();
+        let attempts = Log::new();
+        let mut tasks = Vec::new();
+        for service in services.iter().cycle().take(150) {
+            let attempts = attempts.clone();
+            tasks.push(sim.spawn(service.update("/count", move |old| {
+                attempts.push(());
+                increment(old)
+            })));
+        }
+        let values: BTreeSet<_> = tasks.into_iter().map(|task| sim.join(task).unwrap()).collect();
+        assert_eq!(values.len(), 150);
+        let attempts = attempts.entries().len();
+        assert!(attempts <= 150 + 20 * (instances - 1), "{attempts} attempts on {instances}");
+    });
+}
+
+#[test]
+fn a_slow_update_completes_beside_a_fast_one() {
+    on_member_and_remote(|mut sim| {
+        let slow = sim.service(sim.local);
+        let additions = Log::new();
+        for fast in [sim.service(sim.peer), slow.clone()] {
+            let _fast = keep_adding(&mut sim, &fast, &additions);
+            sim.run_for(PAUSE);
+            let start = sim.cluster.now();
+            wait_slowly(&mut sim, slow.update("/count", increment)).unwrap();
+            assert!(sim.cluster.now() - start < 2 * SECOND);
+            additions.take();
+            sim.run_for(PAUSE);
+            assert!(!additions.entries().is_empty(), "the fast caller continues");
+        }
+    });
+}
+
+#[test]
+fn an_update_gives_up_beside_a_writer_that_does_not_take_turns() {
+    // The second cluster does not let the caller queue.
+    concurrently([Rights::ALL, Rights::READ], |rights| {
+        let mut sim = Sim::new(Access::Member);
+        let service = sim.service(sim.local);
+        sim.wait(service.put("/count", "0")).unwrap();
+        let acl = Acl::new([Grant { principal: Principal::World, rights }]).unwrap();
+        sim.wait(service.client().set_acl(&Path::root(), acl, None)).unwrap();
+        let interfere = |_| {
+            // This is ordered before the update's own write.
+            drop(service.put("/count", "0"));
+            "1"
+        };
+        let error = sim.wait(service.update("/count", interfere)).unwrap_err();
+        assert!(matches!(error, Error::Contended { .. }), "{error}");
+        assert!(error.is_retryable() && !error.outcome_unknown());
+        assert_eq!(sim.wait(service.counter("/count").get()), Ok(0));
+    });
+}
+
+#[test]
+fn an_update_that_stalls_with_the_turn_is_passed() {
+    on_member_and_remote(|mut sim| {
+        let stalled = sim.service(sim.local);
+        let other = sim.service(sim.peer);
+        let additions = Log::new();
+        let _fast = keep_adding(&mut sim, &other, &additions);
+        sim.run_for(PAUSE);
+        // It loses twice, and is never polled again once it has stopped the other service.
+        let mut update = stalled.update("/count", increment);
+        loop {
+            assert!((&mut update).now_or_never().is_none());
+            additions.take();
+            sim.run_for(PAUSE);
+            if additions.entries().len() <= 1 {
+                break;
+            }
+        }
+        let start = sim.cluster.now();
+        sim.run_until(|| additions.entries().len() > 10);
+        sim.wait(stalled.counter("/count").add(1)).unwrap();
+        assert!(sim.cluster.now() - start < Service::TTL);
+    });
+}
+
+#[test]
+fn queued_updates_time_out_together_without_a_quorum() {
+    let mut sim = Sim::new(Access::Member);
+    let counter = sim.service(sim.local).counter("/count");
+    sim.wait(counter.add(1)).unwrap();
+    sim.lose_quorum();
+    let tasks: Vec<_> = (0..20).map(|_| sim.spawn(counter.add(1))).collect();
+    sim.run_for(13 * SECOND);
+    assert!(tasks.iter().all(Task::is_finished));
+}
+
+#[test]
+fn a_burst_of_callers_reserves_its_ids_in_few_writes() {
+    on_member_and_remote(|mut sim| {
+        let service = sim.service(sim.local);
+        let ids = service.ids("/ids", 2);
+        let tasks: Vec<_> = (0..200).map(|_| sim.spawn(ids.next())).collect();
+        let taken: BTreeSet<_> = tasks.into_iter().map(|task| sim.join(task).unwrap()).collect();
+        assert!(taken.into_iter().eq(1..=200));
+        let stat = sim.wait(service.client().exists(&path("/ids"), Consistency::Linearizable));
+        assert!(stat.unwrap().unwrap().version <= 1);
+    });
+}
+
+#[test]
+fn a_barrier_that_has_opened_needs_no_quorum_to_return() {
+    on_member_and_remote(|mut sim| {
+        let mut slow = sim.service(sim.local).barrier("/done", 2);
+        for _ in 0..20 {
+            assert!((&mut slow).now_or_never().is_none());
+            sim.run_for(Duration::from_millis(100));
+        }
+        assert_eq!(sim.wait(sim.service(sim.peer).barrier("/done", 2)), Ok(0));
+        sim.run_for(PAUSE);
+        sim.lose_quorum();
+        assert_eq!(wait_slowly(&mut sim, slow), Ok(0));
+    });
+}
+
+#[test]
+fn a_burst_at_a_barrier_passes_in_full_rounds_without_retries() {
+    on_member_and_remote(|mut sim| {
+        let services = [sim.service(sim.local), sim.service(sim.peer)];
+        let start = sim.cluster.now();
+        let callers = services.iter().cycle().take(150);
+        let tasks: Vec<_> = callers.map(|service| sim.spawn(service.barrier("/b", 3))).collect();
+        let mut rounds: Vec<_> = tasks.into_iter().map(|task| sim.join(task).unwrap()).collect();
+        rounds.sort_unstable();
+        assert!(rounds.into_iter().eq((0..150).map(|caller| caller / 3)));
+        assert!(sim.cluster.now() - start < SETTLE, "{:?}", sim.cluster.now() - start);
+    });
+}
+
+/// The time of several additions.
+const PAUSE: Duration = Duration::from_millis(100);
