@@ -5,7 +5,7 @@ contend.py HOSTS elect PATH UNTIL         stands for election once, and leads un
 contend.py HOSTS commands LIMIT           runs the commands on its input, and prints true or false
 
 The commands are `acquire CLAIM PATH MILLISECONDS` and `release CLAIM PATH`. A claim is `Read`,
-`Write`, or a `Permit` of a semaphore with LIMIT permits.
+`Write`, a `Plain` lock, or a `Permit` of a semaphore with LIMIT permits.
 """
 import sys
 import threading
@@ -18,6 +18,7 @@ def run_commands(zk, limit):
     recipes = {
         "Read": zk.ReadLock,
         "Write": zk.WriteLock,
+        "Plain": zk.Lock,
         "Permit": lambda path: zk.Semaphore(path, max_leases=limit),
     }
     held = {}

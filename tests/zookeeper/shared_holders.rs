@@ -22,7 +22,11 @@ use crate::{
 
 #[test]
 fn kazoo_shares_a_semaphore_and_a_read_write_lock() {
-    Contenders::start(Layout::Kazoo, &kazoo()).check_all();
+    let contenders = Contenders::start(Layout::Kazoo, &kazoo());
+    contenders.check_all();
+    // Unlike Curator, kazoo gives its plain lock and its write lock the same name.
+    contenders.check_exclusive(Claim::Plain, Claim::Write, "/mixed/write");
+    contenders.check_exclusive(Claim::Plain, Claim::Read, "/mixed/read");
 }
 
 #[test]
@@ -31,6 +35,7 @@ fn curator_shares_a_semaphore_and_a_read_write_lock() {
     contenders.check_all();
     contenders.check_downgrade();
     contenders.check_downgrade_with_waiters();
+    contenders.check_leader_selector();
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -38,6 +43,8 @@ enum Claim {
     Permit,
     Read,
     Write,
+    /// The lock that is not part of a read-write lock.
+    Plain,
     /// A reader with the number of its own writer; see `Contend.java`.
     Downgraded,
 }
@@ -46,6 +53,7 @@ enum Claim {
 struct Contenders {
     foreign: [Program; 2],
     own: [Service; MEMBERS],
+    layout: Layout,
     cluster: Cluster,
 }
 
@@ -54,13 +62,15 @@ impl Contenders {
         let cluster = Cluster::start();
         let service = |at| Service::new(cluster.handle(at).clone()).with_layout(layout);
         let foreign = [(); 2].map(|()| Program::start(program, &cluster.all()));
-        Self { foreign, own: std::array::from_fn(service), cluster }
+        Self { foreign, own: std::array::from_fn(service), layout, cluster }
     }
 
     fn check_all(&self) {
         self.check_limit();
         self.check_exclusion();
         self.check_order();
+        self.check_plain_locks();
+        self.check_mutex_is_respected();
         self.contend("/busy/permits", &[Claim::Permit]);
         self.contend("/busy/shared", &[Claim::Read, Claim::Write, Claim::Read]);
     }
@@ -96,6 +106,66 @@ impl Contenders {
                 second.is_refused(Claim::Write, at);
             });
         }
+    }
+
+    /// Our claim `own` and the other library's claim `foreign` exclude each other.
+    fn check_exclusive(&self, own: Claim, foreign: Claim, at: &str) {
+        self.own[0].hold(own, at, &|| self.foreign[0].is_refused(foreign, at));
+        self.foreign[0].hold(foreign, at, &|| self.own[0].is_refused(own, at));
+    }
+
+    /// The plain locks exclude each other, and ours also excludes our readers and writers.
+    fn check_plain_locks(&self) {
+        self.check_exclusive(Claim::Plain, Claim::Plain, "/plain");
+        for side in [Claim::Read, Claim::Write] {
+            self.own[0].hold(Claim::Plain, "/plain", &|| self.own[1].is_refused(side, "/plain"));
+            self.own[0].hold(side, "/plain", &|| self.own[1].is_refused(Claim::Plain, "/plain"));
+        }
+    }
+
+    /// The other library's waiter is served between ours, in order of arrival.
+    fn check_mutex_is_respected(&self) {
+        let at = "/respected";
+        let mutex =
+            if self.layout == Layout::Kazoo { "/respected-__lock__" } else { "/respected/locks" };
+        let order = Mutex::new(Vec::new());
+        let waiters: [&dyn Contender; 3] = [&self.own[1], &self.foreign[0], &self.own[2]];
+        self.own[0].hold(Claim::Permit, at, &|| {
+            thread::scope(|scope| {
+                self.own[0].hold(Claim::Permit, at, &|| {
+                    for (number, waiter) in (1..).zip(waiters) {
+                        let order = &order;
+                        let work = move || order.lock().expect("no check has failed").push(number);
+                        scope.spawn(move || waiter.hold(Claim::Permit, at, &work));
+                        self.wait_for_queue(mutex, number);
+                    }
+                });
+            });
+        });
+        assert_eq!(*order.lock().expect("no check has failed"), [1, 2, 3]);
+    }
+
+    /// Curator's `LeaderSelector` is a plain lock, and not an election.
+    fn check_leader_selector(&self) {
+        let at = "/selector";
+        let program = curator();
+        let mut command = Command::new(&program[0]);
+        command.args(&program[1..]).args([&self.cluster.all(), "select", at, "/selected"]);
+        let held = self.own[0].lock(at).run_blocking(|_| {
+            let mut child = command.stdout(Stdio::piped()).spawn().expect("it starts");
+            let mut output = BufReader::new(child.stdout.take().expect("piped"));
+            let leads = thread::spawn(move || output.read_line(&mut String::new()));
+            self.wait_for_queue(at, 2);
+            thread::sleep(REFUSAL_TIME);
+            assert!(!leads.is_finished(), "the selector leads beside the holder of the lock");
+            (child, leads)
+        });
+        let (mut child, leads) = held.expect("the lock is free");
+        assert!(leads.join().expect("it reads").is_ok_and(|bytes| bytes > 0));
+        self.own[0].is_refused(Claim::Plain, at);
+        self.own[0].put("/selected", "").wait().expect("written");
+        assert!(child.wait().expect("it ends").success());
+        self.own[0].hold(Claim::Plain, at, &|| {});
     }
 
     /// A reader does not overtake a waiting writer of the other library.
@@ -207,6 +277,7 @@ impl Contender for Service {
             Claim::Permit => self.semaphore(at, LIMIT as u32),
             Claim::Read => self.read_lock(at),
             Claim::Write => self.write_lock(at),
+            Claim::Plain => self.lock(at),
             Claim::Downgraded => unreachable!("only Curator downgrades"),
         };
         match lock.timeout(timeout).run_blocking(|_| work()) {

@@ -4,10 +4,14 @@ import java.io.BufferedReader;
 import java.io.InputStreamReader;
 import java.util.HashMap;
 import java.util.Map;
+import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.TimeUnit;
 import org.apache.curator.framework.CuratorFramework;
 import org.apache.curator.framework.CuratorFrameworkFactory;
 import org.apache.curator.framework.recipes.leader.LeaderLatch;
+import org.apache.curator.framework.recipes.leader.LeaderSelector;
+import org.apache.curator.framework.recipes.leader.LeaderSelectorListener;
+import org.apache.curator.framework.recipes.leader.LeaderSelectorListenerAdapter;
 import org.apache.curator.framework.recipes.locks.InterProcessMutex;
 import org.apache.curator.framework.recipes.locks.InterProcessReadWriteLock;
 import org.apache.curator.framework.recipes.locks.InterProcessSemaphoreV2;
@@ -22,6 +26,7 @@ import org.apache.zookeeper.data.Stat;
  * <pre>
  * Contend HOSTS lock PATH COUNT ROUNDS   adds 1 to COUNT, ROUNDS times, under the lock PATH
  * Contend HOSTS elect PATH UNTIL         stands for election, and leads until UNTIL is there
+ * Contend HOSTS select PATH UNTIL        the same, with a LeaderSelector
  * Contend HOSTS commands LIMIT           runs the commands that contend.py describes
  * </pre>
  */
@@ -34,6 +39,8 @@ final class Contend {
                 lock(client, arguments[2], arguments[3], Integer.parseInt(arguments[4]));
             } else if (arguments[1].equals("commands")) {
                 runCommands(client, Integer.parseInt(arguments[2]));
+            } else if (arguments[1].equals("select")) {
+                select(client, arguments[2], arguments[3]);
             } else {
                 elect(client, arguments[2], arguments[3]);
             }
@@ -61,6 +68,7 @@ final class Contend {
     private static void runCommands(CuratorFramework client, int limit) throws Exception {
         Map<String, InterProcessReadWriteLock> locks = new HashMap<>();
         Map<String, Lease> leases = new HashMap<>();
+        Map<String, InterProcessMutex> mutexes = new HashMap<>();
         String downgraded = null;
         BufferedReader input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
         for (String line = input.readLine(); line != null; line = input.readLine()) {
@@ -80,6 +88,9 @@ final class Contend {
                 InterProcessReadWriteLock both =
                         locks.computeIfAbsent(path, it -> new InterProcessReadWriteLock(client, it));
                 InterProcessMutex lock = words[1].equals("Read") ? both.readLock() : both.writeLock();
+                if (words[1].equals("Plain")) {
+                    lock = mutexes.computeIfAbsent(path, key -> new InterProcessMutex(client, key));
+                }
                 if (acquires) {
                     result = lock.acquire(milliseconds, TimeUnit.MILLISECONDS);
                 } else {
@@ -93,6 +104,22 @@ final class Contend {
                 leases.remove(path).close();
             }
             System.out.println(result);
+        }
+    }
+
+    private static void select(CuratorFramework client, String path, String until) throws Exception {
+        CountDownLatch done = new CountDownLatch(1);
+        LeaderSelectorListener listener = new LeaderSelectorListenerAdapter() {
+            @Override
+            public void takeLeadership(CuratorFramework leader) throws Exception {
+                System.out.println("leading");
+                Trial.eventually(true, () -> leader.checkExists().forPath(until) != null);
+                done.countDown();
+            }
+        };
+        try (LeaderSelector selector = new LeaderSelector(client, path, listener)) {
+            selector.start();
+            Trial.equal(true, done.await(60, TimeUnit.SECONDS));
         }
     }
 
