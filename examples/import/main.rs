@@ -9,6 +9,9 @@
     reason = "the importer uses sockets and threads"
 )]
 
+#[expect(dead_code, reason = "the importer writes its output on the calling thread")]
+#[path = "../../cli/src/console.rs"]
+mod console;
 #[expect(dead_code, reason = "only the command line imports into a new store")]
 #[path = "../../cli/src/import/importer/mod.rs"]
 mod importer;
@@ -33,6 +36,6 @@ fn main() -> ExitCode {
         }
     };
     let Err(error) = options.run() else { return ExitCode::SUCCESS };
-    eprintln!("error: {error}");
+    console::log(format_args!("error: {error}"));
     ExitCode::FAILURE
 }

@@ -18,15 +18,19 @@ use super::importer::{
 /// Reads the subtree in `--below`. A traversal is not atomic, so a second one must find the same
 /// persistent znodes.
 pub(super) fn fetch(source: &Source, options: &Options, tally: &Tally) -> Result<Tree, Failure> {
-    let first = read(source, options, |_, _| {})?;
+    let first = read(source, options, |_, _| {});
     let second = read(source, options, |path, error| {
         if error == Error::MaskedAcl || error.is(ErrorCode::NoAuth) {
             tally.abandon(&options.policy, path, &error.to_string());
         } else {
             tally.report(Outcome::Failed, path, &error.to_string());
         }
-    })?;
-    if !tally.has_failures() && !revisions(&first).eq(revisions(&second)) {
+    });
+    if tally.has_failures() {
+        return Err("the source cannot be read completely: see the znodes above".into());
+    }
+    let second = second?;
+    if !revisions(&first?).eq(revisions(&second)) {
         return Err("the source changed while it was read: stop its writers, or use --to".into());
     }
     Ok(second)

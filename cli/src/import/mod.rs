@@ -15,6 +15,7 @@ use quorate::NodeId;
 
 use crate::{
     cluster::Cluster,
+    console,
     ended::Failure,
     properties,
     serve::{
@@ -22,7 +23,7 @@ use crate::{
         zoo_cfg::ZooCfg,
     },
 };
-use importer::{ends::Source, files, progress::warn};
+use importer::{ends::Source, files};
 
 #[derive(Args)]
 #[command(after_help = AFTER_HELP)]
@@ -72,7 +73,7 @@ impl Import {
             _ => importer.source(),
         };
         offline::import(&importer, source, data, id, options.limits()).map_err(Failure::failed)?;
-        warn(format_args!(
+        console::log(format_args!(
             "imported into {}: start `quorate serve` on all servers, and do not import on the \
              others, which join this one",
             data.display()

@@ -15,11 +15,11 @@ use quorate::{
 
 use super::{
     fetch::fetch,
-    importer::{Failure, Options, ends::Source, progress::warn, tally::Tally},
+    importer::{Failure, Options, ends::Source, tally::Tally},
     state::State,
 };
 use crate::{
-    progress,
+    console, progress,
     serve::server::{
         CLUSTER,
         store::{self, Store},
@@ -82,7 +82,7 @@ fn build(
     let mut state = State::new(&options.policy, &tally);
     let backup = state.encode(&tree, &options.below, &config)?;
     if !tally.has_failures() {
-        warn(format_args!("writing the store"));
+        console::log("writing the store");
         let config = Config::restoring(cluster, id, [id], backup).limits(limits);
         let describe = || "writing the store".to_owned();
         let view = progress::report(describe, || restore(config, &staging.join(RESTORED)))?;

@@ -124,7 +124,7 @@ impl<'a> State<'a> {
         match builder.add(&path, source.data.as_deref(), &acl, lifetime, &stat) {
             Ok(()) => {}
             Err(error @ BackupError::DataTooLarge { .. }) => {
-                return Err(format!("{error}: raise jute.maxbuffer"));
+                return Err(format!("{error}: raise jute.maxbuffer in zoo.cfg"));
             }
             Err(error) => return Err(error.to_string()),
         }

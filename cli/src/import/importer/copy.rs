@@ -36,7 +36,7 @@ pub(crate) fn copy(ends: &Endpoints<'_>, path: &str) -> Result<Vec<String>, Erro
         }
     }
     match written {
-        Err(error) if error.is(ErrorCode::NoNode) && source.kind.expires() => {}
+        Err(error) if source.has_expired(error) => {}
         written => ends.tally.count(written?),
     }
     Ok(children)
@@ -48,7 +48,8 @@ pub(crate) fn distance(from: i32, to: i32) -> Option<usize> {
     (to as u32).checked_sub(from as u32).map(|distance| distance as usize)
 }
 
-/// Creates or updates the copy of `source`. To create it, creates the `ancestors` first.
+/// Creates or updates the copy of `source`. To create it, creates the `ancestors` first, whose
+/// versions are left to the second pass.
 fn write(
     ends: &Endpoints<'_>,
     path: &str,
@@ -60,13 +61,10 @@ fn write(
         return Ok(if is_changed { Outcome::Changed } else { Outcome::Same });
     }
     make(ends.to, ancestors, (path, source), sets(ends, 0, source.znode.stat.version))?;
-    set_acl(ends, path, source, 0)?;
-    for (path, ancestor) in ancestors {
-        if let Some(target) = Node::read(ends.to, path)? {
-            amend(ends, path, ancestor, &target)?;
-        }
+    match set_acl(ends, path, source, 0) {
+        Err(error) if !source.has_expired(error) => Err(error),
+        _ => Ok(Outcome::Made),
     }
-    Ok(Outcome::Made)
 }
 
 /// Returns the ancestors of `path` that have expired in the target, topmost first.
@@ -90,7 +88,12 @@ fn expired_ancestors<'a>(
 }
 
 /// Updates the target znode to match the source. Returns `false` if it already matched.
-fn amend(ends: &Endpoints<'_>, path: &str, source: &Node, target: &Node) -> Result<bool, Error> {
+pub(crate) fn amend(
+    ends: &Endpoints<'_>,
+    path: &str,
+    source: &Node,
+    target: &Node,
+) -> Result<bool, Error> {
     let mut sets = sets(ends, target.znode.stat.version, source.znode.stat.version);
     if sets == 0 && source.data() != target.data() {
         sets = 1;

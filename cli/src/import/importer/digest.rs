@@ -9,7 +9,7 @@ use super::tree::Znode;
 
 /// The digest under each of the [`CHARSET_ENDS`]. ZooKeeper encodes paths for it in the default
 /// charset of its JVM, which the files do not name.
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct Digest([u64; CHARSET_ENDS.len()]);
 
 impl Digest {
@@ -26,8 +26,17 @@ impl Digest {
         }
     }
 
-    pub(super) fn matches(&self, recorded: u64) -> bool {
-        self.0.contains(&recorded)
+    pub(super) fn matches(self, recorded: u64) -> bool {
+        self.matches_with_error(recorded, Self::default())
+    }
+
+    /// Returns the amount by which `recorded` exceeds this digest.
+    pub(super) fn error_of(self, recorded: u64) -> Self {
+        Self(self.0.map(|sum| recorded.wrapping_sub(sum)))
+    }
+
+    pub(super) fn matches_with_error(self, recorded: u64, error: Self) -> bool {
+        self.error_of(recorded).0.iter().zip(&error.0).any(|(found, known)| found == known)
     }
 }
 

@@ -3,7 +3,7 @@
 //! Only znodes that are missing or differ are written, so a second run resumes an interrupted
 //! import and picks up later changes. `docs/zookeeper.md` lists the preserved properties.
 //!
-//! `examples/import` includes this module, so it uses nothing else of the command line.
+//! `examples/import` includes this module, so it uses only `console` of the command line.
 
 pub(crate) mod answer;
 mod client;
@@ -14,7 +14,7 @@ pub(crate) mod ends;
 pub(crate) mod files;
 pub(crate) mod node;
 pub(crate) mod policy;
-pub(crate) mod progress;
+mod progress;
 pub(crate) mod rights;
 pub(crate) mod tally;
 pub(crate) mod tree;

@@ -58,6 +58,11 @@ impl Node {
         self.znode.data.as_deref().unwrap_or_default()
     }
 
+    /// Returns `true` if `error`, of a write to the copy of this znode, means that it has expired.
+    pub(crate) fn has_expired(&self, error: Error) -> bool {
+        self.kind.expires() && error.is(ErrorCode::NoNode)
+    }
+
     /// Returns the names of the children. The protocol has no paging, so they arrive in one packet.
     pub(crate) fn children(&self, client: &Client, path: &str) -> Result<Vec<String>, Error> {
         if !self.has_children {

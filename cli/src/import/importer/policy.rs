@@ -4,10 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::{Args, ValueEnum};
 
-use super::{
-    progress::warn,
-    rights::{AclItem, SharedAcl},
-};
+use super::rights::{AclItem, SharedAcl};
+use crate::console;
 
 #[derive(Args, Default)]
 pub(crate) struct Policy {
@@ -56,7 +54,7 @@ impl Policy {
             return Err(format!("{problem}; {remedy}, or pass --accept-loss {}", name.get_name()));
         }
         self.has_accepted_loss.store(true, Ordering::Relaxed);
-        warn(format_args!("warning: {problem}"));
+        console::log(format_args!("warning: {problem}"));
         Ok(())
     }
 

@@ -1,33 +1,18 @@
-//! Progress reports and warnings.
+//! Progress reports on standard output.
 
 use std::{
     fmt,
     fs::File,
-    io::{self, Read, Write as _},
+    io::{self, Read},
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
+use crate::console;
+
 /// Prints a line. A closed pipe does not interrupt the import.
-pub(crate) fn say(line: fmt::Arguments<'_>) {
-    let _ = io::stdout().write_all(escaped(line).as_bytes());
-}
-
-/// Prints a line to standard error.
-pub(crate) fn warn(line: fmt::Arguments<'_>) {
-    let _ = io::stderr().write_all(escaped(line).as_bytes());
-}
-
-/// Paths and ACLs come from the source, and must not control the terminal.
-fn escaped(line: fmt::Arguments<'_>) -> String {
-    let mut text = String::new();
-    for character in line.to_string().chars() {
-        match character {
-            '\\' | '\'' | '"' => text.push(character),
-            _ => text.extend(character.escape_debug()),
-        }
-    }
-    text + "\n"
+pub(super) fn say(line: fmt::Arguments<'_>) {
+    console::announce(console::line(&line.to_string()) + "\n");
 }
 
 /// A file that reports how much of it has been read, if reading takes long.

@@ -4,8 +4,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::{
     policy::{Loss, Policy},
-    progress::{say, warn},
+    progress::say,
 };
+use crate::console;
 
 /// The outcome for one znode.
 #[derive(Clone, Copy)]
@@ -38,7 +39,7 @@ impl Tally {
 
     /// Counts an outcome, and prints it with the znode's path.
     pub(crate) fn report(&self, found: Outcome, path: &str, what: &str) {
-        warn(format_args!("{path}: {what}"));
+        console::log(format_args!("{path}: {what}"));
         self.count(found);
     }
 
@@ -48,7 +49,7 @@ impl Tally {
         match policy.accept(Loss::Znodes, &problem, "to leave it out, name it with --skip") {
             Ok(()) => self.count(Outcome::Abandoned),
             Err(error) => {
-                warn(format_args!("{error}"));
+                console::log(error);
                 self.count(Outcome::Failed);
             }
         }

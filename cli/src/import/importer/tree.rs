@@ -20,7 +20,6 @@ use super::{
     rights::{AclItem, SharedAcl},
 };
 
-#[derive(Default)]
 pub(crate) struct Tree {
     /// The zxid of the last transaction, if it is known.
     pub(crate) zxid: i64,
@@ -70,7 +69,13 @@ impl Tree {
 
     /// Creates a tree from its znodes and their paths, in any order.
     pub(crate) fn from_znodes(znodes: Vec<(String, Box<Znode>)>) -> Result<Self, String> {
-        let mut tree = Self::default();
+        let mut tree = Self {
+            zxid: 0,
+            znodes: BTreeMap::new(),
+            owned: HashMap::new(),
+            ambiguous_sessions: HashSet::new(),
+            digest: Digest::default(),
+        };
         let mut keyed = Vec::with_capacity(znodes.len());
         for (path, znode) in znodes {
             if path.contains('\0') || !(path.is_empty() || path.starts_with('/')) {
@@ -183,8 +188,12 @@ impl Tree {
         }
     }
 
-    pub(crate) fn has_digest(&self, recorded: u64) -> bool {
-        self.digest.matches(recorded)
+    pub(super) fn digest(&self) -> Digest {
+        self.digest
+    }
+
+    pub(super) fn root(&self) -> Stat {
+        self.znodes.first_key_value().expect("the root exists").1.stat
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -2,20 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use quorate::zookeeper::ErrorCode;
-
 use super::{
     answer::Error,
-    copy::distance,
+    copy::{amend, distance},
     ends::Endpoints,
     node::{Kind, Node},
     policy::Loss,
-    progress::warn,
     rights,
     tally::Outcome,
     walk::join,
     write::make_and_remove,
 };
+use crate::console;
 
 /// Compares a znode with its copy, and returns the names of its children.
 pub(crate) fn verify(ends: &Endpoints<'_>, path: &str) -> Result<Vec<String>, Error> {
@@ -23,12 +21,11 @@ pub(crate) fn verify(ends: &Endpoints<'_>, path: &str) -> Result<Vec<String>, Er
         return Ok(Vec::new());
     }
     let source = ends.source(path)?;
-    let target = Node::read(ends.to, path)?;
     let Some(source) = source.filter(|source| source.kind != Kind::Ephemeral) else {
         return Ok(Vec::new());
     };
     let names = ends.from.children(&source, path)?;
-    let Some(target) = target else {
+    let Some(target) = read_target(ends, path, &source)? else {
         if source.kind.expires() {
             ends.tally.count(Outcome::Expired);
             return Ok(names);
@@ -48,6 +45,19 @@ pub(crate) fn verify(ends: &Endpoints<'_>, path: &str) -> Result<Vec<String>, Er
         () => compare_counters(ends, path, &source, &target)?,
     }
     Ok(names)
+}
+
+/// Reads the copy of `source`. If it has expired and was created again for a descendant, raises its
+/// versions first.
+fn read_target(ends: &Endpoints<'_>, path: &str, source: &Node) -> Result<Option<Node>, Error> {
+    match Node::read(ends.to, path)? {
+        Some(target) if source.kind.expires() => match amend(ends, path, source, &target) {
+            Ok(false) => Ok(Some(target)),
+            Err(error) if !source.has_expired(error) => Err(error),
+            _ => Node::read(ends.to, path),
+        },
+        target => Ok(target),
+    }
 }
 
 /// Reports children that exist only in the target, except for ephemeral ones.
@@ -87,7 +97,7 @@ fn compare_counters(
         losses.push((Outcome::LowerSequence, "sequence number", numbers));
     } else {
         match make_and_remove(ends.to, &join(path, PLACEHOLDER), behind) {
-            Err(error) if error.is(ErrorCode::NoNode) && source.kind.expires() => {}
+            Err(error) if source.has_expired(error) => {}
             raised => raised?,
         }
     }
@@ -98,7 +108,9 @@ fn compare_counters(
     }
     let errors =
         losses.iter().filter_map(|(_, name, numbers)| accept(ends, path, name, *numbers).err());
-    if errors.inspect(|error| warn(format_args!("{error}"))).count() > 0 {
+    let errors: Vec<_> = errors.collect();
+    if !errors.is_empty() {
+        errors.iter().for_each(console::log);
         ends.tally.count(Outcome::Differing);
         return Ok(());
     }

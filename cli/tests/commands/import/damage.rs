@@ -74,3 +74,18 @@ fn a_snapshot_that_is_ahead_of_its_logs_fails_the_import() {
     write_log(dir, 2, &[Txn::set("/plain", "older", 0)]);
     assert_contains(&migration.import(&[]).unwrap_err(), "up to transaction 10, which the logs");
 }
+
+/// ZooKeeper 3.8 wrote this log for pipelined requests: a write to the ACL of the root, and creates
+/// of `/a` and `/a/b`. It reports a mismatch of the last two digests when it loads the log itself.
+#[test]
+fn digests_that_zookeeper_has_computed_wrongly_are_no_damage_but_hide_none() {
+    let migration = Migration::new();
+    let log = migration.dir().join("log.1");
+    fs::write(&log, include_bytes!("wrong-digests.bin")).unwrap();
+    migration.import(&[]).unwrap();
+    edit(&log, |log| {
+        let at = log.windows(3).position(|bytes| bytes == b"two").unwrap();
+        log[at..at + 3].copy_from_slice(b"uup");
+    });
+    assert_contains(&migration.import(&[]).unwrap_err(), "differs from ZooKeeper's digests");
+}

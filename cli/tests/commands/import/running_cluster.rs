@@ -37,7 +37,7 @@ fn a_higher_limit_restores_a_counter_but_accepts_no_loss() {
 #[test]
 fn duplicate_acl_entries_and_expired_ttl_znodes_are_no_differences() {
     // The ACL version takes so many writes that the parent expires before it gets its child.
-    let brief = |path| Znode { owner: TTL | 1, aversion: 300, ..znode(path) };
+    let brief = |path| Znode { owner: TTL | 1, aversion: 100, ..znode(path) };
     let twice = Znode { acl: Some(0), ..znode("/twice") };
     let znodes =
         &[brief("/leaf"), brief("/a"), brief("/a/b"), znode("/a/b/c"), znode("/a/d"), twice];
@@ -45,7 +45,7 @@ fn duplicate_acl_entries_and_expired_ttl_znodes_are_no_differences() {
     let member = migration.start();
     assert_contains(&migration.import_to(&member, &[]).unwrap(), "the trees are equal");
     assert!(member.stat("/a/b/c").is_some() && member.stat("/a/d").is_some());
-    assert_eq!(member.stat("/a/b").unwrap().aversion, 300);
+    assert_eq!(member.stat("/a/b").unwrap().aversion, 100);
 }
 
 #[test]

@@ -18,7 +18,7 @@ use super::super::{
     rights::AclTable,
     tree::Tree,
 };
-use super::{log::Log, replay::Txn, snapshot::Snapshot};
+use super::{known_error::KnownError, log::Log, replay::Txn, snapshot::Snapshot};
 
 pub(super) struct History<'a> {
     policy: &'a Policy,
@@ -30,6 +30,7 @@ pub(super) struct History<'a> {
     /// The damaged snapshots by their zxid, until the replay is known to include that zxid.
     skipped: BTreeMap<i64, PathBuf>,
     comparison: Comparison,
+    known_error: KnownError,
 }
 
 /// The result of the most recent comparisons of digests.
@@ -50,6 +51,7 @@ impl<'a> History<'a> {
     ) -> Self {
         let mut history = Self {
             policy,
+            known_error: KnownError::new(&snapshot.tree, zxid),
             tree: snapshot.tree,
             acls: AclTable::default(),
             // A snapshot from the start of an epoch may have a digest of an earlier transaction.
@@ -113,16 +115,21 @@ impl<'a> History<'a> {
     fn advance(&mut self, zxid: i64, logged: Option<u64>) {
         self.tree.zxid = zxid;
         self.skipped.remove(&zxid);
+        self.known_error.observe(&self.tree);
         if let Some((_, digest)) = self.snapshot_end.take_if(|(end, _)| *end == zxid) {
-            self.compare(digest);
+            self.record(self.tree.digest().matches(digest));
+            self.known_error.restart();
         } else if let Some(digest) = logged {
-            self.compare(digest);
+            let was_equal = matches!(self.comparison, Comparison::EqualAt(at) if at | COUNTER == zxid | COUNTER);
+            let is_equal = self.known_error.matches(&self.tree, digest, was_equal);
+            self.record(is_equal);
         }
     }
 
-    fn compare(&mut self, digest: u64) {
+    /// Records the result of comparing the tree with a digest.
+    fn record(&mut self, is_equal: bool) {
         let zxid = self.tree.zxid;
-        if self.tree.has_digest(digest) {
+        if is_equal {
             self.comparison = Comparison::EqualAt(zxid);
             // The tree is right, whichever transactions led to it.
             self.skipped.retain(|skipped, _| *skipped > zxid);
@@ -135,7 +142,7 @@ impl<'a> History<'a> {
     fn finish(mut self) -> Result<Tree, String> {
         let last = self.tree.zxid;
         if let Some((end, digest)) = self.snapshot_end {
-            if self.tree.has_digest(digest) {
+            if self.tree.digest().matches(digest) {
                 self.advance(end.max(last), Some(digest));
             } else {
                 self.report(&format!(

@@ -1,6 +1,7 @@
 //! Reads ZooKeeper's data files: the newest intact snapshot, and the transaction log after it.
 
 mod history;
+mod known_error;
 mod log;
 mod records;
 mod replay;
@@ -13,11 +14,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{
-    policy::Policy,
-    progress::{say, warn},
-    tree::Tree,
-};
+use super::{policy::Policy, progress::say, tree::Tree};
+use crate::console;
 use history::{COUNTER, History};
 use snapshot::Snapshot;
 
@@ -57,7 +55,7 @@ pub(crate) fn read_server(data: &Path, log: &Path, policy: &Policy) -> Result<Tr
         match snapshot::read(&file) {
             Ok(snapshot) => return History::new(snapshot, zxid, skipped, policy).replay(&logs),
             // Fall back to the previous snapshot, as ZooKeeper does.
-            Err(error) => warn(format_args!("skipping {}: {error}", file.display())),
+            Err(error) => console::log(format_args!("skipping {}: {error}", file.display())),
         }
         skipped.insert(zxid, file);
     }
@@ -83,10 +81,10 @@ fn read_single_snapshot(file: &Path, policy: &Policy) -> Result<Tree, String> {
         snapshot::read(file).map_err(|error| format!("{}: {error}", file.display()))?;
     let start = zxid_in_name(file, "snapshot.").unwrap_or(0);
     let is_fuzzy =
-        |(end, digest): &mut (i64, u64)| *end > start && !snapshot.tree.has_digest(*digest);
+        |(end, digest): &mut (i64, u64)| *end > start && !snapshot.tree.digest().matches(*digest);
     if let Some((end, _)) = snapshot.digest.take_if(is_fuzzy) {
         snapshot.tree.zxid = end;
-        warn(format_args!(
+        console::log(format_args!(
             "warning: ZooKeeper changed the tree while it wrote {}, so the snapshot lacks some \
              changes up to transaction {end:x}: to include them, name the directory instead",
             file.display()

@@ -1,0 +1,65 @@
+//! A mistake in the digests that ZooKeeper logs.
+//!
+//! The leader computes the digest of a transaction in advance, from the changes that are in flight.
+//! It tracks the root under one name as a parent, and under another as the target of a write. If
+//! both kinds of change are in flight, it logs a wrong digest for the later one. The following
+//! digests are off by the same amount, until nothing is in flight. Those in snapshots are right.
+
+use super::super::{
+    digest::Digest,
+    tree::{Stat, Tree},
+};
+
+/// The amount by which the logged digests are off, and the evidence for a new amount.
+pub(super) struct KnownError {
+    amount: Digest,
+    root: Stat,
+    /// The latest zxid at which the data or the ACL of the root may have been written.
+    root_written: Option<i64>,
+    /// Whether the amount may have changed since the last logged digest.
+    may_change: bool,
+}
+
+impl KnownError {
+    /// Starts with the tree of a snapshot that began after `zxid`.
+    pub(super) fn new(tree: &Tree, zxid: i64) -> Self {
+        let root = tree.root();
+        let root_written = (versions(root) != (0, 0)).then_some(zxid);
+        Self { amount: Digest::default(), root, root_written, may_change: false }
+    }
+
+    /// Takes note of the tree after each transaction.
+    pub(super) fn observe(&mut self, tree: &Tree) {
+        let before = std::mem::replace(&mut self.root, tree.root());
+        if versions(before) != versions(self.root) {
+            self.root_written = Some(tree.zxid);
+        }
+        self.may_change |= before != self.root;
+    }
+
+    /// Allows a new amount after the end of a snapshot, within which none could be observed.
+    pub(super) fn restart(&mut self) {
+        self.may_change = true;
+    }
+
+    /// Returns `true` if `logged` is the digest of the tree, apart from this mistake. `was_equal`
+    /// tells whether the previous digest matched, and was of the same epoch.
+    pub(super) fn matches(&mut self, tree: &Tree, logged: u64, was_equal: bool) -> bool {
+        let digest = tree.digest();
+        let is_in_flight = self.root_written.is_some_and(|zxid| tree.zxid - zxid <= IN_FLIGHT_MAX);
+        let has_changed = std::mem::take(&mut self.may_change) && is_in_flight && was_equal;
+        if digest.matches(logged) {
+            self.amount = Digest::default();
+        } else if has_changed {
+            self.amount = digest.error_of(logged);
+        }
+        digest.matches_with_error(logged, self.amount)
+    }
+}
+
+fn versions(stat: Stat) -> (i32, i32) {
+    (stat.version, stat.aversion)
+}
+
+/// Twice the default of ZooKeeper's `globalOutstandingLimit`.
+const IN_FLIGHT_MAX: i64 = 2_000;
