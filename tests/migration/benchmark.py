@@ -7,6 +7,7 @@ import takes longer. Needs Debian's `zookeeper` or ZOOKEEPER_CLASSPATH.
 
 import argparse
 import random
+import resource
 import shutil
 import statistics
 import struct
@@ -17,11 +18,17 @@ import time
 import zlib
 from collections.abc import Iterator
 from pathlib import Path
+from typing import NamedTuple
 
 from servers import free_ports, report, running, write_config, zookeeper_command
 
 TIME_MS = 1_700_000_000_000
 SNAPSHOT_ZXID = 0x5_0F00_0000
+
+
+class Timing(NamedTuple):
+    seconds: float
+    cpu_seconds: float
 
 
 def buffer(content: bytes) -> bytes:
@@ -69,27 +76,40 @@ def write_files(directory: Path, arguments: argparse.Namespace) -> None:
             log.write(struct.pack("!q", zlib.adler32(txn)) + buffer(txn) + b"B")
 
 
-def measure(directory: Path, arguments: argparse.Namespace) -> tuple[float, float]:
-    """Returns the seconds of the import, and those until ZooKeeper serves clients."""
-    data = directory / "data"
-    shutil.copytree(directory / "files", data / "version-2")
-    [port] = free_ports(1)
-    config = write_config(data, port, {})
+def children_cpu_seconds() -> float:
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
 
-    start = time.monotonic()
-    command = [arguments.quorate, "import", "--config", config]
-    imported = subprocess.run(command, capture_output=True, text=True)
-    import_seconds = time.monotonic() - start
-    if imported.returncode:
-        sys.exit(imported.stdout + imported.stderr)
 
+def time_import(quorate: str, config: Path) -> Timing:
+    cpu_before = children_cpu_seconds()
     start = time.monotonic()
-    with running(zookeeper_command(config), port, directory / "log"):
-        start_seconds = time.monotonic() - start
+    done = subprocess.run([quorate, "import", "--config", config], capture_output=True, text=True)
+    if done.returncode:
+        sys.exit(done.stdout + done.stderr)
+    return Timing(time.monotonic() - start, children_cpu_seconds() - cpu_before)
+
+
+def time_start(config: Path, port: int, znodes: int) -> Timing:
+    """Measures the time until ZooKeeper serves clients."""
+    cpu_before = children_cpu_seconds()
+    start = time.monotonic()
+    with running(zookeeper_command(config), port, config.with_name("log")):
+        seconds = time.monotonic() - start
         loaded = int(report(port).split("Node count:")[1].split()[0])
-    assert loaded > arguments.znodes, f"ZooKeeper has loaded only {loaded} znodes"
-    shutil.rmtree(data)
-    return import_seconds, start_seconds
+    assert loaded > znodes, f"ZooKeeper has loaded only {loaded} znodes"
+    return Timing(seconds, children_cpu_seconds() - cpu_before)
+
+
+def summarize(label: str, timings: list[Timing]) -> float:
+    """Prints the medians and the range of the wall time, and returns its median."""
+    seconds = [timing.seconds for timing in timings]
+    median = statistics.median(seconds)
+    cpu = statistics.median(timing.cpu_seconds for timing in timings)
+    print(
+        f"{label:<18} {median:6.2f} s ({min(seconds):.2f} to {max(seconds):.2f}), CPU {cpu:.2f} s"
+    )
+    return median
 
 
 def main() -> None:
@@ -102,16 +122,20 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--dir", help="for the files; avoid tmpfs, where fsync does nothing")
     arguments = parser.parse_args()
+    imports = []
+    starts = []
     with tempfile.TemporaryDirectory(dir=arguments.dir) as name:
-        write_files(Path(name) / "files", arguments)
-        rounds = [measure(Path(name), arguments) for _ in range(arguments.rounds)]
-    medians = []
-    for label, seconds in zip(
-        ["quorate import", "ZooKeeper's start"], zip(*rounds, strict=True), strict=True
-    ):
-        medians.append(statistics.median(seconds))
-        print(f"{label:<18} {medians[-1]:6.2f} s  ({min(seconds):.2f} to {max(seconds):.2f})")
-    if medians[0] > medians[1]:
+        files = Path(name) / "files"
+        data = Path(name) / "data"
+        write_files(files, arguments)
+        for _ in range(arguments.rounds):
+            shutil.copytree(files, data / "version-2")
+            [port] = free_ports(1)
+            config = write_config(data, port, {})
+            imports.append(time_import(arguments.quorate, config))
+            starts.append(time_start(config, port, arguments.znodes))
+            shutil.rmtree(data)
+    if summarize("quorate import", imports) > summarize("ZooKeeper's start", starts):
         sys.exit("the import is slower than ZooKeeper's start")
 
 

@@ -6,7 +6,15 @@ import struct
 
 from kazoo.client import KazooClient
 from kazoo.interfaces import IAsyncResult
-from kazoo.protocol.serialization import Create, Delete, SetACL, SetData, Transaction
+from kazoo.protocol.serialization import (
+    CheckVersion,
+    Create,
+    Create2,
+    Delete,
+    SetACL,
+    SetData,
+    Transaction,
+)
 from kazoo.security import ACL, OPEN_ACL_UNSAFE, make_acl, make_digest_acl
 
 SUPER_DIGEST = "super:D/InIHSb7yEEbrWz8b9l71RjZJU="
@@ -69,6 +77,9 @@ class Workload:
     def prepare(self, port: int) -> None:
         client = connect(port)
         client.create(BRIEF)
+        # The server updates the usage without transactions.
+        client.create("/zookeeper/quota/a/zookeeper_limits", b"count=9999,bytes=-1", makepath=True)
+        client.create("/zookeeper/quota/a/zookeeper_stats", b"count=0,bytes=0")
         for parent in BALLAST:
             client.create(parent, makepath=True)
             creates = [Create(f"{parent}/{n}", bytes(2000), OPEN_ACL_UNSAFE, 0) for n in range(200)]
@@ -96,7 +107,8 @@ class Workload:
         if draw < 0.12 and self.has_ttls:
             return CreateBrief(f"{BRIEF}/n-", b"", OPEN_ACL_UNSAFE, 6)
         if draw < 0.2:
-            return Multi([self.write() for _ in range(self.rng.randint(1, 3))])
+            checks = [CheckVersion(self.path(), -1)] * self.rng.randrange(2)
+            return Multi(checks + [self.write() for _ in range(self.rng.randint(1, 3))])
         if draw < 0.3:
             path = self.path()
             return Multi([Delete(path, -1), self.create(path), SetData(path, self.data(), -1)])
@@ -113,7 +125,7 @@ class Workload:
         return SetData(self.rng.choice([self.path()] * 19 + ["/"]), self.data(), -1)
 
     def create(self, path: str) -> Create:
-        kinds = [(Create, 0), (Create, 0), (Create, 1), (Create, 1), (CreateContainer, 4)]
+        kinds = [(Create, 0), (Create2, 0), (Create, 1), (Create2, 1), (CreateContainer, 4)]
         kind, flags = self.rng.choice(kinds + [(CreateTtl, 5)] * self.has_ttls)
         return kind(path, self.data(), self.acl(), flags)
 
