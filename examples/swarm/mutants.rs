@@ -109,6 +109,7 @@ fn search(mutant: Mutant, from: u64, end: u64, threads: u64) -> Option<Found> {
     if matches!(mutant, Mutant::SplitsVotes | Mutant::DialsOneByOne) {
         // Random faults would excuse the delay. The failures that follow them are enough.
         swarm.faults = Faults::none();
+        swarm.nodes = Some(3);
     }
     if mutant == Mutant::DropsKeepAlive {
         // A keep-alive must be lost, and the cluster must then stay calm until the next one is due.

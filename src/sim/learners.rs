@@ -18,6 +18,8 @@ pub(super) struct Learners {
     arrives_at: Duration,
     /// The time at which the operator next compares the membership with `stages`.
     pub(super) next_at: Duration,
+    /// The number of machines that arrive together.
+    pub(super) group: usize,
     stages: BTreeMap<NodeId, Stage>,
     /// The time and the completion of the pending change.
     request: Option<(Duration, Completion<()>)>,
@@ -43,6 +45,7 @@ impl Learners {
             arrives_at: start.saturating_add(rng.exponential(interval)),
             rng,
             next_at: start,
+            group: 1,
             stages: BTreeMap::new(),
             request: None,
         }
@@ -87,7 +90,9 @@ impl Cluster {
         };
         learners.next_at = now + LOOK_INTERVAL;
         if learners.take_arrival(now) {
-            learners.stages.insert(self.join(), Stage::Joining);
+            for _ in 0..learners.group {
+                learners.stages.insert(self.join(), Stage::Joining);
+            }
         }
         learners
             .request

@@ -123,6 +123,9 @@ impl Swarm {
         let may_confine =
             self.harsh_world && self.faults == Faults::swarm() && !cluster.victims().is_empty();
         cluster.is_confined = may_confine && Rng::stream(plan.seed(), CONFINED).chance(333_000);
+        if let Some(learners) = cluster.learners.as_mut().filter(|_| is_remote && size == 3) {
+            learners.group = ROLLOUT_LEARNERS;
+        }
         cluster.set_load(world.load * 3 / size);
         cluster.run_for(cluster.grace + self.faulty)?;
         cluster.heal();
@@ -242,6 +245,9 @@ fn service_options(
     }
 }
 
+/// The learners that come and go together, so that most addresses which a remote client has learned
+/// become silent.
+const ROLLOUT_LEARNERS: usize = 4;
 /// The time allowed for the bootstrap, after which faults begin. Latency adds to it.
 const FOUNDING: Duration = Duration::from_secs(3);
 /// The longest commit for which a host may block. A turn that writes a snapshot has many of them.
