@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 pub(in crate::service) use self::monitor::Monitor;
 use self::{
-    monitor::Waiter,
+    monitor::{Standing, Waiter},
     queue::{Key, Part, place_prefix},
 };
 use super::{
@@ -227,7 +227,7 @@ impl Semaphore {
             match error.failed_guard() {
                 None => return Err(error),
                 Some(0) => return Err(Error::PlaceLost),
-                Some(_) => waiter.report_refusal(),
+                Some(_) => waiter.request_listing(),
             }
             // The cluster may have deleted the empty parent of the permits.
             self.znodes.definition.ensure(attempt.inner()).await?;
@@ -241,14 +241,16 @@ impl Semaphore {
         let mut seen = None;
         loop {
             let standing = waiter.changed(seen.as_ref()).await?;
-            if !definition.accepts(&standing.stored) {
-                // This reports the conflict, unless it is already over.
-                definition.ensure(attempt.inner()).await?;
-                return Err(Error::PlaceLost);
+            if let Standing::Covered(stored) | Standing::Uncovered(stored) = &standing {
+                if !definition.accepts(stored) {
+                    // This reports the conflict, unless it is already over.
+                    definition.ensure(attempt.inner()).await?;
+                    return Err(Error::PlaceLost);
+                }
+                self.sufficient_limit(stored)?;
             }
-            self.sufficient_limit(&standing.stored)?;
-            if standing.is_covered {
-                return Ok(standing.stored);
+            if let Standing::Covered(stored) = standing {
+                return Ok(stored);
             }
             attempt.report_blocked().await;
             seen = Some(standing);

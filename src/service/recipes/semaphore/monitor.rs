@@ -1,7 +1,8 @@
 //! A copy of a semaphore's [`Queue`] that all waiters of a service share.
 //!
 //! A task on the host lists the znodes and then applies their events, so a change costs the same
-//! for any number of waiters, and wakes only those that it covers.
+//! for any number of waiters, and wakes only those that it covers. While all waiters are far back in
+//! the queue, the task only waits for a [`Milestone`], so that a release does not reach every client.
 //!
 //! The copy may contain znodes that are gone, but must never miss a place that is ahead of a
 //! waiter. An ACL can hide a creation, which shows as a gap in the sequence numbers and causes a
@@ -23,9 +24,9 @@ use crate::{
         ownership::Ownership,
     },
     id::Zxid,
-    op::{Children, Event, EventKind, Filter, List},
+    op::{Children, Event, EventKind, Filter, List, Stat},
     path::Path,
-    request::{Consistency, ReadOp, ReadOutcome, Watch},
+    request::{Consistency, ReadOp, ReadOutcome, SubmitError, Watch},
     service::{
         RETRY_DELAY,
         inner::{Inner, Latch},
@@ -50,6 +51,8 @@ struct State {
     /// The permanent error that has ended the task.
     failure: Option<Error>,
     waiters: BTreeMap<Key, Notify>,
+    /// The first waiter, while the task waits for its milestone and does not update `replica`.
+    distant_from: Option<Key>,
     /// Set when a waiter finds that the copy is wrong. Each listing gets a new one.
     doubt: Option<Latch<()>>,
 }
@@ -63,6 +66,17 @@ struct Replica {
     listed_at: [Zxid; 2],
     /// The zxid up to which no place is missing.
     complete_to: Zxid,
+    /// The number of places that had been deleted at the time of the listing.
+    departures: u64,
+}
+
+/// The progress of the queue after which a distant waiter comes near.
+struct Milestone {
+    place: Path,
+    listed_at: Zxid,
+    stored_at: Zxid,
+    /// The number of deleted places that amounts to the same, in case the owner of `place` is dead.
+    departures: u64,
 }
 
 /// The interest of one caller in its own place.
@@ -73,12 +87,13 @@ pub(super) struct Waiter {
     changed: Notify,
 }
 
-/// The situation of a waiter.
+/// The situation of a waiter, with the data of the semaphore's znode, which has the limit.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Standing {
-    /// The data of the semaphore's znode, which has the limit.
-    pub(super) stored: Bytes,
-    pub(super) is_covered: bool,
+pub(super) enum Standing {
+    Covered(Bytes),
+    Uncovered(Bytes),
+    /// It is newer than the copy, and behind a waiter that is far from being covered.
+    Distant,
 }
 
 impl Waiter {
@@ -87,8 +102,15 @@ impl Waiter {
         let monitor = service.semaphores.get_or_create(&znodes.mutex, start);
         let key = Key::new(Part::Mutex, place.path().name()).expect("a place is a contender");
         let changed = Notify::default();
-        monitor.state.lock().waiters.insert(key.clone(), changed.clone());
-        Self { monitor, key, czxid: place.token(), changed }
+        let mut state = monitor.state.lock();
+        state.waiters.insert(key.clone(), changed.clone());
+        let is_overlooked = state.distant_from.as_ref().is_some_and(|first| key < *first);
+        drop(state);
+        let waiter = Self { monitor, key, czxid: place.token(), changed };
+        if is_overlooked {
+            waiter.request_listing();
+        }
+        waiter
     }
 
     /// Waits until the waiter's standing is known, and differs from `seen`.
@@ -99,18 +121,20 @@ impl Waiter {
                 return Some(Err(error.clone()));
             }
             let replica = state.replica.as_ref()?;
-            if replica.complete_to < self.czxid {
-                return None;
-            }
-            let is_covered = replica.queue.is_covered(&self.key)?;
-            let standing = Standing { stored: replica.stored.clone(), is_covered };
+            let standing = if replica.complete_to < self.czxid {
+                state.distant_from.as_ref().map(|_| Standing::Distant)?
+            } else if replica.queue.is_covered(&self.key)? {
+                Standing::Covered(replica.stored.clone())
+            } else {
+                Standing::Uncovered(replica.stored.clone())
+            };
             (seen != Some(&standing)).then_some(Ok(standing))
         };
         self.changed.wait_for(check).await
     }
 
-    /// Reports that there was no room although the waiter is covered, which causes a new listing.
-    pub(super) fn report_refusal(&self) {
+    /// Makes the task list the znodes again, because the copy is wrong about this waiter.
+    pub(super) fn request_listing(&self) {
         let doubt = self.monitor.state.lock().doubt.take();
         if let Some(doubt) = doubt {
             doubt.set(());
@@ -148,13 +172,20 @@ struct Cursor {
 impl Task {
     async fn run(self) -> Result<(), Error> {
         loop {
-            let error = self.follow().await.err();
-            self.state.lock().replica = None;
-            if let Some(error) = error.filter(|error| !error.is_transient()) {
-                self.publish(|state| state.failure = Some(error));
-                return Ok(());
+            let result = self.follow().await;
+            {
+                let mut state = self.state.lock();
+                state.replica = None;
+                state.distant_from = None;
             }
-            self.client.sleep(RETRY_DELAY).await;
+            match result {
+                Ok(true) => {}
+                Err(error) if !error.is_transient() => {
+                    self.publish(|state| state.failure = Some(error));
+                    return Ok(());
+                }
+                Ok(false) | Err(_) => self.client.sleep(RETRY_DELAY).await,
+            }
             if self.client.is_stopped() {
                 return Ok(());
             }
@@ -162,7 +193,8 @@ impl Task {
     }
 
     /// Keeps the copy current until a request fails or a watch ends.
-    async fn follow(&self) -> Result<(), Error> {
+    /// Returns `true` after waiting for a milestone instead.
+    async fn follow(&self) -> Result<bool, Error> {
         let path = &self.znodes.definition.path;
         let mut cursor = Cursor { zxid: Zxid::ZERO, next_number: None };
         let mut watchers = Vec::new();
@@ -180,15 +212,60 @@ impl Task {
                 state.replica = Some(replica);
                 state.doubt = Some(doubt.clone());
             });
+            if let Some(milestone) = self.choose_milestone() {
+                drop(watchers);
+                return unless(doubt.wait(), self.reach(milestone))
+                    .await
+                    .unwrap_or(Ok(()))
+                    .map(|()| true);
+            }
             // An ACL can also hide a deletion, which only another listing reveals.
             let reload_at = self.client.now() + REPLICA_AGE_MAX;
             while self.client.now() < reload_at && doubt.get().is_none() {
                 let quiet = unless(doubt.wait(), self.client.sleep(RECHECK_INTERVAL));
                 let Ok(events) = unless(quiet, next_events(&mut watchers)).await else { break };
-                let Some(events) = events? else { return Ok(()) };
+                let Some(events) = events? else { return Ok(false) };
                 if !self.apply(&events, &mut cursor) {
                     break;
                 }
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the milestone of the first waiter and marks all as distant, if it has one.
+    fn choose_milestone(&self) -> Option<Milestone> {
+        let mut state = self.state.lock();
+        let first = state.waiters.keys().next()?.clone();
+        let replica = state.replica.as_ref()?;
+        let (place, position) = replica.queue.milestone(&first)?;
+        let milestone = Milestone {
+            place: self.znodes.mutex.join(&place.name).ok()?,
+            listed_at: replica.listed_at[Part::Mutex as usize],
+            stored_at: replica.stored_at,
+            departures: replica.departures + position,
+        };
+        state.distant_from = Some(first);
+        drop(state);
+        // Waiters that are newer than the listing now have a standing.
+        self.publish(|_| {});
+        Some(milestone)
+    }
+
+    /// Waits until the queue has reached `milestone`, or the limit has changed.
+    async fn reach(&self, milestone: Milestone) -> Result<(), Error> {
+        let watch = self.client.watch(Filter::Node(milestone.place), Some(milestone.listed_at));
+        let mut watcher = match watch.await {
+            Err(Error::Submit(SubmitError::Compacted { .. })) => return Ok(()),
+            watcher => watcher?.without_view(),
+        };
+        while unless(self.client.sleep(MILESTONE_INTERVAL), watcher.next_async()).await.is_err() {
+            let mutex = self.client.exists(&self.znodes.mutex, Consistency::Local);
+            let stored = self.client.exists(&self.znodes.definition.path, Consistency::Local);
+            let is_reached =
+                mutex.await?.is_none_or(|stat| departures(&stat) >= milestone.departures);
+            if is_reached || stored.await?.is_none_or(|stat| stat.mzxid > milestone.stored_at) {
+                break;
             }
         }
         Ok(())
@@ -202,8 +279,8 @@ impl Task {
         // In this order, a place that becomes a permit meanwhile is counted twice, not missed. The
         // limit is read last, so that no waiter sees one that is older than its place.
         let mut keys = Vec::new();
-        let mutex_at = self.list(Part::Mutex, mutex, at_least, &mut keys).await?;
-        let permits_at = self.list(Part::Permits, permits, mutex_at, &mut keys).await?;
+        let (mutex_at, departures) = self.list(Part::Mutex, mutex, at_least, &mut keys).await?;
+        let (permits_at, _) = self.list(Part::Permits, permits, mutex_at, &mut keys).await?;
         let (stored_at, outcome) =
             self.read(ReadOp::Get(definition.path.clone()), permits_at).await?;
         let stored = match outcome {
@@ -219,27 +296,30 @@ impl Task {
         keys.into_iter().for_each(|key| queue.insert(key));
         queue.settle(|_| {});
         let listed_at = [permits_at, mutex_at];
-        Ok(Replica { queue, stored, stored_at, listed_at, complete_to: mutex_at })
+        Ok(Replica { queue, stored, stored_at, listed_at, complete_to: mutex_at, departures })
     }
 
-    /// Adds the children of `parent` to `keys`, and returns the zxid of the first page.
+    /// Adds the children of `parent` to `keys`, and returns the zxid of the first page, with the
+    /// [departures] until then.
     async fn list(
         &self,
         part: Part,
         parent: &Path,
         at_least: Zxid,
         keys: &mut Vec<Key>,
-    ) -> Result<Zxid, Error> {
+    ) -> Result<(Zxid, u64), Error> {
         let mut first_page_at = None;
+        let mut first_departures = None;
         let mut after = None;
         loop {
             let list = ReadOp::List(List { after, ..List::of(parent.clone()) });
             let (zxid, outcome) = self.read(list, first_page_at.unwrap_or(at_least)).await?;
             let listed_at = *first_page_at.get_or_insert(zxid);
-            let Some(ReadOutcome::Listed(page)) = outcome else { return Ok(listed_at) };
+            let Some(ReadOutcome::Listed(page)) = outcome else { return Ok((listed_at, 0)) };
+            let departures = *first_departures.get_or_insert(departures(&page.stat));
             keys.extend(page.children.iter().filter_map(|child| Key::new(part, &child.name)));
             if page.resume.is_none() {
-                return Ok(listed_at);
+                return Ok((listed_at, departures));
             }
             after = page.resume;
         }
@@ -330,6 +410,11 @@ impl Replica {
     }
 }
 
+/// Returns a number that grows by one with each deletion of a child.
+fn departures(parent: &Stat) -> u64 {
+    parent.cversion.saturating_sub(parent.children) / 2
+}
+
 /// Waits for events, and returns all that have arrived. Returns `None` if a watch has ended.
 async fn next_events(watchers: &mut [Watcher]) -> Result<Option<Vec<Event>>, Error> {
     poll_fn(|cx| {
@@ -345,6 +430,8 @@ async fn next_events(watchers: &mut [Watcher]) -> Result<Option<Vec<Event>>, Err
     .await
 }
 
+/// The interval at which a distant waiter checks for progress that its watch does not report.
+const MILESTONE_INTERVAL: Duration = Duration::from_secs(1);
 /// The most events that wait for the task.
 const CREDIT: u32 = 1 << 14;
 /// The time after which the znodes are listed again even though events keep arriving.

@@ -27,7 +27,7 @@ pub(super) struct Key {
     pub(super) part: Part,
     /// The sequence number of a place. The order of the permits does not matter.
     pub(super) number: Option<i128>,
-    name: String,
+    pub(super) name: String,
 }
 
 /// The parent of a znode.
@@ -80,6 +80,15 @@ impl Queue {
         }
     }
 
+    /// If `place` is far from being covered, returns an earlier place and that one's position among
+    /// the uncovered znodes. At least so many places must go before `place` can be covered.
+    pub(super) fn milestone(&self, place: &Key) -> Option<(&Key, u64)> {
+        let distance = usize::try_from(self.limit.max(NEAR_PLACES)).ok()?;
+        let ahead = self.uncovered.range(..place).rev().map(|(key, _)| key);
+        let mut distant = ahead.filter(|key| key.part == Part::Mutex).skip(distance - 1);
+        Some((distant.next()?, 1 + distant.count() as u64))
+    }
+
     /// Returns whether a znode is covered, or `None` if it is unknown.
     pub(super) fn is_covered(&self, key: &Key) -> Option<bool> {
         if self.covered.contains_key(key) {
@@ -122,6 +131,8 @@ pub(super) fn place_prefix(layout: Layout, id: &str, count: u32) -> String {
     }
 }
 
+/// A place with fewer uncovered ones ahead is never far from being covered.
+const NEAR_PLACES: u64 = 16;
 const COUNT_MARK: &str = "-permits-";
 
 #[cfg(test)]

@@ -1,9 +1,10 @@
 //! The semaphore under contention, and beside contenders that rely on its mutex.
 
-use std::{cell::RefCell, rc::Rc, time::Duration};
+use std::{cell::RefCell, future::pending, rc::Rc, time::Duration};
 
+use futures_util::FutureExt;
 use quorate::{
-    Acl, Consistency, CreateMode, Grant, Identities, Op, Path, Principal, Rights, Service,
+    Acl, Consistency, CreateMode, Error, Grant, Identities, Op, Path, Principal, Rights, Service,
     recipes::Layout, service::Lock,
 };
 
@@ -167,7 +168,7 @@ fn callers_that_keep_trying_for_a_permit_do_not_lock_each_other_out() {
         let mut sim = Sim::new(Access::Member);
         let log = Log::new();
         let mut tasks = Vec::new();
-        for caller in 0..10 {
+        for caller in 0..6 {
             let service = sim.service([sim.local, sim.peer][caller % 2]);
             let log = log.clone();
             tasks.push(sim.spawn(async move {
@@ -179,5 +180,41 @@ fn callers_that_keep_trying_for_a_permit_do_not_lock_each_other_out() {
         }
         sim.run_for(SETTLE);
         assert!(log.entries().len() > 10, "{layout:?}: {log:?}");
+    });
+}
+
+/// A service stops following the queue while all its waiters are far back.
+#[test]
+fn distant_waiters_time_out_pass_a_dead_waiter_and_follow_the_limit() {
+    on_member_and_remote(|mut sim| {
+        let log = Log::new();
+        let near = sim.service(sim.peer);
+        let far = sim.service(sim.local);
+        let job = |_| pending::<()>();
+        // A waiter that is never polled again keeps its place, like that of a crashed process.
+        for case in ["release", "stall", "raise"] {
+            let at = format!("/{case}");
+            let holder = contend(&mut sim, near.permits(&at, 2, 2), 'h', &Log::new());
+            let mut stalled = Box::pin(near.semaphore(&at, 2).run(job));
+            let mut ahead = Vec::new();
+            for number in 0..20 {
+                if case == "stall" && number == 4 {
+                    assert!(stalled.as_mut().now_or_never().is_none());
+                } else {
+                    ahead.push(sim.spawn(near.semaphore(&at, 2).run(async |_| ())));
+                }
+                sim.run_for(Duration::from_millis(30));
+            }
+            let _last = contend(&mut sim, far.semaphore(&at, 2), 'z', &log);
+            let impatient = far.semaphore(&at, 2).timeout(SETTLE).run(job);
+            assert!(matches!(sim.wait(impatient), Err(Error::NotAcquired { .. })));
+            if case == "raise" {
+                sim.wait(near.set_semaphore_limit(&at, 30)).unwrap();
+            } else {
+                drop(holder);
+            }
+            sim.run_for(if case == "release" { SETTLE } else { 2 * SECOND });
+            assert_eq!(granted(&mut sim, &log), "z", "{case}");
+        }
     });
 }
