@@ -1,17 +1,17 @@
 //! The ZooKeeper client protocol, for clients from 3.4 to 3.9.
 //!
 //! [`Listener`] serves ZooKeeper clients from a member. [`Connection`] is the sans-IO state machine
-//! for one client, and [`proto`] contains the wire records. [`BackupBuilder`] turns a tree of
-//! ZooKeeper into the initial state of a cluster.
+//! for one client, and [`proto`] contains the wire records. [`StoreBuilder`] turns a tree of
+//! ZooKeeper into the store of a new cluster.
 //!
 //! `docs/zookeeper.md` lists all operations, and says which behave as in ZooKeeper, which differ,
 //! and which are unsupported.
 
 mod acl;
-mod backup;
 mod client_socket;
 mod code;
 mod connection;
+mod import;
 mod jute;
 mod listener;
 mod machine;
@@ -42,15 +42,6 @@ mod tests;
 #[cfg(feature = "tls-no-provider")]
 pub use self::secure::SecurePort;
 // These paths predate `proto`, and remain for compatibility.
-pub use self::{
-    backup::{BackupBuilder, BackupError},
-    connection::Connection,
-    listener::Listener,
-    options::{ConnectionOptions, ListenerOptions, ServerAddress},
-    traffic::{Latency, Traffic},
-    watches::Watches,
-    words::Word,
-};
 #[doc(hidden)]
 pub use self::{
     code::{ErrorCode, EventType, OpCode, WatcherType},
@@ -65,6 +56,15 @@ pub use self::{
     },
     request::Request,
     response::{PartResponse, Response},
+};
+pub use self::{
+    connection::Connection,
+    import::{ImportError, StoreBuilder},
+    listener::Listener,
+    options::{ConnectionOptions, ListenerOptions, ServerAddress},
+    traffic::{Latency, Traffic},
+    watches::Watches,
+    words::Word,
 };
 
 /// The wire records and numeric codes of the ZooKeeper client protocol.

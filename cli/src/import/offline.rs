@@ -1,17 +1,12 @@
 //! Imports into a new store, without a running server.
 //!
-//! The tree is encoded as a backup and restored, so that the other servers join the new cluster,
-//! and its zxids start above those of ZooKeeper. The store appears in the data directory only when
-//! it is complete.
+//! The cluster counts as restored from a backup, so that the other servers join it, and its zxids
+//! start above those of ZooKeeper. The store appears in the data directory only when it is
+//! complete.
 
 use std::{fs, io, mem, path::Path};
 
-use quorate::{
-    ClusterId, Config, ConfigBuilder, Identities, Limits, NodeId, View,
-    driver::{Driver, Host, Inbox, MemoryNetwork},
-    node::Consistency,
-    wal::is_store_file,
-};
+use quorate::{ClusterId, Config, Limits, NodeId, wal::is_store_file, zookeeper::StoreBuilder};
 
 use super::{
     fetch::fetch,
@@ -77,44 +72,17 @@ fn build(
         Source::Files(tree) => tree,
         Source::Server(_) => fetch(&source, options, &tally)?,
     };
-    let cluster = ClusterId::named(CLUSTER);
-    let config = Config::founding(cluster, id, [id]).limits(limits.clone()).build()?;
-    let mut state = State::new(&options.policy, &tally);
-    let backup = state.encode(&tree, &options.below, &config)?;
+    let config = Config::founding(ClusterId::named(CLUSTER), id, [id]).limits(limits).build()?;
+    let mut builder = StoreBuilder::new(config);
+    State::new(&mut builder, &options.policy, &tally).add_tree(&tree, &options.below)?;
     if !tally.has_failures() {
         console::log("writing the store");
-        let config = Config::restoring(cluster, id, [id], backup).limits(limits);
         let describe = || "writing the store".to_owned();
-        let view = progress::report(describe, || restore(config, &staging.join(RESTORED)))?;
-        state.compare(&view);
-        // The process is about to exit, which frees millions of znodes much faster.
-        mem::forget(view);
+        progress::report(describe, || builder.finish(tree.zxid, &staging.join(RESTORED)))?;
     }
-    drop(state);
+    // The process is about to exit, which frees millions of znodes much faster.
     mem::forget(tree);
     Ok(tally.conclude(&options.policy)?)
-}
-
-/// Runs a sole member until it has committed its initial state, and returns that state.
-fn restore(config: ConfigBuilder, dir: &Path) -> Result<View, Failure> {
-    let config = config.found_at_once(true).build()?;
-    let inbox = Inbox::new();
-    let network = MemoryNetwork::new().connect(config.id(), inbox.clone());
-    let driver = Driver::spawn(Host::open(config, dir, network, inbox)?)?;
-    let client = driver.client().with_identities(Identities::superuser());
-    let read = || client.exists(&quorate::Path::root(), Consistency::Linearizable).wait();
-    let mut result = read();
-    // Writing a large snapshot can take longer than the timeout of a request.
-    for _ in 0..READ_RETRIES {
-        if result.as_ref().is_err_and(|error| error.is_transient()) && driver.is_running() {
-            result = read();
-        }
-    }
-    let view = result.and_then(|_| client.view().wait());
-    match driver.stop() {
-        Some(why) => Err(why.into()),
-        None => Ok(view?),
-    }
 }
 
 /// Moves the files of a store. The data directory may be a mount point, so it cannot be replaced.
@@ -139,6 +107,4 @@ fn remove(dir: &Path) -> io::Result<()> {
 
 /// The subdirectory of the data directory in which the store is built.
 const STAGING: &str = "quorate-import";
-/// With a request timeout of 10 s, this allows ten minutes.
-const READ_RETRIES: usize = 60;
 const RESTORED: &str = "restored";

@@ -3,25 +3,25 @@
 //! A znode's record precedes its descendants and includes the number of its children. The record of
 //! a parent therefore gets an empty chunk, which is filled after its last descendant.
 
-use std::{mem, sync::Arc};
+use std::{iter, mem, sync::Arc};
 
 use bytes::Bytes;
 
 use crate::{
     command::access::acl_to_bytes,
-    config::Parameters,
+    config::Config,
     id::{ClusterId, Lineage, Zxid},
     namespace::{
         Frozen, Namespace,
         access::KeptAcl,
-        digest,
+        digest::{self, Sum},
         history::History,
         record::{end_to_record, stat_to_record},
         snapshot::{
+            Decoder, Encoder,
             body::{listing_of, value_of},
             encode::{encode_head, put},
         },
-        tree::Tree,
         znode::{Special, Znode},
     },
     op::{Acl, Stat},
@@ -30,11 +30,13 @@ use crate::{
 };
 
 /// An encoder of a state that has only znodes. They must arrive depth-first, with children in byte
-/// order. The decoder validates the result, like any other snapshot.
+/// order.
 #[derive(Debug)]
 pub(crate) struct Assembler {
-    /// The state without its znodes, except for their digest.
-    state: Frozen,
+    /// The digest of the znodes that have been encoded.
+    sum: Sum,
+    /// The highest zxid of any znode.
+    zxid: Zxid,
     /// The most recent znode and its ancestors, starting with the root.
     open: Vec<Open>,
     /// The output. The first chunk is reserved for the head.
@@ -67,10 +69,10 @@ struct Open {
 }
 
 impl Assembler {
-    pub(crate) fn new(parameters: Parameters, lineage: Lineage) -> Self {
-        let tree = Tree::empty(&parameters);
+    pub(crate) fn new() -> Self {
         Self {
-            state: Frozen { tree, lineage, ..Namespace::new(parameters).freeze() },
+            sum: Sum::default(),
+            zxid: Zxid::ZERO,
             open: Vec::new(),
             chunks: vec![Bytes::new()],
             pending: Vec::new(),
@@ -95,22 +97,45 @@ impl Assembler {
             }
             self.open.push(parent);
         }
-        self.state.zxid = self.state.zxid.max(znode.stat.mzxid).max(znode.stat.pzxid);
+        self.zxid = self.zxid.max(znode.stat.mzxid).max(znode.stat.pzxid);
         self.znodes += 1;
         self.open.push(Open { znode, chunk: None });
     }
 
-    /// Returns the snapshot. Its zxid is at least `zxid`, and at least that of every znode.
-    pub(crate) fn finish(mut self, cluster: ClusterId, zxid: Zxid) -> Vec<Bytes> {
+    /// Returns a backup without znodes, whose zxid is at least `zxid` and that of every znode.
+    pub(crate) fn empty_backup(&self, config: &Config, lineage: Lineage, zxid: Zxid) -> Vec<Bytes> {
+        let zxid = self.zxid.max(zxid);
+        let empty = Namespace::new(config.parameters()).freeze();
+        let state = Frozen { lineage, zxid, history: History::new(zxid), ..empty };
+        let mut encoder = Encoder::new(state, config.cluster(), Bytes::new(), Bytes::new());
+        iter::from_fn(|| encoder.next_chunk(CHUNK_BYTES)).collect()
+    }
+
+    /// Returns the snapshot `base` with these znodes in place of its own.
+    ///
+    /// # Panics
+    ///
+    /// `base` must be from a cluster that has restored the [`empty_backup`](Self::empty_backup),
+    /// and has had no client.
+    pub(crate) fn finish(
+        mut self,
+        cluster: ClusterId,
+        base: impl Iterator<Item = Bytes>,
+    ) -> Vec<Bytes> {
         while !self.open.is_empty() {
             self.close();
         }
-        self.state.zxid = self.state.zxid.max(zxid);
-        self.state.history = History::new(self.state.zxid);
-        let (head, head_crc) = encode_head(&self.state, cluster, Bytes::new(), Bytes::new());
+        let mut decoder = Decoder::new(cluster);
+        base.for_each(|chunk| decoder.feed(chunk).expect("a member's own image is valid"));
+        let (base, members, removed) = decoder.finish().expect("a member's own image is complete");
+        let mut state = base.freeze();
+        assert!(state.zxid >= self.zxid, "the base must be newer than every znode");
+        assert!(state.sessions.is_empty(), "the base must have no session");
+        assert_eq!(state.history.len(), 0, "the base must have no change");
+        state.tree.sum = self.sum;
+        let (head, head_crc) = encode_head(&state, cluster, members, removed);
         self.chunks[0] = head.freeze();
-        let end =
-            proto::SnapshotEnd { znodes: self.znodes, ..end_to_record(&self.state, head_crc) };
+        let end = proto::SnapshotEnd { znodes: self.znodes, ..end_to_record(&state, head_crc) };
         put(&mut self.pending, Kind::End(end));
         self.flush();
         self.chunks
@@ -160,8 +185,8 @@ impl Assembler {
         let value = value_of(&path, &stat, &[], special);
         let metadata = Znode::new(value, listing_of(&stat, next_sequence.into()));
         let hash = digest::of_path(path.as_str());
-        self.state.tree.sum.add(digest::of_znode(hash, &metadata));
-        self.state.tree.sum.add(digest::of_data(hash, (!stat.null).then_some(&data)));
+        self.sum.add(digest::of_znode(hash, &metadata));
+        self.sum.add(digest::of_data(hash, (!stat.null).then_some(&data)));
         proto::ZnodeRecord {
             path: Bytes::copy_from_slice(path.as_str().as_bytes()),
             data,
@@ -180,5 +205,5 @@ impl Assembler {
     }
 }
 
-/// The size at which a chunk ends. The decoder copies each chunk, so it should fit in a CPU cache.
+/// The size at which a chunk ends.
 const CHUNK_BYTES: usize = 64 << 10;

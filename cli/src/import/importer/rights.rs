@@ -4,7 +4,7 @@ use std::{collections::HashSet, net::IpAddr, sync::Arc};
 
 use quorate::{
     Acl,
-    zookeeper::{AclEntry, BackupBuilder, BackupError, Id},
+    zookeeper::{AclEntry, Id, ImportError, StoreBuilder},
 };
 
 /// An ACL entry.
@@ -77,12 +77,12 @@ pub(crate) fn are_equal(one: &[AclItem], other: &[AclItem]) -> bool {
 /// Converts an ACL to quorate's form. The error gives the cause and the remedy.
 pub(crate) fn convert(acl: &[AclItem]) -> Result<Acl, String> {
     let entries: Vec<_> = acl.iter().map(AclItem::entry).collect();
-    BackupBuilder::convert_acl(&entries).map_err(|error| match &error {
-        BackupError::AclEntry { scheme, id } if scheme == UNKNOWN => format!(
+    StoreBuilder::convert_acl(&entries).map_err(|error| match &error {
+        ImportError::AclEntry { scheme, id } if scheme == UNKNOWN => format!(
             "neither the snapshot nor the log has its ACL: name one with --map-acl {UNKNOWN}:{id} \
              SCHEME:ID"
         ),
-        BackupError::AclEntry { .. } => format!("{error}; replace it with --map-acl"),
+        ImportError::AclEntry { .. } => format!("{error}; replace it with --map-acl"),
         _ if acl.is_empty() => "--map-acl removes every entry of its ACL".to_owned(),
         _ => format!("{error}; remove some with --map-acl"),
     })

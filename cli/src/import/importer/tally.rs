@@ -61,7 +61,9 @@ impl Tally {
 
     /// Prints the summary. Fails if the trees differ in a way that the user has not accepted.
     pub(crate) fn conclude(&self, policy: &Policy) -> Result<(), &'static str> {
-        for (text, count) in TEXTS.iter().zip(&self.0) {
+        // A new store has no second pass.
+        let applies = |text: &str| self.has(Outcome::Equal) || !text.starts_with("verified");
+        for (text, count) in TEXTS.iter().zip(&self.0).filter(|(text, _)| applies(text)) {
             say(format_args!("{text:<44} {:>10}", count.load(Ordering::Relaxed)));
         }
         if self.has_failures() {

@@ -89,3 +89,20 @@ fn digests_that_zookeeper_has_computed_wrongly_are_no_damage_but_hide_none() {
     });
     assert_contains(&migration.import(&[]).unwrap_err(), "differs from ZooKeeper's digests");
 }
+
+#[test]
+fn a_new_store_whose_snapshot_is_damaged_does_not_fall_back_to_an_empty_tree() {
+    let znodes = &[Znode { data: Some(b"precious"), ..znode("/a") }];
+    let migration = Migration::of(&Snapshot { znodes, ..Snapshot::default() });
+    migration.import(&[]).unwrap();
+    let store = migration.dir().join("store");
+    for entry in fs::read_dir(&store).unwrap() {
+        edit(&entry.unwrap().path(), |file| {
+            let at = file.windows(8).position(|bytes| bytes == b"precious");
+            at.into_iter().for_each(|at| file[at] ^= 1);
+        });
+    }
+    let fs = std::sync::Arc::new(quorate::wal::OsFs);
+    let id = NodeId::new(1).unwrap();
+    assert!(quorate::wal::Wal::open(fs, &store, ClusterId::named("zookeeper"), id).is_err());
+}

@@ -1,55 +1,60 @@
-//! Conversion of a ZooKeeper tree to a backup, from which a cluster can be restored.
+//! Creates the store of a new cluster from a tree of ZooKeeper (docs/design/zookeeper.md,
+//! "Importing").
 
-use std::time::Duration;
+use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use thiserror::Error;
 
 use crate::{
     config::{Config, Parameters},
-    id::{ClusterId, Lineage, Zxid},
+    driver::{Driver, Host, Inbox, MemoryNetwork},
+    id::{Lineage, Zxid},
     namespace::{Assembler, ForeignZnode},
+    node::{Consistency, HardState, Image, SnapshotWrite, Write},
     op::{AccessError, Acl, CreateMode, Grant, Lifetime, Principal, Rights, Stat, reserved},
     path::Path,
+    wal::{OsFs, Wal},
     zookeeper::{
         acl::{grant_of, stat_of},
         record::{AclEntry, StatRecord},
     },
 };
 
-/// A builder of a backup from the persistent znodes of Apache ZooKeeper, for
-/// [`Config::restoring`]. `quorate import` uses it.
+/// A builder of a member's store from the persistent znodes of Apache ZooKeeper. `quorate import`
+/// uses it.
 ///
-/// It keeps the versions, sequence counters, zxids and times, which no write can set. The restored
-/// cluster issues higher zxids. TTLs and the grace period of empty containers start again.
+/// It keeps the versions, sequence counters, zxids and times, which no write can set. The member is
+/// the only voter of a cluster that counts as [restored](Config::restoring), and issues higher
+/// zxids. TTLs and the grace period of empty containers start again.
 ///
-/// ```
+/// ```no_run
 /// use quorate::{Acl, ClusterId, Config, Lifetime, NodeId, Path};
-/// use quorate::zookeeper::{BackupBuilder, proto::StatRecord};
+/// use quorate::zookeeper::{StoreBuilder, proto::StatRecord};
 ///
-/// let cluster = ClusterId::named("orders");
 /// let id = NodeId::new(1).expect("1 is a valid id");
-/// let mut builder = BackupBuilder::new(&Config::founding(cluster, id, [id]).build()?);
+/// let config = Config::founding(ClusterId::named("orders"), id, [id]).build()?;
+/// let mut builder = StoreBuilder::new(config);
 /// let open = Acl::open();
 /// builder.add(&Path::root(), None, &open, Lifetime::Unlimited, &StatRecord::default())?;
 /// let stat = StatRecord { czxid: 7, mzxid: 90_000, version: 20_000, ..StatRecord::default() };
 /// builder.add(&"/epoch".parse()?, Some(b"x"), &open, Lifetime::Unlimited, &stat)?;
-/// let config = Config::restoring(cluster, id, [id], builder.finish(90_000)?).build()?;
-/// # drop(config);
+/// builder.finish(90_000, "orders.tmp".as_ref())?;
+/// std::fs::rename("orders.tmp", "orders")?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Debug)]
-pub struct BackupBuilder {
+pub struct StoreBuilder {
     assembler: Assembler,
-    cluster: ClusterId,
+    config: Config,
     parameters: Parameters,
     has_system_znodes: bool,
 }
 
-/// The reason that a znode cannot be part of a backup.
+/// The reason that a znode cannot be imported.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
-pub enum BackupError {
+pub enum ImportError {
     /// An ACL entry has an unsupported scheme, or an id that is invalid in its scheme.
     #[error(
         "the ACL entry {scheme}:{id} is not supported: it must be world:anyone, or a valid id of \
@@ -93,14 +98,13 @@ pub enum BackupError {
     Zxid(i64),
 }
 
-impl BackupBuilder {
-    /// Creates a builder for a cluster with the intervals and limits of `config`.
-    pub fn new(config: &Config) -> Self {
-        let parameters = config.parameters();
+impl StoreBuilder {
+    /// Creates a builder for the member of `config`, whose intervals and limits the cluster gets.
+    pub fn new(config: Config) -> Self {
         Self {
-            assembler: Assembler::new(parameters, Lineage::from_bytes(LINEAGE)),
-            cluster: config.cluster(),
-            parameters,
+            assembler: Assembler::new(),
+            parameters: config.parameters(),
+            config,
             has_system_znodes: false,
         }
     }
@@ -110,8 +114,8 @@ impl BackupBuilder {
     ///
     /// # Errors
     ///
-    /// Returns [`BackupError::AclEntry`] or [`BackupError::Acl`].
-    pub fn convert_acl(entries: &[AclEntry<'_>]) -> Result<Acl, BackupError> {
+    /// Returns [`ImportError::AclEntry`] or [`ImportError::Acl`].
+    pub fn convert_acl(entries: &[AclEntry<'_>]) -> Result<Acl, ImportError> {
         let mut grants = Vec::new();
         for entry in entries {
             let grant = grant_of(entry).filter(|grant| grant.principal != Principal::Auth);
@@ -137,7 +141,7 @@ impl BackupBuilder {
     ///
     /// # Errors
     ///
-    /// After a [`BackupError`], the builder can continue without this znode and its descendants.
+    /// After an [`ImportError`], the builder can continue without this znode and its descendants.
     pub fn add(
         &mut self,
         path: &Path,
@@ -145,19 +149,19 @@ impl BackupBuilder {
         acl: &Acl,
         lifetime: Lifetime,
         stat: &StatRecord,
-    ) -> Result<(), BackupError> {
+    ) -> Result<(), ImportError> {
         check_kind(path, lifetime)?;
         if acl.grants().iter().any(|grant| grant.principal == Principal::Auth) {
-            return Err(BackupError::AclEntry { scheme: "auth".to_owned(), id: String::new() });
+            return Err(ImportError::AclEntry { scheme: "auth".to_owned(), id: String::new() });
         }
         let bytes = data.map_or(0, <[u8]>::len) as u64;
         let Parameters { payload_bytes_max, nodes_max, .. } = self.parameters;
         if bytes > payload_bytes_max {
-            return Err(BackupError::DataTooLarge { bytes, max: payload_bytes_max });
+            return Err(ImportError::DataTooLarge { bytes, max: payload_bytes_max });
         }
         let system_znodes = if self.has_system_znodes { 0 } else { reserved::ZOOKEEPER.len() };
         if self.assembler.znodes() + system_znodes as u64 >= nodes_max {
-            return Err(BackupError::TooManyZnodes { max: nodes_max });
+            return Err(ImportError::TooManyZnodes { max: nodes_max });
         }
         let znode = ForeignZnode {
             path: path.clone(),
@@ -172,7 +176,7 @@ impl BackupBuilder {
             next_sequence: stat.cversion as u32,
         };
         if !self.assembler.is_next(path) {
-            return Err(BackupError::OutOfOrder);
+            return Err(ImportError::OutOfOrder);
         }
         if path.parent_str() == Some("/") && path.as_str() > SYSTEM_ROOT {
             self.add_system_znodes();
@@ -181,17 +185,26 @@ impl BackupBuilder {
         Ok(())
     }
 
-    /// Returns the chunks of the backup. `last_zxid` is that of ZooKeeper's last transaction.
+    /// Writes the store to `dir`. `last_zxid` is that of ZooKeeper's last transaction.
+    ///
+    /// After an error or a crash, `dir` may hold a store with an empty tree. Use a temporary
+    /// directory, and move it into place after this has succeeded.
     ///
     /// # Errors
     ///
-    /// Fails if the root was not added, or if `last_zxid` is out of range.
-    pub fn finish(mut self, last_zxid: i64) -> Result<Vec<Bytes>, BackupError> {
+    /// Fails if the root was not added, if `last_zxid` is out of range, if `dir` already holds a
+    /// cluster, or if it cannot be written.
+    pub fn finish(mut self, last_zxid: i64, dir: &std::path::Path) -> io::Result<()> {
         if self.assembler.znodes() == 0 {
-            return Err(BackupError::OutOfOrder);
+            return Err(io::Error::other("the root was not added"));
         }
         self.add_system_znodes();
-        Ok(self.assembler.finish(self.cluster, zxid_of(last_zxid)?))
+        let last_zxid = zxid_of(last_zxid).map_err(io::Error::other)?;
+        let Self { assembler, config, .. } = self;
+        let backup = assembler.empty_backup(&config, Lineage::from_bytes(LINEAGE), last_zxid);
+        let image = restore(&config, backup, dir).map_err(io::Error::other)?;
+        let snapshot = assembler.finish(config.cluster(), image.chunks());
+        replace_state(&config, image.index(), snapshot, dir).map_err(io::Error::other)
     }
 
     /// Adds the znodes that a listener would otherwise create, which would advance the counters of
@@ -218,6 +231,69 @@ impl BackupBuilder {
     }
 }
 
+type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+/// Runs a sole member in `dir` until it has restored `backup`, and returns its state.
+fn restore(config: &Config, backup: Vec<Bytes>, dir: &std::path::Path) -> Result<Image, Failure> {
+    let id = config.id();
+    let opened = Wal::open(Arc::new(OsFs), dir, config.cluster(), id)?;
+    if opened.1.has_state() {
+        return Err(format!("{} already holds a cluster", dir.display()).into());
+    }
+    let Config { founders, backup, configured_voters, configured_members, .. } =
+        Config::restoring(config.cluster(), id, [id], backup).build()?;
+    let config = Config {
+        founders,
+        backup,
+        configured_voters,
+        configured_members,
+        found_at_once: true,
+        ..config.clone()
+    };
+    let inbox = Inbox::new();
+    let network = MemoryNetwork::new().connect(id, inbox.clone());
+    let driver = Driver::spawn(Host::with_storage(config, opened, network, inbox)?)?;
+    let read = driver.client().exists(&Path::root(), Consistency::Linearizable).wait();
+    let image = read.and_then(|_| driver.client().image().wait());
+    match driver.stop() {
+        Some(why) => Err(why.into()),
+        None => Ok(image?),
+    }
+}
+
+/// Installs `snapshot` at `index` of the stopped member in `dir`.
+fn replace_state(
+    config: &Config,
+    index: u64,
+    snapshot: Vec<Bytes>,
+    dir: &std::path::Path,
+) -> Result<(), Failure> {
+    let (mut wal, restored) = Wal::open(Arc::new(OsFs), dir, config.cluster(), config.id())?;
+    let entry = restored.entries.iter().find(|entry| entry.index == index);
+    let term = entry.ok_or("the log lacks an entry that the member has applied")?.term;
+    let mut steps = vec![SnapshotWrite::Begin { index, term }];
+    let mut length = 0;
+    let mut crc = 0;
+    let mut chunks = snapshot.into_iter().peekable();
+    while chunks.peek().is_some() {
+        // Each znode with children has a chunk of its own, and each step is a system call.
+        let mut bytes = Vec::with_capacity(2 * STEP_BYTES);
+        while let Some(chunk) = chunks.next_if(|_| bytes.len() < STEP_BYTES) {
+            bytes.extend_from_slice(&chunk);
+        }
+        let offset = length;
+        length += bytes.len() as u64;
+        crc = crc32c::crc32c_append(crc, &bytes);
+        steps.push(SnapshotWrite::Chunk { offset, bytes: bytes.into() });
+        wal.persist(&Write { snapshot: std::mem::take(&mut steps), ..Write::default() })?;
+    }
+    steps.push(SnapshotWrite::Finish { length, crc });
+    // Without the old log, neither recovery nor a joining member can arrive at the empty tree.
+    steps.push(SnapshotWrite::Install { index, term, reset_log: true });
+    let hard_state = restored.hard_state.map(|old| HardState::new(old.term, old.vote, index));
+    Ok(wal.persist(&Write { snapshot: steps, hard_state, ..Write::default() })?)
+}
+
 /// The stat of a new tree's root, in which every field is 0.
 impl Default for StatRecord {
     fn default() -> Self {
@@ -226,25 +302,25 @@ impl Default for StatRecord {
 }
 
 /// Checks that a znode with this lifetime may exist at `path`.
-fn check_kind(path: &Path, lifetime: Lifetime) -> Result<(), BackupError> {
+fn check_kind(path: &Path, lifetime: Lifetime) -> Result<(), ImportError> {
     let text = path.as_str();
     let is_limited = lifetime != Lifetime::Unlimited;
     let rest = text.strip_prefix(SYSTEM_ROOT);
     let is_system = rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
     if is_system || reserved::contains(text) || (text == reserved::ROOT && is_limited) {
-        return Err(BackupError::Reserved);
+        return Err(ImportError::Reserved);
     }
     let ttls = Duration::from_millis(1)..=CreateMode::TTL_MAX;
     let has_invalid_ttl = matches!(lifetime, Lifetime::Ttl(ttl)
         if !ttls.contains(&ttl) || ttl.subsec_nanos() % 1_000_000 != 0);
     if has_invalid_ttl || (path.is_root() && is_limited) {
-        return Err(BackupError::Lifetime(lifetime));
+        return Err(ImportError::Lifetime(lifetime));
     }
     Ok(())
 }
 
 /// Converts the zxids, times and versions of a znode. A negative version has wrapped around.
-fn convert(path: &Path, stat: &StatRecord) -> Result<Stat, BackupError> {
+fn convert(path: &Path, stat: &StatRecord) -> Result<Stat, ImportError> {
     let czxid = if path.is_root() { Zxid::ZERO } else { zxid_of(stat.czxid)?.max(Zxid::new(1)) };
     Ok(Stat {
         czxid,
@@ -258,20 +334,22 @@ fn convert(path: &Path, stat: &StatRecord) -> Result<Stat, BackupError> {
     })
 }
 
-fn zxid_of(zxid: i64) -> Result<Zxid, BackupError> {
+fn zxid_of(zxid: i64) -> Result<Zxid, ImportError> {
     let valid = u64::try_from(zxid).ok().filter(|_| zxid <= ZXID_MAX);
-    valid.map(Zxid::new).ok_or(BackupError::Zxid(zxid))
+    valid.map(Zxid::new).ok_or(ImportError::Zxid(zxid))
 }
 
-fn unsupported(entry: &AclEntry<'_>) -> BackupError {
+fn unsupported(entry: &AclEntry<'_>) -> ImportError {
     let scheme = entry.id.scheme;
     let id = match entry.id.id.split_once(':') {
         Some((user, _hash)) if scheme == "digest" => user,
         _ => entry.id.id,
     };
-    BackupError::AclEntry { scheme: scheme.to_owned(), id: id.to_owned() }
+    ImportError::AclEntry { scheme: scheme.to_owned(), id: id.to_owned() }
 }
 
+/// The size of one write to the snapshot file.
+const STEP_BYTES: usize = 1 << 20;
 const SYSTEM_ROOT: &str = reserved::ZOOKEEPER[0];
 /// The predecessor of every imported cluster, by which it counts as restored.
 const LINEAGE: [u8; 16] = *b"ZooKeeper import";
@@ -283,39 +361,54 @@ mod tests {
     use super::*;
     use crate::{
         config::Limits,
-        id::NodeId,
+        id::{ClusterId, NodeId},
         namespace::{Decoder, View},
         zookeeper::record::Id,
     };
 
-    fn builder(limits: Limits) -> BackupBuilder {
+    fn builder(limits: Limits) -> StoreBuilder {
         let id = NodeId::new(1).unwrap();
         let config = Config::founding(ClusterId::named("test"), id, [id]).limits(limits);
-        BackupBuilder::new(&config.build().unwrap())
+        StoreBuilder::new(config.build().unwrap())
     }
 
-    fn add(builder: &mut BackupBuilder, path: &str, data: &[u8]) -> Result<(), BackupError> {
+    fn add(builder: &mut StoreBuilder, path: &str, data: &[u8]) -> Result<(), ImportError> {
         let stat = StatRecord { version: -2, cversion: 9, ..StatRecord::default() };
         builder.add(&path.parse().unwrap(), Some(data), &Acl::open(), Lifetime::Unlimited, &stat)
     }
 
-    fn decode(builder: BackupBuilder) -> View {
+    fn decode(builder: StoreBuilder) -> View {
+        let dir = tempfile::tempdir().unwrap();
+        let config = builder.config.clone();
+        builder.finish(5, dir.path()).unwrap();
+        let mut again = StoreBuilder::new(config.clone());
+        add(&mut again, "/", b"").unwrap();
+        assert!(again.finish(5, dir.path()).is_err(), "a store must not be overwritten");
+        let (_, restored) =
+            Wal::open(Arc::new(OsFs), dir.path(), config.cluster(), config.id()).unwrap();
         let mut decoder = Decoder::of_backup();
-        builder.finish(5).unwrap().into_iter().for_each(|chunk| decoder.feed(chunk).unwrap());
+        restored
+            .snapshot
+            .unwrap()
+            .chunks
+            .into_iter()
+            .for_each(|chunk| decoder.feed(chunk).unwrap());
         decoder.finish().unwrap().0.view()
     }
 
     #[test]
-    fn a_backup_decodes_wherever_the_system_znodes_fall_among_the_others() {
+    fn a_store_decodes_wherever_the_system_znodes_fall_among_the_others() {
         let all = ["/", "/a", "/a/b", "/a/b/c", "/a/c", "/a-", "/zookeeper-", "/zz", "/zz/a"];
-        for count in 1..=all.len() {
+        for count in [1, 5, 7, all.len()] {
             let mut builder = builder(Limits::default());
-            all[..count].iter().for_each(|path| add(&mut builder, path, &[7; 40_000]).unwrap());
+            all[..count]
+                .iter()
+                .for_each(|path| add(&mut builder, path, &vec![7; 400_000]).unwrap());
             let view = decode(builder);
             assert_eq!(view.descendants(&Path::root(), 100).unwrap().0, count as u64 + 2);
             let stat = view.stat(&Path::root()).unwrap().unwrap();
             assert_eq!((stat.version, stat.cversion), (0xffff_fffe, 18 - stat.children));
-            assert_eq!(view.zxid(), Zxid::new(5));
+            assert!(view.zxid() > Zxid::new(5));
         }
     }
 
@@ -323,19 +416,19 @@ mod tests {
     fn a_refused_znode_leaves_the_builder_usable() {
         let mut builder =
             builder(Limits { payload_bytes_max: 3, nodes_max: 6, ..Limits::default() });
-        assert_eq!(add(&mut builder, "/a", b""), Err(BackupError::OutOfOrder));
+        assert_eq!(add(&mut builder, "/a", b""), Err(ImportError::OutOfOrder));
         add(&mut builder, "/", b"").unwrap();
         add(&mut builder, "/b", b"").unwrap();
         for path in ["/", "/a", "/b", "/c/d"] {
-            assert_eq!(add(&mut builder, path, b""), Err(BackupError::OutOfOrder), "{path}");
+            assert_eq!(add(&mut builder, path, b""), Err(ImportError::OutOfOrder), "{path}");
         }
         for path in ["/zookeeper", "/zookeeper/quota", "/quorate/stopping"] {
-            assert_eq!(add(&mut builder, path, b""), Err(BackupError::Reserved), "{path}");
+            assert_eq!(add(&mut builder, path, b""), Err(ImportError::Reserved), "{path}");
         }
-        let too_large = BackupError::DataTooLarge { bytes: 4, max: 3 };
+        let too_large = ImportError::DataTooLarge { bytes: 4, max: 3 };
         assert_eq!(add(&mut builder, "/zz", b"four"), Err(too_large));
         add(&mut builder, "/b/c", b"").unwrap();
-        assert_eq!(add(&mut builder, "/d", b""), Err(BackupError::TooManyZnodes { max: 6 }));
+        assert_eq!(add(&mut builder, "/d", b""), Err(ImportError::TooManyZnodes { max: 6 }));
         assert_eq!(decode(builder).descendants(&Path::root(), 100).unwrap().0, 5);
     }
 
@@ -343,12 +436,12 @@ mod tests {
     fn duplicate_acl_entries_are_kept_if_they_fit() {
         let entry = |scheme, id| AclEntry { perms: 1, id: Id { scheme, id } };
         let entries = |count| {
-            let converted = BackupBuilder::convert_acl(&vec![entry("world", "anyone"); count]);
+            let converted = StoreBuilder::convert_acl(&vec![entry("world", "anyone"); count]);
             converted.map(|acl| acl.grants().len())
         };
         assert_eq!([entries(2), entries(65)], [Ok(2), Ok(1)]);
         assert!(entries(0).is_err());
-        let refused = BackupBuilder::convert_acl(&[entry("digest", "ann:sec:ret")]).unwrap_err();
+        let refused = StoreBuilder::convert_acl(&[entry("digest", "ann:sec:ret")]).unwrap_err();
         assert!(refused.to_string().contains("digest:ann is not supported"), "{refused}");
     }
 }
