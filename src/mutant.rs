@@ -149,6 +149,8 @@ mutants! {
     BlocksOverlap, "blocks-overlap", "recipes", "a block of ids includes the first id of the next";
     RecordsAfterRun, "records-after-run", "recipes", "an at-most-once run is recorded afterwards";
     RecordsBeforeRun, "records-before-run", "recipes", "an at-least-once run is recorded first";
+    RunsShareTerm, "runs-share-term", "recipes", "all scheduled runs of a leader share one term";
+    TrustsRestarts, "trusts-restarts", "recipes", "a crashed instance gets its share again at once";
     // Services.
     ForgetsInterruption, "forgets-interruption", "service", "a job that gave up counts as complete";
     KeepsWorkUnfit, "keeps-work-unfit", "service", "an instance that cannot write keeps its work";

@@ -261,6 +261,21 @@ fn recipes_count_their_holders_and_waiters_under_a_bounded_number_of_paths() {
         assert_eq!(value("waiters", "barrier", "/b"), Some(0.0));
         assert_eq!(value("wait_seconds", "barrier", "/b"), Some(1.0));
 
+        let recorded = |name: &str, recipe: &str, path: &str| {
+            let labels = [("recipe", recipe.to_owned()), ("path", path.to_owned())];
+            let key = Key::from_parts(format!("quorate_{name}"), &labels);
+            exporter.0.lock().unwrap().values.get(&key).copied()
+        };
+        let owned = || recorded("partitions_owned", "partitions", "/p");
+        assert_eq!(service.partitions("/p", 1, |_, _| async { owned() }).wait(), Ok(Some(1.0)));
+        assert_eq!(owned(), Some(0.0));
+        assert_eq!(recorded("partition_moves_total", "partitions", "/p"), Some(1.0));
+
+        let scheduler = Service::new(service.client().clone());
+        let schedule = quorate::service::Schedule::every(Duration::from_millis(10));
+        scheduler.schedule_blocking("/t", schedule, |_, _| drop(scheduler.close())).unwrap_err();
+        assert_eq!(recorded("schedule_lateness_seconds", "schedule", "/t"), Some(1.0));
+
         for order in 0..70 {
             service.with_lock_blocking(format!("/orders/{order}"), |_| ()).unwrap();
         }

@@ -9,8 +9,13 @@ use std::{
 use parking_lot::Mutex;
 
 use super::{
-    RETRY_DELAY, fitness::Fitness, recipes::Monitor, registry::Registry, session::SessionSlot,
-    turns::LocalQueue, writes::WriteQueue,
+    RETRY_DELAY,
+    fitness::Fitness,
+    recipes::{Groups, Monitor},
+    registry::Registry,
+    session::SessionSlot,
+    turns::LocalQueue,
+    writes::WriteQueue,
 };
 use crate::{
     client::{
@@ -22,7 +27,7 @@ use crate::{
 };
 
 pub(super) struct Inner {
-    id: u64,
+    pub(super) id: u64,
     pub(super) client: Client,
     pub(super) session: SessionSlot,
     pub(super) writes: WriteQueue,
@@ -30,6 +35,7 @@ pub(super) struct Inner {
     pub(super) semaphores: Registry<Monitor>,
     pub(super) updates: Registry<Mutex<LocalQueue>>,
     pub(super) fitness: Fitness,
+    pub(super) groups: Groups,
     /// Set when the shutdown begins. Partitions and scheduled runs then get notice, before
     /// `closing` is set.
     pub(super) draining: Latch<Error>,
@@ -55,6 +61,7 @@ impl Inner {
             semaphores: Registry::default(),
             updates: Registry::default(),
             fitness: Fitness::default(),
+            groups: Groups::default(),
             draining: Latch::new(),
             drains: Mutex::new(0),
             closing: Latch::new(),

@@ -66,7 +66,9 @@ pub use followed::Followed;
 #[cfg(feature = "serde")]
 pub use json::FollowedJson;
 pub use operation::Operation;
-pub use recipes::{Assignment, Counter, Group, Ids, Lock, Partitioning, Schedule};
+pub use recipes::{
+    Assignment, Counter, Group, Ids, Lock, PartitionFailure, Partitioning, Schedule,
+};
 pub use registration::Registration;
 pub use term::Term;
 pub use while_held::WhileHeld;

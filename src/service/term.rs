@@ -196,7 +196,7 @@ impl Term {
         self.0.stopping.set(());
     }
 
-    pub(super) fn was_asked_to_stop(&self) -> bool {
+    fn was_asked_to_stop(&self) -> bool {
         self.0.stopping.get().is_some()
     }
 

@@ -27,8 +27,8 @@ impl Service {
     /// the future also resigns.
     ///
     /// An instance that cannot write while the cluster can, because its disk is full, stops
-    /// campaigning until it recovers. Its job gets [notice](Term::stopping) after 2 s, and loses the
-    /// leadership 5 s later.
+    /// campaigning until it recovers. Its job gets [notice](Term::stopping) after 2 s, and loses
+    /// the leadership 5 s later.
     ///
     /// Work that the job has handed off, such as a spawned task or a request to another system, is
     /// not stopped with it. Such work must check the [`Term`] or be fenced by its token.

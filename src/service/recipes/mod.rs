@@ -18,14 +18,14 @@ use std::{convert::identity, future::poll_fn, mem, sync::Arc, task::Poll, time::
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
-pub(super) use self::semaphore::Monitor;
 pub use self::{
     counter::Counter,
     ids::Ids,
     lock::Lock,
-    partitions::{Assignment, Group, Partitioning},
+    partitions::{Assignment, Group, PartitionFailure, Partitioning},
     schedule::Schedule,
 };
+pub(super) use self::{partitions::Groups, semaphore::Monitor};
 use super::{
     Service,
     inner::{Inner, Latch},

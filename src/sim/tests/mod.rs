@@ -9,6 +9,7 @@ mod intervention;
 mod manual_faults;
 mod model;
 mod remote;
+mod schedules;
 mod service;
 mod world;
 

@@ -1,43 +1,50 @@
-//! One instance's membership in a group: it follows the plan, and writes it if it is the oldest.
+//! One instance's membership in a group, in which it runs the partitions that the plan gives it.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     future::pending,
+    panic::resume_unwind,
     pin::pin,
     sync::Arc,
-    time::Duration,
+    thread,
 };
 
 use bytes::Bytes;
-use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use futures_util::{
+    StreamExt,
+    future::{BoxFuture, try_join},
+    stream::FuturesUnordered,
+};
 
 use super::{
     COUNT_MARKER, COUNT_MAX, Partitioning, Paths,
-    owner::{Owner, own},
+    owner::{Exit, Owner, Run, Task},
     parse_count,
-    plan::{MEMBER_SUFFIX, Plan, is_member, share_of},
+    plan::share_of,
+    planner::Planner,
+    probation::{Presence, end_probations},
 };
 use crate::{
     client::{Error, notify::unless, state::followed::Scope},
-    op::{Check, CreateMode, Guard, Op, Relation, Txn},
+    op::OpError,
     path::Path,
     service::{
-        Followed, RETRY_DELAY, Service, Term,
+        Followed, Service, Term,
         inner::Latch,
-        job::JobGuard,
-        recipes::{
-            Attempt, Claim, Recipe, Request, check_range,
-            definition::{Definition, conflict},
-        },
+        job::acquire_while_fit,
+        meter::Meter,
+        recipes::{Attempt, Claim, Recipe, Request, check_range, definition::Definition},
         snapshots::Znodes,
     },
 };
 
 #[derive(Clone)]
 pub(super) struct GroupMember {
-    service: Service,
-    paths: Paths,
-    options: Partitioning,
+    pub(super) service: Service,
+    pub(super) paths: Paths,
+    pub(super) options: Partitioning,
+    pub(super) meter: Meter,
+    presence: Arc<Presence>,
 }
 
 /// The tasks of the partitions that this instance owns, waits for, or is giving up.
@@ -47,6 +54,9 @@ struct Tasks<F> {
     assigned: BTreeMap<u32, Latch<()>>,
 }
 
+/// Records that a call whose future is dropped has not failed.
+struct LeaveOnDrop<'a>(&'a GroupMember);
+
 impl GroupMember {
     pub(super) fn new(
         service: &Service,
@@ -54,133 +64,102 @@ impl GroupMember {
         options: Partitioning,
     ) -> Result<Self, Error> {
         check_range("number of partitions", options.count, COUNT_MAX)?;
-        Ok(Self { service: service.clone(), paths: Paths::new(path)?, options })
+        let paths = Paths::new(path)?;
+        let meter = Meter::new("partitions", &paths.root);
+        Ok(Self { service: service.clone(), paths, options, meter, presence: Arc::default() })
     }
 
-    /// Takes part in the group until a job returns or an error occurs. `start` begins a job, which
-    /// may keep the guard to delay the release.
+    /// Takes part in the group until a job fails or an error occurs, and then gives all jobs their
+    /// notice. `start` begins a job, as in [`Task::run`].
     pub(super) async fn run<T, S, J>(self, start: S) -> Result<T, Error>
     where
-        S: FnOnce(u32, Arc<JobGuard>) -> J + Clone,
-        J: Future<Output = Result<T, Error>>,
+        S: FnOnce(u32, Arc<Run>) -> J + Clone,
+        J: Future<Output = Result<Option<T>, Error>>,
     {
-        let mut tasks = Tasks { running: FuturesUnordered::new(), assigned: BTreeMap::new() };
-        let notice = self.options.notice;
-        let mut task = move |request, partition, revoked| {
-            own(request, partition, revoked, notice, start.clone())
-        };
         let service = &self.service.inner;
         let _running = service.delay_closing()?;
-        loop {
-            let ended = unless(service.draining.wait(), self.take_part(&mut tasks, &mut task));
-            let ended = ended.await.unwrap_or_else(Err);
-            tasks.revoke(|_| true);
-            if let Some(result) = ended.transpose() {
-                while tasks.running.next().await.is_some() {}
-                return result;
+        let leave = LeaveOnDrop(&self);
+        let member = &self;
+        let mut task = move |request, partition, revoked| {
+            Task { member, request, partition, revoked }.run(start.clone())
+        };
+        let mut tasks = Tasks { running: FuturesUnordered::new(), assigned: BTreeMap::new() };
+        let mut exit = loop {
+            match unless(service.draining.wait(), self.take_part(&mut tasks, &mut task)).await {
+                Ok(Ok(())) => tasks.revoke(|_| true),
+                Ok(Err(exit)) => {
+                    self.presence.fail();
+                    break exit;
+                }
+                Err(reason) => break Exit::Failed(reason),
             }
+        };
+        drop(leave);
+        tasks.revoke(|_| true);
+        while let Some(ended) = tasks.running.next().await {
+            if matches!(ended, Err(Exit::Panicked(_))) && !matches!(exit, Exit::Panicked(_)) {
+                exit = ended.err().unwrap_or(exit);
+            }
+        }
+        match exit {
+            Exit::Returned(output) => Ok(output),
+            Exit::Failed(error) => Err(error),
+            Exit::Panicked(payload) => resume_unwind(payload),
         }
     }
 
-    /// Joins the group, and follows the plan. Returns a job's output, or `None` if the membership
-    /// is lost.
+    /// Joins the group, and follows the plan. Returns `Ok` if the membership is lost, or this
+    /// instance cannot write.
     async fn take_part<T, F>(
         &self,
         tasks: &mut Tasks<F>,
         task: &mut impl FnMut(Request, u32, Latch<()>) -> F,
-    ) -> Result<Option<T>, Error>
+    ) -> Result<(), Exit<T>>
     where
-        F: Future<Output = Result<Option<T>, Error>>,
+        F: Future<Output = Result<(), Exit<T>>>,
     {
-        let join = self.request(self.clone()).acquire();
-        let membership = match unless(tasks.first_result(), join).await {
-            Ok(membership) => membership?,
-            Err(result) => return result.map(Some),
-        };
-        let term = membership.term();
-        let fence = term.fence();
+        let request = self.request(self.clone());
+        let membership = unless(tasks.first_exit(), acquire_while_fit(&request)).await?;
+        let membership = membership.map_err(Exit::Failed)?;
+        let fence = membership.term().fence();
         let plan = Followed::value(self.service.client(), self.paths.plan.clone());
-        let mut ended = pin!(unless(term.states().lost(), self.maintain_plan(term, plan.clone())));
+        let mut ended = pin!(self.maintain(membership.term(), plan.clone()));
         loop {
-            let data = match unless(tasks.first_result(), unless(&mut ended, plan.changed())).await
-            {
-                Ok(Ok(data)) => data?.unwrap_or_default(),
-                Ok(Err(ended)) => return ended.unwrap_or(Ok(())).map(|()| None),
-                Err(result) => return result.map(Some),
+            let data = match unless(tasks.first_exit(), unless(&mut ended, plan.changed())).await? {
+                Ok(data) => data.map_err(Exit::Failed)?.unwrap_or_default(),
+                Err(ended) => return ended.map_err(Exit::Failed),
             };
             let share = share_of(&data, fence.path.name());
             tasks.revoke(|partition| !share.contains(&partition));
             for partition in share {
                 if let Entry::Vacant(entry) = tasks.assigned.entry(partition) {
-                    let path = self.paths.owners.join(&partition.to_string())?;
+                    let path = self.paths.owners.join(&partition.to_string());
+                    let path = path.map_err(|error| Exit::Failed(error.into()))?;
                     let request = self.request(Owner { path, membership: fence.clone() });
-                    tasks.running.push(task(
-                        request,
-                        partition,
-                        entry.insert(Latch::new()).clone(),
-                    ));
+                    let revoked = entry.insert(Latch::new()).clone();
+                    tasks.running.push(task(request, partition, revoked));
                 }
             }
         }
     }
 
-    /// Revises the plan when it is outdated. Returns if the group's znodes were deleted.
-    ///
-    /// The oldest member does so at once. Each of the others waits longer, and so acts only if all
-    /// older ones have stalled.
-    async fn maintain_plan(&self, term: &Term, plan: Followed<Option<Bytes>>) -> Result<(), Error> {
-        let client = self.service.client();
-        let own = term.fence().path;
-        let count = Followed::value(client, self.paths.owners.clone());
+    /// Does a member's duties. Returns `Ok` when it must join again.
+    async fn maintain(&self, term: &Term, plan: Followed<Option<Bytes>>) -> Result<(), Error> {
+        let Self { service, paths, options, .. } = self;
         let scope = Scope::EphemeralChildren;
         let members =
-            Followed::<Znodes>::start(client, self.paths.members.clone(), scope, Arc::clone);
-        // The first change of each is its initial value.
-        plan.changed().await?;
-        count.changed().await?;
-        members.changed().await?;
-        let changed = || async {
-            match unless(members.changed(), unless(plan.changed(), count.changed())).await {
-                Ok(Ok(changed) | Err(changed)) => changed.map(drop),
-                Err(changed) => changed.map(drop),
-            }
+            Followed::<Znodes>::start(service.client(), paths.members.clone(), scope, Arc::clone);
+        let count = Followed::value(service.client(), paths.owners.clone());
+        let probation = try_join(
+            end_probations(service, term, members.clone()),
+            self.presence.maintain(service, term),
+        );
+        let planner = Planner { service, paths, options, term, plan, count, members };
+        let duties = async {
+            unless(probation, planner.run()).await.unwrap_or_else(|failed| failed.map(drop))
         };
-        loop {
-            let (Some(old), Some(stored)) = (plan.get(), count.get()) else {
-                return self.service.sleep(RETRY_DELAY).await;
-            };
-            let count = parse_count(&self.paths.owners, &stored)?.value;
-            let znodes = members.get();
-            let names = znodes.iter().map(|(path, address)| (path.name(), address));
-            let names: BTreeMap<_, _> = names.filter(|(name, _)| is_member(name)).collect();
-            let rank = names.keys().take_while(|name| **name != own.name()).count() as u32;
-            if let Err(changed) = unless(changed(), self.service.sleep(TAKEOVER_DELAY * rank)).await
-            {
-                changed?;
-                continue;
-            }
-            let parsed = Plan::parse(&old)
-                .ok_or_else(|| conflict(&self.paths.plan, &old, "a plan of partitions"))?;
-            let is_listed = names.contains_key(own.name());
-            let revised = is_listed.then(|| parsed.revise(&names, count, &*self.options.strategy));
-            let Some(data) = revised.transpose()?.flatten() else {
-                changed().await?;
-                continue;
-            };
-            let path = self.paths.plan.clone();
-            let is_current = Guard {
-                path: path.clone(),
-                check: Check::Value { is: Relation::Equal, to: old.clone() },
-            };
-            match term.txn(Txn::new(Op::Set { path, data, version: None }).guard(is_current)).await
-            {
-                Ok(_) => {}
-                Err(error) if error.failed_guard().is_some() => {
-                    self.service.sleep(RETRY_DELAY).await?
-                }
-                Err(error) => self.service.inner.back_off(error).await?,
-            }
-        }
+        let must_leave = unless(term.states().lost(), service.inner.fitness.lost());
+        unless(must_leave, duties).await.unwrap_or(Ok(()))
     }
 
     fn request(&self, recipe: impl Recipe + 'static) -> Request {
@@ -212,9 +191,17 @@ impl GroupMember {
                 expected: format!("{count} (`grow_partitions` raises the number)"),
             });
         }
-        let znode = members.join(&format!("{}{MEMBER_SUFFIX}", attempt.unique_name()))?;
-        match attempt.claim(Txn::all([attempt.create(znode, CreateMode::Ephemeral)])).await {
-            Err(error) if error.is_no_node() => Err(Error::PlaceLost),
+        let txn = self.presence.join(attempt, &members, &self.options).await?;
+        match attempt.claim(txn).await {
+            // The group was deleted, or an instance with the same identity came or went meanwhile.
+            Err(error)
+                if matches!(
+                    error.op_cause(),
+                    Some(OpError::NoNode { .. } | OpError::NodeExists { .. })
+                ) =>
+            {
+                Err(Error::PlaceLost)
+            }
             claimed => claimed?.1.ok_or(Error::PlaceLost),
         }
     }
@@ -230,12 +217,12 @@ impl Recipe for GroupMember {
     }
 }
 
-impl<T, F: Future<Output = Result<Option<T>, Error>>> Tasks<F> {
-    /// Runs the tasks until one has a job's output or an error. This is cancel safe.
-    async fn first_result(&mut self) -> Result<T, Error> {
+impl<T, F: Future<Output = Result<(), Exit<T>>>> Tasks<F> {
+    /// Runs the tasks until one ends the call. This is cancel safe.
+    async fn first_exit(&mut self) -> Exit<T> {
         while let Some(ended) = self.running.next().await {
-            if let Some(result) = ended.transpose() {
-                return result;
+            if let Err(exit) = ended {
+                return exit;
             }
         }
         pending().await
@@ -246,5 +233,10 @@ impl<T, F: Future<Output = Result<Option<T>, Error>>> Tasks<F> {
     }
 }
 
-/// The time that a member leaves to each older one to revise the plan.
-const TAKEOVER_DELAY: Duration = Duration::from_secs(2);
+impl Drop for LeaveOnDrop<'_> {
+    fn drop(&mut self) {
+        if !thread::panicking() {
+            self.0.presence.leave(&self.0.service);
+        }
+    }
+}

@@ -4,32 +4,31 @@
 //! Safety rests on the claims alone, so an outdated plan only costs time.
 
 mod assignment;
+mod failure;
+mod groups;
 mod member;
 mod owner;
 mod plan;
+mod planner;
+mod probation;
+mod roster;
 mod strategy;
 
-use std::{
-    fmt,
-    panic::{self, AssertUnwindSafe},
-    sync::Arc,
-    thread,
-    time::Duration,
-};
+use std::{fmt, sync::Arc, thread, time::Duration};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 
-use self::member::GroupMember;
-pub use self::{assignment::Assignment, strategy::Group};
+pub(in crate::service) use self::groups::Groups;
+pub use self::{assignment::Assignment, failure::PartitionFailure, strategy::Group};
+use self::{member::GroupMember, owner::Run};
 use super::{
     check_range,
     definition::{Size, conflict},
 };
 use crate::{
-    client::{Error, notify::unless},
+    client::Error,
     path::Path,
-    service::{Operation, Service, Term, inner::Latch, job::JobGuard, parse_path},
+    service::{Operation, Service, Term, parse_path},
 };
 
 impl Service {
@@ -39,7 +38,11 @@ impl Service {
     /// `partitioning` is the number of partitions, or a [`Partitioning`]. Each partition has at
     /// most one owner, whose [token](Term::token) is greater than that of all earlier ones. At
     /// rest, all partitions are owned and the shares differ by at most one. When an instance joins
-    /// or leaves, as few partitions as possible move, and the jobs of the others keep running.
+    /// or leaves, as few partitions as possible move, and the jobs of the others keep running. If
+    /// the instances share several groups, the larger shares are spread so that none is idle.
+    ///
+    /// An instance that has [failed recently](Partitioning::identity) gets its share later. One
+    /// that cannot write while the cluster can, because its disk is full, gives up its share.
     ///
     /// Before a partition moves, and when the service is [closed](Self::close),
     /// [`Term::stopping`] completes. The job can then save its progress through the term, and
@@ -49,8 +52,10 @@ impl Service {
     /// The output of a job that was asked to stop is discarded, so it must log its own errors.
     ///
     /// `job` is cloned for each partition. All jobs run in the returned future, so they must not
-    /// block. If one returns without having been asked to stop, the others get notice, this
-    /// instance leaves, and the call returns that job's output.
+    /// block. If one returns without having been asked to stop, or panics, the others get notice,
+    /// this instance leaves, and the call returns that job's output or resumes its panic. The
+    /// partition then moves on, and may fail on the next instance too. To prevent that, use
+    /// [`Partitioning::restart_on_failure`].
     ///
     /// # Errors
     ///
@@ -90,9 +95,8 @@ impl Service {
         J: Future<Output: Send> + Send + 'a,
     {
         let member = GroupMember::new(self, path, partitioning.into());
-        let start = move |partition, guard: Arc<JobGuard>| {
-            let job = job(partition, guard.term().clone());
-            async move { Ok(job.await) }
+        let start = move |partition, run: Arc<Run>| async move {
+            Ok(Some(job(partition, run.term()).await))
         };
         Operation::new(self.client(), async move { member?.run(start).await })
     }
@@ -109,7 +113,8 @@ impl Service {
     ///
     /// # Panics
     ///
-    /// Panics if a job does, after the other jobs have returned.
+    /// Panics if a job does, after the other jobs have had their notice and returned, unless
+    /// [`Partitioning::restart_on_failure`] is set.
     pub fn partitions_blocking<T: Send>(
         &self,
         path: impl AsRef<str>,
@@ -117,21 +122,14 @@ impl Service {
         job: impl Fn(u32, Term) -> T + Sync,
     ) -> Result<T, Error> {
         let member = GroupMember::new(self, path, partitioning.into())?;
-        let (client, job) = (self.client(), &job);
-        let (payload, panicked) = (&Mutex::new(None), &Latch::new());
-        let result = thread::scope(|scope| {
-            let start = move |partition, guard: Arc<JobGuard>| {
+        let client = self.client();
+        let job = &job;
+        thread::scope(|scope| {
+            let start = move |partition, run: Arc<Run>| {
                 let (returned, promise) = client.promise();
                 let thread = thread::Builder::new().name(format!("partition-{partition}"));
                 let spawned = thread.spawn_scoped(scope, move || {
-                    let run = || job(partition, guard.term().clone());
-                    match panic::catch_unwind(AssertUnwindSafe(run)) {
-                        Ok(output) => promise.fill(Ok(output)),
-                        Err(caught) => {
-                            payload.lock().get_or_insert(caught);
-                            panicked.set(());
-                        }
-                    }
+                    promise.fill(Ok(run.catch(|| job(partition, run.term()))));
                 });
                 let spawned =
                     spawned.map(drop).map_err(|error| Error::NoThread { why: error.to_string() });
@@ -140,12 +138,28 @@ impl Service {
                     returned.await
                 }
             };
-            client.block_on(None, unless(panicked.wait(), member.run(start)))
-        });
-        if let Some(payload) = payload.lock().take() {
-            panic::resume_unwind(payload);
-        }
-        result.and_then(Result::ok).unwrap_or(Err(Error::Taken))
+            client.block_on(None, member.run(start)).unwrap_or(Err(Error::Taken))
+        })
+    }
+
+    /// Returns the term of a [partition](Self::partitions) at `path`, if this service owns it now.
+    ///
+    /// This only reads local state, and never waits, so a request handler can call it for each
+    /// request. A partition counts as owned from the start of its job until that ends, including
+    /// the notice. Write through the term, or pass on its token, because the partition can move at
+    /// any time.
+    ///
+    /// ```no_run
+    /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
+    /// match service.partition_term("/accounts", 7) {
+    ///     Some(term) => term.put("/balances/7", "100").await?,
+    ///     None => println!("redirect the request"),
+    /// }
+    /// # Ok(()) }
+    /// ```
+    #[doc(alias = "owns_partition", alias = "is_owner")]
+    pub fn partition_term(&self, path: impl AsRef<str>, partition: u32) -> Option<Term> {
+        self.inner.groups.term(path.as_ref(), partition).filter(Term::is_held)
     }
 
     /// Raises the number of partitions at `path` to `count`. The running instances take on the new
@@ -186,17 +200,26 @@ impl Service {
 pub struct Partitioning {
     count: u32,
     address: Bytes,
+    identity: Bytes,
     notice: Duration,
-    strategy: Arc<Strategy>,
+    strategy: Option<Arc<Strategy>>,
+    on_failure: Option<Arc<Report>>,
 }
 
+type Report = dyn Fn(&PartitionFailure) + Send + Sync;
 type Strategy = dyn Fn(&Group) -> Vec<usize> + Send + Sync;
 
 impl Partitioning {
     /// Creates the options for partitions `0..count`.
     pub fn new(count: u32) -> Self {
-        let notice = Duration::from_secs(5);
-        Self { count, address: Bytes::new(), notice, strategy: Arc::new(Group::balance) }
+        Self {
+            count,
+            address: Bytes::new(),
+            identity: Bytes::new(),
+            notice: Duration::from_secs(5),
+            strategy: None,
+            on_failure: None,
+        }
     }
 
     /// Sets the value that identifies this instance in an [`Assignment`] and to the strategy. The
@@ -205,19 +228,53 @@ impl Partitioning {
         Self { address: address.into(), ..self }
     }
 
+    /// Sets the name by which the group recognizes this instance after a restart. The default is
+    /// the [address](Self::address), or else the id of the member, or for a remote client on Linux
+    /// the host name.
+    ///
+    /// An instance that has crashed, lost its session or ended this call with a failure in the last
+    /// few minutes is on *probation*: it takes no partitions from working owners for two session
+    /// TTLs, or four after repeated failures. After a single failure it can still take over those
+    /// of its predecessor. An instance in a crash loop therefore costs at most its own share.
+    ///
+    /// Running instances may have the same identity, but then lack this protection. An identity
+    /// never ends a claim.
+    pub fn identity(self, identity: impl Into<Bytes>) -> Self {
+        Self { identity: identity.into(), ..self }
+    }
+
+    /// Restarts a job that panics or returns without notice, instead of ending the call. The other
+    /// jobs keep running.
+    ///
+    /// The partition has no owner during the delay, which doubles from 100 ms to 30 s with each
+    /// consecutive failure. The job then gets a new term. Its output is discarded, so it must log
+    /// its own errors. `report` is called for each failure, and must not block.
+    ///
+    /// ```
+    /// use quorate::service::Partitioning;
+    /// let shards = Partitioning::new(32).restart_on_failure(|failure| eprintln!("{failure}"));
+    /// ```
+    #[doc(alias = "supervise")]
+    pub fn restart_on_failure(
+        self,
+        report: impl Fn(&PartitionFailure) + Send + Sync + 'static,
+    ) -> Self {
+        Self { on_failure: Some(Arc::new(report)), ..self }
+    }
+
     /// Sets the time that a job has to save its progress before its partition moves. The default is
     /// 5 s. When the service is closed, a job gets at most 5 s.
     pub fn notice(self, notice: Duration) -> Self {
         Self { notice, ..self }
     }
 
-    /// Replaces [`Group::balance`] as the function that assigns the partitions.
+    /// Replaces the default assignment, which is described at [`Group::balance`].
     ///
     /// It must return, for each partition, an index into [`Group::members`]. It runs on one
     /// instance, whenever the members or the number of partitions change, so give every instance
     /// the same one.
     pub fn strategy(self, strategy: impl Fn(&Group) -> Vec<usize> + Send + Sync + 'static) -> Self {
-        Self { strategy: Arc::new(strategy), ..self }
+        Self { strategy: Some(Arc::new(strategy)), ..self }
     }
 }
 
@@ -232,6 +289,7 @@ impl fmt::Debug for Partitioning {
         f.debug_struct("Partitioning")
             .field("count", &self.count)
             .field("address", &self.address)
+            .field("identity", &self.identity)
             .field("notice", &self.notice)
             .finish_non_exhaustive()
     }

@@ -1,11 +1,22 @@
 //! The claim on one partition, and the task that runs its job.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    future::poll_fn,
+    panic::{AssertUnwindSafe, catch_unwind},
+    pin::pin,
+    sync::Arc,
+    task::Poll,
+};
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 
+use super::{
+    failure::{PartitionFailure, Payload, RECOVERY},
+    member::GroupMember,
+};
 use crate::{
-    client::{Error, notify::unless},
+    client::{Error, completion::guarded, notify::unless},
     mutant::Mutant,
     op::{CreateMode, Guard, Op, OpError, Txn},
     path::Path,
@@ -13,7 +24,8 @@ use crate::{
     service::{
         Followed, Term,
         inner::Latch,
-        job::{JobGuard, check_released, run_while_held},
+        job::{JobGuard, check_released},
+        meter::Metric,
         recipes::{Attempt, Claim, RECHECK_INTERVAL, Recipe, Request, definition::foreign},
         registration::deleted,
     },
@@ -65,52 +77,125 @@ impl Recipe for Owner {
     }
 }
 
-/// Runs the job of one partition, in as many terms as it takes, until `revoked` is set. Returns the
-/// output of a job that ended of its own accord.
-pub(super) async fn own<T, J: Future<Output = Result<T, Error>>>(
-    request: Request,
-    partition: u32,
-    revoked: Latch<()>,
-    notice: Duration,
-    start: impl FnOnce(u32, Arc<JobGuard>) -> J + Clone,
-) -> Result<Option<T>, Error> {
-    let client = request.service.client();
-    while revoked.get().is_none() {
-        let Ok(guard) = unless(revoked.wait(), request.clone().acquire()).await else { break };
-        let mut guard = guard?;
-        let released = guard.released();
-        let guard = Arc::new(guard);
-        if revoked.get().is_some() {
-            break;
+/// The reason why a call of `partitions` ends.
+pub(super) enum Exit<T> {
+    /// A job has returned without notice.
+    Returned(T),
+    Panicked(Payload),
+    Failed(Error),
+}
+
+/// One term of a partition. A job that runs on another thread keeps it, to delay the release.
+pub(super) struct Run {
+    guard: JobGuard,
+    panic: Arc<Mutex<Option<Payload>>>,
+}
+
+/// The task for one partition that the plan gives this instance.
+pub(super) struct Task<'a> {
+    pub(super) member: &'a GroupMember,
+    pub(super) request: Request,
+    pub(super) partition: u32,
+    /// Set when the partition is taken away.
+    pub(super) revoked: Latch<()>,
+}
+
+impl Run {
+    pub(super) fn term(&self) -> Term {
+        self.guard.term().clone()
+    }
+
+    /// Runs code of the job. Returns `None` if it panics.
+    pub(super) fn catch<T>(&self, step: impl FnOnce() -> T) -> Option<T> {
+        let result = catch_unwind(AssertUnwindSafe(step));
+        result.map_err(|payload| *self.panic.lock() = Some(payload)).ok()
+    }
+}
+
+impl Task<'_> {
+    /// Runs the job, in as many terms as it takes, until the partition is revoked. The future of
+    /// `start` returns `None` after a panic that [`Run::catch`] has caught.
+    pub(super) async fn run<T, J: Future<Output = Result<Option<T>, Error>>>(
+        self,
+        start: impl FnOnce(u32, Arc<Run>) -> J + Clone,
+    ) -> Result<(), Exit<T>> {
+        let GroupMember { service, options, meter, .. } = self.member;
+        let mut is_first_term = true;
+        let mut failures: u32 = 0;
+        while let Some(mut guard) = self.acquire().await.map_err(Exit::Failed)? {
+            if std::mem::take(&mut is_first_term) {
+                meter.increment(&MOVES);
+            }
+            let began = service.now();
+            let released = guard.released();
+            let panic = Arc::default();
+            let run = Arc::new(Run { guard, panic: Arc::clone(&panic) });
+            let output = self.run_term(run, start.clone()).await.map_err(Exit::Failed)?;
+            let has_returned = output.is_some();
+            if options.on_failure.is_none() {
+                // The other jobs get their notice without waiting for the release.
+                let panic = panic.lock().take().map(Exit::Panicked);
+                panic.or(output.map(Exit::Returned)).map_or(Ok(()), Err)?;
+            }
+            let released = released.await;
+            // A thread can panic after its term has ended.
+            let panic = panic.lock().take();
+            let Some(report) = &options.on_failure else {
+                panic.map(Exit::Panicked).map_or(Ok(()), Err)?;
+                check_released(released).map_err(Exit::Failed)?;
+                continue;
+            };
+            check_released(released).map_err(Exit::Failed)?;
+            if has_returned || panic.is_some() {
+                let has_recovered = service.now().saturating_sub(began) >= RECOVERY;
+                failures = if has_recovered { 1 } else { failures.saturating_add(1) };
+                let failure = PartitionFailure::new(self.partition, panic.as_ref(), failures);
+                meter.increment(&FAILURES);
+                guarded(|| report(&failure));
+                let _ = unless(self.revoked.wait(), service.client().sleep(failure.delay)).await;
+            }
         }
-        let term = EndOnDrop(guard.term().clone());
-        let job = start.clone()(partition, Arc::clone(&guard));
-        let notice_over = async {
+        Ok(())
+    }
+
+    /// Claims the partition, unless it is revoked first.
+    async fn acquire(&self) -> Result<Option<JobGuard>, Error> {
+        if self.revoked.get().is_some() {
+            return Ok(None);
+        }
+        let guard = unless(self.revoked.wait(), self.request.clone().acquire()).await;
+        let Some(mut guard) = guard.ok().transpose()? else { return Ok(None) };
+        let revoked = self.revoked.clone();
+        let mutant = Mutant::MovesUnderJob.active().then(|| guard.term().clone());
+        let cause = async move {
             revoked.wait().await;
-            term.0.request_stop();
-            if Mutant::MovesUnderJob.active() {
-                let delete = Op::Delete { path: term.0.fence().path, version: None };
-                drop(term.0.txn(delete.into()));
+            if let Some(term) = mutant {
+                drop(term.txn(Op::Delete { path: term.fence().path, version: None }.into()));
             }
-            client.sleep(notice).await;
         };
-        if let Ok(Some(output)) = unless(notice_over, run_while_held(term.0.states(), job)).await {
-            let output = output?;
-            if term.0.is_uninterrupted() && !term.0.was_asked_to_stop() {
-                return Ok(Some(output));
-            }
-        }
-        drop((term, guard));
-        check_released(released.await)?;
+        guard.stop_on(cause, self.member.options.notice);
+        Ok(self.revoked.get().is_none().then_some(guard))
     }
-    Ok(None)
+
+    /// Runs the job once. Returns its output if it has ended of its own accord.
+    async fn run_term<T, J: Future<Output = Result<Option<T>, Error>>>(
+        &self,
+        run: Arc<Run>,
+        start: impl FnOnce(u32, Arc<Run>) -> J,
+    ) -> Result<Option<T>, Error> {
+        let GroupMember { service, paths, meter, .. } = self.member;
+        let _owned = service.inner.groups.own(&paths.root, self.partition, run.guard.term());
+        let _counted = meter.count(&OWNED);
+        let mut job = pin!(start(self.partition, Arc::clone(&run)));
+        let job =
+            poll_fn(|cx| run.catch(|| job.as_mut().poll(cx)).unwrap_or(Poll::Ready(Ok(None))));
+        let output = run.guard.run(job).await.transpose()?.flatten();
+        Ok(output.filter(|_| self.revoked.get().is_none()))
+    }
 }
 
-/// Ends a term even if a job's thread still has its guard.
-struct EndOnDrop(Term);
-
-impl Drop for EndOnDrop {
-    fn drop(&mut self) {
-        self.0.end();
-    }
-}
+const OWNED: Metric = Metric::new("quorate_partitions_owned", "partitions whose jobs run here");
+const MOVES: Metric =
+    Metric::new("quorate_partition_moves_total", "partitions that have moved to this process");
+const FAILURES: Metric =
+    Metric::new("quorate_partition_failures_total", "jobs of partitions that were restarted");

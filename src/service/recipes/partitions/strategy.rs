@@ -17,7 +17,7 @@ use bytes::Bytes;
 #[non_exhaustive]
 pub struct Group {
     /// The [addresses](super::Partitioning::address) of the instances, oldest session first. There
-    /// is at least one.
+    /// is at least one. An instance on [probation](super::Partitioning::identity) is left out.
     pub members: Vec<Bytes>,
     /// For each partition, the index of the member that the previous plan gave it to. It is `None`
     /// if the partition is new, or that member has left.
@@ -31,26 +31,78 @@ impl Group {
     }
 
     /// Assigns the partitions so that the shares differ by at most one, and as few as possible
-    /// move. This is the default strategy. The result is empty if there are no members.
+    /// move. The result is empty if there are no members.
+    ///
+    /// The default strategy does the same. Where there is a choice, it also considers the other
+    /// groups of the service, and the order in which a member got its partitions.
     pub fn balance(&self) -> Vec<usize> {
-        let members = self.members.len();
-        let Some(share) = self.owners.len().checked_div(members) else { return Vec::new() };
-        let owners = || self.owners.iter().map(|owner| owner.filter(|owner| *owner < members));
-        let mut loads = vec![0_usize; members];
-        owners().flatten().for_each(|owner| loads[owner] += 1);
+        if self.members.is_empty() {
+            return Vec::new();
+        }
+        let mut shares = vec![Vec::new(); self.members.len()];
+        for (partition, owner) in (0..).zip(&self.owners) {
+            if let Some(share) = owner.and_then(|owner| shares.get_mut(owner)) {
+                share.push(partition);
+            }
+        }
+        let count = self.owners.len();
         // The larger shares go to those who have most, which saves a move for each.
-        let mut by_load: Vec<_> = (0..members).collect();
-        by_load.sort_by_key(|member| Reverse(loads[*member]));
-        let mut room = vec![share; members];
-        by_load.iter().take(self.owners.len() % members).for_each(|member| room[*member] += 1);
-        let mut keep = |owner: &usize| {
-            let has_room = room[*owner] > 0;
-            room[*owner] -= usize::from(has_room);
-            has_room
-        };
-        let kept: Vec<_> = owners().map(|owner| owner.filter(&mut keep)).collect();
-        let mut free = (0..members).flat_map(|member| std::iter::repeat_n(member, room[member]));
-        kept.into_iter().filter_map(|owner| owner.or_else(|| free.next())).collect()
+        let sizes = share_sizes(shares.len(), count, |member| Reverse(shares[member].len()));
+        resize(&mut shares, &sizes, count);
+        let mut owners = vec![0; count];
+        for (member, share) in shares.iter().enumerate() {
+            share.iter().for_each(|partition| owners[*partition as usize] = member);
+        }
+        owners
+    }
+}
+
+/// The default strategy. `shares` has the partitions of each member, oldest member first, and
+/// `elsewhere` the number that each has in other groups.
+pub(super) fn rebalance(shares: &mut [Vec<u32>], count: u32, elsewhere: &[usize]) {
+    let count = count as usize;
+    let smaller = count / shares.len();
+    // A larger share saves a move if the member has it already. Among equals it goes to the least
+    // loaded, and then to the newest, which a rolling update stops last.
+    let rank =
+        |member: usize| (shares[member].len() <= smaller, elsewhere[member], Reverse(member));
+    let mut sizes = share_sizes(shares.len(), count, rank);
+    let mut by_load: Vec<_> = (0..shares.len()).collect();
+    by_load.sort_by_key(|member| (elsewhere[*member], Reverse(*member)));
+    let (givers, takers): (Vec<usize>, Vec<usize>) =
+        by_load.into_iter().partition(|member| sizes[*member] > smaller);
+    for (giver, taker) in givers.into_iter().rev().zip(takers) {
+        let high = elsewhere[giver] + sizes[giver];
+        let low = elsewhere[taker] + sizes[taker];
+        // A small imbalance is not worth the restart of a job.
+        if low + 2 <= high && low * 4 < high * 3 {
+            sizes.swap(giver, taker);
+        }
+    }
+    resize(shares, &sizes, count);
+}
+
+/// Returns sizes that differ by at most one. The members of the lowest `rank` get the larger ones.
+fn share_sizes<K: Ord>(members: usize, count: usize, rank: impl Fn(usize) -> K) -> Vec<usize> {
+    let mut ranked: Vec<_> = (0..members).collect();
+    ranked.sort_by_key(|member| rank(*member));
+    let mut sizes = vec![count / members; members];
+    ranked.iter().take(count % members).for_each(|member| sizes[*member] += 1);
+    sizes
+}
+
+/// Brings each share to its size. A member gives up the partitions that it got last, so in a
+/// rolling update it passes on those that it was only minding, and they then stay.
+fn resize(shares: &mut [Vec<u32>], sizes: &[usize], count: usize) {
+    let mut is_kept = vec![false; count];
+    for (share, size) in shares.iter_mut().zip(sizes) {
+        share.truncate(*size);
+        share.iter().for_each(|partition| is_kept[*partition as usize] = true);
+    }
+    let mut free =
+        (0..).zip(is_kept).filter(|(_, is_kept)| !is_kept).map(|(partition, _)| partition);
+    for (share, size) in shares.iter_mut().zip(sizes) {
+        share.extend(free.by_ref().take(size - share.len()));
     }
 }
 
@@ -82,6 +134,40 @@ mod tests {
                 let plan = Group::new(vec![Bytes::new(); members], owners.clone()).balance();
                 assert!(is_balanced(&plan), "{owners:?} became {plan:?}");
                 assert_eq!(Some(moves(&plan)), balanced.iter().map(moves).min(), "{owners:?}");
+            }
+        }
+    }
+
+    /// Replaces each member by a new one, and returns the most moves of any partition.
+    fn most_moves_in_a_rolling_update(members: usize, count: u32, has_surge: bool) -> usize {
+        let mut shares = vec![Vec::new(); members];
+        rebalance(&mut shares, count, &vec![0; members]);
+        let mut moves = vec![0; count as usize];
+        for joins in [has_surge, !has_surge].repeat(members) {
+            if joins {
+                shares.push(Vec::new());
+            } else {
+                shares.remove(0);
+            }
+            let before = shares.clone();
+            rebalance(&mut shares, count, &vec![0; before.len()]);
+            for (new, old) in shares.iter().zip(&before) {
+                let gained = new.iter().filter(|partition| !old.contains(partition));
+                gained.for_each(|partition| moves[*partition as usize] += 1);
+                assert!(new.len().abs_diff(count as usize / before.len()) <= 1);
+            }
+        }
+        moves.into_iter().max().unwrap()
+    }
+
+    #[test]
+    fn a_rolling_update_moves_no_partition_more_than_three_times() {
+        for members in [2, 3, 5, 10, 17, 40] {
+            for count in [1, 2, 7, 12, 32, 64, 100, 256] {
+                for has_surge in [false, true] {
+                    let most = most_moves_in_a_rolling_update(members, count, has_surge);
+                    assert!(most <= 3, "{most} moves: {members} members, {count}, {has_surge}");
+                }
             }
         }
     }

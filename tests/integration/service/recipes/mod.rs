@@ -5,6 +5,8 @@ mod fleet;
 mod locks;
 mod overload;
 mod partitions;
+mod placement;
+mod schedules;
 mod semaphore;
 mod values;
 

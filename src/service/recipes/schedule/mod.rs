@@ -3,8 +3,12 @@
 //! The leader of an election runs the job, and records each due time in a znode. Its successor
 //! continues from that record, so a time that falls into an election is run late, not skipped.
 
+mod candidates;
+mod clock;
+mod leader;
+mod record;
+
 use std::{
-    convert::Infallible,
     fmt,
     future::ready,
     sync::Arc,
@@ -13,13 +17,18 @@ use std::{
 
 use bytes::Bytes;
 
-use super::definition::{Definition, conflict};
+use self::{candidates::Candidates, clock::Clock, leader::Leader};
+use super::definition::Definition;
 use crate::{
-    client::Error,
-    mutant::Mutant,
-    op::{Check, Guard, Op, Relation, Txn},
+    client::{Error, notify::unless},
+    op::OpError,
     path::Path,
-    service::{Operation, Service, Term, job::run_while_held, parse_path},
+    service::{
+        Operation, Service, Term,
+        job::{JobGuard, acquire_while_fit, run_while_held},
+        meter::Meter,
+        parse_path,
+    },
 };
 
 impl Service {
@@ -29,15 +38,33 @@ impl Service {
     /// election, an outage or a long run is run late. The schedule starts with the first call in
     /// the cluster.
     ///
-    /// The job gets its due time, which identifies the run to other systems. It is cloned for each
-    /// run, and is dropped as in [`lead`](Self::lead) if the leadership is lost. A run counts as
-    /// done when the job returns, so the job must handle its own errors.
+    /// The job gets its due time, which identifies the run to other systems, and a [`Term`] that
+    /// ends with the run. It is cloned for each run, and is dropped as in [`lead`](Self::lead) if
+    /// the leadership is lost. A run counts as done when the job returns, so the job must handle
+    /// its own errors.
+    ///
+    /// A [shutdown](Self::close) starts no new run, and gives the current one
+    /// [notice](Term::stopping) and 5 s. So does an instance that cannot write. A job that has seen
+    /// its notice counts as interrupted, even if it then finishes its work.
+    ///
+    /// # Changing the times
+    ///
+    /// New times apply from the moment at which an instance that has them takes over. Times of the
+    /// old schedule that are overdue then are still run, up to 16 of them.
+    ///
+    /// # Wrong clocks
+    ///
+    /// A new leader, and one whose clock steps, compares its clock with those of the other
+    /// instances, and runs by the time on which two agree within 10 s. If that is over a minute
+    /// away from the record, as after an outage, it first waits 4 s for a glitch to pass. A record
+    /// in the future is set back, unless that could repeat an at-most-once run, or no second
+    /// machine confirms the time.
     ///
     /// # Errors
     ///
     /// The call only ends with an error. It fails with [`Error::InvalidArgument`] if the schedule
     /// does not advance. It fails with [`Error::Conflict`] if the path has another use, or the last
-    /// run is more than an hour ahead of this machine's clock. Otherwise it fails as
+    /// run is more than an hour ahead and cannot be set back. Otherwise it fails as
     /// [`lead`](Self::lead) does.
     ///
     /// ```no_run
@@ -88,8 +115,8 @@ impl Service {
 
 /// The due times of a [periodic job](Service::schedule), and the handling of interrupted runs.
 ///
-/// By default each time is run at least once, however late. Times are in whole milliseconds on the
-/// leader's wall clock.
+/// By default each time is run at least once, however late. Times are in whole milliseconds of
+/// wall-clock time.
 ///
 /// ```
 /// use std::time::Duration;
@@ -184,13 +211,25 @@ struct Scheduler {
     path: Path,
     /// The znode with the last recorded due time, as 8 bytes in big-endian order.
     last: Path,
+    /// The znode with the rest of the record.
+    notes: Path,
+    election: Path,
+    meter: Meter,
 }
 
 impl Scheduler {
     fn new(service: &Service, path: impl AsRef<str>, schedule: Schedule) -> Result<Self, Error> {
         let path = parse_path(path)?;
         schedule.next(unix_ms(service.system_time()))?;
-        Ok(Self { service: service.clone(), schedule, last: path.join("last")?, path })
+        Ok(Self {
+            service: service.clone(),
+            schedule,
+            last: path.join("last")?,
+            notes: path.join("quorate-times")?,
+            election: path.join("leader")?,
+            meter: Meter::new("schedule", &path),
+            path,
+        })
     }
 
     async fn run<J: Future<Output = ()>>(
@@ -198,23 +237,50 @@ impl Scheduler {
         mut job: impl FnMut(SystemTime, Term) -> J,
     ) -> Result<(), Error> {
         let inner = &self.service.inner;
-        let candidacy = self.service.candidacy(self.path.join("leader")?, Bytes::new());
+        let mut clock = Clock::new(&self.service);
         loop {
-            inner.check_open()?;
-            if let Err(error) = self.definition().ensure(inner).await {
+            inner.draining.get().map_or(Ok(()), Err)?;
+            let ended = match unless(inner.draining.wait(), self.campaign()).await? {
+                Ok((candidates, guard)) => {
+                    let lead = async {
+                        let leader = Leader::new(&self, &mut clock, &candidates, &guard).await?;
+                        leader.lead(&mut job).await
+                    };
+                    run_while_held(guard.term().states(), lead).await.unwrap_or(Ok(()))
+                }
+                Err(error) => Err(error),
+            };
+            let Err(error) = ended else { continue };
+            // An operator has changed, created or deleted a part of the record.
+            let is_outdated = matches!(
+                error.op_cause(),
+                Some(
+                    OpError::GuardFailed { .. }
+                        | OpError::NoNode { .. }
+                        | OpError::NodeExists { .. }
+                )
+            );
+            if !is_outdated {
                 inner.back_off(error).await?;
-                continue;
             }
-            let guard = candidacy.clone().acquire().await?;
-            let ended =
-                run_while_held(guard.term().states(), self.lead(guard.term(), &mut job)).await;
-            drop(guard);
-            match ended {
-                // An operator has changed or deleted the record.
-                Some(Err(error)) if error.failed_guard().is_some() || error.is_no_node() => {}
-                Some(Err(error)) => inner.back_off(error).await?,
-                None => {}
-            }
+        }
+    }
+
+    /// Waits for the leadership, and tells other leaders the time meanwhile.
+    async fn campaign(&self) -> Result<(Candidates, JobGuard), Error> {
+        self.definition().ensure(&self.service.inner).await?;
+        let candidates = Candidates::load(&self.service, &self.election).await?;
+        let candidacy = self.service.candidacy(&self.election, candidates.data());
+        let guard = unless(candidates.answer(), acquire_while_fit(&candidacy)).await;
+        Ok((candidates, guard.unwrap_or(Err(Error::PlaceLost))?))
+    }
+
+    /// Waits until a shutdown begins, or this instance cannot write.
+    fn must_resign(&self) -> impl Future<Output = ()> + Send + use<> {
+        let draining = self.service.inner.draining.clone();
+        let unfit = self.service.inner.fitness.lost();
+        async move {
+            let _ = unless(unfit, draining.wait()).await;
         }
     }
 
@@ -225,78 +291,8 @@ impl Scheduler {
             size: None,
             is_container: false,
             is_shared: false,
-            parts: vec![(self.last.clone(), encode(self.now()))],
+            parts: vec![(self.last.clone(), encode(unix_ms(self.service.system_time())))],
         }
-    }
-
-    async fn lead<J: Future<Output = ()>>(
-        &self,
-        term: &Term,
-        job: &mut impl FnMut(SystemTime, Term) -> J,
-    ) -> Result<Infallible, Error> {
-        let records_first = match self.schedule.is_at_most_once {
-            true => !Mutant::RecordsAfterRun.active(),
-            false => Mutant::RecordsBeforeRun.active(),
-        };
-        let mut last = self.read_last().await?;
-        loop {
-            let oldest = self.now().saturating_sub(as_millis(self.schedule.max_delay));
-            let due = self.schedule.next(last.max(oldest))?;
-            // The wall clock may be adjusted during a long sleep.
-            while let Some(left) = due.checked_sub(self.now()).filter(|left| *left > 0) {
-                self.service.sleep(Duration::from_millis(left).min(SLEEP_MAX)).await?;
-            }
-            // Read before the record, whose delay in an outage must not extend the limit.
-            let slack = SLACK + self.service.client().shared().write_latency.allowance(1);
-            if records_first {
-                self.record(term, due).await?;
-            }
-            if self.now().saturating_sub(due)
-                <= as_millis(self.schedule.max_delay.saturating_add(slack))
-            {
-                job(system_time(due), term.clone()).await;
-            }
-            if !term.is_uninterrupted() {
-                return Err(Error::LockLost);
-            }
-            if !records_first {
-                self.record(term, due).await?;
-            }
-            last = due;
-        }
-    }
-
-    async fn read_last(&self) -> Result<u64, Error> {
-        let (data, _) =
-            self.service.inner.read(self.last.clone()).await?.ok_or(Error::PlaceLost)?;
-        let bytes =
-            data[..].try_into().map_err(|_| conflict(&self.last, &data, "a time of 8 bytes"))?;
-        let (last, now) = (u64::from_be_bytes(bytes), self.now());
-        if last > now.saturating_add(as_millis(AHEAD_MAX)) {
-            return Err(Error::Conflict {
-                path: self.last.clone(),
-                found: format!("a last run {} s in the future", (last - now) / 1_000),
-                expected: "the clocks of all instances to agree within an hour".into(),
-            });
-        }
-        Ok(last)
-    }
-
-    async fn record(&self, term: &Term, due: u64) -> Result<(), Error> {
-        let is_earlier = Check::Value { is: Relation::Less, to: encode(due) };
-        let set = Txn::new(Op::Set { path: self.last.clone(), data: encode(due), version: None })
-            .guard(Guard { path: self.last.clone(), check: is_earlier });
-        loop {
-            match term.txn(set.clone()).await {
-                // A full disk must not make the job run again and again.
-                Err(error) if error.is_retryable() => self.service.inner.back_off(error).await?,
-                result => return result.map(drop),
-            }
-        }
-    }
-
-    fn now(&self) -> u64 {
-        unix_ms(self.service.system_time())
     }
 }
 
@@ -315,9 +311,3 @@ fn unix_ms(time: SystemTime) -> u64 {
 fn system_time(unix_ms: u64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms)
 }
-
-/// The time allowed between choosing a due time and starting its run, beyond that for a write.
-const SLACK: Duration = Duration::from_secs(1);
-const SLEEP_MAX: Duration = Duration::from_secs(1);
-/// A record that is ahead by less than this is due to clock skew, and only delays the next run.
-const AHEAD_MAX: Duration = Duration::from_secs(3_600);

@@ -1,0 +1,152 @@
+//! The task with which each member keeps the plan up to date.
+
+use std::{future::pending, time::Duration};
+
+use bytes::Bytes;
+use futures_util::{FutureExt, TryFutureExt, future::select_all};
+
+use super::{
+    Partitioning, Paths,
+    groups::Groups,
+    parse_count,
+    plan::{Placement, Plan},
+    roster::{Member, Probation, roster},
+};
+use crate::{
+    client::{Error, notify::unless},
+    op::{Check, Guard, Op, Relation, Txn},
+    service::{
+        Followed, RETRY_DELAY, Service, Term, recipes::definition::conflict, snapshots::Znodes,
+    },
+};
+
+pub(super) struct Planner<'a> {
+    pub(super) service: &'a Service,
+    pub(super) paths: &'a Paths,
+    pub(super) options: &'a Partitioning,
+    /// The term of the membership.
+    pub(super) term: &'a Term,
+    pub(super) plan: Followed<Option<Bytes>>,
+    pub(super) count: Followed<Option<Bytes>>,
+    pub(super) members: Followed<Znodes>,
+}
+
+impl Planner<'_> {
+    /// Revises the plan when it is outdated. Returns if the group's znodes were deleted.
+    ///
+    /// The oldest member does so at once. Each of the others waits longer, and so acts only if all
+    /// older ones have stalled.
+    pub(super) async fn run(self) -> Result<(), Error> {
+        // The first change of each is its initial value.
+        self.plan.changed().await?;
+        self.count.changed().await?;
+        self.members.changed().await?;
+        let own = self.term.fence().path;
+        loop {
+            let (Some(old), Some(stored)) = (self.plan.get(), self.count.get()) else {
+                return self.service.sleep(RETRY_DELAY).await;
+            };
+            let count = parse_count(&self.paths.owners, &stored)?.value;
+            self.groups().set_plan(&self.paths.root, &old);
+            let znodes = self.members.get();
+            let members = roster(&znodes);
+            let Some(rank) = members.iter().position(|member| member.name == own.name()) else {
+                self.changed().await?;
+                continue;
+            };
+            let turn = self.service.sleep(TAKEOVER_DELAY * rank as u32);
+            if let Err(changed) = unless(self.changed(), turn).await {
+                changed?;
+                continue;
+            }
+            // Only one member may make optional moves, because each sees other groups.
+            let evens_out = rank == 0 && self.options.strategy.is_none();
+            let loads_changed = self.groups().loads_changed();
+            if let Some(txn) = self.revise(&old, &members, count, evens_out)? {
+                self.write(txn).await?;
+                continue;
+            }
+            let reconsider = async {
+                if !evens_out {
+                    return pending().await;
+                }
+                loads_changed.await;
+                // An instance joins or leaves its groups at about the same time.
+                self.service.client().sleep(SETTLE_DELAY).await;
+            };
+            unless(reconsider, self.changed()).await.unwrap_or(Ok(()))?;
+        }
+    }
+
+    /// Returns the transaction that replaces the plan `old`, if that is outdated.
+    fn revise(
+        &self,
+        old: &Bytes,
+        members: &[Member<'_>],
+        count: u32,
+        evens_out: bool,
+    ) -> Result<Option<Txn>, Error> {
+        let Paths { root, plan: path, .. } = self.paths;
+        let plan = Plan::parse(old).ok_or_else(|| conflict(path, old, "a plan of partitions"))?;
+        let probations = members.iter().filter_map(|member| member.probation);
+        let ended: Vec<_> = probations
+            .filter(|(_, probation)| *probation == Probation::Over)
+            .map(|(path, _)| Op::Delete { path: path.clone(), version: None })
+            .take(DELETES_MAX)
+            .collect();
+        if ended.is_empty() && !evens_out && plan.covers(members, count) {
+            return Ok(None);
+        }
+        let data = if let Some(strategy) = &self.options.strategy {
+            plan.revise(members, count, &Placement::Custom(&**strategy))?
+        } else {
+            let _planning = self.groups().lock_planning();
+            let load_elsewhere = |name: &str| self.groups().load_elsewhere(root, name);
+            let data = plan.revise(members, count, &Placement::Balanced(&load_elsewhere))?;
+            self.groups().set_plan(root, &data);
+            data
+        };
+        if ended.is_empty() && data == old {
+            return Ok(None);
+        }
+        let check = Check::Value { is: Relation::Equal, to: old.clone() };
+        let set = Op::Set { path: path.clone(), data, version: None };
+        Ok(Some(
+            Txn::all([set].into_iter().chain(ended)).guard(Guard { path: path.clone(), check }),
+        ))
+    }
+
+    async fn write(&self, txn: Txn) -> Result<(), Error> {
+        match self.term.txn(txn).await {
+            Ok(_) => Ok(()),
+            Err(error) if error.failed_guard().is_some() || error.is_no_node() => {
+                self.service.sleep(RETRY_DELAY).await
+            }
+            Err(error) => self.service.inner.back_off(error).await,
+        }
+    }
+
+    /// Waits for a change of the plan, the count or the members.
+    async fn changed(&self) -> Result<(), Error> {
+        let plan = self.plan.changed().map_ok(drop).boxed();
+        let count = self.count.changed().map_ok(drop).boxed();
+        let members = self.members.changed().map_ok(drop).boxed();
+        select_all([plan, count, members]).await.0
+    }
+
+    fn groups(&self) -> &Groups {
+        &self.service.inner.groups
+    }
+}
+
+impl Drop for Planner<'_> {
+    fn drop(&mut self) {
+        self.groups().set_plan(&self.paths.root, &[]);
+    }
+}
+
+/// The time that a member leaves to each older one to revise the plan.
+const TAKEOVER_DELAY: Duration = Duration::from_secs(2);
+const SETTLE_DELAY: Duration = Duration::from_millis(500);
+/// The most probations that one revision ends. The next revision ends the rest.
+const DELETES_MAX: usize = 32;

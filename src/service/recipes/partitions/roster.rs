@@ -1,0 +1,82 @@
+//! The members of a group, as the children of `members` describe them.
+//!
+//! A member's znode is named `<session><number>-<identity>-member`, and has no identity in release
+//! 0.3. While it is on probation, there is also `<session><number>-probation`.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::{path::Path, service::snapshots::Znodes};
+
+pub(super) struct Member<'a> {
+    pub(super) name: &'a str,
+    pub(super) address: &'a Bytes,
+    /// The znode that records its probation, and the state of that.
+    pub(super) probation: Option<(&'a Path, Probation)>,
+}
+
+/// The state of a member whose instance has failed recently.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Probation {
+    /// It may take the place of its predecessor.
+    FirstFailure,
+    RepeatedFailure,
+    /// It has proved itself, and the plan does not reflect that yet.
+    Over,
+}
+
+/// Returns the members, oldest session first.
+pub(super) fn roster(znodes: &Znodes) -> Vec<Member<'_>> {
+    let probations: BTreeMap<&str, _> = znodes
+        .iter()
+        .filter_map(|(path, data)| {
+            Some((path.name().strip_suffix(PROBATION_SUFFIX)?, (path, Probation::parse(data))))
+        })
+        .collect();
+    let members = znodes.iter().filter(|(path, _)| is_member(path.name()));
+    members
+        .map(|(path, address)| {
+            let call = path.name().split('-').next().unwrap_or_default();
+            Member { name: path.name(), address, probation: probations.get(call).copied() }
+        })
+        .collect()
+}
+
+impl Member<'_> {
+    pub(super) fn is_proven(&self) -> bool {
+        self.probation.is_none_or(|(_, probation)| probation == Probation::Over)
+    }
+}
+
+impl Probation {
+    pub(super) fn data(self) -> Bytes {
+        Bytes::from_static(match self {
+            Self::FirstFailure => b"first failure",
+            Self::RepeatedFailure => b"repeated failure",
+            Self::Over => b"over",
+        })
+    }
+
+    fn parse(data: &Bytes) -> Self {
+        let mut running = [Self::FirstFailure, Self::RepeatedFailure].into_iter();
+        running.find(|probation| probation.data() == data).unwrap_or(Self::Over)
+    }
+}
+
+/// Returns whether a child of `members` stands for a member.
+pub(super) fn is_member(name: &str) -> bool {
+    name.ends_with(MEMBER_SUFFIX)
+}
+
+pub(super) fn identity_of(name: &str) -> Option<&str> {
+    Some(name.strip_suffix(MEMBER_SUFFIX)?.split_once('-')?.1)
+}
+
+/// Returns the session of a member, which is the same in all groups of its service.
+pub(super) fn session_of(name: &str) -> Option<u64> {
+    u64::from_str_radix(name.get(..16)?, 16).ok()
+}
+
+pub(super) const MEMBER_SUFFIX: &str = "-member";
+pub(super) const PROBATION_SUFFIX: &str = "-probation";

@@ -1,0 +1,118 @@
+//! The candidates for a schedule, which tell its leader the time (docs/design/recipes.md,
+//! "Schedule").
+//!
+//! The data of a candidate's znode is `quorate:scheduler <id>`. The leader appends `<question>` to
+//! ask for the time, and the next candidates append `<question> <time>` to answer.
+
+use std::{str, sync::Arc};
+
+use bytes::Bytes;
+
+use super::unix_ms;
+use crate::{
+    client::{Error, state::followed::Scope},
+    op::Op,
+    path::Path,
+    recipes::layout::sequence,
+    service::{Followed, Service, snapshots::Znodes, writes::Origin},
+};
+
+/// One candidate's view of the election.
+pub(super) struct Candidates {
+    service: Service,
+    id: String,
+    znodes: Followed<Znodes>,
+}
+
+/// The data of a candidate's znode.
+struct Note<'a> {
+    id: &'a str,
+    question: Option<&'a str>,
+    time: Option<u64>,
+}
+
+impl Candidates {
+    pub(super) async fn load(service: &Service, election: &Path) -> Result<Self, Error> {
+        let session = service.inner.session().await?;
+        let id = format!("{:x}-{:x}", session.id().as_u64(), service.client().next_id());
+        let scope = Scope::EphemeralChildren;
+        let znodes = Followed::load(service.client(), election.clone(), scope, Arc::clone).await?;
+        Ok(Self { service: service.clone(), id, znodes })
+    }
+
+    /// Answers the questions of leaders, until the member stops.
+    pub(super) async fn answer(&self) {
+        let mut answered = String::new();
+        while let Ok(znodes) = self.znodes.changed().await {
+            let queue = queue(&znodes);
+            let Some(((_, Some(leader)), waiting)) = queue.split_first() else { continue };
+            let question = leader.question.filter(|_| leader.time.is_none());
+            let Some(question) = question.filter(|question| **question != answered) else {
+                continue;
+            };
+            let is_own = |note: &Option<Note<'_>>| note.as_ref().is_some_and(|n| n.id == self.id);
+            let own = waiting.iter().take(WITNESSES_MAX).rfind(|(_, note)| is_own(note));
+            if let Some((path, _)) = own {
+                let time = unix_ms(self.service.system_time());
+                let data = format!("{MARKER}{} {question} {time}", self.id).into();
+                let set = Op::Set { path: (*path).clone(), data, version: None };
+                // The leader does without an answer that fails.
+                drop(self.service.inner.txn(Origin::Service, set.into()));
+                question.clone_into(&mut answered);
+            }
+        }
+    }
+
+    /// Waits for a change that [`answers`](Self::answers) has not seen.
+    pub(super) async fn changed(&self) -> Result<(), Error> {
+        self.znodes.changed().await.map(drop)
+    }
+
+    /// Returns the data for this candidate's znode.
+    pub(super) fn data(&self) -> Bytes {
+        format!("{MARKER}{}", self.id).into()
+    }
+
+    /// Returns a new question, and the data that asks it.
+    pub(super) fn question(&self) -> (String, Bytes) {
+        let question = format!("{}-{:x}", self.id, self.service.client().next_id());
+        let data = format!("{MARKER}{} {question}", self.id).into();
+        (question, data)
+    }
+
+    /// Returns the znode of each candidate that is asked, with its answer if it has given one.
+    pub(super) fn answers(&self, question: &str) -> Vec<(Path, Option<u64>)> {
+        let znodes = self.znodes.get();
+        let waiting = queue(&znodes).into_iter().skip(1).take(WITNESSES_MAX);
+        let answer = |note: Note<'_>| note.time.filter(|_| note.question == Some(question));
+        waiting.filter_map(|(path, note)| Some((path.clone(), answer(note?)))).collect()
+    }
+
+    /// Returns whether a candidate runs release 0.3, whose token is the czxid of its znode.
+    pub(super) fn has_old_release(&self) -> bool {
+        queue(&self.znodes.latest()).iter().any(|(_, note)| note.is_none())
+    }
+}
+
+impl<'a> Note<'a> {
+    fn parse(data: &'a [u8]) -> Option<Self> {
+        let mut words = str::from_utf8(data).ok()?.strip_prefix(MARKER)?.split(' ');
+        Some(Self {
+            id: words.next()?,
+            question: words.next(),
+            time: words.next().and_then(|time| time.parse().ok()),
+        })
+    }
+}
+
+/// Returns the candidates in the order in which they lead.
+fn queue(znodes: &Znodes) -> Vec<(&Path, Option<Note<'_>>)> {
+    let candidates = znodes.iter().filter(|(path, _)| sequence(path.name()).is_some());
+    let mut queue: Vec<_> = candidates.map(|(path, data)| (path, Note::parse(data))).collect();
+    queue.sort_by_cached_key(|(path, _)| sequence(path.name()));
+    queue
+}
+
+const MARKER: &str = "quorate:scheduler ";
+/// Enough for two answers that agree, beside a wrong clock and a candidate that has crashed.
+const WITNESSES_MAX: usize = 4;

@@ -1,0 +1,339 @@
+//! One period in which an instance leads a schedule (docs/design/recipes.md, "Schedule").
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, SystemTime},
+};
+
+use bytes::Bytes;
+use futures_util::future::try_join;
+
+use super::{
+    Scheduler, as_millis,
+    candidates::Candidates,
+    clock::{self, Clock, Readings},
+    encode,
+    record::Record,
+    system_time,
+};
+use crate::{
+    client::{Error, notify::unless, state::services::JOB_GRACE},
+    id::Zxid,
+    mutant::Mutant,
+    op::{Check, CreateMode, Field, Guard, Op, Outcome, Relation, Stat, Txn},
+    path::Path,
+    service::{Term, job::JobGuard, meter::Metric, recipes::definition::conflict, writes::Origin},
+};
+
+pub(super) struct Leader<'a> {
+    scheduler: &'a Scheduler,
+    clock: &'a mut Clock,
+    candidates: &'a Candidates,
+    guard: &'a JobGuard,
+    record: Record,
+    /// The values of the record's znodes.
+    stored_last: u64,
+    stored_notes: Option<Bytes>,
+    /// The zxid of the last write to the leader's own znode, which fences the next run.
+    renewed: Zxid,
+    /// The token of the next run, once there is one that no successor can fall below.
+    token: Option<Zxid>,
+    /// The time of the last comparison of clocks, and the candidates that were asked.
+    compared_at: Duration,
+    asked: Vec<Path>,
+}
+
+impl<'a> Leader<'a> {
+    /// Reads the record.
+    pub(super) async fn new(
+        scheduler: &'a Scheduler,
+        clock: &'a mut Clock,
+        candidates: &'a Candidates,
+        guard: &'a JobGuard,
+    ) -> Result<Self, Error> {
+        let inner = &scheduler.service.inner;
+        let reads =
+            try_join(inner.read(scheduler.last.clone()), inner.read(scheduler.notes.clone()));
+        let (last, notes) = reads.await?;
+        let (data, stat) = last.ok_or(Error::PlaceLost)?;
+        let bytes = data[..].try_into();
+        let bytes = bytes.map_err(|_| conflict(&scheduler.last, &data, "a time of 8 bytes"))?;
+        let stored_last = u64::from_be_bytes(bytes);
+        let stored_notes = notes.map(|(notes, _)| notes);
+        Ok(Self {
+            scheduler,
+            clock,
+            candidates,
+            guard,
+            record: Record::new(stored_last, &stat, stored_notes.as_deref().unwrap_or_default()),
+            stored_last,
+            stored_notes,
+            renewed: guard.term().token(),
+            token: None,
+            compared_at: Duration::ZERO,
+            asked: Vec::new(),
+        })
+    }
+
+    /// Runs the due times. Returns when this instance should resign.
+    pub(super) async fn lead<J: Future<Output = ()>>(
+        mut self,
+        job: &mut impl FnMut(SystemTime, Term) -> J,
+    ) -> Result<(), Error> {
+        let scheduler = self.scheduler;
+        // An instance of release 0.3 that took over later would have a lower token than the runs
+        // before it. It therefore goes first.
+        if self.candidates.has_old_release() {
+            return Ok(());
+        }
+        unless(scheduler.must_resign(), self.set_clock(true)).await.unwrap_or(Ok(()))?;
+        while self.token.is_some() {
+            let Ok(due) = unless(scheduler.must_resign(), self.wait_until_due()).await else {
+                break;
+            };
+            if !self.run(due?, job).await? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn wait_until_due(&mut self) -> Result<u64, Error> {
+        let Scheduler { service, schedule, .. } = self.scheduler;
+        let mut due = None;
+        loop {
+            if self.must_compare_clocks() {
+                self.set_clock(false).await?;
+                due = None;
+            }
+            let now = self.clock.now();
+            let oldest = now.saturating_sub(as_millis(schedule.max_delay));
+            let next = due.map_or_else(|| self.record.next_due(schedule, oldest), Ok)?;
+            if next <= now {
+                return Ok(next);
+            }
+            due = Some(next);
+            // The wall clock may be adjusted during a long sleep.
+            service.sleep(Duration::from_millis(next - now).min(SLEEP_MAX)).await?;
+        }
+    }
+
+    /// Runs and records one time. Returns whether this instance can go on.
+    async fn run<J: Future<Output = ()>>(
+        &mut self,
+        due: u64,
+        job: &mut impl FnMut(SystemTime, Term) -> J,
+    ) -> Result<bool, Error> {
+        let Scheduler { service, schedule, .. } = self.scheduler;
+        let _running = service.inner.delay_closing()?;
+        if service.inner.fitness.is_lost() {
+            return Ok(false);
+        }
+        let records_first = if schedule.is_at_most_once {
+            !Mutant::RecordsAfterRun.active()
+        } else {
+            Mutant::RecordsBeforeRun.active()
+        };
+        // Read before the record, whose delay in an outage must not extend the limit.
+        let slack = SLACK + service.client().shared().write_latency.allowance(1);
+        if records_first {
+            let before = self.record.clone();
+            self.record.complete(schedule, due);
+            self.save().await?;
+            if service.inner.draining.get().is_some() {
+                // The run has not begun, so the next leader can have it.
+                self.record = before;
+                return self.save().await.map(|()| false);
+            }
+        }
+        let lateness = Duration::from_millis(self.clock.now().saturating_sub(due));
+        if lateness <= schedule.max_delay.saturating_add(slack) {
+            self.scheduler.meter.record(&LATENESS, lateness);
+            if !self.run_job(due, job).await? {
+                return Ok(false);
+            }
+        }
+        if records_first {
+            // This only ends the run's fence. If it fails, the next record does that.
+            let session = Origin::Session(self.guard.term().session().clone());
+            drop(service.inner.txn(session, self.set_own_data(self.candidates.data()).into()));
+        } else {
+            self.record.complete(schedule, due);
+            self.save().await?;
+        }
+        Ok(true)
+    }
+
+    /// Runs the job in a term of its own. Returns whether it was complete.
+    async fn run_job<J: Future<Output = ()>>(
+        &self,
+        due: u64,
+        job: &mut impl FnMut(SystemTime, Term) -> J,
+    ) -> Result<bool, Error> {
+        let to = self.renewed.as_u64();
+        let check = Check::Compare { field: Field::Mzxid, is: Relation::Equal, to };
+        let fence = Guard { check, ..self.guard.term().fence() };
+        let token = self.token.expect("a leader without a token resigns");
+        let Some(mut run) = self.guard.nested(token, fence)? else { return Ok(false) };
+        run.stop_on(self.scheduler.must_resign(), JOB_GRACE);
+        let term = if Mutant::RunsShareTerm.active() { self.guard.term() } else { run.term() };
+        Ok(run.run(job(system_time(due), term.clone())).await.is_some())
+    }
+
+    fn must_compare_clocks(&self) -> bool {
+        let is_stale = self.scheduler.service.now() >= self.compared_at + COMPARISON_INTERVAL;
+        let has_new_witness =
+            || self.candidates.answers("").iter().any(|(witness, _)| !self.asked.contains(witness));
+        self.clock.has_stepped()
+            || (is_stale && !self.clock.is_own())
+            || (!self.clock.verdict().is_confirmed && has_new_witness())
+    }
+
+    /// Agrees on the time with the other candidates, and brings the record in line with it.
+    async fn set_clock(&mut self, is_new_leader: bool) -> Result<(), Error> {
+        let Scheduler { service, schedule, .. } = self.scheduler;
+        let mut has_lasted = false;
+        let (readings, verdict) = loop {
+            let readings = self.read_clocks().await?;
+            let verdict = readings.verdict(clock::offset_of(service, self.record.last));
+            let now = clock::time_of(service, verdict.offset);
+            let is_news =
+                is_new_leader || !clock::agree(verdict.offset, self.clock.verdict().offset);
+            if has_lasted || !(is_news && self.record.is_surprising(schedule, now)) {
+                break (readings, verdict);
+            }
+            has_lasted = self.clock_lasts(readings.own).await?;
+        };
+        let step = self.clock.set(&readings, verdict);
+        let now = self.clock.now();
+        self.record.correct(schedule, now, step, verdict.is_confirmed);
+        if let Some(ahead) = self.record.last.checked_sub(now).filter(|ahead| *ahead > AHEAD_MAX_MS)
+        {
+            return Err(Error::Conflict {
+                path: self.scheduler.last.clone(),
+                found: format!("a last run {} s in the future", ahead / 1_000),
+                expected: "the clocks of all instances to agree within an hour".into(),
+            });
+        }
+        if is_new_leader {
+            self.record.adopt(schedule, now);
+        }
+        if self.stored_notes != Some(self.record.notes()) {
+            self.save().await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether this machine's clock keeps its offset for long enough to be no glitch.
+    async fn clock_lasts(&self, offset: i128) -> Result<bool, Error> {
+        let service = &self.scheduler.service;
+        let end = service.now() + GLITCH_MAX;
+        while service.now() < end {
+            service.sleep(GLITCH_MAX / 16).await?;
+            if !clock::agree(clock::own_offset(service), offset) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    async fn read_clocks(&mut self) -> Result<Readings, Error> {
+        let service = &self.scheduler.service;
+        let (question, data) = self.candidates.question();
+        let stat = self.write(Txn::all([self.set_own_data(data)])).await?;
+        // A host that is driven by the application may have no wall clock.
+        let cluster = (stat.mtime_ms > 0).then(|| clock::offset_of(service, stat.mtime_ms));
+        let own = clock::own_offset(service);
+        let mut readings = Readings { own, witnesses: Vec::new(), cluster };
+        let mut offsets = BTreeMap::new();
+        let patience = ANSWER_MAX + service.client().shared().write_latency.allowance(1);
+        let deadline = service.now() + patience;
+        loop {
+            let answers = self.candidates.answers(&question);
+            for (witness, time) in &answers {
+                if let Some(time) = time {
+                    offsets.entry(witness.clone()).or_insert(clock::offset_of(service, *time));
+                }
+            }
+            readings.witnesses = offsets.values().copied().collect();
+            let is_complete = answers.iter().all(|(_, time)| time.is_some());
+            self.asked = answers.into_iter().map(|(witness, _)| witness).collect();
+            if is_complete || readings.majority().is_some() {
+                break;
+            }
+            let expiry = service.client().sleep(deadline.saturating_sub(service.now()));
+            let Ok(changed) = unless(expiry, self.candidates.changed()).await else { break };
+            changed?;
+        }
+        if readings.majority().is_none() && !service.client().is_remote() {
+            // This machine's clock counts only once.
+            let status = service.client().status().await?;
+            readings.cluster.take_if(|_| status.leader == Some(status.id));
+        }
+        self.compared_at = service.now();
+        Ok(readings)
+    }
+
+    /// Stores the record, unless an operator has changed it.
+    async fn save(&mut self) -> Result<(), Error> {
+        let Scheduler { last, notes, .. } = self.scheduler;
+        let data = self.record.notes();
+        let write_notes = if self.stored_notes.is_some() {
+            Op::Set { path: notes.clone(), data: data.clone(), version: None }
+        } else {
+            let mode = CreateMode::Persistent;
+            Op::Create { path: notes.clone().into(), data: data.clone(), mode, acl: None }
+        };
+        let write_last =
+            Op::Set { path: last.clone(), data: encode(self.record.last), version: None };
+        let check = Check::Value { is: Relation::Equal, to: encode(self.stored_last) };
+        let txn = Txn::all([self.set_own_data(self.candidates.data()), write_last, write_notes]);
+        self.write(txn.guard(Guard { path: last.clone(), check })).await?;
+        self.stored_last = self.record.last;
+        self.stored_notes = Some(data);
+        Ok(())
+    }
+
+    /// Submits a transaction that begins by setting the leader's own znode, and returns its stat.
+    /// That ends the fence of the last run, and yields the fence and the token of the next.
+    async fn write(&mut self, txn: Txn) -> Result<Stat, Error> {
+        let inner = &self.scheduler.service.inner;
+        let written = loop {
+            match self.guard.term().txn(txn.clone()).await {
+                // A full disk must not make the job run again and again.
+                Err(error) if error.is_retryable() && !inner.fitness.is_lost() => {
+                    inner.back_off(error).await?;
+                }
+                result => break result?,
+            }
+        };
+        let Outcome::Txn { results, .. } = written.outcome else { return Err(Error::PlaceLost) };
+        let Some(Outcome::Set { stat }) = results.first() else { return Err(Error::PlaceLost) };
+        self.renewed = stat.mzxid;
+        if !self.candidates.has_old_release() {
+            self.token = Some(stat.mzxid);
+        }
+        Ok(*stat)
+    }
+
+    fn set_own_data(&self, data: Bytes) -> Op {
+        Op::Set { path: self.guard.term().fence().path, data, version: None }
+    }
+}
+
+const LATENESS: Metric = Metric::new(
+    "quorate_schedule_lateness_seconds",
+    "time from a due time to the start of its run",
+);
+
+/// The time allowed between choosing a due time and starting its run, beyond that for a write.
+const SLACK: Duration = Duration::from_secs(1);
+const SLEEP_MAX: Duration = Duration::from_secs(1);
+/// The time allowed for the answer of a candidate, beyond that for a write.
+const ANSWER_MAX: Duration = Duration::from_secs(1);
+/// The time for which a surprising reading must last before the schedule acts on it.
+const GLITCH_MAX: Duration = Duration::from_secs(4);
+/// The interval at which a leader whose clock was outvoted asks again.
+const COMPARISON_INTERVAL: Duration = Duration::from_secs(10);
+/// A record that cannot be corrected only delays the next run if it is ahead by less than this.
+const AHEAD_MAX_MS: u64 = 3_600_000;

@@ -1,0 +1,226 @@
+//! The record of a schedule, and the choice of the next due time (docs/design/recipes.md,
+//! "Schedule").
+//!
+//! All times are in milliseconds since the Unix epoch.
+
+use std::{collections::VecDeque, ops::Range, str};
+
+use bytes::Bytes;
+
+use super::Schedule;
+use crate::{
+    client::{Error, completion::guarded},
+    op::Stat,
+};
+
+/// The progress of a schedule. Release 0.3 knows only `last`; the other fields are its *notes*.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Record {
+    /// No time up to this one remains to be run.
+    pub(super) last: u64,
+    /// The times after `last`, by the schedule of the leader that wrote the record.
+    upcoming: VecDeque<u64>,
+    /// The latest period that the schedule has leapt over, and may return to.
+    gap: Range<u64>,
+    rewind: Option<Rewind>,
+    /// The time from which a changed schedule applies, while `upcoming` has the overdue times of
+    /// the old one. This is not stored.
+    changed_at: Option<u64>,
+    /// The creation time of the record, unless an operator or release 0.3 has written it since.
+    created: Option<u64>,
+}
+
+/// The position of a schedule before it went back to an earlier time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Rewind {
+    /// The times after this one, up to `high`, must not be run again.
+    limit: u64,
+    high: u64,
+}
+
+impl Record {
+    /// Creates a record from its two znodes. Notes that belong to another `last` are ignored.
+    pub(super) fn new(last: u64, stat: &Stat, notes: &[u8]) -> Self {
+        let is_new = stat.version == 0;
+        let mut record = Self {
+            last,
+            upcoming: VecDeque::new(),
+            gap: 0..if is_new { last } else { 0 },
+            rewind: None,
+            changed_at: None,
+            created: is_new.then_some(stat.ctime_ms),
+        };
+        if let Some([noted, start, end, limit, high, upcoming @ ..]) = parse(notes).as_deref() {
+            if *noted == last {
+                record.upcoming = upcoming.iter().copied().take(UPCOMING_MAX).collect();
+                record.gap = *start..*end;
+                record.rewind = (*high > 0).then_some(Rewind { limit: *limit, high: *high });
+                record.created = Some(stat.ctime_ms);
+            }
+        }
+        record
+    }
+
+    /// Makes `schedule` apply. If the record has the times of another one, those that are due at
+    /// `now` remain, and the new ones follow `now`.
+    pub(super) fn adopt(&mut self, schedule: &Schedule, now: u64) {
+        let previous = [self.last].into_iter().chain(self.upcoming.iter().copied());
+        let mut pairs = previous.zip(&self.upcoming);
+        if !pairs.all(|(previous, due)| self.look_ahead(schedule, previous) == Some(*due)) {
+            self.upcoming.retain(|due| *due <= now);
+            self.changed_at = Some(now);
+        }
+        self.plan(schedule);
+    }
+
+    /// Returns whether `now` is so far from the next due time that a clock may be wrong.
+    pub(super) fn is_surprising(&self, schedule: &Schedule, now: u64) -> bool {
+        self.is_ahead(now) || self.is_overdue(schedule, now)
+    }
+
+    /// Continues at `now`, which lies `step` ahead of the time that this instance used before.
+    ///
+    /// `is_confirmed` says whether the clocks of two machines agree on `now`.
+    pub(super) fn correct(&mut self, schedule: &Schedule, now: u64, step: u64, is_confirmed: bool) {
+        if self.is_ahead(now) {
+            self.go_back(schedule.is_at_most_once, now, is_confirmed);
+        } else if self.is_overdue(schedule, now) {
+            // The times before the true start of a schedule were never due, and those before a
+            // rewind are done.
+            let floors = match (self.rewind, self.created) {
+                (Some(rewind), _) => vec![rewind.limit],
+                (None, Some(created)) => vec![created.saturating_add(step), created],
+                (None, None) => Vec::new(),
+            };
+            let leaps = self.last.saturating_add(LEAP_MS)..=now;
+            if let Some(floor) = floors.into_iter().find(|floor| leaps.contains(floor)) {
+                self.skip_to(floor);
+                self.upcoming.clear();
+            } else if !schedule.is_at_most_once {
+                self.gap = self.last..now;
+            }
+        }
+    }
+
+    /// Returns the first due time after `oldest`, and skips the earlier ones.
+    pub(super) fn next_due(&mut self, schedule: &Schedule, oldest: u64) -> Result<u64, Error> {
+        if oldest > self.last && self.upcoming.front().is_none_or(|due| *due <= oldest) {
+            self.skip_to(oldest);
+        }
+        self.plan(schedule);
+        match self.upcoming.front() {
+            Some(due) => Ok(*due),
+            None => self.following(schedule, self.last),
+        }
+    }
+
+    /// Marks the time `due` as done.
+    pub(super) fn complete(&mut self, schedule: &Schedule, due: u64) {
+        assert!(due > self.last, "due times only advance");
+        self.last = due;
+        self.upcoming.retain(|time| *time > due);
+        self.rewind.take_if(|rewind| rewind.high <= due);
+        self.plan(schedule);
+    }
+
+    pub(super) fn notes(&self) -> Bytes {
+        let rewind = self.rewind.unwrap_or(Rewind { limit: 0, high: 0 });
+        let fields = [self.last, self.gap.start, self.gap.end, rewind.limit, rewind.high];
+        let words: Vec<_> = fields.iter().chain(&self.upcoming).map(u64::to_string).collect();
+        format!("{MARKER}{}", words.join(" ")).into()
+    }
+
+    /// Returns to `now`, unless the clock is the more likely to be wrong, or a time that must run
+    /// at most once could be repeated.
+    fn go_back(&mut self, is_at_most_once: bool, now: u64, is_confirmed: bool) {
+        let is_in_gap = self.gap.contains(&now);
+        let is_leap_recent = self.last.saturating_sub(self.gap.end) < RECENT_MS;
+        let is_record_wrong = is_confirmed || (is_in_gap && is_leap_recent);
+        if !is_record_wrong || (is_at_most_once && !is_in_gap) || self.last - now > AHEAD_MAX_MS {
+            return;
+        }
+        let high = self.rewind.map_or(self.last, |earlier| earlier.high.max(self.last));
+        let limit = if is_at_most_once {
+            self.rewind.map_or(self.gap.end, |earlier| earlier.limit.min(self.gap.end))
+        } else {
+            high
+        };
+        self.rewind = Some(Rewind { limit, high });
+        self.gap = if is_in_gap { self.gap.start..now } else { 0..0 };
+        self.last = now;
+        self.upcoming.clear();
+        self.changed_at = None;
+    }
+
+    fn skip_to(&mut self, time: u64) {
+        if time.saturating_sub(self.last) >= LEAP_MS {
+            self.gap = self.last..time;
+        }
+        self.last = self.last.max(time);
+        self.upcoming.retain(|due| *due > time);
+    }
+
+    /// Fills `upcoming`, once the times of an earlier schedule are done.
+    fn plan(&mut self, schedule: &Schedule) {
+        if let Some(changed_at) = self.changed_at {
+            if !self.upcoming.is_empty() {
+                return;
+            }
+            self.skip_to(changed_at);
+            self.changed_at = None;
+        }
+        while self.upcoming.len() < UPCOMING_MAX {
+            let previous = self.upcoming.back().copied().unwrap_or(self.last);
+            let is_near = previous - self.last < HORIZON_MS;
+            let Some(due) = is_near.then(|| self.look_ahead(schedule, previous)).flatten() else {
+                return;
+            };
+            self.upcoming.push_back(due);
+        }
+    }
+
+    /// A schedule with a last time may fail or panic after it, which must not prevent that run.
+    fn look_ahead(&self, schedule: &Schedule, after: u64) -> Option<u64> {
+        let mut due = None;
+        guarded(|| due = self.following(schedule, after).ok());
+        due
+    }
+
+    fn following(&self, schedule: &Schedule, after: u64) -> Result<u64, Error> {
+        let due = schedule.next(after)?;
+        match self.rewind {
+            Some(Rewind { limit, high }) if limit < due && due <= high => schedule.next(high),
+            _ => Ok(due),
+        }
+    }
+
+    fn is_ahead(&self, now: u64) -> bool {
+        self.last.saturating_sub(now) > LEAP_MS
+    }
+
+    fn is_overdue(&self, schedule: &Schedule, now: u64) -> bool {
+        let due = self.upcoming.front().copied().or_else(|| self.look_ahead(schedule, self.last));
+        due.is_some_and(|due| now.saturating_sub(due) > LEAP_MS)
+    }
+}
+
+/// Parses notes whose upcoming times ascend from the last one.
+fn parse(notes: &[u8]) -> Option<Vec<u64>> {
+    let words = str::from_utf8(notes).ok()?.strip_prefix(MARKER)?.split(' ');
+    let numbers: Vec<u64> = words.map(|word| word.parse().ok()).collect::<Option<_>>()?;
+    let times = numbers.first().into_iter().chain(numbers.get(5..)?);
+    times.is_sorted_by(|earlier, later| earlier < later).then_some(numbers)
+}
+
+const MARKER: &str = "quorate:times ";
+/// The most overdue times of an old schedule that are still run after a change.
+const UPCOMING_MAX: usize = 16;
+/// A schedule is not asked for times after one that lies this far ahead.
+const HORIZON_MS: u64 = 366 * DAY_MS;
+/// The distance between the clock and the record from which one of them is suspect.
+const LEAP_MS: u64 = 60_000;
+/// The time after a leap within which a single clock can undo it.
+const RECENT_MS: u64 = 3_600_000;
+/// A record that is further ahead did not come from a clock.
+const AHEAD_MAX_MS: u64 = 1_000 * 366 * DAY_MS;
+const DAY_MS: u64 = 86_400_000;

@@ -1,0 +1,218 @@
+//! Partitions in a fleet whose instances fail, share several groups, and shut down.
+
+use std::{
+    collections::BTreeSet,
+    panic::{self, AssertUnwindSafe},
+    sync::atomic::{AtomicU32, Ordering},
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use quorate::{
+    Error, Member, NodeId, Service,
+    service::{Partitioning, Term},
+};
+use tokio::sync::mpsc;
+
+use super::{Log, SETTLE};
+use crate::service::fixture::{
+    Access, Members, SECOND, Sim, Task, on_member_and_remote, value, wait_until,
+};
+
+const COUNT: u32 = 6;
+const TTL: Duration = Duration::from_secs(3);
+
+/// One call of `partitions`, whose jobs wait for their notice.
+struct Instance {
+    service: Service,
+    _call: Task<Result<(), Error>>,
+}
+
+impl Instance {
+    fn start(sim: &mut Sim, node: NodeId, identity: &'static str) -> Self {
+        let service = sim.service_with_ttl(node, TTL);
+        let options = Partitioning::new(COUNT).identity(identity);
+        let call = sim.spawn(service.partitions("/ingest", options, |_, term| term.stopping()));
+        sim.run_for(SETTLE);
+        Self { service, _call: call }
+    }
+
+    fn share(&self) -> BTreeSet<u32> {
+        let is_owned =
+            |partition: &u32| self.service.partition_term("/ingest", *partition).is_some();
+        (0..COUNT).filter(is_owned).collect()
+    }
+}
+
+#[test]
+fn a_restarted_instance_inherits_its_share_and_takes_none_from_others() {
+    let mut sim = Sim::new(Access::Member);
+    let [local, peer] = [sim.local, sim.peer];
+    let healthy = Instance::start(&mut sim, peer, "a");
+    let mut sick = Instance::start(&mut sim, local, "b");
+    let shares = [healthy.share(), sick.share()];
+    let restart = |sim: &mut Sim| {
+        sim.crash(local, SECOND / 10);
+        sim.await_start(local);
+        Instance::start(sim, local, "b")
+    };
+    sick = restart(&mut sim);
+    assert_eq!(healthy.share(), shares[0]);
+    sim.run_for(TTL + SECOND);
+    assert_eq!([healthy.share(), sick.share()], shares);
+
+    // After a second failure, it must run for four TTLs.
+    sick = restart(&mut sim);
+    sim.run_for(3 * TTL);
+    assert_eq!([healthy.share().len(), sick.share().len()], [6, 0]);
+    let new = Instance::start(&mut sim, peer, "c");
+    assert_eq!(new.share().len(), 3, "a new instance does not wait");
+    sim.run_for(TTL + SECOND);
+    assert_eq!([&healthy, &sick, &new].map(|instance| instance.share().len()), [2; 3]);
+}
+
+#[test]
+fn neither_an_orderly_restart_nor_a_shared_identity_delays_a_share() {
+    on_member_and_remote(|mut sim| {
+        let node = sim.local;
+        let _other = Instance::start(&mut sim, node, "a");
+        let closed = Instance::start(&mut sim, node, "b");
+        sim.wait(closed.service.close()).unwrap();
+        let dropped = Instance::start(&mut sim, node, "b");
+        assert_eq!(dropped.share().len(), 3);
+        drop(dropped);
+        sim.run_for(SETTLE);
+        let restarted = Instance::start(&mut sim, node, "b");
+        assert_eq!(restarted.share().len(), 3);
+        let twin = Instance::start(&mut sim, node, "b");
+        assert_eq!([restarted.share().len(), twin.share().len()], [2, 2]);
+    });
+}
+
+#[test]
+fn small_groups_leave_no_instance_idle_and_then_stay_put() {
+    for (groups, count) in [(10, 1), (5, 2), (4, 3)] {
+        let mut sim = Sim::new(Access::Member);
+        let starts = Log::new();
+        let mut fleet = Vec::new();
+        for _ in 0..5 {
+            let service = sim.service(sim.local);
+            let starts = starts.clone();
+            let job = move |partition, term: Term| {
+                starts.push(partition);
+                term.stopping()
+            };
+            let call = |group| service.partitions(format!("/topics/{group}"), count, job.clone());
+            let calls = sim.spawn(join_all((0..groups).map(call).collect::<Vec<_>>()));
+            fleet.push((service, calls));
+            sim.run_for(SETTLE);
+        }
+        sim.run_for(2 * SECOND);
+        starts.take();
+        sim.run_for(2 * SECOND);
+        assert_eq!(starts.take(), [0_u32; 0]);
+        for (service, _) in &fleet {
+            let all = (0..groups).flat_map(|group| (0..count).map(move |number| (group, number)));
+            let term = |(group, number)| service.partition_term(format!("/topics/{group}"), number);
+            let load = all.filter_map(term).count();
+            assert!((2..=3).contains(&load), "{load} of {groups} x {count}");
+        }
+    }
+}
+
+#[test]
+fn a_failed_partition_is_restarted_alone_with_backoff() {
+    on_member_and_remote(|mut sim| {
+        let service = sim.service(sim.local);
+        let failures = Log::new();
+        let starts = Log::new();
+        let reported = failures.clone();
+        let options =
+            Partitioning::new(3).restart_on_failure(move |failure| reported.push(failure.clone()));
+        let log = starts.clone();
+        let job = move |partition, term: Term| async move {
+            log.push(partition);
+            let attempt = log.entries().iter().filter(|started| **started == partition).count();
+            match (partition, attempt) {
+                (1, 1 | 3) => panic::resume_unwind(Box::new("a bad record")),
+                (1, 2) => {}
+                _ => term.stopping().await,
+            }
+        };
+        let call = sim.spawn(service.partitions("/ingest", options, job));
+        sim.run_until(|| failures.entries().len() == 3);
+        assert!(service.partition_term("/ingest", 1).is_none());
+        sim.run_for(SECOND);
+        assert!(service.partition_term("/ingest", 1).is_some() && !call.is_finished());
+        assert_eq!(starts.entries().len(), 3 + 3);
+        let reports: Vec<_> = failures.entries().iter().map(ToString::to_string).collect();
+        let expected = [
+            "panicked: a bad record (failure 1; it restarts in 100ms)",
+            "returned without notice (failure 2; it restarts in 200ms)",
+            "panicked: a bad record (failure 3; it restarts in 400ms)",
+        ];
+        assert_eq!(reports, expected.map(|end| format!("the job of partition 1 {end}")));
+    });
+}
+
+#[test]
+fn a_panic_gives_the_other_jobs_notice_before_it_reaches_the_caller() {
+    let (_cluster, member) = Members::single();
+    for is_blocking in [false, true] {
+        let group = format!("/ingest-{is_blocking}");
+        let running = &AtomicU32::new(0);
+        let saved = &AtomicU32::new(0);
+        let service = member.service();
+        let job = move |partition, term: Term| async move {
+            running.fetch_add(1, Ordering::SeqCst);
+            while running.load(Ordering::SeqCst) < 3 {
+                service.sleep(Duration::from_millis(1)).await.unwrap();
+            }
+            if partition == 1 {
+                panic::resume_unwind(Box::new("a bad record"));
+            }
+            term.stopping().await;
+            term.put(format!("/checkpoints/{partition}"), "").await.unwrap();
+            saved.fetch_add(1, Ordering::SeqCst);
+        };
+        let ended = panic::catch_unwind(AssertUnwindSafe(|| {
+            if !is_blocking {
+                return service.partitions(&group, 3, job).wait();
+            }
+            service.partitions_blocking(&group, 3, |partition, term| {
+                let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+                runtime.block_on(job(partition, term));
+            })
+        }));
+        assert_eq!(ended.unwrap_err().downcast_ref(), Some(&"a bad record"));
+        wait_until(|| saved.load(Ordering::SeqCst) == 2);
+    }
+}
+
+/// The form that docs/recipes.md teaches.
+#[tokio::test]
+async fn a_spawned_call_saves_its_checkpoints_when_a_signal_shuts_the_member_down() {
+    let member = Member::standalone().start().unwrap();
+    let (sender, mut events) = mpsc::unbounded_channel();
+    let service = member.service().clone();
+    let job = move |partition, term: Term| async move {
+        sender.send(None).unwrap();
+        term.stopping().await;
+        let checkpoint = format!("/checkpoints/{partition}");
+        term.put(&checkpoint, "saved").await.unwrap();
+        sender.send(service.get(&checkpoint).await.unwrap()).unwrap();
+    };
+    let signal = async {
+        for _ in 0..COUNT {
+            events.recv().await;
+        }
+    };
+    tokio::select! {
+        ended = tokio::spawn(member.partitions("/ingest", COUNT, job)) => panic!("{ended:?}"),
+        () = signal => {}
+    }
+    member.shutdown().await.unwrap();
+    for _ in 0..COUNT {
+        assert_eq!(events.try_recv(), Ok(value("saved")));
+    }
+}
