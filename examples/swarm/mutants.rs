@@ -35,6 +35,15 @@ const NEED_HARSH_WORLD: [Mutant; 3] =
 /// The other mutants that only the progress check detects.
 const NEED_PROGRESS_CHECK: [Mutant; 2] = [Mutant::DropsKeepAlive, Mutant::ReadyWhileBehind];
 
+/// The mutants that the progress check of the recipes detects, on simulated instances.
+const NEED_RECIPE_CHECK: [&str; 5] = [
+    "forgets-interruption",
+    "runs-share-term",
+    "keeps-work-unfit",
+    "one-permit-at-a-time",
+    "trusts-restarts",
+];
+
 /// The detection of a mutant.
 struct Found {
     seed: u64,
@@ -148,7 +157,7 @@ fn search(mutant: Mutant, from: u64, end: u64, threads: u64) -> Option<Found> {
 
 /// Runs one seed. The error contains the name of the failed check and its message.
 fn run(swarm: &Swarm, mutant: Mutant, seed: u64) -> Result<(), (String, String)> {
-    if mutant.source() == "membership" {
+    if mutant.source() == "membership" || NEED_RECIPE_CHECK.contains(&mutant.name()) {
         let done = panic::catch_unwind(|| run_instances(seed));
         let panicked = |_| ("panic".to_owned(), "in a run of instances".to_owned());
         return done.map_err(panicked)?.map_err(|why| ("instances".into(), why)).map(drop);

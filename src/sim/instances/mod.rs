@@ -6,6 +6,7 @@ mod network;
 mod operator;
 mod process;
 mod progress;
+mod recipes;
 mod returns;
 mod run;
 mod scenarios;
@@ -16,7 +17,8 @@ use std::{collections::BTreeSet, time::Duration};
 
 pub use self::run::{InstancesReport, run_instances};
 use self::{
-    checks::Checks, machine::Machine, network::Network, progress::Progress, workload::Workload,
+    checks::Checks, machine::Machine, network::Network, progress::Progress, recipes::Recipes,
+    workload::Workload,
 };
 use crate::{
     client::Client,
@@ -37,6 +39,7 @@ struct World {
     workload: Workload,
     checks: Checks,
     progress: Progress,
+    recipes: Option<Recipes>,
 }
 
 impl World {
@@ -64,6 +67,7 @@ impl World {
             workload: Workload::new(Rng::new(rng.next())),
             checks,
             progress: Progress::default(),
+            recipes: None,
         }
     }
 
@@ -79,6 +83,7 @@ impl World {
                 return Ok(Some(found));
             }
             self.run_workload();
+            self.check_recipes()?;
             self.check_progress()?;
             let until = end.min(self.now + POLL_INTERVAL);
             while self.now < until {
@@ -120,6 +125,7 @@ impl World {
             for outgoing in self.machines[at].turn(self.now) {
                 self.send(at, outgoing);
             }
+            self.turn_application(at);
             self.check(at)?;
         }
         Ok(())

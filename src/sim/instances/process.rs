@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 
+use super::recipes::Application;
 use crate::{
     driver::{Host, HostContext, Inbox, PlaceholderEndpoint, Transport, Turn, Writer},
     id::NodeId,
@@ -16,6 +17,7 @@ use crate::{
 pub(super) struct Process {
     pub(super) instance: Instance,
     pub(super) host_context: HostContext,
+    pub(super) application: Option<Application>,
     inbox: Inbox,
     placeholder: PlaceholderEndpoint,
     host: Option<Host>,
@@ -75,6 +77,7 @@ impl Process {
         Self {
             instance,
             host_context,
+            application: None,
             inbox,
             placeholder,
             host: None,

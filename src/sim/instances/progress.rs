@@ -113,7 +113,7 @@ impl World {
         MachineState {
             starts: machine.starts,
             id: machine.id(),
-            is_healthy: is_running && !self.network.impairs(at),
+            is_healthy: is_running && !self.network.impairs(at) && !machine.disk.is_full(),
             is_paused: machine.paused_until > self.now,
         }
     }

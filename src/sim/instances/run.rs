@@ -1,4 +1,5 @@
-//! One run: a bootstrap under faults, a series of common faults, and one scenario.
+//! One run: a bootstrap under faults, a series of common faults, one scenario, and in half of
+//! the runs one disturbance of the recipes.
 
 use std::{path::Path as FilePath, time::Duration};
 
@@ -67,7 +68,9 @@ pub fn run_instances(seed: u64) -> Result<InstancesReport, String> {
         run.report.recovery = run.heal("the cluster recovers from common faults")?;
         // A temporary learner could be given a vote in some scenarios, and then disappear.
         run.world.dismiss_learners();
-        run.any_scenario()
+        run.any_scenario()?;
+        // The applications take about as long as all the rest.
+        if run.rng.below(2) == 0 { run.any_recipe_scenario() } else { Ok(()) }
     })
 }
 

@@ -1,0 +1,283 @@
+//! The disturbances under which the recipes must make progress, and the bounds for that.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use super::{
+    CrashLoop,
+    application::{Application, Caller},
+};
+use crate::{
+    client::Error,
+    service::Lock,
+    sim::instances::{World, run::Run},
+};
+
+type Scenario = fn(&mut Run) -> Result<(), String>;
+
+impl Run {
+    /// Runs the recipes through one disturbance. The cluster must be healthy.
+    pub(in crate::sim::instances) fn any_recipe_scenario(&mut self) -> Result<(), String> {
+        let (name, scenario) = self.rng.pick(&SCENARIOS).expect("there are scenarios");
+        self.with_recipes(scenario).map_err(|why| format!("{name}: {why}"))
+    }
+
+    fn with_recipes(&mut self, scenario: Scenario) -> Result<(), String> {
+        self.world.start_recipes();
+        // The first calls create the znodes of the recipes, one level at a time.
+        self.expect_work(&self.all(), self.world.call_time() * 40)?;
+        scenario(self)?;
+        self.world.check_recipes()?;
+        self.world.stop_recipes();
+        Ok(())
+    }
+
+    /// Many calls of each recipe at once, and then a single one, which must not be slower for it.
+    fn burst(&mut self) -> Result<(), String> {
+        self.call_each_recipe(BURST)?;
+        self.call_each_recipe(1)?;
+        self.expect_work(&self.all(), self.world.call_time() * 4)
+    }
+
+    fn crash_loop(&mut self) -> Result<(), String> {
+        let Some(at) = self.any_spare() else { return self.burst() };
+        let downtime = self.rng.between(Duration::from_millis(100), Duration::from_secs(3));
+        // Long enough to join the group, and shorter than a probation.
+        let lifetime = self.rng.between(self.world.call_time() * 3, self.ttl());
+        let crashes = CrashLoop { at, downtime, lifetime, next_crash: self.world.now };
+        self.set_crash_loop(Some(crashes));
+        // The first successor may inherit the share, and then crash with it.
+        let others = self.all_but(at);
+        self.expect_work(&others, self.ttl() * 3 + self.takeover_time())?;
+        self.world.run_for(self.ttl())?;
+        self.expect_work(&others, self.ttl() + self.takeover_time())?;
+        self.set_crash_loop(None);
+        self.expect_return()
+    }
+
+    fn full_disk(&mut self) -> Result<(), String> {
+        let Some(at) = self.any_spare() else { return self.burst() };
+        self.world.machines[at].disk.set_full(true);
+        // If the member leads, it hands over once it has noticed.
+        self.wait("the member finds its disk full", |world| {
+            world.disturb();
+            world.status(at).filter(|status| status.disk.is_full)
+        })?;
+        // The job of `lead` ignores its notice. A log without room ends the session instead.
+        let limit = self.ttl().max(Duration::from_secs(7)) + self.takeover_time();
+        self.expect_work(&self.all_but(at), limit)?;
+        self.world.machines[at].disk.set_full(false);
+        self.expect_return()
+    }
+
+    /// A member sends its keep-alives and hears the leader, but cannot apply the log.
+    fn stalled_member(&mut self) -> Result<(), String> {
+        let leader = self.wait("there is a leader", |world| world.leader())?;
+        let Some(at) = self.any_spare().filter(|at| *at != leader) else { return self.burst() };
+        self.world.network.lagging = Some(at);
+        self.write(leader, "/too-large-for-the-stalled-member")?;
+        // The lease runs out, the instance gives up its session, and that expires.
+        let limit = self.ttl() * 2 + Duration::from_secs(6) + self.takeover_time();
+        self.expect_work(&self.all_but(at), limit)?;
+        self.expect_return()
+    }
+
+    /// All machines pause for longer than the TTL. No partition moves, and a job that has given up
+    /// meanwhile is not complete.
+    fn outage(&mut self) -> Result<(), String> {
+        let at = self.any();
+        self.application(at)?.call("a blocking job", Caller::block_through_outage);
+        self.wait("a job blocks", |world| {
+            world.recipes().observed.lock().is_blocking.then_some(())
+        })?;
+        let before = self.placement();
+        let pause = self.ttl() + Duration::from_secs(1);
+        for machine in &mut self.world.machines {
+            machine.paused_until = self.world.now + pause;
+        }
+        self.world.run_for(pause)?;
+        self.expect_results(|_| Duration::ZERO, self.takeover_time())?;
+        self.expect_work(&self.all(), self.takeover_time())?;
+        let after = self.placement();
+        if after != before {
+            return Err(format!("an outage has moved partitions from {before:?} to {after:?}"));
+        }
+        Ok(())
+    }
+
+    /// Makes `count` calls of each recipe, in turn on each machine.
+    fn call_each_recipe(&mut self, count: usize) -> Result<(), String> {
+        let size = self.world.size;
+        let few = count.min(2 * size);
+        for index in 0..count {
+            let application = self.application(index % size)?;
+            application.call("semaphore", |caller| {
+                hold(caller.service.semaphore("/burst/semaphore", LIMIT), caller)
+            });
+            let is_writer = index == count / 2;
+            application.call("read_lock and write_lock", |caller| {
+                let path = "/burst/read-write";
+                let service = &caller.service;
+                hold(
+                    if is_writer { service.write_lock(path) } else { service.read_lock(path) },
+                    caller,
+                )
+            });
+            application.call("barrier", |caller| async move {
+                let path = format!("/burst/barrier-{count}");
+                caller.service.barrier(path, count as u32).await.map(drop)
+            });
+            if index < few {
+                application.call("lock", |caller| hold(caller.service.lock("/burst/lock"), caller));
+                application.call("counter", |caller| async move {
+                    caller.service.counter("/burst/counter").add(1).await.map(drop)
+                });
+                application.call("ids", |caller| async move {
+                    caller.service.ids("/burst/ids", 10).next().await.map(drop)
+                });
+            }
+        }
+        let call = self.world.call_time();
+        let turns = |name: &str| match name {
+            "semaphore" => count.div_ceil(LIMIT as usize),
+            "read_lock and write_lock" => count.min(3),
+            "barrier" => 1,
+            _ => few,
+        };
+        // A recipe that is used for the first time, or again after a while, creates its znodes.
+        self.expect_results(|name| (JOB + call * 2) * turns(name) as u32, call * 8)
+    }
+
+    /// Checks that the awaited calls of each kind succeed within `base` and their own `limit`.
+    fn expect_results(
+        &mut self,
+        limit: impl Fn(&str) -> Duration,
+        base: Duration,
+    ) -> Result<(), String> {
+        let start = self.world.now;
+        self.wait("all calls return", |world| {
+            let observed = world.recipes().observed.lock();
+            let mut awaited = observed.awaited.iter().filter(|(_, count)| **count > 0).peekable();
+            if awaited.peek().is_none() {
+                return Some(Ok(()));
+            }
+            let (name, count) = awaited.find(|(name, _)| world.now > start + base + limit(name))?;
+            let waited = world.now - start;
+            Some(Err(format!("no progress: {count} calls of {name} still wait after {waited:?}")))
+        })?
+    }
+
+    /// Checks that the machines in `healthy` do all the work within `limit`.
+    fn expect_work(&mut self, healthy: &[usize], limit: Duration) -> Result<(), String> {
+        let is_done = |world: &mut World| world.stalled_work(healthy).is_none().then_some(());
+        self.world.run_until(limit, is_done)?;
+        let stalled = self.world.stalled_work(healthy);
+        stalled.map_or(Ok(()), |what| Err(format!("no progress: after {limit:?}, {what}")))
+    }
+
+    /// Ends all faults, and checks that the machine gets its share back after its probation.
+    fn expect_return(&mut self) -> Result<(), String> {
+        self.heal("the machine recovers")?;
+        self.expect_work(&self.all(), self.ttl() * 5 + self.takeover_time())
+    }
+
+    /// Returns the time for an election, and then for every recipe to hand over and catch up.
+    fn takeover_time(&self) -> Duration {
+        self.world.recovery_time() + self.world.call_time() * 12
+    }
+
+    /// Returns the machine of each partition.
+    fn placement(&self) -> BTreeMap<u32, usize> {
+        let observed = self.world.recipes().observed.lock();
+        observed.owners.iter().map(|(partition, (at, _))| (*partition, *at)).collect()
+    }
+
+    fn application(&mut self, at: usize) -> Result<&mut Application, String> {
+        let process = self.world.machines[at].process.as_mut().ok_or("the machine is down")?;
+        process.wake_host(self.world.now);
+        Ok(process.application.as_mut().ok_or("the application has not started")?)
+    }
+
+    fn set_crash_loop(&mut self, crashes: Option<CrashLoop>) {
+        self.world.recipes.as_mut().expect("the applications run").crash_loop = crashes;
+    }
+
+    /// Returns a machine without which the cluster keeps its quorum.
+    fn any_spare(&mut self) -> Option<usize> {
+        let spare: Vec<usize> = (0..self.world.size).filter(|at| self.has_replica(*at)).collect();
+        self.rng.pick(&spare)
+    }
+
+    fn all(&self) -> Vec<usize> {
+        (0..self.world.size).collect()
+    }
+
+    fn all_but(&self, sick: usize) -> Vec<usize> {
+        (0..self.world.size).filter(|at| *at != sick).collect()
+    }
+
+    fn ttl(&self) -> Duration {
+        self.world.recipes().settings.ttl
+    }
+}
+
+async fn hold(lock: Lock, caller: Caller) -> Result<(), Error> {
+    lock.run(|_| caller.service.sleep(JOB)).await?
+}
+
+const SCENARIOS: [(&str, Scenario); 5] = [
+    ("burst", Run::burst),
+    ("crash_loop", Run::crash_loop),
+    ("full_disk", Run::full_disk),
+    ("stalled_member", Run::stalled_member),
+    ("outage", Run::outage),
+];
+/// The calls of a burst that can be served together, and the permits of its semaphore.
+const BURST: usize = 96;
+const LIMIT: u32 = 24;
+const JOB: Duration = Duration::from_millis(50);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sim::instances::Conditions;
+
+    fn check(scenario: Scenario) {
+        for seed in 0..if cfg!(debug_assertions) { 1 } else { 8 } {
+            let conditions = match seed {
+                0 => Conditions::IDEAL,
+                1 => Conditions::FARTHEST,
+                _ => Conditions::draw(seed),
+            };
+            let result = Run::new(3, 3, conditions, seed).execute(|run| {
+                run.heal("the cluster is bootstrapped")?;
+                run.with_recipes(scenario)
+            });
+            result.unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+        }
+    }
+
+    #[test]
+    fn every_recipe_serves_a_burst_in_time() {
+        check(Run::burst);
+    }
+
+    #[test]
+    fn an_instance_in_a_crash_loop_costs_at_most_its_own_share() {
+        check(Run::crash_loop);
+    }
+
+    #[test]
+    fn an_instance_with_a_full_disk_gives_up_its_work() {
+        check(Run::full_disk);
+    }
+
+    #[test]
+    fn an_instance_that_cannot_apply_the_log_gives_up_its_work() {
+        check(Run::stalled_member);
+    }
+
+    #[test]
+    fn an_outage_moves_no_partition_and_completes_no_interrupted_job() {
+        check(Run::outage);
+    }
+}
