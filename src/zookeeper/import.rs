@@ -290,8 +290,10 @@ fn replace_state(
     steps.push(SnapshotWrite::Finish { length, crc });
     // Without the old log, neither recovery nor a joining member can arrive at the empty tree.
     steps.push(SnapshotWrite::Install { index, term, reset_log: true });
-    let hard_state = restored.hard_state.map(|old| HardState::new(old.term, old.vote, index));
-    Ok(wal.persist(&Write { snapshot: steps, hard_state, ..Write::default() })?)
+    let committed = |old: HardState| HardState::new(old.term, old.vote, old.commit.max(index));
+    let hard_state = restored.hard_state.map(committed);
+    let entries = restored.entries.into_iter().filter(|entry| entry.index > index).collect();
+    Ok(wal.persist(&Write { snapshot: steps, entries, hard_state, ..Write::default() })?)
 }
 
 /// The stat of a new tree's root, in which every field is 0.

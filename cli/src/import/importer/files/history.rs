@@ -120,7 +120,8 @@ impl<'a> History<'a> {
             self.record(self.tree.digest().matches(digest));
             self.known_error.restart();
         } else if let Some(digest) = logged {
-            let was_equal = matches!(self.comparison, Comparison::EqualAt(at) if at | COUNTER == zxid | COUNTER);
+            let epoch = zxid & !COUNTER;
+            let was_equal = matches!(self.comparison, Comparison::EqualAt(at) if at >= epoch);
             let is_equal = self.known_error.matches(&self.tree, digest, was_equal);
             self.record(is_equal);
         }
