@@ -310,6 +310,13 @@ impl Namespace {
         self.state.zxid
     }
 
+    /// Returns `true` only if the znode at `path` exists and has had no event after `zxid`.
+    pub(crate) fn is_unchanged_since(&self, path: &Path, zxid: Zxid) -> bool {
+        let stat = self.state.tree.get(path.as_str()).map(|znode| znode.stat());
+        // A stat does not record when its ACL was changed.
+        stat.is_some_and(|stat| stat.czxid.max(stat.mzxid) <= zxid && stat.aversion == 0)
+    }
+
     pub(crate) fn lineage(&self) -> Lineage {
         self.state.lineage
     }

@@ -152,3 +152,23 @@ fn a_diff_lists_each_znode_once() {
     let version = |content: Option<crate::Content>| content.map(|it| it.stat.version);
     assert_eq!((version(first.before), version(first.after)), (Some(0), Some(2)));
 }
+
+#[test]
+fn a_znode_is_unchanged_only_since_its_last_event() {
+    let mut fixture = Fixture::new();
+    let set_acl = Op::SetAcl { path: path("/a"), acl: Acl::open(), version: None };
+    let events = [
+        (create("/a", "", CreateMode::Persistent), true),
+        (set("/a", "1", None), true),
+        (set_acl, false),
+        (delete("/a", None), false),
+        (create("/a", "", CreateMode::Persistent), true),
+    ];
+    for (op, is_known_afterwards) in events {
+        let before = fixture.ns.zxid();
+        assert!(fixture.plain(op).result.is_ok());
+        assert!(!fixture.ns.is_unchanged_since(&path("/a"), before));
+        let now = fixture.ns.zxid();
+        assert_eq!(fixture.ns.is_unchanged_since(&path("/a"), now), is_known_afterwards);
+    }
+}

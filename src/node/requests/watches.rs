@@ -232,7 +232,12 @@ impl Watches {
             };
             match namespace.history_after(cursor.last) {
                 Ok(history) => {
-                    let (history, tick) = (history.peekable(), self.tick);
+                    // Each contender watches its znode from that znode's creation. Reading the
+                    // history for each of them would make a burst take quadratic time.
+                    let has_no_events = matches!(&cursor.watch.filter, Filter::Node(path)
+                        if namespace.is_unchanged_since(path, cursor.last));
+                    let history = history.take_while(|_| !has_no_events).peekable();
+                    let tick = self.tick;
                     let read = &mut self.caught_up;
                     let done = cursor.replay_history(id, history, namespace, tick, read, out);
                     if done {
