@@ -46,7 +46,7 @@ enum Step<J: Future> {
     Running {
         job: Pin<Box<J>>,
         states: States,
-        guard: JobGuard,
+        guard: Box<JobGuard>,
     },
     Releasing {
         released: Completion<()>,
@@ -115,7 +115,7 @@ impl<F, J: Future> Future for WhileHeld<F, J> {
                     let guard = acquired?;
                     let job = (this.begin)(&mut this.work, guard.term().clone());
                     let job = Box::pin(job.ok_or(Error::Taken)?);
-                    Step::Running { job, states: guard.term().states(), guard }
+                    Step::Running { job, states: guard.term().states(), guard: Box::new(guard) }
                 }
                 Step::Running { job, states, .. } => {
                     let output = ready!(poll_while_held(states, job.as_mut(), cx));

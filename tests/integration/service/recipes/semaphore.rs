@@ -40,7 +40,8 @@ fn more_callers_than_permits_keep_the_permits_in_use() {
                 sim.cluster.nodes().iter().map(|node| sim.service(*node)).collect();
             let usage = Rc::new(RefCell::new(Usage::default()));
             let mut workers = Vec::new();
-            for service in services.iter().cycle().take(5 * LIMIT as usize).cloned() {
+            for service in services.iter().cycle().take(5 * LIMIT as usize) {
+                let service = service.clone();
                 let usage = Rc::clone(&usage);
                 workers.push(sim.spawn(async move {
                     let job = async |_| {
