@@ -153,7 +153,10 @@ impl Record {
     }
 
     fn skip_to(&mut self, time: u64) {
-        if time.saturating_sub(self.last) >= LEAP_MS {
+        if self.gap.end == self.last {
+            // Nothing has run since the last leap.
+            self.gap.end = self.last.max(time);
+        } else if time.saturating_sub(self.last) >= LEAP_MS {
             self.gap = self.last..time;
         }
         self.last = self.last.max(time);
