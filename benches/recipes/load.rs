@@ -7,7 +7,7 @@ use tokio::{sync::mpsc, task::JoinSet, time::sleep_until};
 
 use crate::{
     Outcome, rate,
-    recipe::{Recipe, Target},
+    recipe::{JOB, Recipe, Target},
 };
 
 /// The calls that were served in one measurement.
@@ -56,10 +56,13 @@ pub(crate) async fn saturate(target: &Target, time: Duration) -> Outcome<Load> {
     let start = Instant::now() + time / 3;
     let window = start..start + time;
     let mut callers = JoinSet::new();
-    for _ in 0..target.recipe.callers() {
+    let count = target.recipe.callers() as u32;
+    for number in 0..count {
         let target = target.clone();
         let window = window.clone();
         callers.spawn(async move {
+            // Jobs of equal length that start together would keep ending together.
+            tokio::time::sleep(JOB * number / count).await;
             let mut holds = Vec::new();
             while Instant::now() < window.end {
                 let held = target.call().await?;

@@ -65,6 +65,8 @@ impl Recipe {
     pub(crate) fn callers(self) -> usize {
         match self {
             Self::Semaphore { limit } => contenders(limit),
+            // A call spends most of its time waiting for its group.
+            Self::Partitions => 256,
             _ => 48,
         }
     }

@@ -1,8 +1,9 @@
 //! A copy of a semaphore's [`Queue`] that all waiters of a service share.
 //!
 //! A task on the host lists the znodes and then applies their events, so a change costs the same
-//! for any number of waiters, and wakes only those that it covers. While all waiters are far back in
-//! the queue, the task only waits for a [`Milestone`], so that a release does not reach every client.
+//! for any number of waiters, and wakes only those that it covers. While all waiters are far back
+//! in the queue, the task only waits for a [`Milestone`], so that a release does not reach every
+//! client.
 //!
 //! The copy may contain znodes that are gone, but must never miss a place that is ahead of a
 //! waiter. An ACL can hide a creation, which shows as a gap in the sequence numbers and causes a
