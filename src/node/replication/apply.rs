@@ -269,6 +269,7 @@ impl Node {
             Applied::KeepAlives { accepted, .. } => {
                 for keep_alive in accepted {
                     if let Some((sent, ttl_us)) = self.pending.keep_alives.committed(&keep_alive) {
+                        self.pending.resume(keep_alive.session);
                         let late = Mutant::PromiseFromArrival.active();
                         let until =
                             self.until(if late { self.clock.now.mono } else { sent }, ttl_us);
@@ -287,18 +288,24 @@ impl Node {
     }
 
     fn answer_seq(&mut self, session: SessionId, epoch: u64, seq: u64, reply: Reply) {
+        let is_attached = self.pending.session(session).is_some_and(|queue| queue.epoch == epoch);
         match &reply.result {
             // The command had no effect and did not consume its sequence number, so it is resent in
             // order. A full window drains as keep-alives deliver acknowledgements.
             Err(OpError::Gap { .. }) => {
-                if self.pending.session(session).is_some_and(|it| it.epoch == epoch) {
-                    self.pending.gap(session);
+                if is_attached {
+                    self.pending.gap(session, seq);
                 }
                 return;
             }
-            Err(OpError::Limit { limit, .. }) if limit.is_window() => return,
+            Err(OpError::Limit { limit, .. }) if limit.is_window() => {
+                if is_attached {
+                    self.pending.pause(session, seq);
+                }
+                return;
+            }
             Err(OpError::Moved { .. }) => {
-                if self.pending.session(session).is_some_and(|it| it.epoch == epoch) {
+                if is_attached {
                     self.detach(session, Detach::Moved);
                 }
                 return;

@@ -50,7 +50,9 @@ pub(crate) struct PendingCommands {
     probes: BTreeSet<SessionId>,
     /// The commands that the current leader has not been sent, in order. Some may have ended.
     outbox: VecDeque<CommandKey>,
-    /// Invariant: counts the commands in flight of `sessions`, and those of `plain` that were sent.
+    /// The tickets of unsent commands that open or attach a session. They pass the outbox, because
+    /// a session that has moved is not renewed until it is attached.
+    openings: BTreeSet<u64>,
     window: Window,
     /// The tickets of sessionless commands whose frames must be retransmitted.
     retransmits: BTreeSet<u64>,
@@ -58,6 +60,8 @@ pub(crate) struct PendingCommands {
     answered_frame: u64,
     /// The latest tick at which a command was sent that has been answered.
     answered_sent_tick: u64,
+    /// The ticks that the last answer of the current leader took.
+    latency_ticks: u64,
     /// The tick of the last answer.
     answered_tick: u64,
     pub(in crate::node) keep_alives: KeepAlives,
@@ -67,6 +71,8 @@ pub(crate) struct PendingCommands {
     /// answered from the snapshot once the watches have caught up.
     pub(in crate::node) installed_at: Option<u64>,
     tick: u64,
+    /// The age in ticks from which a sessionless command would time out before its answer.
+    hopeless_ticks: Option<u64>,
 }
 
 /// A sessionless command.
@@ -142,9 +148,13 @@ impl PendingCommands {
     pub(crate) fn push_plain(&mut self, ticket: Ticket, session: Option<Duration>, command: Bytes) {
         self.count += 1;
         self.bytes += command.len();
-        self.outbox.push_back(CommandKey::Plain { ticket: ticket.0 });
-        let (sent, tick) = (None, self.tick);
-        self.plain.insert(ticket.0, PlainCommand { ticket, session, command, sent, tick });
+        if session.is_some() {
+            self.openings.insert(ticket.0);
+        } else {
+            self.outbox.push_back(CommandKey::Plain { ticket: ticket.0 });
+        }
+        let plain = PlainCommand { ticket, session, command, sent: None, tick: self.tick };
+        self.plain.insert(ticket.0, plain);
     }
 
     /// Queues a keep-alive for a session.
@@ -205,10 +215,10 @@ impl PendingCommands {
     ) {
         debug_assert!(self.count >= self.plain.len() + self.waiting.len(), "count is too low");
         debug_assert!(self.count > 0 || self.bytes == 0, "bytes are counted without a command");
-        debug_assert!(self.window.in_flight() <= self.bytes, "more is in flight than is pending");
         let tick = clock.tick;
         self.tick = tick;
         self.window.tick(clock.now.mono);
+        self.hopeless_ticks = Some(give_up_ticks - (2 * self.latency_ticks).min(give_up_ticks / 2));
         if let Some(resend) = resend {
             self.repeat_due(resend);
         }
@@ -256,9 +266,6 @@ impl PendingCommands {
         for pending in queue.into_commands() {
             self.count -= 1;
             self.bytes -= pending.command.len();
-            if pending.sent_tick.is_some() {
-                self.window.withdraw(pending.command.len());
-            }
             if let Some(ticket) = pending.ticket {
                 let result = Err(match Mutant::EndedNotDone.active() {
                     true => RequestError::Op(OpError::SessionEnded { session }),
@@ -287,8 +294,8 @@ impl PendingCommands {
         }
         self.count -= 1;
         self.bytes -= pending.command.len();
-        if let Some(sent_tick) = pending.sent_tick {
-            self.note_answer(sent_tick, pending.command.len());
+        if let Some((sent_tick, position)) = pending.sent {
+            self.note_answer(sent_tick, position);
         }
         Some(Output::Reply { ticket: pending.ticket?, zxid, result: result.map(Some) })
     }
@@ -298,13 +305,14 @@ impl PendingCommands {
         let plain = self.remove_plain(ticket)?;
         if let Some(sent) = plain.sent {
             self.answered_frame = self.answered_frame.max(sent.frame);
-            self.note_answer(sent.first_tick, plain.command.len());
+            self.note_answer(sent.first_tick, sent.position);
         }
         Some(plain)
     }
 
     fn remove_plain(&mut self, ticket: u64) -> Option<PlainCommand> {
         let plain = self.plain.remove(&ticket)?;
+        self.openings.remove(&ticket);
         self.count -= 1;
         self.bytes -= plain.command.len();
         Some(plain)
@@ -333,7 +341,7 @@ impl PendingCommands {
             // Opening and attaching are idempotent (docs/design/sessions.md, "Opening and
             // attaching").
             if is_session || Mutant::PlainInstalledAgain.active() {
-                self.outbox.push_back(CommandKey::Plain { ticket });
+                self.openings.insert(ticket);
                 continue;
             }
             let error = RequestError::Unknown(Unknown::SnapshotInstalled);
@@ -370,9 +378,6 @@ impl PendingCommands {
         let Some(plain) = self.remove_plain(ticket) else {
             return;
         };
-        if plain.sent.is_some() {
-            self.window.withdraw(plain.command.len());
-        }
         let ticket = plain.ticket;
         out.push(match plain.session {
             Some(_) => Output::Session { ticket, result: Err(error) },

@@ -8,7 +8,7 @@ use crate::{
     client::{Completion, LeaseState},
     id::NodeId,
     node::NotReady,
-    op::{CreateMode, Op},
+    op::{CreateMode, Op, Txn},
     sim::{Builder, Cluster, FaultKind, Faults},
     wal::Keep,
 };
@@ -363,4 +363,59 @@ fn a_founder_that_loses_its_disk_during_a_slow_bootstrap_may_be_replaced() {
         let mut cluster = builder.faults(faults).grace(2 * SECOND).build().expect("valid");
         cluster.run_for(15 * SECOND).expect("no check fails");
     }
+}
+
+#[test]
+fn a_session_that_fills_its_window_of_replies_goes_on_and_delays_no_other() {
+    let (mut cluster, leader, follower) = ready(apart(2 * MILLISECOND));
+    let put = |name: &str, bytes: usize| Op::Put { path: path(name), data: vec![7; bytes].into() };
+    for node in [leader, follower] {
+        let client = cluster.client(node).expect("it runs");
+        finish(&mut cluster, client.txn(put("/large", 400_000).into()));
+        let session = finish(&mut cluster, client.open_session(3 * SECOND));
+        let txn = || Txn::all([Op::Get { path: path("/large") }, put("/other", 20_000)]);
+        let burst: Vec<_> = (0..20).map(|_| session.txn(txn())).collect();
+        cluster.run_for(100 * MILLISECOND).expect("nothing breaks");
+        assert!(write(&mut cluster, node, 1) <= TICK);
+        burst.into_iter().for_each(|call| drop(finish(&mut cluster, call)));
+    }
+}
+
+#[test]
+fn a_lasting_overload_still_completes_writes_and_opens_sessions() {
+    let (mut cluster, _, follower) = ready(apart(100 * MILLISECOND).bandwidth(2_000_000));
+    let client = cluster.client(follower).expect("it runs");
+    let mut writes = Vec::new();
+    for _ in 0..300 {
+        writes.push(client.set(&path("/"), vec![7; 50_000], None));
+        cluster.run_for(100 * MILLISECOND).expect("nothing breaks");
+    }
+    assert!(time(&mut cluster, client.open_session(LONG)) <= 5 * SECOND);
+    cluster.run_for(10 * SECOND).expect("nothing breaks");
+    let has_succeeded = |write: &mut Completion<_>| write.try_take().expect("it has ended").is_ok();
+    let successes = writes[200..].iter_mut().map(has_succeeded).filter(|is_ok| *is_ok).count();
+    assert!(successes >= 30, "{successes} of the last 100");
+    assert!(write(&mut cluster, follower, 1) <= 250 * MILLISECOND);
+}
+
+#[test]
+fn a_lost_large_write_delays_the_next_one_only_briefly() {
+    let (mut cluster, leader, follower) = ready(apart(2 * MILLISECOND));
+    let client = cluster.client(follower).expect("it runs");
+    cluster.cut_one_way(follower, leader);
+    let lost = client.set(&path("/"), vec![7; 200_000], None);
+    cluster.run_for(20 * MILLISECOND).expect("nothing breaks");
+    cluster.mend(follower, leader);
+    assert!(write(&mut cluster, follower, 1) <= 350 * MILLISECOND);
+    assert!(time(&mut cluster, lost) <= SECOND);
+}
+
+#[test]
+fn a_burst_keeps_its_order_across_a_change_of_the_leader() {
+    let (mut cluster, leader, follower) = ready(apart(20 * MILLISECOND));
+    let client = cluster.client(follower).expect("it runs");
+    cluster.kill(leader);
+    let set = |version| client.set(&path("/"), vec![7; 50_000], Some(version));
+    let burst: Vec<_> = (0..10).map(set).collect();
+    burst.into_iter().for_each(|call| drop(finish(&mut cluster, call)));
 }

@@ -115,8 +115,9 @@ impl Incoming {
         let mut senders = BTreeSet::new();
         for (&key, frame) in &mut self.frames {
             let idle_ticks = tick - frame.progress_tick;
-            // A piece that was only overtaken arrives within a tick.
-            frame.is_stalled |= idle_ticks > 1;
+            // A piece that was only overtaken arrives within a tick, unless it is large.
+            let piece_bytes = key.1.range(0).map_or(0, |range| range.len());
+            frame.is_stalled |= idle_ticks > 1 + (piece_bytes / TICK_BYTES) as u64;
             if idle_ticks > RETAINED_TICKS {
                 abandoned.push(key);
             } else if frame.is_stalled {
@@ -242,6 +243,8 @@ impl Pull {
 
 /// An estimate of the memory that a piece uses besides its bytes.
 const PIECE_OVERHEAD_BYTES: usize = 96;
+/// What a link of 5 Mbit/s carries in a default tick.
+const TICK_BYTES: usize = 32 << 10;
 const WINDOW_MAX: usize = 32 * MISSING_MAX;
 /// A longer measurement includes a lost request.
 const ROUND_TRIP_TICKS_MAX: u64 = 8;

@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, mem};
 
 use bytes::Bytes;
 
-use super::{PendingCommands, session_queue::SessionQueue, window};
+use super::{PendingCommands, session_queue::SessionQueue, window::Position};
 use crate::{command::KeepAlive, id::SessionId, mutant::Mutant};
 
 /// The commands and keep-alives to send to the leader.
@@ -46,6 +46,7 @@ pub(super) struct Sent {
     /// The frame number, by which the leader deduplicates, or 0 if this member is the leader.
     pub(super) frame: u64,
     pub(super) first_tick: u64,
+    pub(super) position: Position,
     /// The tick of the last transmission.
     tick: u64,
     repeats: u32,
@@ -71,14 +72,23 @@ impl PendingCommands {
         self.keep_alives
             .resend_uncommitted(|session| sessions.get(&session).map_or(0, SessionQueue::acked));
         let mut unsent = Vec::with_capacity(self.count);
+        let mut undecided_bytes = 0;
         for (&ticket, plain) in &self.plain {
-            if plain.sent.is_none() || plain.session.is_some() || Mutant::PlainSentAgain.active() {
+            if plain.session.is_some() {
+                self.openings.insert(ticket);
+            } else if plain.sent.is_none() || Mutant::PlainSentAgain.active() {
                 unsent.push((plain.tick, CommandKey::Plain { ticket }));
+            } else {
+                undecided_bytes += plain.command.len();
             }
         }
+        // The rest of a burst waits until these are answered or queued again.
+        self.window.restart(undecided_bytes);
+        self.latency_ticks = 0;
+        self.hopeless_ticks = None;
         for &session in &self.waiting {
             let Some(queue) = self.sessions.get_mut(&session) else { continue };
-            self.window.withdraw(queue.restart());
+            queue.restart();
             let key = |(tick, seq)| (tick, CommandKey::Session { session, seq });
             unsent.extend(queue.submissions().map(key));
         }
@@ -94,11 +104,11 @@ impl PendingCommands {
     /// [`answer_installed`]: Self::answer_installed
     pub(crate) fn earlier_terms_ended(&mut self, term: u64) {
         let known_from = self.installed_at.map_or(0, |ticket| ticket + 1);
-        for (&ticket, plain) in self.plain.range_mut(known_from..) {
+        for (&ticket, plain) in self.plain.range_mut(known_from..).rev() {
             if plain.session.is_none() && plain.sent.is_some_and(|sent| sent.term < term) {
                 plain.sent = None;
                 self.window.withdraw(plain.command.len());
-                self.outbox.push_back(CommandKey::Plain { ticket });
+                self.outbox.push_front(CommandKey::Plain { ticket });
             }
         }
         if let Some(change) = &mut self.change {
@@ -106,12 +116,34 @@ impl PendingCommands {
         }
     }
 
-    /// Schedules a resend of all commands of a session after one arrived out of order and had no
+    /// Schedules a resend of all commands of a session after `seq` arrived out of order and had no
     /// effect. Does nothing if a resend from the same sequence number is in flight.
-    pub(crate) fn gap(&mut self, session: SessionId) {
-        if self.sessions.get(&session).is_some_and(|it| !it.is_repeated()) {
+    pub(crate) fn gap(&mut self, session: SessionId, seq: u64) {
+        let Some(queue) = self.sessions.get(&session) else { return };
+        queue.position_of(seq).into_iter().for_each(|position| self.window.release(position));
+        if !queue.is_repeated() {
             self.resend.insert(session);
         }
+    }
+
+    /// Pauses a session whose command `seq` had no effect because its window of replies is full.
+    pub(crate) fn pause(&mut self, session: SessionId, seq: u64) {
+        let Some(queue) = self.sessions.get_mut(&session) else { return };
+        if let Some(position) = queue.position_of(seq) {
+            self.window.release(position);
+            queue.restart();
+            queue.is_paused = true;
+        }
+    }
+
+    /// Queues the commands of a paused session again, after an acknowledgement has committed.
+    pub(crate) fn resume(&mut self, session: SessionId) {
+        let Some(queue) = self.sessions.get_mut(&session).filter(|queue| queue.is_paused) else {
+            return;
+        };
+        queue.is_paused = false;
+        self.outbox
+            .extend(queue.submissions().map(|(_, seq)| CommandKey::Session { session, seq }));
     }
 
     /// Takes the commands, each once, and the keep-alives to send to the leader of `term`. Commands
@@ -123,29 +155,50 @@ impl PendingCommands {
             return outbox;
         }
         self.take_repeats(&mut outbox.commands);
-        while self.window.has_room() {
-            match self.outbox.pop_front() {
-                Some(CommandKey::Session { session, seq }) => {
+        for ticket in mem::take(&mut self.openings) {
+            self.send_plain(ticket, term, &mut outbox);
+        }
+        while let Some(&key) = self.outbox.front() {
+            let bytes = self.sendable(key);
+            if bytes.is_some_and(|bytes| !self.window.admits(bytes)) {
+                break;
+            }
+            self.outbox.pop_front();
+            match key {
+                _ if bytes.is_none() => {}
+                CommandKey::Session { session, .. } => {
                     let queue = self.sessions.get_mut(&session);
-                    if let Some(command) = queue.and_then(|queue| queue.send(seq, self.tick)) {
-                        self.window.send(command.len());
-                        outbox.commands.push(command);
-                    }
+                    outbox
+                        .commands
+                        .extend(queue.map(|queue| queue.send(&mut self.window, self.tick)));
                 }
-                Some(CommandKey::Plain { ticket }) => {
-                    let Some(plain) = self.plain.get_mut(&ticket) else { continue };
-                    let tick = self.tick;
-                    let sent = Sent { term, frame: 0, first_tick: tick, tick, repeats: 0 };
-                    if plain.sent.replace(sent).is_none() {
-                        self.window.send(plain.command.len());
-                    }
-                    outbox.plain.push((outbox.commands.len(), ticket));
-                    outbox.commands.push(plain.command.clone());
-                }
-                None => break,
+                CommandKey::Plain { ticket } => self.send_plain(ticket, term, &mut outbox),
             }
         }
         outbox
+    }
+
+    /// Returns the size of a command, unless it has ended or is not to be sent.
+    fn sendable(&self, key: CommandKey) -> Option<usize> {
+        match key {
+            CommandKey::Session { session, seq } => self.sessions.get(&session)?.sendable(seq),
+            CommandKey::Plain { ticket } => {
+                let plain = self.plain.get(&ticket)?;
+                // Under a lasting overload, each command would be sent just before its timeout, and
+                // none would succeed.
+                let age = self.tick - plain.tick;
+                self.hopeless_ticks.is_none_or(|ticks| age < ticks).then_some(plain.command.len())
+            }
+        }
+    }
+
+    fn send_plain(&mut self, ticket: u64, term: u64, outbox: &mut Outbox) {
+        let Some(plain) = self.plain.get_mut(&ticket) else { return };
+        let position = self.window.send(plain.command.len());
+        let tick = self.tick;
+        plain.sent = Some(Sent { term, frame: 0, first_tick: tick, position, tick, repeats: 0 });
+        outbox.plain.push((outbox.commands.len(), ticket));
+        outbox.commands.push(plain.command.clone());
     }
 
     /// Takes the copies of session commands in flight, which the window has already admitted.
@@ -180,9 +233,10 @@ impl PendingCommands {
         }
     }
 
-    /// Records the answer to a command of `bytes` that was first sent at `sent_tick`.
-    pub(super) fn note_answer(&mut self, sent_tick: u64, bytes: usize) {
-        self.window.answer(bytes);
+    /// Records the answer to a command that was first sent at `sent_tick`.
+    pub(super) fn note_answer(&mut self, sent_tick: u64, position: Position) {
+        self.window.answer(position);
+        self.latency_ticks = self.tick - sent_tick;
         self.answered_sent_tick = self.answered_sent_tick.max(sent_tick);
         self.answered_tick = self.tick;
     }
@@ -214,7 +268,8 @@ impl PendingCommands {
     pub(crate) fn has_outbox(&self) -> bool {
         let has_repeats =
             !(self.resend.is_empty() && self.probes.is_empty() && self.retransmits.is_empty());
-        has_repeats || !self.outbox.is_empty() || !self.keep_alives.outbox.is_empty()
+        let has_unsent = !(self.outbox.is_empty() && self.openings.is_empty());
+        has_repeats || has_unsent || !self.keep_alives.outbox.is_empty()
     }
 
     /// Schedules a resend of the commands that have been unanswered for too long.
@@ -223,7 +278,7 @@ impl PendingCommands {
         let answered_tick = self.answered_tick;
         // A large backlog is more likely queued than lost. Its newest command is enough to find
         // out.
-        let is_backlog = self.window.in_flight() > window::BYTES_MIN;
+        let is_backlog = self.window.has_backlog();
         // While earlier commands are being answered, this one is probably queued behind them, and a
         // copy would only lengthen the queue.
         let is_due = |attempt: Attempt, is_queued: bool| {
@@ -343,13 +398,13 @@ mod tests {
         (1..=3).for_each(|seq| push(&mut pending, session, seq));
         assert_eq!(sent(&mut pending), [1, 2, 3]);
         (4..=6).for_each(|seq| push(&mut pending, session, seq));
-        pending.gap(session);
+        pending.gap(session, 3);
         assert_eq!(sent(&mut pending), [1, 2, 3, 4, 5, 6]);
         // The others that were behind the gap: the repeat is on its way.
-        pending.gap(session);
+        pending.gap(session, 3);
         assert!(sent(&mut pending).is_empty());
         answer(&mut pending, session, 1);
-        pending.gap(session);
+        pending.gap(session, 3);
         assert_eq!(sent(&mut pending), [2, 3, 4, 5, 6]);
     }
 

@@ -1,10 +1,14 @@
 //! The pending commands of one session: sequence numbers, limits and retry timing.
 
-use std::{collections::VecDeque, mem};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::{outbox::Attempt, refuse_if};
+use super::{
+    outbox::Attempt,
+    refuse_if,
+    window::{Position, Window},
+};
 use crate::{
     config::{Config, Limits},
     id::SessionId,
@@ -25,6 +29,8 @@ pub(crate) struct SessionQueue {
     pending_bytes: usize,
     /// The number of commands at the front of `pending` that the current leader has been sent.
     in_flight: usize,
+    /// Whether nothing is sent until an acknowledgement has made room for replies.
+    pub(super) is_paused: bool,
     pub(super) bucket: Bucket,
     /// The tick at which the retry timer started: the first send, the last resend or the last
     /// reply.
@@ -42,8 +48,8 @@ pub(super) struct SessionCommand {
     seq: u64,
     pub(super) command: Bytes,
     tick: u64,
-    /// The tick at which it was first sent to the current leader.
-    pub(super) sent_tick: Option<u64>,
+    /// The tick at which the window last admitted it, and its position there.
+    pub(super) sent: Option<(u64, Position)>,
     times_out: bool,
 }
 
@@ -122,20 +128,32 @@ impl SessionQueue {
             seq,
             command,
             tick,
-            sent_tick: None,
+            sent: None,
             times_out: true,
         });
     }
 
-    /// Returns the command with sequence number `seq` for sending, if it is the next one to send.
-    pub(super) fn send(&mut self, seq: u64, tick: u64) -> Option<Bytes> {
-        let next = self.pending.get_mut(self.in_flight).filter(|next| next.seq == seq)?;
-        next.sent_tick = Some(tick);
+    /// Returns the size of the command with sequence number `seq`, if it is the next one to send.
+    pub(super) fn sendable(&self, seq: u64) -> Option<usize> {
+        let next = self.pending.get(self.in_flight).filter(|next| next.seq == seq)?;
+        (!self.is_paused).then_some(next.command.len())
+    }
+
+    /// Returns the next command for sending. There must be one.
+    pub(super) fn send(&mut self, window: &mut Window, tick: u64) -> Bytes {
+        let next = &mut self.pending[self.in_flight];
+        next.sent = Some((tick, window.send(next.command.len())));
         if self.in_flight == 0 {
             self.sent_tick = tick;
         }
         self.in_flight += 1;
-        Some(next.command.clone())
+        next.command.clone()
+    }
+
+    /// Returns the position in the window of the pending command with sequence number `seq`.
+    pub(super) fn position_of(&self, seq: u64) -> Option<Position> {
+        let at = usize::try_from(seq.checked_sub(self.pending.front()?.seq)?).ok()?;
+        self.pending.get(at)?.sent.map(|(_, position)| position)
     }
 
     /// Exempts the newest command from the request timeout, if it has this ticket.
@@ -189,17 +207,11 @@ impl SessionQueue {
         Some(newest.command.clone())
     }
 
-    /// Marks all commands as unsent, for a new leader. Returns the size of those that were in
-    /// flight.
-    pub(super) fn restart(&mut self) -> usize {
+    /// Marks all commands as unsent.
+    pub(super) fn restart(&mut self) {
         self.repeats = 0;
         self.repeated_from = 0;
-        let mut bytes = 0;
-        for sent in self.pending.range_mut(..mem::take(&mut self.in_flight)) {
-            sent.sent_tick = None;
-            bytes += sent.command.len();
-        }
-        bytes
+        self.in_flight = 0;
     }
 
     /// Returns the submission tick and the sequence number of each command.
@@ -209,8 +221,8 @@ impl SessionQueue {
 
     /// Returns the transmissions of the oldest command, if it is in flight.
     pub(super) fn attempt(&self) -> Option<Attempt> {
-        let oldest = self.pending.front()?;
-        Some(Attempt { first_tick: oldest.sent_tick?, tick: self.sent_tick, repeats: self.repeats })
+        let (first_tick, _) = self.pending.front().filter(|_| self.in_flight > 0)?.sent?;
+        Some(Attempt { first_tick, tick: self.sent_tick, repeats: self.repeats })
     }
 
     /// Returns whether the last resend started at the oldest pending command.

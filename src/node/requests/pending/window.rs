@@ -1,61 +1,111 @@
-//! The bound on the bytes that a member has sent to the leader and not yet applied
+//! The bound on the bytes that a member has sent to the leader and not yet seen in the log
 //! (docs/design/requests.md, "Flow control").
+//!
+//! Invariant: the window never stays shut. A command that is seen releases all that were sent
+//! before it, whatever became of them, and a silence admits a further one.
 
 use std::{collections::VecDeque, time::Duration};
 
-/// Admits as many bytes as were answered in the last second, plus a minimum. Commands therefore
-/// queue for about a second on links, disks and the leader, whatever their speed. The rest of a
-/// burst waits on its own member, where keep-alives pass it.
+/// Admits as many bytes as were answered in about the last second, plus a minimum. Commands
+/// therefore queue for about that long on links, disks and the leader, whatever their speed. The
+/// rest of a burst waits on its own member, where keep-alives pass it.
 #[derive(Debug, Default)]
 pub(super) struct Window {
-    in_flight: usize,
+    /// The bytes that have been sent.
+    sent: u64,
+    /// The bytes up to the newest command that has been seen. Invariant: at most `sent`.
+    released: u64,
     /// The bytes that were answered in each recent tick, oldest first.
-    answered: VecDeque<(Duration, usize)>,
+    answered: VecDeque<(Duration, u64)>,
     /// Invariant: the sum of `answered`.
-    answered_bytes: usize,
+    answered_bytes: u64,
+    /// The least time that an answer of the current leader has taken.
+    latency_min: Option<Duration>,
+    /// The last time at which a command was sent or seen.
+    active_at: Duration,
     now: Duration,
+}
+
+/// The place of a command among all that were sent.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Position {
+    end: u64,
+    bytes: u64,
+    sent_at: Duration,
 }
 
 impl Window {
     pub(super) fn tick(&mut self, now: Duration) {
         self.now = now;
-        let is_old = |(at, _): &&(Duration, usize)| now.saturating_sub(*at) > HORIZON;
+        // Two answers must fit, or the window would not double on a long link.
+        let horizon = (2 * self.latency_min.unwrap_or_default()).clamp(HORIZON_MIN, HORIZON_MAX);
+        let is_old = |(at, _): &&(Duration, u64)| now.saturating_sub(*at) > horizon;
         while let Some(&(_, bytes)) = self.answered.front().filter(is_old) {
             self.answered_bytes -= bytes;
             self.answered.pop_front();
         }
     }
 
-    /// Returns whether another command may be sent. It may have any size, so that none is too
-    /// large.
-    pub(super) fn has_room(&self) -> bool {
-        self.in_flight < BYTES_MIN + self.answered_bytes
+    /// Returns whether a command of `bytes` may be sent. An open window takes any size.
+    pub(super) fn admits(&self, bytes: usize) -> bool {
+        if self.in_flight() < BYTES_MIN + self.answered_bytes {
+            return true;
+        }
+        // What is in flight may be lost. If it is not, this adds to it at a low rate.
+        let pause = SILENCE + Duration::from_secs_f64(bytes as f64 / SILENT_BYTES_PER_SECOND);
+        self.now.saturating_sub(self.active_at) >= pause
     }
 
-    pub(super) fn in_flight(&self) -> usize {
-        self.in_flight
+    /// Returns whether so much is in flight that an answer may be queued for seconds.
+    pub(super) fn has_backlog(&self) -> bool {
+        self.in_flight() > BYTES_MIN
     }
 
-    pub(super) fn send(&mut self, bytes: usize) {
-        self.in_flight += bytes;
+    pub(super) fn send(&mut self, bytes: usize) -> Position {
+        self.sent += bytes as u64;
+        self.active_at = self.now;
+        Position { end: self.sent, bytes: bytes as u64, sent_at: self.now }
     }
 
-    pub(super) fn answer(&mut self, bytes: usize) {
-        self.withdraw(bytes);
-        self.answered_bytes += bytes;
+    /// Records that a command was seen in the log without having an effect.
+    pub(super) fn release(&mut self, position: Position) {
+        self.released = self.released.max(position.end);
+        self.active_at = self.now;
+    }
+
+    pub(super) fn answer(&mut self, position: Position) {
+        self.release(position);
+        let latency = self.now.saturating_sub(position.sent_at);
+        self.latency_min = Some(latency.min(self.latency_min.unwrap_or(Duration::MAX)));
+        self.answered_bytes += position.bytes;
         match self.answered.back_mut() {
-            Some((at, sum)) if *at == self.now => *sum += bytes,
-            _ => self.answered.push_back((self.now, bytes)),
+            Some((at, sum)) if *at == self.now => *sum += position.bytes,
+            _ => self.answered.push_back((self.now, position.bytes)),
         }
     }
 
-    /// Stops counting bytes that were lost or given up.
+    /// Starts over with only `bytes` in flight, because the others went to an earlier leader.
+    pub(super) fn restart(&mut self, bytes: usize) {
+        self.released = self.sent.saturating_sub(bytes as u64);
+        self.latency_min = None;
+        self.active_at = self.now;
+    }
+
+    /// Stops counting `bytes` that are known to be lost.
     pub(super) fn withdraw(&mut self, bytes: usize) {
-        self.in_flight -= bytes;
+        self.released = self.sent.min(self.released + bytes as u64);
+    }
+
+    fn in_flight(&self) -> u64 {
+        self.sent - self.released
     }
 }
 
 /// The window of an idle member. It takes 0.1 s at 10 Mbit/s.
-pub(super) const BYTES_MIN: usize = 128 << 10;
-/// Long enough that the window grows on the longest supported links, and short against a TTL.
-const HORIZON: Duration = Duration::from_secs(1);
+const BYTES_MIN: u64 = 128 << 10;
+const HORIZON_MIN: Duration = Duration::from_secs(1);
+/// Twice the time of a follower's write with the longest supported round trip and commit.
+const HORIZON_MAX: Duration = Duration::from_millis(2_400);
+/// The time without an answer after which a shut window admits a small command.
+const SILENCE: Duration = Duration::from_millis(250);
+const SILENT_BYTES_PER_SECOND: f64 = 128_000.0;
