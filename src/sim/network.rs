@@ -103,6 +103,8 @@ pub(super) struct Network {
     cut_by_hand: BTreeSet<(NodeId, NodeId)>,
     /// The time until which each link is stalled.
     clogged: BTreeMap<(NodeId, NodeId), Duration>,
+    /// The time until which a frame that a fault has delayed holds up its link.
+    delayed: BTreeMap<(NodeId, NodeId), Duration>,
     /// The arrival time of each link's last frame, which keeps later frames in order.
     last: BTreeMap<(NodeId, NodeId), Duration>,
     number: u64,
@@ -133,6 +135,7 @@ impl Network {
             cut: BTreeMap::new(),
             cut_by_hand: BTreeSet::new(),
             clogged: BTreeMap::new(),
+            delayed: BTreeMap::new(),
             last: BTreeMap::new(),
             number: 0,
         }
@@ -210,6 +213,9 @@ impl Network {
                 let last = self.last.entry(link).or_default();
                 at = at.max(*last);
                 *last = at;
+                if !self.conditions.delay.is_zero() {
+                    self.delayed.insert(link, at);
+                }
             }
             self.number += 1;
             let (number, bytes) = (self.number, bytes.clone());
@@ -242,7 +248,7 @@ impl Network {
 
     /// Returns whether the link between two machines is neither cut nor stalled in any direction.
     pub(super) fn is_clear(&self, now: Duration, one: NodeId, other: NodeId) -> bool {
-        let is_clogged = |link| self.clogged.get(&link).is_some_and(|until| *until > now);
+        let is_clogged = |link| self.clogged.get(&link).max(self.delayed.get(&link)) > Some(&now);
         [(one, other), (other, one)].into_iter().all(|link| self.passes(link) && !is_clogged(link))
     }
 
@@ -304,6 +310,7 @@ impl Network {
         self.cut.clear();
         self.cut_by_hand.clear();
         self.clogged.clear();
+        self.delayed.clear();
         self.last.clear();
         self.connections.hurry();
         self.conditions = Conditions::GOOD;
