@@ -53,10 +53,14 @@ impl Definition {
     /// Takes one step. Returns `None` if the znodes must be read again.
     async fn try_ensure(&self, service: &Arc<Inner>) -> Result<Option<Bytes>, Error> {
         // The marker is written before the parts, so it must be read after them.
-        let (mut present, mut missing) = (Vec::new(), Vec::new());
-        for part in &self.parts {
-            match service.client.exists(&part.0, Consistency::Linearizable).await? {
-                Some(_) => present.push(&part.0),
+        let mut present = Vec::new();
+        let mut missing = Vec::new();
+        let exists =
+            |(path, _): &(Path, Bytes)| service.client.exists(path, Consistency::Linearizable);
+        let reads: Vec<_> = self.parts.iter().map(exists).collect();
+        for (part, read) in self.parts.iter().zip(reads) {
+            match read.await? {
+                Some(stat) => present.push((&part.0, stat.children)),
                 None => missing.push(part),
             }
         }
@@ -68,7 +72,7 @@ impl Definition {
             Some(data) if missing.is_empty() => return Ok(Some(data)),
             Some(data) => (data, Txn::all([])),
             None => {
-                if let Some(part) = present.first().filter(|_| !self.is_shared) {
+                if let Some((part, _)) = present.first().filter(|_| !self.is_shared) {
                     return Err(foreign(part, &self.data()));
                 }
                 if let Some(stat) = &stat {
@@ -85,7 +89,14 @@ impl Definition {
                 (self.data(), Txn::all([mark]))
             }
         };
-        let txn = self.create_parts(&missing)?.into_iter().fold(txn, Txn::then);
+        let mut ops = self.create_parts(&missing)?;
+        // An empty container could expire before the caller uses it. On a long link, the caller
+        // would then create the parts in turn for ever.
+        for (part, _) in present.iter().filter(|(_, children)| self.is_container && *children == 0)
+        {
+            ops.extend(restart_grace(part)?);
+        }
+        let txn = ops.into_iter().fold(txn, Txn::then);
         let Err(error) = service.txn(Origin::Service, txn).await else { return Ok(Some(data)) };
         match (error.op_cause(), self.path.parent()) {
             (Some(OpError::NoNode { .. }), Some(parent)) if stat.is_none() => {
@@ -117,16 +128,23 @@ impl Definition {
         let mut ops = Vec::new();
         for (path, data) in parts {
             if self.is_container {
-                let child = path.join("first")?;
                 ops.push(create(path, data.clone(), CreateMode::Container));
-                ops.push(create(&child, Bytes::new(), CreateMode::Persistent));
-                ops.push(Op::Delete { path: child, version: None });
+                ops.extend(restart_grace(path)?);
             } else {
                 ops.push(create(path, data.clone(), CreateMode::Persistent));
             }
         }
         Ok(ops)
     }
+}
+
+/// Returns the operations after which a container has had a child, and has only just become empty.
+fn restart_grace(container: &Path) -> Result<[Op; 2], Error> {
+    let child = container.join("first")?;
+    Ok([
+        create(&child, Bytes::new(), CreateMode::Persistent),
+        Op::Delete { path: child, version: None },
+    ])
 }
 
 /// The stored limit of a semaphore, or number of partitions.
