@@ -55,9 +55,7 @@ impl Restore {
         let staging = Staging::create(&self.data).map_err(named)?;
         // Another restore may have finished since the first check.
         self.check_directory()?;
-        let bytes: usize = backup.iter().map(Bytes::len).sum();
-        let describe = || format!("restoring {bytes} bytes");
-        progress::report(describe, || self.bootstrap(id, backup, &staging.path))?;
+        self.bootstrap(id, backup, &staging.path)?;
         staging.commit().map_err(named)?;
         print::note(format_args!(
             "{} is the first member of the new cluster `{}`, with id {id}\n\
@@ -114,14 +112,14 @@ impl Restore {
 
     fn read(&self) -> io::Result<Vec<Bytes>> {
         if self.backup != Path::new("-") {
-            return Image::read_chunks(File::open(&self.backup)?);
+            return Image::read_backup(File::open(&self.backup)?);
         }
         if io::stdin().is_terminal() {
             return Err(io::Error::other(
                 "standard input is a terminal: redirect it from a backup",
             ));
         }
-        Image::read_chunks(io::stdin().lock())
+        Image::read_backup(io::stdin().lock())
     }
 
     fn failure(&self, error: &dyn std::fmt::Display) -> Failure {
@@ -130,6 +128,7 @@ impl Restore {
 
     /// Runs a single-member cluster in `dir` until the backup is committed.
     fn bootstrap(&self, id: NodeId, backup: Vec<Bytes>, dir: &Path) -> Result<(), Failure> {
+        let bytes: usize = backup.iter().map(Bytes::len).sum();
         let cluster = ClusterId::named(&self.name);
         let config = Config::restoring(cluster, id, [id], backup).found_at_once(true).build();
         let config = config.map_err(|error| self.failure(&error))?;
@@ -138,17 +137,29 @@ impl Restore {
         let host = Host::open(config, dir, network, inbox).map_err(|error| self.failure(&error))?;
         let driver = Driver::spawn(host).map_err(|error| self.failure(&error))?;
         let root = quorate::Path::root();
-        let read = || driver.client().exists(&root, Consistency::Linearizable).wait();
-        let mut result = read();
-        // Writing a large snapshot can take longer than the timeout of a request.
-        for _ in 0..READ_RETRIES {
-            if result.as_ref().is_err_and(|error| error.is_transient()) && driver.is_running() {
-                result = read();
+        let client = driver.client();
+        let read = || client.exists(&root, Consistency::Linearizable).wait();
+        let is_full = || client.status().wait().is_ok_and(|status| status.disk.is_full);
+        let full = format!("the disk of {} is full: free space", self.data.display());
+        let describe = || {
+            let reason = if is_full() { format!("; waiting, as {full}") } else { String::new() };
+            format!("restoring {bytes} bytes{reason}")
+        };
+        let result = progress::report(describe, || {
+            let mut result = read();
+            // Writing a large snapshot can take longer than the timeout of a request.
+            for _ in 0..READ_RETRIES {
+                if result.as_ref().is_err_and(|error| error.is_transient()) && driver.is_running() {
+                    result = read();
+                }
             }
-        }
+            result
+        });
+        let lacks_space = result.is_err() && is_full();
         match driver.stop() {
             Some(why) => Err(self.failure(&why)),
             None if crate::status::is_answered(&result) => Ok(()),
+            None if lacks_space => Err(self.failure(&full)),
             None => result.map(drop).map_err(|error| self.failure(&error)),
         }
     }

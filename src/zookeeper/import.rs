@@ -21,8 +21,8 @@ use crate::{
     },
 };
 
-/// A builder of a member's store from the persistent znodes of Apache ZooKeeper. `quorate import`
-/// uses it.
+/// A builder of a member's store from the persistent znodes of Apache ZooKeeper. It is only for
+/// `quorate import`, and not part of the API: any release may change it.
 ///
 /// It keeps the versions, sequence counters, zxids and times, which no write can set. The member is
 /// the only voter of a cluster that counts as [restored](Config::restoring), and issues higher
@@ -43,6 +43,7 @@ use crate::{
 /// std::fs::rename("orders.tmp", "orders")?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
+#[doc(hidden)]
 #[derive(Debug)]
 pub struct StoreBuilder {
     assembler: Assembler,
@@ -51,14 +52,16 @@ pub struct StoreBuilder {
     has_system_znodes: bool,
 }
 
-/// The reason that a znode cannot be imported.
+/// The reason that a znode cannot be imported. Like [`StoreBuilder`], it is not part of the API.
+#[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum ImportError {
     /// An ACL entry has an unsupported scheme, or an id that is invalid in its scheme.
     #[error(
         "the ACL entry {scheme}:{id} is not supported: it must be world:anyone, or a valid id of \
-         the scheme digest, ip or x509"
+         the scheme digest, ip or x509, with at most {} bytes in each part",
+        Acl::TEXT_BYTES_MAX
     )]
     AclEntry {
         /// The scheme of the entry.
@@ -255,8 +258,11 @@ fn restore(config: &Config, backup: Vec<Bytes>, dir: &std::path::Path) -> Result
     let driver = Driver::spawn(Host::with_storage(config, opened, network, inbox)?)?;
     let read = driver.client().exists(&Path::root(), Consistency::Linearizable).wait();
     let image = read.and_then(|_| driver.client().image().wait());
+    let is_full = || driver.client().status().wait().is_ok_and(|status| status.disk.is_full);
+    let lacks_space = image.is_err() && is_full();
     match driver.stop() {
         Some(why) => Err(why.into()),
+        None if lacks_space => Err(format!("the disk of {} is full", dir.display()).into()),
         None => Ok(image?),
     }
 }

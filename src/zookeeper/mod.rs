@@ -1,8 +1,7 @@
 //! The ZooKeeper client protocol, for clients from 3.4 to 3.9.
 //!
 //! [`Listener`] serves ZooKeeper clients from a member. [`Connection`] is the sans-IO state machine
-//! for one client, and [`proto`] contains the wire records. [`StoreBuilder`] turns a tree of
-//! ZooKeeper into the store of a new cluster.
+//! for one client, and [`proto`] contains the wire records.
 //!
 //! `docs/zookeeper.md` lists all operations, and says which behave as in ZooKeeper, which differ,
 //! and which are unsupported.
@@ -57,9 +56,11 @@ pub use self::{
     request::Request,
     response::{PartResponse, Response},
 };
+// Not part of the API: these are for `quorate import`, whose package pins this exact version.
+#[doc(hidden)]
+pub use self::import::{ImportError, StoreBuilder};
 pub use self::{
     connection::Connection,
-    import::{ImportError, StoreBuilder},
     listener::Listener,
     options::{ConnectionOptions, ListenerOptions, ServerAddress},
     traffic::{Latency, Traffic},

@@ -2,8 +2,6 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use quorate::zookeeper::ErrorCode;
-
 use super::importer::{
     Failure, Options,
     answer::Error,
@@ -20,8 +18,8 @@ use super::importer::{
 pub(super) fn fetch(source: &Source, options: &Options, tally: &Tally) -> Result<Tree, Failure> {
     let first = read(source, options, |_, _| {});
     let second = read(source, options, |path, error| {
-        if error == Error::MaskedAcl || error.is(ErrorCode::NoAuth) {
-            tally.abandon(&options.policy, path, &error.to_string());
+        if error.is_about_znode() {
+            tally.abandon(&options.policy, path, &error.to_string(), || source.descendants(path));
         } else {
             tally.report(Outcome::Failed, path, &error.to_string());
         }
@@ -53,6 +51,7 @@ fn read(
             lock().0.push(placeholder(path));
             return Ok(Vec::new());
         }
+        source.check_destination(path, path)?;
         let Some(mut node) = source.node(path, &options.policy)? else { return Ok(Vec::new()) };
         let children = source.children(&node, path)?;
         if node.kind == Kind::Ephemeral {

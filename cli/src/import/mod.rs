@@ -6,7 +6,9 @@ mod offline;
 mod state;
 
 use std::{
+    fs,
     net::TcpListener,
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
 
@@ -60,6 +62,7 @@ impl Import {
         if options.is_observer(id) {
             return Err(Failure::usage("this server is an observer: import on a participant"));
         }
+        warn_of_other_owner(options.zoo_cfg.data_dir.as_deref().unwrap_or(data));
         let source = || match (&options.zoo_cfg.data_dir, &importer.from, &importer.from_data) {
             (Some(data_dir), None, None) => {
                 check_stopped(&options)?;
@@ -79,6 +82,19 @@ impl Import {
             data.display()
         ));
         Ok(())
+    }
+}
+
+/// Warns if `dir` belongs to another user, who is probably the one that runs the server.
+fn warn_of_other_owner(dir: &Path) {
+    let user = rustix::process::geteuid().as_raw();
+    let owner = fs::metadata(dir).map_or(user, |metadata| metadata.uid());
+    if owner != user {
+        console::log(format_args!(
+            "warning: {} belongs to user {owner}, but the import runs as user {user}: change the \
+             owner of the new store, or import as the user of the server",
+            dir.display()
+        ));
     }
 }
 

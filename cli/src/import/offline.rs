@@ -4,7 +4,7 @@
 //! start above those of ZooKeeper. The store appears in the data directory only when it is
 //! complete.
 
-use std::{fs, io, mem, path::Path};
+use std::{fs, io, mem, os::unix::fs::DirBuilderExt as _, path::Path};
 
 use quorate::{ClusterId, Config, Limits, NodeId, wal::is_store_file, zookeeper::StoreBuilder};
 
@@ -34,19 +34,24 @@ pub(super) fn import(
         let store = Store::open(data, id).map_err(|it| it.to_string())?;
         if store.restored.has_state() {
             let data = data.display();
-            return Err(format!("{data} already holds a cluster: move it away, or use --to").into());
+            return Err(format!(
+                "{data} already holds a cluster: move it away on all servers, or use --to"
+            )
+            .into());
         }
         store.discard(data).map_err(|it| it.to_string())?;
     }
-    let source = source()?;
+    let unwritten = |error| Failure::from(format!("{error}; nothing was written"));
+    let source = source().map_err(unwritten)?;
     let named = |error: io::Error| format!("{}: {error}", data.display());
     let existed = data.exists();
-    fs::create_dir_all(data).map_err(named)?;
+    fs::create_dir_all(data.parent().unwrap_or(data)).map_err(named)?;
+    fs::DirBuilder::new().recursive(true).mode(0o750).create(data).map_err(named)?;
     let staging = data.join(STAGING);
     let built = (|| {
         let _lock = store::lock(data).map_err(named)?;
         remove(&staging).map_err(named)?;
-        let built = build(options, source, &staging, id, limits);
+        let built = build(options, source, &staging, id, limits).map_err(unwritten);
         let moved = built.and_then(|()| Ok(install(&staging.join(RESTORED), data).map_err(named)?));
         remove(&staging).map_err(named)?;
         moved
@@ -79,6 +84,7 @@ fn build(
         console::log("writing the store");
         let describe = || "writing the store".to_owned();
         progress::report(describe, || builder.finish(tree.zxid, &staging.join(RESTORED)))?;
+        tally.count_made_as_equal();
     }
     // The process is about to exit, which frees millions of znodes much faster.
     mem::forget(tree);

@@ -9,7 +9,7 @@ use quorate::{
 
 use super::importer::{
     Failure,
-    node::Kind,
+    node::{Kind, SYSTEM_ROOT},
     policy::{Policy, contains},
     rights::{self, AclItem},
     tally::{Outcome, Tally},
@@ -65,7 +65,7 @@ impl<'a> State<'a> {
                 Ok(()) => self.tally.count(Outcome::Made),
                 Err(cause) if path == "/" => return Err(format!("/: {cause}").into()),
                 Err(cause) => {
-                    self.tally.abandon(self.policy, &path, &cause);
+                    self.tally.abandon(self.policy, &path, &cause, || tree.descendants(&path));
                     left_out = Some(path);
                 }
             }
@@ -103,6 +103,3 @@ fn add_ancestor(builder: &mut StoreBuilder, path: &str) -> Result<(), Failure> {
     let stat = StatRecord { cversion: if path == "/" { 2 } else { 1 }, ..StatRecord::default() };
     Ok(builder.add(&Path::new(path)?, Some(&[]), &Acl::open(), Lifetime::Unlimited, &stat)?)
 }
-
-/// The subtree that each cluster maintains itself.
-const SYSTEM_ROOT: &str = "/zookeeper";

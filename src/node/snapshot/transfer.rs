@@ -108,7 +108,7 @@ impl Image {
     /// # Errors
     ///
     /// Fails if `reader` does, and with `InvalidData` if the input is not a complete backup.
-    pub fn read_chunks(mut reader: impl Read) -> io::Result<Vec<Bytes>> {
+    pub fn read_backup(mut reader: impl Read) -> io::Result<Vec<Bytes>> {
         let invalid = |error| {
             io::Error::new(io::ErrorKind::InvalidData, format!("not a valid backup: {error}"))
         };

@@ -20,6 +20,10 @@ pub(crate) enum Error {
     Malformed,
     /// The source has hidden the password hashes of an ACL.
     MaskedAcl,
+    /// The target has an ephemeral znode at the path of a persistent one.
+    EphemeralTarget,
+    /// A chroot would put an application's znode in the place of the target's `/zookeeper`.
+    SystemTarget,
 }
 
 impl PendingResponse {
@@ -43,6 +47,12 @@ impl Error {
     pub(crate) fn is(self, code: ErrorCode) -> bool {
         self == Self::Refused(code.number())
     }
+
+    /// Returns `true` if the error itself says why a particular znode cannot be copied.
+    pub(crate) fn is_about_znode(self) -> bool {
+        matches!(self, Self::MaskedAcl | Self::EphemeralTarget | Self::SystemTarget)
+            || self.is(ErrorCode::NoAuth)
+    }
 }
 
 impl fmt::Display for Error {
@@ -60,7 +70,13 @@ impl fmt::Display for Error {
             Self::Malformed => f.write_str("malformed response"),
             Self::MaskedAcl => f.write_str(
                 "the source hides the password hashes in its ACL: authenticate as its superuser \
-                 with --from-auth",
+                 with --from-auth and the right password, or replace the entry with --map-acl",
+            ),
+            Self::EphemeralTarget => f.write_str(
+                "it is an ephemeral znode in the target: stop the client that owns it there",
+            ),
+            Self::SystemTarget => f.write_str(
+                "the target keeps /zookeeper for itself: import below a chroot with --to",
             ),
         }
     }

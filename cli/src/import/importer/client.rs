@@ -50,9 +50,15 @@ impl Client {
         format!("{}{below}", self.root)
     }
 
-    /// Returns `true` if the client has authenticated under the usual name of the superuser.
-    pub(crate) fn is_super(&self) -> bool {
-        self.auth.as_ref().is_some_and(|(_, proof)| proof.starts_with("super:"))
+    /// Returns `true` if the server answers a small request, but not a read of `bytes` bytes.
+    pub(crate) fn refuses_size(&self, bytes: usize) -> bool {
+        // The first request may still go to a connection that the server has closed.
+        if self.sync().or_else(|_| self.sync()).is_err() {
+            return false;
+        }
+        let path = format!("/{}", "x".repeat(bytes));
+        let answer = self.send_request(&Request::GetAcl(PathRecord { path: &path }));
+        answer.and_then(|answer| answer.take(|_| Some(()))) == Err(Error::Lost)
     }
 
     /// Sends a request, ordered after all earlier ones.

@@ -25,6 +25,7 @@ pub(crate) fn copy(ends: &Endpoints<'_>, path: &str) -> Result<Vec<String>, Erro
         ends.tally.count(Outcome::Ephemeral);
         return Ok(Vec::new());
     }
+    ends.from.check_destination(path, &ends.to.at(path))?;
     let children = ends.from.children(&source, path)?;
     let mut written = write(ends, path, &source, &[]);
     // The target deletes a container or TTL znode that is still waiting for its children.
@@ -94,6 +95,9 @@ pub(crate) fn amend(
     source: &Node,
     target: &Node,
 ) -> Result<bool, Error> {
+    if target.kind == Kind::Ephemeral {
+        return Err(Error::EphemeralTarget);
+    }
     let mut sets = sets(ends, target.znode.stat.version, source.znode.stat.version);
     if sets == 0 && source.data() != target.data() {
         sets = 1;

@@ -10,11 +10,12 @@ use quorate::zookeeper::ErrorCode;
 use super::{
     answer::Error,
     client::Client,
-    node::{Kind, Node, is_copied},
-    policy::Policy,
+    node::{Kind, Node, SYSTEM_ROOT, is_copied},
+    policy::{Policy, contains},
     rights,
     tally::{Outcome, Tally},
     tree::Tree,
+    walk::join,
 };
 
 pub(crate) struct Endpoints<'a> {
@@ -54,7 +55,9 @@ impl Endpoints<'_> {
     pub(crate) fn give_up(&self, path: &str, error: Error) {
         self.given_up().insert(path.to_owned());
         match self.cause(path, error) {
-            Some(cause) => self.tally.abandon(self.policy, path, &cause),
+            Some(cause) => {
+                self.tally.abandon(self.policy, path, &cause, || self.from.descendants(path));
+            }
             None => self.tally.report(Outcome::Failed, path, &error.to_string()),
         }
     }
@@ -65,7 +68,7 @@ impl Endpoints<'_> {
 
     /// Explains why a znode cannot be copied. Returns `None` if the error is not the znode's fault.
     fn cause(&self, path: &str, error: Error) -> Option<String> {
-        if error == Error::MaskedAcl || error.is(ErrorCode::NoAuth) {
+        if error.is_about_znode() {
             return Some(error.to_string());
         }
         let source = self.source(path).ok()??;
@@ -75,11 +78,13 @@ impl Endpoints<'_> {
         if let Err(error) = quorate::Path::new(path) {
             return Some(error.to_string());
         }
-        // The first request may still go to the connection that the target has closed.
-        let is_up = || self.to.sync().or_else(|_| self.to.sync()).is_ok();
-        let is_refused = error.is(ErrorCode::BadArguments) || (error == Error::Lost && is_up());
         let bytes = source.data().len();
-        (is_refused && bytes > 0).then(|| {
+        // A server closes the connection on a packet that is too large.
+        let is_refused = || {
+            error.is(ErrorCode::BadArguments)
+                || (error == Error::Lost && self.to.refuses_size(bytes + OVERHEAD_BYTES))
+        };
+        (bytes >= LARGE_BYTES_MIN && is_refused()).then(|| {
             format!("the target refuses its {bytes} bytes of data: raise jute.maxbuffer there")
         })
     }
@@ -101,10 +106,10 @@ impl Source {
             Self::Files(tree) => tree.node(path),
         };
         let Some(node) = node else { return Ok(None) };
-        let may_mask = matches!(self, Self::Server(client) if !client.is_super());
-        if may_mask
+        // A server accepts any digest credentials, so they do not show that this is the superuser.
+        if matches!(self, Self::Server(_))
             && node.kind != Kind::Ephemeral
-            && rights::is_masked(&policy.map_acl(&node.znode.acl))
+            && rights::is_masked(&node.znode.acl, &policy.map_acl(&node.znode.acl))
         {
             return Err(Error::MaskedAcl);
         }
@@ -122,10 +127,43 @@ impl Source {
         }
     }
 
+    /// Counts the descendants of a znode, as far as they can be listed.
+    pub(crate) fn descendants(&self, path: &str) -> usize {
+        let client = match self {
+            Self::Server(client) => client,
+            Self::Files(tree) => return tree.descendants(path),
+        };
+        let mut count = 0;
+        let mut parents = vec![path.to_owned()];
+        while let Some(parent) = parents.pop() {
+            let names = Node::list(client, &parent).unwrap_or_default();
+            count += names.len();
+            parents.extend(names.iter().map(|name| join(&parent, name)));
+        }
+        count
+    }
+
+    /// Fails if `path` is an application's znode, but its `destination` belongs to the target.
+    pub(crate) fn check_destination(&self, path: &str, destination: &str) -> Result<(), Error> {
+        let is_system = match self {
+            Self::Server(client) => contains(SYSTEM_ROOT, &client.at(path)),
+            Self::Files(_) => contains(SYSTEM_ROOT, path),
+        };
+        if contains(SYSTEM_ROOT, destination) && !is_system {
+            return Err(Error::SystemTarget);
+        }
+        Ok(())
+    }
+
     /// Returns `true` if a copy is certainly of a different kind. ZooKeeper's servers report
     /// container and TTL znodes as persistent, but its files distinguish them.
     pub(crate) fn differs(&self, kind: Kind, copy: Kind) -> bool {
-        let hidden = kind == Kind::Persistent && matches!(self, Self::Server(_));
+        let hidden = kind == Kind::Persistent && copy.expires() && matches!(self, Self::Server(_));
         kind != copy && copy != Kind::Persistent && !hidden
     }
 }
+
+/// Smaller data is never blamed for a refusal.
+const LARGE_BYTES_MIN: usize = 1_024;
+/// An allowance for the path, the ACL and the other operations of the request that has the data.
+const OVERHEAD_BYTES: usize = 16 << 10;

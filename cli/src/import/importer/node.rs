@@ -65,9 +65,11 @@ impl Node {
 
     /// Returns the names of the children. The protocol has no paging, so they arrive in one packet.
     pub(crate) fn children(&self, client: &Client, path: &str) -> Result<Vec<String>, Error> {
-        if !self.has_children {
-            return Ok(Vec::new());
-        }
+        if self.has_children { Self::list(client, path) } else { Ok(Vec::new()) }
+    }
+
+    /// Like [`children`](Self::children), for a znode that has not been read.
+    pub(crate) fn list(client: &Client, path: &str) -> Result<Vec<String>, Error> {
         let at = client.at(path);
         let list = Request::GetChildren(WatchedRequest { path: &at, watch: false });
         let listed = client.send_request(&list)?.take(|response| match response {
@@ -78,7 +80,7 @@ impl Node {
         });
         match listed {
             Err(error) if error.is(ErrorCode::NoNode) => Ok(Vec::new()),
-            listed => Ok(listed?.into_iter().filter(|name| is_copied(path, name)).collect()),
+            listed => Ok(listed?.into_iter().filter(|name| is_copied(&at, name)).collect()),
         }
     }
 }
@@ -131,9 +133,12 @@ fn stored(stat: &StatRecord) -> Stat {
     }
 }
 
-/// Returns `false` for `/zookeeper`, which each cluster maintains itself.
+/// Returns `false` for `/zookeeper`, which each cluster maintains itself. `parent` includes any
+/// chroot.
 pub(crate) fn is_copied(parent: &str, name: &str) -> bool {
     (parent, name) != ("/", "zookeeper")
 }
 
+/// The subtree that each cluster maintains itself.
+pub(crate) const SYSTEM_ROOT: &str = "/zookeeper";
 const TTL_MASK: i64 = 0xff_ffff_ffff;

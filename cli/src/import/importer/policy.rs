@@ -1,6 +1,12 @@
 //! The user's decisions about data that cannot be imported as it is.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use clap::{Args, ValueEnum};
 
@@ -25,6 +31,15 @@ pub(crate) struct Policy {
     pub(crate) trust_empty_snapshot: bool,
     #[arg(skip)]
     has_accepted_loss: AtomicBool,
+    #[arg(skip)]
+    used: Mutex<UsedRules>,
+}
+
+/// The positions of the rules that have matched something.
+#[derive(Default)]
+struct UsedRules {
+    skip: BTreeSet<usize>,
+    map_acl: BTreeSet<usize>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -40,11 +55,35 @@ pub(crate) enum Loss {
 impl Policy {
     /// Checks what the parser of the arguments cannot.
     pub(crate) fn check(&self) -> Result<(), String> {
-        let is_valid = |to: &&String| *to == REMOVE || to.contains(':');
-        match self.map_acl.iter().skip(1).step_by(2).find(|to| !is_valid(to)) {
-            Some(to) => Err(format!("--map-acl: `{to}` must be SCHEME:ID or `{REMOVE}`")),
-            None => Ok(()),
+        for to in self.map_acl.iter().skip(1).step_by(2).filter(|to| *to != REMOVE) {
+            match to.split_once(':') {
+                None => return Err(format!("--map-acl: `{to}` must be SCHEME:ID or `{REMOVE}`")),
+                // The id is not quoted, because it may contain a password.
+                Some(("digest", id)) if !is_digest_id(id) => return Err(NOT_A_HASH.to_owned()),
+                Some(_) => {}
+            }
         }
+        Ok(())
+    }
+
+    /// Warns of each `--skip` and `--map-acl` that has had no effect.
+    pub(crate) fn warn_of_unused_rules(&self) {
+        let used = self.used();
+        for path in &self.skip {
+            // Nothing is read below a skipped znode.
+            if !used.skip.iter().any(|rule| contains(&self.skip[*rule], path)) {
+                console::log(format_args!("warning: --skip {path} matches no znode"));
+            }
+        }
+        for (rule, from) in self.map_acl.iter().step_by(2).enumerate() {
+            if !used.map_acl.contains(&rule) {
+                console::log(format_args!("warning: --map-acl {from} matches no ACL entry"));
+            }
+        }
+    }
+
+    fn used(&self) -> MutexGuard<'_, UsedRules> {
+        self.used.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Prints `problem` as a warning if the user accepts `loss`, and otherwise returns the error.
@@ -63,7 +102,9 @@ impl Policy {
     }
 
     pub(crate) fn skips(&self, path: &str) -> bool {
-        self.skip.iter().any(|top| contains(top, path))
+        let Some(rule) = self.skip.iter().position(|top| contains(top, path)) else { return false };
+        self.used().skip.insert(rule);
+        true
     }
 
     /// Applies `--map-acl`. The entries keep their permissions.
@@ -76,10 +117,11 @@ impl Policy {
                 Some((scheme, id)) => scheme == item.scheme && id == item.id,
                 None => from == item.scheme,
             };
-            let Some(rule) = self.map_acl.chunks_exact(2).find(|rule| matches(&rule[0])) else {
+            let Some(rule) = self.map_acl.iter().step_by(2).position(|from| matches(from)) else {
                 return Some(item.clone());
             };
-            let (scheme, id) = rule[1].split_once(':')?;
+            self.used().map_acl.insert(rule);
+            let (scheme, id) = self.map_acl[2 * rule + 1].split_once(':')?;
             Some(AclItem { perms: item.perms, scheme: scheme.to_owned(), id: id.to_owned() })
         };
         acl.iter().filter_map(map).collect()
@@ -102,5 +144,14 @@ fn skipped_subtree(text: &str) -> Result<String, &'static str> {
     Some(subtree(text)?).filter(|path| path != "/").ok_or("must not be the root")
 }
 
+/// Returns `true` if `id` is a user name and a SHA-1 hash in Base64.
+fn is_digest_id(id: &str) -> bool {
+    let digits = id.split_once(':').and_then(|(_, hash)| hash.strip_suffix('='));
+    let is_digit = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/');
+    digits.is_some_and(|digits| digits.len() == 27 && digits.bytes().all(is_digit))
+}
+
+const NOT_A_HASH: &str = "--map-acl: a digest id must be USER:HASH, where HASH is the output of \
+    `printf %s USER:PASSWORD | openssl sha1 -binary | base64`";
 /// The replacement that removes an ACL entry.
 const REMOVE: &str = "none";

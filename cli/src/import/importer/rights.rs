@@ -89,11 +89,11 @@ pub(crate) fn convert(acl: &[AclItem]) -> Result<Acl, String> {
 }
 
 /// Returns `true` if a server may have hidden the password hashes, as it does from a client without
-/// the admin permission.
-pub(crate) fn is_masked(acl: &[AclItem]) -> bool {
+/// the admin permission, and one of them is still in `mapped`, the ACL of the copy.
+pub(crate) fn is_masked(acl: &[AclItem], mapped: &[AclItem]) -> bool {
     let is_hidden = |item: &AclItem| item.scheme == "digest" && item.id.ends_with(":x");
     let admits_all = |item: &AclItem| item.scheme == "world" && item.perms & ADMIN != 0;
-    acl.iter().any(is_hidden) && !acl.iter().any(admits_all)
+    mapped.iter().any(is_hidden) && !acl.iter().any(admits_all)
 }
 
 const ADMIN: i32 = 16;

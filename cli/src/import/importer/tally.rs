@@ -18,6 +18,7 @@ pub(crate) enum Outcome {
     Gone,
     Skipped,
     Abandoned,
+    BelowAbandoned,
     Expired,
     Equal,
     OtherVersion,
@@ -34,7 +35,13 @@ pub(crate) struct Tally([AtomicU64; TEXTS.len()]);
 
 impl Tally {
     pub(crate) fn count(&self, found: Outcome) {
-        self.0[found as usize].fetch_add(1, Ordering::Relaxed);
+        self.add(found, 1);
+    }
+
+    /// Counts the znodes of a new store as equal. It is built from the source's tree itself, and
+    /// has no second pass.
+    pub(crate) fn count_made_as_equal(&self) {
+        self.add(Outcome::Equal, self.get(Outcome::Made));
     }
 
     /// Counts an outcome, and prints it with the znode's path.
@@ -44,10 +51,19 @@ impl Tally {
     }
 
     /// Reports a znode that cannot be copied. This fails the import, unless the user accepts it.
-    pub(crate) fn abandon(&self, policy: &Policy, path: &str, cause: &str) {
+    pub(crate) fn abandon(
+        &self,
+        policy: &Policy,
+        path: &str,
+        cause: &str,
+        descendants: impl FnOnce() -> usize,
+    ) {
         let problem = format!("{path}: {cause}");
         match policy.accept(Loss::Znodes, &problem, "to leave it out, name it with --skip") {
-            Ok(()) => self.count(Outcome::Abandoned),
+            Ok(()) => {
+                self.count(Outcome::Abandoned);
+                self.add(Outcome::BelowAbandoned, descendants() as u64);
+            }
             Err(error) => {
                 console::log(error);
                 self.count(Outcome::Failed);
@@ -61,10 +77,14 @@ impl Tally {
 
     /// Prints the summary. Fails if the trees differ in a way that the user has not accepted.
     pub(crate) fn conclude(&self, policy: &Policy) -> Result<(), &'static str> {
-        // A new store has no second pass.
-        let applies = |text: &str| self.has(Outcome::Equal) || !text.starts_with("verified");
-        for (text, count) in TEXTS.iter().zip(&self.0).filter(|(text, _)| applies(text)) {
-            say(format_args!("{text:<44} {:>10}", count.load(Ordering::Relaxed)));
+        policy.warn_of_unused_rules();
+        // Scripts may rely on the other rows, which are always printed.
+        let optional = Outcome::Skipped as usize..=Outcome::Expired as usize;
+        for (row, (text, count)) in TEXTS.iter().zip(&self.0).enumerate() {
+            let count = count.load(Ordering::Relaxed);
+            if count > 0 || !optional.contains(&row) {
+                say(format_args!("{text:<44} {count:>10}"));
+            }
         }
         if self.has_failures() {
             say(format_args!("the trees differ"));
@@ -79,12 +99,20 @@ impl Tally {
     }
 
     fn has(&self, outcome: Outcome) -> bool {
-        self.0[outcome as usize].load(Ordering::Relaxed) > 0
+        self.get(outcome) > 0
+    }
+
+    fn get(&self, outcome: Outcome) -> u64 {
+        self.0[outcome as usize].load(Ordering::Relaxed)
+    }
+
+    fn add(&self, outcome: Outcome, count: u64) {
+        self.0[outcome as usize].fetch_add(count, Ordering::Relaxed);
     }
 }
 
 /// The labels, in the order of [`Outcome`].
-const TEXTS: [&str; 15] = [
+const TEXTS: [&str; 16] = [
     "copied: made",
     "copied: changed",
     "already equal",
@@ -92,6 +120,7 @@ const TEXTS: [&str; 15] = [
     "skipped: deleted while it was copied",
     "skipped: subtrees in --skip",
     "skipped: subtrees that cannot be copied",
+    "skipped: their known descendants",
     "expired in the target",
     "verified: equal",
     "verified: of these, with a different version",

@@ -16,7 +16,8 @@ use std::{
 
 use super::{
     digest::Digest,
-    node::{Kind, Node},
+    node::{Kind, Node, SYSTEM_ROOT},
+    policy::contains,
     rights::{AclItem, SharedAcl},
 };
 
@@ -29,6 +30,9 @@ pub(crate) struct Tree {
     /// The sessions whose ids look like the marker of a TTL znode.
     ambiguous_sessions: HashSet<i64>,
     digest: Digest,
+    /// The znodes that were written to while they did not exist, and were not replaced or deleted
+    /// afterwards.
+    missing: BTreeSet<Key>,
 }
 
 #[derive(Clone)]
@@ -75,6 +79,7 @@ impl Tree {
             owned: HashMap::new(),
             ambiguous_sessions: HashSet::new(),
             digest: Digest::default(),
+            missing: BTreeSet::new(),
         };
         let mut keyed = Vec::with_capacity(znodes.len());
         for (path, znode) in znodes {
@@ -117,6 +122,7 @@ impl Tree {
         if !has_parent {
             return;
         }
+        self.missing.remove(&key);
         if let Some(existing) = self.remove(&key) {
             if existing.stat.mzxid > zxid {
                 // The snapshot shows a later write, but its table of ACLs may lack this one.
@@ -134,7 +140,14 @@ impl Tree {
 
     /// Changes a znode, but not its owner. Returns `false` if it does not exist.
     pub(crate) fn change(&mut self, path: &str, change: impl FnOnce(&mut Znode)) -> bool {
-        let Some(znode) = self.znodes.get_mut(&Key::of(path)) else { return false };
+        let key = Key::of(path);
+        let Some(znode) = self.znodes.get_mut(&key) else {
+            // Servers create their own znodes without a transaction.
+            if !contains(SYSTEM_ROOT, path) {
+                self.missing.insert(key);
+            }
+            return false;
+        };
         self.digest.remove(stored_path(path), znode);
         change(znode);
         self.digest.add(stored_path(path), znode);
@@ -151,6 +164,24 @@ impl Tree {
         for key in subtree.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
             self.remove(&key);
         }
+        for key in self.missing.range(&top..&top.after_subtree()).cloned().collect::<Vec<_>>() {
+            self.missing.remove(&key);
+        }
+    }
+
+    /// Returns a znode that the transactions have written to, but that the tree lacks.
+    pub(super) fn first_missing(&self) -> Option<String> {
+        self.missing.first().map(Key::path)
+    }
+
+    pub(super) fn forget_missing(&mut self) {
+        self.missing.clear();
+    }
+
+    /// Counts the descendants of a znode.
+    pub(crate) fn descendants(&self, path: &str) -> usize {
+        let top = Key::of(path);
+        self.znodes.range(&top..&top.after_subtree()).skip(1).count()
     }
 
     /// Deletes the ephemeral znodes of a closed session.

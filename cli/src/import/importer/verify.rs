@@ -20,10 +20,11 @@ pub(crate) fn verify(ends: &Endpoints<'_>, path: &str) -> Result<Vec<String>, Er
     if ends.policy.skips(path) || ends.given_up().contains(path) {
         return Ok(Vec::new());
     }
-    let source = ends.source(path)?;
-    let Some(source) = source.filter(|source| source.kind != Kind::Ephemeral) else {
+    let Some(source) = ends.source(path)? else { return Ok(Vec::new()) };
+    if source.kind == Kind::Ephemeral {
+        report_if_persistent(ends, path)?;
         return Ok(Vec::new());
-    };
+    }
     let names = ends.from.children(&source, path)?;
     let Some(target) = read_target(ends, path, &source)? else {
         if source.kind.expires() {
@@ -73,10 +74,15 @@ fn find_unknown(
         if ends.policy.skips(&child) {
             continue;
         }
-        let node = Node::read(ends.to, &child)?;
-        if node.is_some_and(|it| it.kind != Kind::Ephemeral) {
-            ends.tally.report(Outcome::Unknown, &child, "it is in the target only");
-        }
+        report_if_persistent(ends, &child)?;
+    }
+    Ok(())
+}
+
+/// Reports a persistent znode of the target at a path where the source has none.
+fn report_if_persistent(ends: &Endpoints<'_>, path: &str) -> Result<(), Error> {
+    if Node::read(ends.to, path)?.is_some_and(|node| node.kind != Kind::Ephemeral) {
+        ends.tally.report(Outcome::Unknown, path, "it is in the target only");
     }
     Ok(())
 }

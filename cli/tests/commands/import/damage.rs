@@ -44,7 +44,7 @@ fn an_older_snapshot_is_used_only_if_the_logs_lead_to_the_damaged_one() {
     write_log(migration.dir(), 0x2_0000_0001, &[create("/c")]);
     assert_contains(
         &migration.import(&[]).unwrap_err(),
-        "do not lead to its transaction 100000003",
+        "do not lead to its transaction 0x100000003",
     );
     write_log(migration.dir(), 0x1_0000_0003, &[create("/b")]);
     migration.import(&[]).unwrap();
@@ -55,7 +55,7 @@ fn an_older_snapshot_is_used_only_if_the_logs_lead_to_the_damaged_one() {
 fn the_replay_is_checked_against_the_digests() {
     let migration = real_files(&["snapshot.0", "log.1", "log.11", "log.1a"]);
     let output = migration.import(&[]).unwrap();
-    assert_contains(&output, "the tree matches ZooKeeper's digest at transaction 1e");
+    assert_contains(&output, "the tree matches ZooKeeper's digest at transaction 0x1e");
     // Other data with the same Adler-32 checksum.
     edit(&migration.dir().join("log.11"), |log| {
         let at = log.windows(3).position(|bytes| bytes == b"two").unwrap();
@@ -67,12 +67,12 @@ fn the_replay_is_checked_against_the_digests() {
 #[test]
 fn a_snapshot_that_is_ahead_of_its_logs_fails_the_import() {
     let migration = real_files(&["snapshot.10.gz", "log.1"]);
-    assert_contains(&migration.import(&[]).unwrap(), "digest at transaction 10");
+    assert_contains(&migration.import(&[]).unwrap(), "digest at transaction 0x10");
     // Now it seems to have begun earlier, and replaying an older write makes it fuzzy.
     let dir = migration.dir();
     fs::rename(dir.join("snapshot.10.gz"), dir.join("snapshot.1.gz")).unwrap();
     write_log(dir, 2, &[Txn::set("/plain", "older", 0)]);
-    assert_contains(&migration.import(&[]).unwrap_err(), "up to transaction 10, which the logs");
+    assert_contains(&migration.import(&[]).unwrap_err(), "up to transaction 0x10, which the logs");
 }
 
 /// ZooKeeper 3.8 wrote this log for pipelined requests: a write to the ACL of the root, and creates
@@ -105,4 +105,65 @@ fn a_new_store_whose_snapshot_is_damaged_does_not_fall_back_to_an_empty_tree() {
     let fs = std::sync::Arc::new(quorate::wal::OsFs);
     let id = NodeId::new(1).unwrap();
     assert!(quorate::wal::Wal::open(fs, &store, ClusterId::named("zookeeper"), id).is_err());
+}
+
+#[test]
+fn files_in_the_wrong_directory_fail_the_import_only_if_they_have_more_transactions() {
+    let migration = Migration::of(&Snapshot::default());
+    let dir = migration.dir();
+    let logs = dir.join("logs/version-2");
+    fs::create_dir_all(&logs).unwrap();
+    let config = dir.join("zoo.cfg");
+    let lines = format!("dataDir={0}\ndataLogDir={0}/logs\n", dir.display());
+    fs::write(&config, format!("{lines}clientPort={}\n", testkit::ports::port())).unwrap();
+    let import = || migration.import_from(&["--config", config.to_str().unwrap()], &[]);
+    write_log(dir, 2, &[Txn::create("/a", "", OPEN, None)]);
+    assert_contains(&import().unwrap_err(), "log.2 has transactions that are not read");
+    Snapshot { znodes: &[znode("/a")], ..Snapshot::default() }.write(dir, 2);
+    import().unwrap();
+    Snapshot::default().write(&logs, 9);
+    assert_contains(&import().unwrap_err(), "snapshot.9 has transactions that are not read");
+}
+
+#[test]
+fn a_write_to_a_znode_that_does_not_exist_shows_a_loss() {
+    let migration = Migration::new();
+    write_log(migration.dir(), 0x1_0000_0001, &[Txn::create("/app/x", "", OPEN, None)]);
+    assert_contains(&migration.import(&[]).unwrap_err(), "the logs write to /app, which does not");
+
+    let migration = Migration::of(&Snapshot::default());
+    write_log(migration.dir(), 0x3_0000_0001, &[Txn::set("/b", "", 9)]);
+    assert_contains(&migration.import(&[]).unwrap_err(), "the logs write to /b, which does not");
+    // A snapshot that was still being written in that epoch would explain this.
+    write_log(migration.dir(), 0x3_0000_0002, &[Txn::close(7, Some(&["/b"]))]);
+    migration.import(&[]).unwrap();
+}
+
+#[test]
+fn the_name_of_an_empty_log_shows_a_gap() {
+    let migration = Migration::of(&Snapshot::default());
+    write_log(migration.dir(), 0x1_0000_0001, &[]);
+    migration.import(&[]).unwrap();
+    write_log(migration.dir(), 0x500, &[]);
+    let output = migration.import(&[]).unwrap_err();
+    assert_contains(&output, "transactions 0x2 to 0x4ff are missing");
+    assert_contains(&output, "nothing was written");
+}
+
+#[test]
+fn a_single_snapshot_that_lacks_changes_fails_the_import_unless_the_loss_is_accepted() {
+    let mut bytes = Vec::new();
+    let migration = real_files(&["snapshot.10.gz"]);
+    let packed = fs::File::open(migration.dir().join("snapshot.10.gz")).unwrap();
+    std::io::copy(&mut flate2::read::GzDecoder::new(packed), &mut bytes).unwrap();
+    // The file ends with a digest, a checksum and "/". It now seems to have begun earlier.
+    let checksum = bytes.len() - 13;
+    bytes[checksum - 1] ^= 1;
+    let sum = u64::from(adler2::adler32_slice(&bytes[..checksum]));
+    bytes[checksum..checksum + 8].copy_from_slice(&sum.to_be_bytes());
+    let file = migration.dir().join("snapshot.1");
+    fs::write(&file, bytes).unwrap();
+    let source = ["--from-data", file.to_str().unwrap()];
+    assert_contains(&migration.import_from(&source, &[]).unwrap_err(), "lacks some changes");
+    migration.import_from(&source, &["--accept-loss", "transactions"]).unwrap();
 }

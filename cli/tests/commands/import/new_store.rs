@@ -1,6 +1,9 @@
 //! The tree that an import into a new store builds.
 
-use std::time::Duration;
+use std::{
+    os::unix::fs::{MetadataExt as _, chown},
+    time::Duration,
+};
 
 use quorate::{Lifetime, Principal, Rights};
 
@@ -154,11 +157,85 @@ fn a_subtree_is_imported_from_files_or_from_a_server() {
 
 #[test]
 fn an_acl_whose_hashes_the_source_hides_is_not_copied() {
-    let acls = &[&[(1, "world", "anyone"), (31, "digest", "ann:hash")][..]];
+    let acls = &[&[(1, "world", "anyone"), (31, "digest", "ann:hash"), (31, "ip", "10.0.0.1")][..]];
     let znodes = &[Znode { acl: Some(0), ..znode("/readable") }];
     let old = Migration::of(&Snapshot { acls, znodes, sessions: &[] });
     old.import(&[]).unwrap();
     let source = old.start();
-    let output = Migration::new().import_from(&["--from", &source.address()], &[]).unwrap_err();
-    assert_contains(&output, "/readable: the source hides the password hashes");
+    let import =
+        |options: &[&str]| Migration::new().import_from(&["--from", &source.address()], options);
+    let wrong_password = ["--from-auth", "digest:super:wrong"];
+    for options in [&[][..], &wrong_password, &["--map-acl", "ip", "world:anyone"]] {
+        let output = import(options).unwrap_err();
+        assert_contains(&output, "/readable: the source hides the password hashes");
+    }
+    import(&["--from-auth", SUPERUSER]).unwrap();
+    import(&["--map-acl", "digest", "none"]).unwrap();
+}
+
+#[test]
+fn the_report_counts_lost_descendants_and_warns_of_rules_without_effect() {
+    let znodes = &[Znode { acl: Some(0), ..znode("/a") }, znode("/a/b"), znode("/a/b/c")];
+    let migration = Migration::of(&Snapshot { acls: &[SASL], znodes, sessions: &[] });
+    let options = ["--accept-loss", "znodes", "--skip", "/typo", "--map-acl", "sasl:x", "none"];
+    let output = migration.import(&options).unwrap();
+    assert_contains(&output, "warning: --skip /typo matches no znode");
+    assert_contains(&output, "warning: --map-acl sasl:x matches no ACL entry");
+    for (row, count) in [("skipped: their known descendants", 2), ("verified: equal", 1)] {
+        assert_contains(&output, &format!("{row:<44} {count:>10}"));
+    }
+    let id = format!("digest:ann:{}", DigestId::of_password("ann", "pw").unwrap().hash());
+    let output = migration.import(&["--skip", "/a/b", "--map-acl", "sasl", &id]).unwrap();
+    assert!(!output.contains("warning"), "{output}");
+    let refused = quorate().args(["import", "--map-acl", "sasl", "digest:ann:pw"]).output();
+    crate::processes::assert_exit(&refused.unwrap(), 2, "must be USER:HASH");
+}
+
+#[test]
+fn the_store_is_closed_to_others_and_another_owner_causes_a_warning() {
+    let migration = Migration::of(&Snapshot::default());
+    // Only root can give a directory away, and for all other users, `/` belongs to somebody else.
+    let is_root = rustix::process::geteuid().is_root();
+    if is_root && chown(migration.dir(), Some(1), None).is_err() {
+        return eprintln!("not tested: this system has no other user");
+    }
+    let data_dir = if is_root { migration.dir() } else { Path::new("/") };
+    let config = migration.dir().join("zoo.cfg");
+    fs::write(&config, format!("clientPort=2181\ndataDir={}\n", data_dir.display())).unwrap();
+    let output = migration.import(&["--config", config.to_str().unwrap()]).unwrap();
+    assert_contains(&output, "but the import runs as user");
+    assert_eq!(fs::metadata(migration.dir().join("store")).unwrap().mode() & 0o027, 0);
+}
+
+#[test]
+fn a_full_disk_is_named_by_import_and_restore() {
+    let large = |path| Znode { data: Some(&[7; 1_000_000]), ..znode(path) };
+    let znodes = &["/a", "/b", "/c", "/d", "/e", "/f", "/g", "/h"].map(large);
+    let migration = Migration::of(&Snapshot { znodes, ..Snapshot::default() });
+    fs::create_dir(migration.dir().join("small")).unwrap();
+    let on_small_disk = |program: &str, arguments: &[&str]| {
+        let mut command = Command::new("unshare");
+        command.current_dir(migration.dir()).args(["--map-root-user", "--mount", "sh", "-c"]);
+        command.args([r#"mount -t tmpfs -o size=5m none small && exec "$0" "$@""#, program]);
+        command.args(arguments);
+        command
+    };
+    if !on_small_disk("true", &[]).status().is_ok_and(|status| status.success()) {
+        return eprintln!("not tested: this system does not allow a mount namespace");
+    }
+    let program = env!("CARGO_BIN_EXE_quorate");
+    let import = ["import", "--from-data=.", "--data=small/new", "--id=1"];
+    let output = run(&mut on_small_disk(program, &import)).unwrap_err();
+    assert_contains(&output, "space");
+    assert_contains(&output, "nothing was written");
+
+    migration.import(&[]).unwrap();
+    let member = migration.start();
+    member.view();
+    let client = member.driver.client().with_identities(Identities::superuser());
+    let backup = client.image().wait().unwrap().chunks().collect::<Vec<_>>().concat();
+    fs::write(migration.dir().join("backup"), backup).unwrap();
+    let mut restore = on_small_disk(program, &["restore", "backup", "--data=small/new"]);
+    crate::processes::Background::start(&mut restore, migration.dir().join("output"))
+        .wait_for("free space");
 }

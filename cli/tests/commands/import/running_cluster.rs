@@ -1,5 +1,9 @@
 //! Imports with `--to`.
 
+use std::time::Duration;
+
+use quorate::CreateMode;
+
 use super::*;
 
 #[test]
@@ -60,4 +64,49 @@ fn an_unsupported_acl_is_named_and_can_be_skipped_or_mapped() {
     assert_eq!(member.stat("/kafka"), None);
     migration.import_to(&member, &["--map-acl", "sasl", "ip:10.0.0.0/8"]).unwrap();
     assert!(member.stat("/kafka/ids").is_some());
+}
+
+/// Starts a member with these znodes.
+fn source_with(znodes: &[Znode<'_>]) -> (Member, Migration) {
+    let migration = Migration::of(&Snapshot { znodes, ..Snapshot::default() });
+    migration.import(&[]).unwrap();
+    (migration.start(), migration)
+}
+
+fn copy(from: &str, to: &str) -> Result<String, String> {
+    run(quorate().args(["import", "--from", from, "--to", to]))
+}
+
+#[test]
+fn an_ephemeral_znode_is_no_copy_of_a_persistent_one() {
+    let (persistent, _dir) = source_with(&[Znode { data: Some(b"new"), ..znode("/owner") }]);
+    let (ephemeral, _other_dir) = source_with(&[]);
+    let session = ephemeral.driver.client().open_session(Duration::from_secs(60)).wait().unwrap();
+    session.create(&path("/owner"), "old", CreateMode::Ephemeral).wait().unwrap();
+    let output = copy(&persistent.address(), &ephemeral.address()).unwrap_err();
+    assert_contains(&output, "/owner: it is an ephemeral znode in the target");
+    assert_eq!(ephemeral.data("/owner"), "old");
+    let output = copy(&ephemeral.address(), &persistent.address()).unwrap_err();
+    assert_contains(&output, "/owner: it is in the target only");
+}
+
+#[test]
+fn a_znode_named_zookeeper_below_a_chroot_is_copied_or_reported() {
+    let (source, _dir) = source_with(&["/app", "/app/zookeeper", "/app/zookeeper/a"].map(znode));
+    let (target, _other_dir) = source_with(&[znode("/new")]);
+    let from = source.address() + "/app";
+    copy(&from, &(target.address() + "/new")).unwrap();
+    assert!(target.stat("/new/zookeeper/a").is_some());
+    let reserved = "/zookeeper: the target keeps /zookeeper for itself";
+    assert_contains(&copy(&from, &target.address()).unwrap_err(), reserved);
+    assert_contains(&Migration::new().import_from(&["--from", &from], &[]).unwrap_err(), reserved);
+}
+
+#[test]
+fn a_refusal_of_small_data_is_not_blamed_on_its_size() {
+    let reserved = Znode { data: Some(b"x"), ..znode("/quorate/stopping") };
+    let znodes = &[znode("/quorate"), reserved];
+    let migration = Migration::of(&Snapshot { znodes, ..Snapshot::default() });
+    let output = migration.import_to(&migration.start(), &[]).unwrap_err();
+    assert!(!output.contains("jute.maxbuffer"), "{output}");
 }

@@ -1,7 +1,8 @@
 //! Replays the logs after a snapshot, and checks that no transaction is missing or misread.
 //!
 //! Zxids show a gap only within an epoch. Other evidence of missing transactions is a snapshot with
-//! a zxid that the logs do not have, and a digest that differs.
+//! a zxid that the logs do not have, the name of an empty log, a write to a znode that does not
+//! exist, and a digest that differs.
 //!
 //! The last digest decides. Earlier ones differ while the replay is within a fuzzy snapshot, and a
 //! difference that a later transaction overwrites does no harm.
@@ -29,6 +30,8 @@ pub(super) struct History<'a> {
     snapshot_end: Option<(i64, u64)>,
     /// The damaged snapshots by their zxid, until the replay is known to include that zxid.
     skipped: BTreeMap<i64, PathBuf>,
+    /// The last zxid of the snapshot's epoch. Until then, the snapshot may be ahead of the replay.
+    fuzzy_until: i64,
     comparison: Comparison,
     known_error: KnownError,
 }
@@ -57,18 +60,29 @@ impl<'a> History<'a> {
             // A snapshot from the start of an epoch may have a digest of an earlier transaction.
             snapshot_end: snapshot.digest.filter(|(end, _)| *end >= zxid),
             skipped,
+            fuzzy_until: zxid | COUNTER,
             comparison: Comparison::None,
         };
         history.advance(zxid, None);
         history
     }
 
+    /// Starts at the tree of a new server.
+    pub(super) fn without_snapshot(skipped: BTreeMap<i64, PathBuf>, policy: &'a Policy) -> Self {
+        let initial = Snapshot { tree: Tree::initial(), digest: None };
+        Self { fuzzy_until: 0, ..Self::new(initial, 0, skipped, policy) }
+    }
+
     /// Replays the logs, which are sorted by their first zxid, and returns the tree.
     pub(super) fn replay(mut self, logs: &[(i64, PathBuf)]) -> Result<Tree, String> {
         let next = self.tree.zxid.saturating_add(1);
         let first = logs.iter().rposition(|(zxid, _)| *zxid <= next).unwrap_or(0);
-        for (_, path) in &logs[first..] {
+        for (zxid, path) in &logs[first..] {
             self.replay_log(path)?;
+            // A log is named after its first transaction, even if that was never written.
+            if *zxid > self.tree.zxid {
+                self.check_follows(*zxid, path)?;
+            }
         }
         self.finish()
     }
@@ -92,7 +106,7 @@ impl<'a> History<'a> {
             match txn.apply(&mut self.tree, &mut self.acls) {
                 Ok(digest) => self.advance(txn.zxid, digest),
                 Err(error) => {
-                    let problem = format!("{} (transaction {:x})", named(error), txn.zxid);
+                    let problem = format!("{} (transaction {:#x})", named(error), txn.zxid);
                     return self.report(&problem);
                 }
             }
@@ -108,13 +122,19 @@ impl<'a> History<'a> {
         }
         let first = wanted.min(zxid - 1);
         let path = path.display();
-        self.report(&format!("transactions {first:x} to {:x} are missing before {path}", zxid - 1))
+        self.report(&format!(
+            "transactions {first:#x} to {:#x} are missing before {path}",
+            zxid - 1
+        ))
     }
 
     /// Records that the tree includes the transaction `zxid`, which has the digest `logged`.
     fn advance(&mut self, zxid: i64, logged: Option<u64>) {
         self.tree.zxid = zxid;
         self.skipped.remove(&zxid);
+        if zxid <= self.fuzzy_until {
+            self.tree.forget_missing();
+        }
         self.known_error.observe(&self.tree);
         if let Some((_, digest)) = self.snapshot_end.take_if(|(end, _)| *end == zxid) {
             self.record(self.tree.digest().matches(digest));
@@ -133,6 +153,7 @@ impl<'a> History<'a> {
         if is_equal {
             self.comparison = Comparison::EqualAt(zxid);
             // The tree is right, whichever transactions led to it.
+            self.tree.forget_missing();
             self.skipped.retain(|skipped, _| *skipped > zxid);
             self.snapshot_end.take_if(|(end, _)| *end <= zxid);
         } else if !matches!(self.comparison, Comparison::DifferentSince(_)) {
@@ -147,26 +168,31 @@ impl<'a> History<'a> {
                 self.advance(end.max(last), Some(digest));
             } else {
                 self.report(&format!(
-                    "the snapshot was written up to transaction {end:x}, which the logs do not have"
+                    "the snapshot was written up to transaction {end:#x}, which the logs do not have"
                 ))?;
             }
         }
         if let Some((zxid, path)) = self.skipped.last_key_value() {
             self.report(&format!(
-                "{} is damaged, and the older files do not lead to its transaction {zxid:x}",
+                "{} is damaged, and the older files do not lead to its transaction {zxid:#x}",
                 path.display()
             ))?;
         }
-        say(format_args!("read {} znodes, up to transaction {last:x}", self.tree.len()));
+        if let Some(path) = self.tree.first_missing() {
+            self.report(&format!(
+                "the logs write to {path}, which does not exist: a snapshot or a log is missing"
+            ))?;
+        }
+        say(format_args!("read {} znodes, up to transaction {last:#x}", self.tree.len()));
         match self.comparison {
             Comparison::None => {
                 say(format_args!("the files have no digest to check the tree with"))
             }
             Comparison::EqualAt(zxid) => {
-                say(format_args!("the tree matches ZooKeeper's digest at transaction {zxid:x}"));
+                say(format_args!("the tree matches ZooKeeper's digest at transaction {zxid:#x}"));
             }
             Comparison::DifferentSince(zxid) => self.report(&format!(
-                "the tree differs from ZooKeeper's digests since transaction {zxid:x}: a log is \
+                "the tree differs from ZooKeeper's digests since transaction {zxid:#x}: a log is \
                  missing, or this server had diverged"
             ))?,
         }

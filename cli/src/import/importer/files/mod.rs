@@ -14,10 +14,15 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{policy::Policy, progress::say, tree::Tree};
+use super::{
+    policy::{Loss, Policy},
+    progress::say,
+    tree::Tree,
+};
 use crate::console;
 use history::{COUNTER, History};
-use snapshot::Snapshot;
+use log::Log;
+use replay::Txn;
 
 /// Reads the tree of a stopped server. `data` is its snapshot directory, or a single snapshot, in
 /// which case no log is replayed. `log` is its log directory.
@@ -50,10 +55,64 @@ pub(crate) fn read_server(data: &Path, log: &Path, policy: &Policy) -> Result<Tr
             log.display()
         ));
     }
+    let (start, history) = open_history(data, &logs, policy)?;
+    let tree = history.replay(&logs)?;
+    if let Some(file) = find_misplaced((data, log), &logs, (start, tree.zxid))? {
+        let problem = format!(
+            "{} has transactions that are not read, because snapshots belong in {} and logs in {}",
+            file.display(),
+            data.display(),
+            log.display()
+        );
+        policy.accept(Loss::Transactions, &problem, "check `dataLogDir`, move the file")?;
+    }
+    Ok(tree)
+}
+
+/// Returns a log among the snapshots, or a snapshot among the `logs`, with transactions that the
+/// replay from `start` to `end` has missed. Leftovers of an earlier layout do no harm.
+fn find_misplaced(
+    (data, log): (&Path, &Path),
+    logs: &[(i64, PathBuf)],
+    (start, end): (i64, i64),
+) -> Result<Option<PathBuf>, String> {
+    if fs::canonicalize(files_dir(data)).ok() == fs::canonicalize(files_dir(log)).ok() {
+        return Ok(None);
+    }
+    for (first, file) in numbered(data, "log.")?.into_iter().rev() {
+        let is_copy = logs.iter().any(|(zxid, _)| *zxid == first);
+        let covered = if is_copy { end } else { start };
+        let has_more = has_transaction_after(&file, covered);
+        if has_more.map_err(|error| format!("{}: {error}", file.display()))? {
+            return Ok(Some(file));
+        }
+        if first <= start {
+            break;
+        }
+    }
+    Ok(numbered(log, "snapshot.")?.pop().filter(|(zxid, _)| *zxid > end).map(|(_, file)| file))
+}
+
+fn has_transaction_after(file: &Path, zxid: i64) -> io::Result<bool> {
+    let Some(mut log) = Log::open(file)? else { return Ok(false) };
+    while let Some(bytes) = log.next()? {
+        if Txn::decode(bytes)?.zxid > zxid {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Reads the newest intact snapshot in `data`. Returns its zxid, and the history that starts there.
+fn open_history<'a>(
+    data: &Path,
+    logs: &[(i64, PathBuf)],
+    policy: &'a Policy,
+) -> Result<(i64, History<'a>), String> {
     let mut skipped = BTreeMap::new();
     for (zxid, file) in numbered(data, "snapshot.")?.into_iter().rev() {
         match snapshot::read(&file) {
-            Ok(snapshot) => return History::new(snapshot, zxid, skipped, policy).replay(&logs),
+            Ok(snapshot) => return Ok((zxid, History::new(snapshot, zxid, skipped, policy))),
             // Fall back to the previous snapshot, as ZooKeeper does.
             Err(error) => console::log(format_args!("skipping {}: {error}", file.display())),
         }
@@ -72,7 +131,7 @@ pub(crate) fn read_server(data: &Path, log: &Path, policy: &Policy) -> Result<Tr
         }
         _ => return Err(problem),
     }
-    History::new(Snapshot { tree: Tree::initial(), digest: None }, 0, skipped, policy).replay(&logs)
+    Ok((0, History::without_snapshot(skipped, policy)))
 }
 
 /// Reads a snapshot without the log that would complete it if it is fuzzy.
@@ -84,21 +143,21 @@ fn read_single_snapshot(file: &Path, policy: &Policy) -> Result<Tree, String> {
         |(end, digest): &mut (i64, u64)| *end > start && !snapshot.tree.digest().matches(*digest);
     if let Some((end, _)) = snapshot.digest.take_if(is_fuzzy) {
         snapshot.tree.zxid = end;
-        console::log(format_args!(
-            "warning: ZooKeeper changed the tree while it wrote {}, so the snapshot lacks some \
-             changes up to transaction {end:x}: to include them, name the directory instead",
+        let problem = format!(
+            "ZooKeeper changed the tree while it wrote {}, so the snapshot lacks some \
+             changes up to transaction {end:#x}",
             file.display()
-        ));
+        );
+        policy.accept(Loss::Transactions, &problem, "name the directory instead")?;
         say(format_args!("read {} znodes", snapshot.tree.len()));
         return Ok(snapshot.tree);
     }
     History::new(snapshot, start, BTreeMap::new(), policy).replay(&[])
 }
 
-/// Lists the files named `name` plus a zxid, in zxid order. Servers store them in `version-2`.
+/// Lists the files named `name` plus a zxid, in zxid order.
 fn numbered(folder: &Path, name: &str) -> Result<Vec<(i64, PathBuf)>, String> {
-    let below = folder.join("version-2");
-    let folder = if below.is_dir() { &below } else { folder };
+    let folder = &files_dir(folder);
     let failed = |error: io::Error| format!("{}: {error}", folder.display());
     let mut found = Vec::new();
     for entry in fs::read_dir(folder).map_err(failed)? {
@@ -107,6 +166,12 @@ fn numbered(folder: &Path, name: &str) -> Result<Vec<(i64, PathBuf)>, String> {
     }
     found.sort();
     Ok(found)
+}
+
+/// Returns the subdirectory in which a server stores its files, or else `folder` itself.
+fn files_dir(folder: &Path) -> PathBuf {
+    let below = folder.join("version-2");
+    if below.is_dir() { below } else { folder.to_owned() }
 }
 
 fn zxid_in_name(path: &Path, prefix: &str) -> Option<i64> {
