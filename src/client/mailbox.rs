@@ -62,6 +62,12 @@ struct State {
     /// The number of calls that were rejected because the mailbox was full.
     #[cfg(feature = "metrics")]
     overflows: u64,
+    /// The logger of the attached host, for its listeners.
+    #[cfg(feature = "zookeeper")]
+    logger: Option<slog::Logger>,
+    /// The number of ZooKeeper clients that the listeners have refused at a connection limit.
+    #[cfg(all(feature = "metrics", feature = "zookeeper"))]
+    refused_clients: u64,
 }
 
 /// The queued frames and calls, in order of arrival.
@@ -199,6 +205,30 @@ impl Mailbox {
         mem::take(&mut self.state.lock().overflows)
     }
 
+    /// Counts a ZooKeeper client that was refused at a connection limit.
+    #[cfg(all(feature = "metrics", feature = "zookeeper"))]
+    pub(crate) fn count_refused_client(&self) {
+        self.state.lock().refused_clients += 1;
+    }
+
+    /// Returns and resets the count of [`count_refused_client`](Self::count_refused_client).
+    #[cfg(all(feature = "metrics", feature = "zookeeper"))]
+    pub(crate) fn take_refused_clients(&self) -> u64 {
+        mem::take(&mut self.state.lock().refused_clients)
+    }
+
+    #[cfg(feature = "zookeeper")]
+    pub(crate) fn set_logger(&self, logger: Option<slog::Logger>) {
+        // Dropping a logger may flush it, which must not happen under the lock.
+        let _previous = mem::replace(&mut self.state.lock().logger, logger);
+    }
+
+    /// Returns the logger of the attached host.
+    #[cfg(feature = "zookeeper")]
+    pub(crate) fn logger(&self) -> Option<slog::Logger> {
+        self.state.lock().logger.clone()
+    }
+
     /// Attaches a host. Returns `false` if one is already attached.
     pub(crate) fn occupy(&self) -> bool {
         !mem::replace(&mut self.state.lock().occupied, true)
@@ -329,6 +359,8 @@ impl Mailbox {
 
     /// Fails the queued calls. Another host may then attach, unless the mailbox is closed for good.
     pub(crate) fn detach_host(&self, gone: &NodeGone) {
+        #[cfg(feature = "zookeeper")]
+        self.set_logger(None);
         let mut state = self.state.lock();
         state.occupied = false;
         if let NodeGone::Closed(why) = gone {

@@ -225,6 +225,8 @@ impl Host {
         if !inbox.mailbox.occupy() {
             return Err(HostError::InboxTaken);
         }
+        #[cfg(feature = "zookeeper")]
+        inbox.mailbox.set_logger(Some(config.logger.clone()));
         let tick_interval = config.tick_interval();
         let request_timeout = tick_interval.saturating_mul(config.limits().request_ticks_max);
         *shared.request_timeout.lock() = request_timeout;

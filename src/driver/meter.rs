@@ -42,6 +42,9 @@ pub(super) struct Meter {
     links: BTreeMap<NodeId, Link>,
     /// The number of requests refused because the inbox was full.
     overflows: u64,
+    /// The number of ZooKeeper clients refused at a connection limit.
+    #[cfg(feature = "zookeeper")]
+    refused_clients: u64,
     publishes_at: Duration,
 }
 
@@ -62,6 +65,8 @@ impl Meter {
             gave_up: BTreeMap::new(),
             links: traffic.peers,
             overflows: 0,
+            #[cfg(feature = "zookeeper")]
+            refused_clients: 0,
             publishes_at: Duration::ZERO,
         }
     }
@@ -228,6 +233,12 @@ impl Meter {
         let of = [("reason", "inbox_full")];
         series.counter("quorate_refusals_total", &of, self.overflows);
         series.counter("quorate_watch_events_total", &[], self.watch_events);
+        #[cfg(feature = "zookeeper")]
+        {
+            self.refused_clients += mailbox.take_refused_clients();
+            let of = [("reason", "zookeeper_full")];
+            series.counter("quorate_refused_connections_total", &of, self.refused_clients);
+        }
     }
 }
 

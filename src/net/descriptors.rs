@@ -63,9 +63,11 @@ impl DescriptorBudget {
         self.limit - 2 * self.reserve()
     }
 
-    /// Leaves room for the probes, and for as many remote clients, such as an operator's commands.
+    /// Leaves room for the probes, for remote clients such as an operator's commands, and for the
+    /// members and files that move up here when they are reopened while the port is full.
     fn zookeeper_ceiling(self) -> usize {
-        self.client_ceiling().saturating_sub(2 * self.probes_max())
+        self.client_ceiling()
+            .saturating_sub((self.limit / 16).clamp(2 * PROBES_MIN, 4 * PROBES_MAX))
     }
 }
 
@@ -86,9 +88,9 @@ mod tests {
         };
         assert_eq!(ceilings(0), (0, 0, 0));
         assert_eq!(ceilings(64), (24, 32, 16));
-        assert_eq!(ceilings(256), (120, 128, 64));
-        assert_eq!(ceilings(1_024), (752, 768, 128));
-        assert_eq!(ceilings(65_536), (49_088, 49_152, 8_192));
+        assert_eq!(ceilings(256), (112, 128, 64));
+        assert_eq!(ceilings(1_024), (704, 768, 128));
+        assert_eq!(ceilings(65_536), (49_024, 49_152, 8_192));
         assert!(ceilings(usize::MAX).0 > 1 << 31);
     }
 }

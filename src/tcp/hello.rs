@@ -147,9 +147,13 @@ pub enum TcpRefusal {
     /// A connection limit is reached.
     #[error("the connection limit is reached")]
     Full,
-    /// The peer did not authenticate with the cluster secret.
+    /// The peer did not authenticate with the cluster secret, or is a client without credentials at
+    /// an address that requires them.
     #[doc(alias = "unauthenticated")]
-    #[error("the connection was not authenticated with the cluster secret")]
+    #[error(
+        "the connection was not authenticated: the secret is missing or wrong, or the member takes \
+         clients without credentials only at other addresses"
+    )]
     Unproven,
     /// The peer connected without TLS, but TLS is required.
     #[doc(alias = "plaintext")]

@@ -36,9 +36,10 @@ pub struct TcpOptions {
     /// [`Client::connect`]: crate::client::Client::connect
     pub clients_max: usize,
     /// The local IP addresses at which remote clients may connect without a secret or certificate,
-    /// if the port accepts such clients at all. Members are not affected. With
-    /// [`streams`](Self::streams), no connection has such an address. Default: `None`, for all.
-    pub unproven_client_addresses: Option<Vec<IpAddr>>,
+    /// if the port accepts such clients at all. Members are not affected. An unspecified address
+    /// (`0.0.0.0` or `::`) matches every connection, and no other matches one over
+    /// [`streams`](Self::streams). Default: `None`, for all.
+    pub unproven_clients_at: Option<Vec<IpAddr>>,
     /// The identities of remote clients that bypass ACLs and may change the membership. Default:
     /// none.
     #[doc(alias = "admin")]
@@ -100,7 +101,7 @@ impl Default for TcpOptions {
             peers_max: crate::config::MEMBERS_MAX,
             connections_max: 128,
             clients_max: 16_384,
-            unproven_client_addresses: None,
+            unproven_clients_at: None,
             superusers: Vec::new(),
             handshakes_max: 4_096,
             connect_timeout: Duration::from_secs(2),

@@ -117,14 +117,15 @@ fn check_unproven_client(
     stream: &Stream,
     options: &TcpOptions,
 ) -> Result<(), Rejection> {
-    let Some(allowed) = &options.unproven_client_addresses else { return Ok(()) };
+    let Some(allowed) = &options.unproven_clients_at else { return Ok(()) };
     #[cfg(feature = "tls-no-provider")]
     if stream.certificate().is_some() {
         return Ok(());
     }
     // A dual-stack socket reports an IPv4 address in its IPv6 form.
     let local = stream.local_ip().map(|ip| ip.to_canonical());
-    if hello.serves || allowed.iter().any(|ip| Some(ip.to_canonical()) == local) {
+    let mut addresses = allowed.iter().map(|ip| ip.to_canonical());
+    if hello.serves || addresses.any(|ip| ip.is_unspecified() || Some(ip) == local) {
         return Ok(());
     }
     let claimed = format!("a client without credentials, which may connect only to {allowed:?}");

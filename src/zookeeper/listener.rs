@@ -215,7 +215,7 @@ struct Server {
     shared: Arc<ConnectionOptions>,
     system_znodes: SystemZnodes,
     client_sockets: HashMap<u64, ClientSocket, FixedState>,
-    /// The number of open connections from each IP address.
+    /// The number of open connections from each IP address, without those in `overflow`.
     connections_by_address: HashMap<IpAddr, usize, FixedState>,
     overflow: Overflow,
     next: u64,
@@ -332,14 +332,11 @@ impl Server {
         let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
         let mut stream = Stream::new(socket);
         let budget = DescriptorBudget::current();
-        let is_overflow = !budget.admits_zookeeper_client(&stream);
-        if is_overflow {
+        let limit = self.limit_reached(peer.ip(), budget.admits_zookeeper_client(&stream));
+        if limit.is_some() {
             self.make_room_in_overflow(budget.probes_max(), now);
         }
-        let address_count = self.connections_by_address.get(&peer.ip()).copied().unwrap_or(0);
-        let full = self.client_sockets.len() >= self.options.connections_max
-            || address_count >= self.options.connections_of_address_max;
-        let secret = if full || self.gone { None } else { crate::random::bytes().ok() };
+        let secret = if self.gone { None } else { crate::random::bytes().ok() };
         let Some(secret) = secret else {
             self.rejected += 1;
             return;
@@ -360,13 +357,14 @@ impl Server {
             stream.secure(session);
         }
         self.next += 1;
-        self.connections_by_address.insert(peer.ip(), address_count + 1);
         let (secret, who) = (Secret::from_bytes(secret), (id, peer.ip()));
         let connection = Connection::new(Arc::clone(&self.shared), who, secret, now);
         let mut connection = connection.takes_reconfig();
-        if is_overflow {
+        if let Some(limit) = limit {
             connection.deny_session();
-            self.overflow.insert(id);
+            self.overflow.insert(id, limit);
+        } else {
+            *self.connections_by_address.entry(peer.ip()).or_default() += 1;
         }
         let client_socket = ClientSocket {
             stream,

@@ -55,12 +55,12 @@ impl Default for ConnectionOptions {
 pub struct ListenerOptions {
     /// The options for each connection.
     pub connection: ConnectionOptions,
-    /// The maximum number of open connections. Further ones are closed. Default: 10,000.
+    /// The maximum number of open connections. Default: 10,000.
     ///
-    /// While about three quarters of the process's limit of open files are in use, new connections
-    /// can only send a four-letter word.
+    /// Beyond it, and while about three quarters of the process's limit of open files are in use, a
+    /// new connection is closed unless it sends a four-letter word. The member logs a warning.
     pub connections_max: usize,
-    /// The maximum number of open connections from one IP address. Further ones are closed.
+    /// The maximum number of open connections from one IP address, with the same effect.
     /// ZooKeeper calls this `maxClientCnxns` and defaults to 60. Default: 10,000.
     #[doc(alias = "maxClientCnxns")]
     pub connections_of_address_max: usize,

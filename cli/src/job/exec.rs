@@ -5,7 +5,7 @@ use std::{ffi::OsString, io, os::unix::process::CommandExt as _, process::Comman
 
 use clap::Args;
 
-use crate::ended::Failure;
+use crate::{console, ended::Failure};
 
 #[derive(Args)]
 pub(crate) struct Exec {
@@ -20,6 +20,13 @@ pub(crate) struct Exec {
 impl Exec {
     /// Replaces this process with the command. Returns only on failure.
     pub(crate) fn run(&self) -> Failure {
+        let failure = self.exec();
+        // This process counts as the job, so a stalled standard error must not keep it running.
+        let _ = console::detach();
+        failure
+    }
+
+    fn exec(&self) -> Failure {
         #[cfg(target_os = "linux")]
         {
             use rustix::process::{Signal, getppid, set_parent_process_death_signal};

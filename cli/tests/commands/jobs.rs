@@ -262,6 +262,16 @@ fn a_stalled_standard_error_does_not_keep_a_leader_from_its_job() {
 }
 
 #[test]
+fn a_stalled_standard_error_does_not_prolong_a_job_that_cannot_be_executed() {
+    let server = Server::start();
+    let (stalled, _reader) = stalled_output();
+    let mut command = server.command(&["lock", "/job", "--", &server.path("missing")]);
+    let mut holder = command.stderr(stalled).spawn().expect("it starts");
+    let status = wait::until_some("the exit", || holder.try_wait().expect("a child"));
+    assert_eq!(status.code(), Some(127));
+}
+
+#[test]
 fn a_job_runs_without_proc() {
     let without_proc = |program: &str| {
         let mut command = Command::new("unshare");

@@ -73,3 +73,19 @@ fn tls_handshakes_beyond_the_limit_wait_and_evict_none() {
         assert_eq!(hello::Welcome::decode(&welcome).unwrap().verdict, Ok(()));
     }
 }
+
+#[test]
+fn clients_without_credentials_need_a_listed_address_or_a_wildcard() {
+    for (address, verdict) in [
+        ("127.0.0.1", Ok(())),
+        ("0.0.0.0", Ok(())),
+        ("::", Ok(())),
+        ("127.0.0.2", Err(TcpRefusal::Unproven)),
+    ] {
+        let unproven_clients_at = Some(vec![address.parse().unwrap()]);
+        let b = member(2, TcpOptions { unproven_clients_at, secret: None, ..patient() });
+        let mut welcome = [0; hello::WELCOME_BYTES];
+        Initiator::client(&b).stream.read_exact(&mut welcome).unwrap();
+        assert_eq!(hello::Welcome::decode(&welcome).unwrap().verdict, verdict, "{address}");
+    }
+}

@@ -1,35 +1,47 @@
-//! The connections that were accepted beyond the budget of file descriptors.
+//! The connections that were accepted beyond a connection limit.
 //!
 //! Such a connection cannot open a session, but may send a four-letter word, so that a full server
 //! still passes its probes. Only a few are kept, and idle ones give way to new ones.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    time::Duration,
+};
 
 use super::Server;
+
+/// The limit that keeps a connection from opening a session.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Limit {
+    Connections,
+    ConnectionsOfAddress,
+    Descriptors,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Overflow {
     /// The connections that have not sent a word. Ids are in order of age.
-    silent: BTreeSet<u64>,
+    silent: BTreeMap<u64, Limit>,
     probes: BTreeSet<u64>,
+    /// The time of the last warning about each limit.
+    warned_at: BTreeMap<Limit, Duration>,
 }
 
 impl Overflow {
-    pub(super) fn insert(&mut self, id: u64) {
-        self.silent.insert(id);
+    pub(super) fn insert(&mut self, id: u64, limit: Limit) {
+        self.silent.insert(id, limit);
     }
 
     /// Records that a connection has sent a four-letter word.
     pub(super) fn word_received(&mut self, id: u64) {
-        if self.silent.remove(&id) {
+        if self.silent.remove(&id).is_some() {
             self.probes.insert(id);
         }
     }
 
-    /// Forgets a closed connection. Returns whether it counts as rejected.
-    pub(super) fn remove(&mut self, id: u64) -> bool {
-        self.probes.remove(&id);
-        self.silent.remove(&id)
+    pub(super) fn contains(&self, id: u64) -> bool {
+        self.silent.contains_key(&id) || self.probes.contains(&id)
     }
 
     fn len(&self) -> usize {
@@ -38,13 +50,56 @@ impl Overflow {
 }
 
 impl Server {
-    /// Closes connections until fewer than `max` are beyond the budget.
+    /// Returns the limit that a new connection from `address` exceeds, if any.
+    pub(super) fn limit_reached(&self, address: IpAddr, has_descriptor: bool) -> Option<Limit> {
+        let of_address = self.connections_by_address.get(&address).copied().unwrap_or(0);
+        if self.client_sockets.len() - self.overflow.len() >= self.options.connections_max {
+            Some(Limit::Connections)
+        } else if of_address >= self.options.connections_of_address_max {
+            Some(Limit::ConnectionsOfAddress)
+        } else {
+            (!has_descriptor).then_some(Limit::Descriptors)
+        }
+    }
+
+    /// Forgets a closed connection, and reports it as refused unless it has sent a word.
+    pub(super) fn leave_overflow(&mut self, id: u64, address: IpAddr) {
+        self.overflow.probes.remove(&id);
+        let Some(limit) = self.overflow.silent.remove(&id) else { return };
+        self.rejected += 1;
+        #[cfg(feature = "metrics")]
+        self.client.mailbox().count_refused_client();
+        let now = self.client.now();
+        let warned_at = self.overflow.warned_at.get(&limit);
+        if warned_at.is_some_and(|at| now.saturating_sub(*at) < WARNING_INTERVAL) {
+            return;
+        }
+        let Some(logger) = self.client.mailbox().logger() else { return };
+        self.overflow.warned_at.insert(limit, now);
+        let why = match limit {
+            Limit::Connections => format!(
+                "the port has {} connections: raise connections_max (maxCnxns)",
+                self.options.connections_max
+            ),
+            Limit::ConnectionsOfAddress => format!(
+                "the address has {} connections: raise connections_of_address_max (maxClientCnxns)",
+                self.options.connections_of_address_max
+            ),
+            Limit::Descriptors => {
+                "few file descriptors are left: raise the limit of open files".to_owned()
+            }
+        };
+        slog::warn!(logger, "refusing ZooKeeper clients";
+            "why" => why, "address" => %address, "total" => self.rejected);
+    }
+
+    /// Closes connections until fewer than `max` are beyond a limit.
     pub(super) fn make_room_in_overflow(&mut self, max: usize, now: Duration) {
         while self.overflow.len() >= max {
-            if let Some(&id) = self.overflow.silent.first() {
+            if let Some((&id, _)) = self.overflow.silent.first_key_value() {
                 // During a burst of accepts, a word may have arrived without being read.
                 self.read(id, now);
-                if self.overflow.silent.contains(&id) {
+                if self.overflow.silent.contains_key(&id) {
                     self.close(id);
                 }
             } else if let Some(&id) = self.overflow.probes.first() {
@@ -56,3 +111,5 @@ impl Server {
         }
     }
 }
+
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);

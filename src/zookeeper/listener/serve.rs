@@ -143,8 +143,9 @@ impl Server {
         client_socket.connection.abort();
         client_socket.connection.take_asks(|ask| self.asks.push((id, ask)));
         self.watches.leave(id);
-        self.rejected += u64::from(self.overflow.remove(id));
-        if let Entry::Occupied(mut address_count) =
+        if self.overflow.contains(id) {
+            self.leave_overflow(id, client_socket.peer.ip());
+        } else if let Entry::Occupied(mut address_count) =
             self.connections_by_address.entry(client_socket.peer.ip())
         {
             *address_count.get_mut() -= 1;

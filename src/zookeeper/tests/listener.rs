@@ -169,7 +169,9 @@ fn an_address_has_so_many_connections_and_others_have_their_own() {
     let at = listener.local_addr();
     let mut first = [dial(at), dial(at)];
     first.iter_mut().for_each(|socket| assert_ne!(connect(socket), 0));
-    assert!(is_closed(&mut dial(at)), "a third one");
+    let mut third = dial(at);
+    send(&mut third, &[0; 44]);
+    assert!(is_closed(&mut third), "a third one");
     #[cfg(target_os = "linux")]
     {
         let mut other = dial_from([127, 0, 0, 2], at);
@@ -191,8 +193,8 @@ fn an_address_has_so_many_connections_and_others_have_their_own() {
     loop {
         // The end of the others may come later than this one.
         let mut next = dial(at);
-        let asks = next.write_all(b"ruok").and_then(|()| next.read_exact(&mut [0; 4]));
-        if asks.is_ok() {
+        send(&mut next, &[&[0; 24][..], &[0, 0, 0, 16], &[0; 16]].concat());
+        if !is_closed(&mut next) {
             break;
         }
         assert!(since.elapsed() < Duration::from_secs(20), "there is room again");

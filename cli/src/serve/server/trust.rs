@@ -39,14 +39,14 @@ impl Options {
             is_authenticated || options.certificates.is_some()
         };
         if !is_authenticated || options.accept_unproven {
-            options.unproven_client_addresses = self.unproven_client_addresses(stop)?;
+            options.unproven_clients_at = self.unproven_clients_at(stop)?;
         }
         Ok(options)
     }
 
     /// Returns the addresses at which the member port takes clients without credentials, or `None`
     /// for all. They can read and write, so the restrictions of the client port apply to them.
-    fn unproven_client_addresses(&self, stop: &AtomicBool) -> Result<Option<Vec<IpAddr>>, String> {
+    fn unproven_clients_at(&self, stop: &AtomicBool) -> Result<Option<Vec<IpAddr>>, String> {
         let refuse = |reason: &str| {
             console::log(format_args!(
                 "the member port refuses the other `quorate` commands{reason}: to allow them, \

@@ -84,6 +84,33 @@ fn clients_and_idle_connections_leave_descriptors_for_the_log_and_the_probes() {
 }
 
 #[test]
+fn a_server_at_a_connection_limit_answers_words_and_reports_the_refused_clients() {
+    for key in ["maxCnxns", "maxClientCnxns"] {
+        let mut servers = Servers::new();
+        let http = ports::port();
+        let lines = format!("{}{key}=3", servers.lines(&[1]));
+        servers.start(1, &lines, &[&format!("--http=127.0.0.1:{http}")]);
+        servers.wait_for(1, &["set", "/a", "1"], "");
+        let client = servers.clients[1];
+        let sessions = open_sessions(client, 8);
+        assert_eq!(sessions.len(), 3);
+        assert_eq!(exchange(client, "ruok"), "imok");
+        wait::until("the metric", || {
+            let metrics = exchange(http, "GET /metrics HTTP/1.1\r\n\r\n");
+            metrics.lines().any(|line| line.contains("zookeeper_full") && line.ends_with(" 5"))
+        });
+        servers.wait_for_log(1, &format!("({key})"));
+        assert_eq!(servers.log(1).matches("refusing ZooKeeper clients").count(), 1);
+
+        // Connections beyond the limit do not count towards it.
+        let _idle = [connect(client), connect(client), connect(client)];
+        assert_eq!(exchange(client, "ruok"), "imok");
+        drop(sessions);
+        wait::until("a free place", || open_sessions(client, 1).len() == 1);
+    }
+}
+
+#[test]
 fn the_soft_limit_of_open_files_is_raised() {
     let servers = Servers::new();
     let _server = start_limited(&servers, "ulimit -n 512 && ulimit -S -n 64", ports::port());
@@ -149,7 +176,7 @@ fn the_member_port_takes_unauthenticated_clients_only_at_the_client_address() {
     servers.wait_for(1, &["set", "/a", "1"], "");
     servers.wait_for_log(2, "the member port refuses the other `quorate` commands except at");
     let refused = servers.run(2, &["set", "/a", "2"]);
-    assert!(stderr(&refused).contains("not authenticated"), "{refused:?}");
+    assert!(stderr(&refused).contains("only at other addresses"), "{refused:?}");
 
     let secret = servers.path("secret").display().to_string();
     fs::write(&secret, "0123456789abcdef").unwrap();
