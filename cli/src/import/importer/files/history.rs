@@ -168,7 +168,7 @@ impl<'a> History<'a> {
                 self.advance(end.max(last), Some(digest));
             } else {
                 self.report(&format!(
-                    "the snapshot was written up to transaction {end:#x}, which the logs do not have"
+                    "the snapshot was written up to transaction {end:#x}, which the logs lack"
                 ))?;
             }
         }
