@@ -23,6 +23,8 @@ struct Fleet {
     nodes: Vec<NodeId>,
     schedule: Schedule,
     calls: BTreeMap<NodeId, Operation<'static, ()>>,
+    /// Further calls on members that already make one.
+    twins: Vec<Operation<'static, ()>>,
     /// The due times of the runs, in seconds of true time.
     runs: Arc<Mutex<Vec<i64>>>,
     term: Arc<Mutex<Option<Term>>>,
@@ -36,7 +38,15 @@ impl Fleet {
         nodes.sort_by_key(|node| *node != leader);
         let schedule = schedule.clone();
         let calls = BTreeMap::new();
-        Self { cluster, nodes, schedule, calls, runs: Arc::default(), term: Arc::default() }
+        Self {
+            cluster,
+            nodes,
+            schedule,
+            calls,
+            twins: Vec::new(),
+            runs: Arc::default(),
+            term: Arc::default(),
+        }
     }
 
     fn call(&mut self, index: usize) {
@@ -63,7 +73,7 @@ impl Fleet {
     fn run(&mut self, seconds: u32) -> Vec<i64> {
         for _ in 0..seconds * 50 {
             self.cluster.run_for(SECOND / 50).unwrap();
-            for call in self.calls.values_mut() {
+            for call in self.calls.values_mut().chain(&mut self.twins) {
                 let polled = Pin::new(call).poll(&mut Context::from_waker(Waker::noop()));
                 assert_eq!(polled, Poll::Pending);
             }
@@ -142,19 +152,67 @@ fn a_wrong_clock_at_the_first_call_causes_no_flood_and_no_stop() {
 #[test]
 fn a_schedule_that_is_set_back_repeats_no_run_that_was_early() {
     let schedule = Schedule::every(SECOND).at_most_once().max_delay(2 * SECOND);
-    let mut fleet = Fleet::new(1, &schedule);
-    fleet.call(0);
-    let mut all = fleet.run(2);
-    for skew in [80, 0] {
-        fleet.set_skew(0, skew);
-        all.extend(fleet.run(7));
+    for skews in [&[80][..], &[80, 80], &[100, 70, 90]] {
+        let mut fleet = Fleet::new(1, &schedule);
+        fleet.call(0);
+        let mut all = fleet.run(2);
+        for skew in skews.iter().flat_map(|skew| [*skew, 0]) {
+            fleet.set_skew(0, skew);
+            all.extend(fleet.run(7));
+        }
+        let resumed = fleet.run(2);
+        fleet.assert_on_time(&resumed);
+        all.extend(resumed.into_iter().chain(fleet.run(100)));
+        all.sort_unstable();
+        assert!(all.windows(2).all(|pair| pair[0] < pair[1]), "{all:?}");
+        fleet.assert_on_time(&all[all.len() - 10..]);
     }
-    let resumed = fleet.run(2);
-    fleet.assert_on_time(&resumed);
-    all.extend(resumed.into_iter().chain(fleet.run(78)));
-    all.sort_unstable();
-    assert!(all.windows(2).all(|pair| pair[0] < pair[1]), "{all:?}");
-    fleet.assert_on_time(&all[all.len() - 30..]);
+}
+
+#[test]
+fn a_suspension_loses_no_run_that_is_due_at_least_once() {
+    for nodes in [1, 3] {
+        let mut fleet = Fleet::new(nodes, &Schedule::every(SECOND));
+        let indices = 0..fleet.nodes.len();
+        indices.clone().for_each(|index| fleet.call(index));
+        let mut runs = fleet.run(3);
+        indices.for_each(|index| fleet.set_skew(index, 100));
+        runs.extend(fleet.run(15));
+        fleet.assert_on_time(&runs.iter().map(|due| due - 100).collect::<Vec<_>>());
+    }
+}
+
+#[test]
+fn a_first_clock_that_was_evidently_behind_causes_no_flood_of_at_least_once_runs() {
+    for (nodes, skew) in [(3, -DAY), (1, -1_000 * DAY)] {
+        let mut fleet = Fleet::new(nodes, &Schedule::every(SECOND));
+        fleet.set_skew(0, skew);
+        fleet.call(0);
+        fleet.run(2);
+        if nodes == 1 {
+            fleet.set_skew(0, 0);
+        }
+        (1..fleet.nodes.len()).for_each(|index| fleet.call(index));
+        let mut runs = fleet.run(8);
+        runs.retain(|due| (due - skew).abs() > 60);
+        fleet.assert_on_time(&runs);
+    }
+}
+
+#[test]
+fn several_callers_on_one_member_have_one_vote() {
+    for skew in [-1_800, 1_800] {
+        let mut fleet = Fleet::new(3, &Schedule::every(SECOND));
+        let mut runs = Vec::new();
+        for index in [0, 0, 0, 1, 2] {
+            fleet.twins.extend(fleet.calls.remove(&fleet.nodes[index]));
+            fleet.call(index);
+            runs.extend(fleet.run(1));
+        }
+        fleet.set_skew(0, skew);
+        runs.extend(fleet.run(8));
+        fleet.assert_on_time(&runs);
+    }
 }
 
 #[test]

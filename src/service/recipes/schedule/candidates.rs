@@ -2,9 +2,10 @@
 //! "Schedule").
 //!
 //! The data of a candidate's znode is `quorate:scheduler <id>`. The leader appends `<question>` to
-//! ask for the time, and the next candidates append `<question> <time>` to answer.
+//! ask for the time, and the next candidates append `<question> <time>` to answer. On a
+//! member, `<id>` ends with `@<member>`, so that its clock is asked only once.
 
-use std::{str, sync::Arc};
+use std::{collections::BTreeSet, str, sync::Arc};
 
 use bytes::Bytes;
 
@@ -34,7 +35,10 @@ struct Note<'a> {
 impl Candidates {
     pub(super) async fn load(service: &Service, election: &Path) -> Result<Self, Error> {
         let session = service.inner.session().await?;
-        let id = format!("{:x}-{:x}", session.id().as_u64(), service.client().next_id());
+        let mut id = format!("{:x}-{:x}", session.id().as_u64(), service.client().next_id());
+        if !service.client().is_remote() {
+            id = format!("{id}@{}", service.client().status().await?.id);
+        }
         let scope = Scope::EphemeralChildren;
         let znodes = Followed::load(service.client(), election.clone(), scope, Arc::clone).await?;
         Ok(Self { service: service.clone(), id, znodes })
@@ -45,17 +49,16 @@ impl Candidates {
         let mut answered = String::new();
         while let Ok(znodes) = self.znodes.changed().await {
             let queue = queue(&znodes);
-            let Some(((_, Some(leader)), waiting)) = queue.split_first() else { continue };
+            let Some((_, Some(leader))) = queue.first() else { continue };
             let question = leader.question.filter(|_| leader.time.is_none());
             let Some(question) = question.filter(|question| **question != answered) else {
                 continue;
             };
-            let is_own = |note: &Option<Note<'_>>| note.as_ref().is_some_and(|n| n.id == self.id);
-            let own = waiting.iter().take(WITNESSES_MAX).rfind(|(_, note)| is_own(note));
+            let own = witnesses(&znodes).into_iter().rfind(|(_, note)| note.id == self.id);
             if let Some((path, _)) = own {
                 let time = unix_ms(self.service.system_time());
                 let data = format!("{MARKER}{} {question} {time}", self.id).into();
-                let set = Op::Set { path: (*path).clone(), data, version: None };
+                let set = Op::Set { path: path.clone(), data, version: None };
                 // The leader does without an answer that fails.
                 drop(self.service.inner.txn(Origin::Service, set.into()));
                 question.clone_into(&mut answered);
@@ -83,9 +86,8 @@ impl Candidates {
     /// Returns the znode of each candidate that is asked, with its answer if it has given one.
     pub(super) fn answers(&self, question: &str) -> Vec<(Path, Option<u64>)> {
         let znodes = self.znodes.get();
-        let waiting = queue(&znodes).into_iter().skip(1).take(WITNESSES_MAX);
         let answer = |note: Note<'_>| note.time.filter(|_| note.question == Some(question));
-        waiting.filter_map(|(path, note)| Some((path.clone(), answer(note?)))).collect()
+        witnesses(&znodes).into_iter().map(|(path, note)| (path.clone(), answer(note))).collect()
     }
 
     /// Returns whether a candidate runs release 0.3, whose token is the czxid of its znode.
@@ -111,6 +113,18 @@ fn queue(znodes: &Znodes) -> Vec<(&Path, Option<Note<'_>>)> {
     let mut queue: Vec<_> = candidates.map(|(path, data)| (path, Note::parse(data))).collect();
     queue.sort_by_cached_key(|(path, _)| sequence(path.name()));
     queue
+}
+
+/// Returns the candidates that the leader asks: the next few that have a clock of their own.
+fn witnesses(znodes: &Znodes) -> Vec<(&Path, Note<'_>)> {
+    let mut members = BTreeSet::new();
+    let mut candidates = queue(znodes);
+    candidates.retain(|(_, note)| {
+        let parts = note.as_ref().and_then(|note| note.id.split_once('@'));
+        parts.is_none_or(|(_, member)| members.insert(member))
+    });
+    let waiting = candidates.into_iter().skip(1);
+    waiting.filter_map(|(path, note)| Some((path, note?))).take(WITNESSES_MAX).collect()
 }
 
 const MARKER: &str = "quorate:scheduler ";

@@ -30,6 +30,15 @@ pub(super) struct Verdict {
     pub(super) is_confirmed: bool,
 }
 
+/// The move from one verdict to the next.
+#[derive(Clone, Copy)]
+pub(super) struct Step {
+    /// The distance forward, or 0.
+    pub(super) ms: u64,
+    /// Whether other machines have outvoted a time that none had confirmed.
+    pub(super) is_refutation: bool,
+}
+
 impl Clock {
     pub(super) fn new(service: &Service) -> Self {
         let own = own_offset(service);
@@ -37,12 +46,14 @@ impl Clock {
         Self { service: service.clone(), verdict, own }
     }
 
-    /// Follows the verdict on `readings`. Returns the step forward that this takes, if any.
-    pub(super) fn set(&mut self, readings: &Readings, verdict: Verdict) -> u64 {
-        let step = verdict.offset - self.verdict.offset;
+    /// Follows the verdict on `readings`.
+    pub(super) fn set(&mut self, readings: &Readings, verdict: Verdict) -> Step {
+        let ms = u64::try_from(verdict.offset - self.verdict.offset).unwrap_or(0);
+        let is_outvoted = verdict.is_confirmed && verdict.offset != readings.own;
+        let is_refutation = is_outvoted && !self.verdict.is_confirmed;
         self.verdict = verdict;
         self.own = readings.own;
-        u64::try_from(step).unwrap_or(0)
+        Step { ms, is_refutation }
     }
 
     /// Returns the time in milliseconds since the Unix epoch. It ignores a step of this machine's
@@ -73,16 +84,20 @@ impl Clock {
 }
 
 impl Readings {
-    /// Returns the offset on which two instances agree, if there is one.
-    pub(super) fn majority(&self) -> Option<i128> {
+    /// Returns the offset on which most instances agree, and their number. They must be at least
+    /// two, and more than agree on another.
+    pub(super) fn majority(&self) -> Option<(i128, usize)> {
         let offsets: Vec<i128> = [self.own].into_iter().chain(self.witnesses.clone()).collect();
-        let supporters = |offset: i128| offsets.iter().filter(move |other| agree(**other, offset));
-        offsets.iter().copied().find(|offset| supporters(*offset).count() > 1)
+        let votes = |offset: i128| offsets.iter().filter(|other| agree(**other, offset)).count();
+        let most = offsets.iter().copied().map(votes).max().filter(|most| *most > 1)?;
+        let mut winners = offsets.iter().copied().filter(|offset| votes(*offset) == most);
+        let first = winners.next()?;
+        winners.all(|other| agree(other, first)).then_some((first, most))
     }
 
     /// Chooses a time. `record` is the offset of a clock that shows the time of the last run.
     pub(super) fn verdict(&self, record: i128) -> Verdict {
-        if let Some(offset) = self.majority() {
+        if let Some((offset, _)) = self.majority() {
             return Verdict { offset, is_confirmed: true };
         }
         // Of two clocks that disagree, the earlier one does less harm if it is wrong, unless it is

@@ -206,7 +206,9 @@ impl<'a> Leader<'a> {
         };
         let step = self.clock.set(&readings, verdict);
         let now = self.clock.now();
-        self.record.correct(schedule, now, step, verdict.is_confirmed);
+        if self.record.correct(schedule, now, step, verdict.is_confirmed) {
+            self.scheduler.meter.increment(&SKIPS);
+        }
         if let Some(ahead) = self.record.last.checked_sub(now).filter(|ahead| *ahead > AHEAD_MAX_MS)
         {
             return Err(Error::Conflict {
@@ -258,7 +260,8 @@ impl<'a> Leader<'a> {
             readings.witnesses = offsets.values().copied().collect();
             let is_complete = answers.iter().all(|(_, time)| time.is_some());
             self.asked = answers.into_iter().map(|(witness, _)| witness).collect();
-            if is_complete || readings.majority().is_some() {
+            let voters = self.asked.len() + 1;
+            if is_complete || readings.majority().is_some_and(|(_, votes)| 2 * votes > voters) {
                 break;
             }
             let expiry = service.client().sleep(deadline.saturating_sub(service.now()));
@@ -324,6 +327,10 @@ impl<'a> Leader<'a> {
 const LATENESS: Metric = Metric::new(
     "quorate_schedule_lateness_seconds",
     "time from a due time to the start of its run",
+);
+const SKIPS: Metric = Metric::new(
+    "quorate_schedule_clock_skips_total",
+    "periods that a schedule has skipped because of a wrong clock",
 );
 
 /// The time allowed between choosing a due time and starting its run, beyond that for a write.

@@ -55,10 +55,15 @@ impl Service {
     /// # Wrong clocks
     ///
     /// A new leader, and one whose clock steps, compares its clock with those of the other
-    /// instances, and runs by the time on which two agree within 10 s. If that is over a minute
+    /// instances, and runs by the time on which most agree within 10 s. If that is over a minute
     /// away from the record, as after an outage, it first waits 4 s for a glitch to pass. A record
     /// in the future is set back, unless that could repeat an at-most-once run, or no second
     /// machine confirms the time.
+    ///
+    /// A schedule that began on a clock that was behind skips to its true start, and counts that in
+    /// `quorate_schedule_clock_skips_total`. A clock that is merely stepped forward, by up to a
+    /// year, looks like a suspended machine, so an at-least-once schedule then catches up. Use
+    /// [`Schedule::max_delay`] to limit that.
     ///
     /// # Errors
     ///
@@ -147,6 +152,9 @@ impl Schedule {
 
     /// Creates a schedule from a function that returns the first due time after its argument, such
     /// as that of a cron library.
+    ///
+    /// It is called several times for each run, also for later times. If its answers change, the
+    /// time that is being waited for remains, and the new ones follow it.
     pub fn new(next: impl Fn(SystemTime) -> SystemTime + Send + Sync + 'static) -> Self {
         Self::of(Times::Custom(Arc::new(next)))
     }

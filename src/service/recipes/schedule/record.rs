@@ -7,7 +7,7 @@ use std::{collections::VecDeque, ops::Range, str};
 
 use bytes::Bytes;
 
-use super::Schedule;
+use super::{Schedule, clock::Step};
 use crate::{
     client::{Error, completion::guarded},
     op::Stat,
@@ -20,11 +20,12 @@ pub(super) struct Record {
     pub(super) last: u64,
     /// The times after `last`, by the schedule of the leader that wrote the record.
     upcoming: VecDeque<u64>,
-    /// The latest period that the schedule has leapt over, and may return to.
+    /// The latest period that the schedule has leapt over, and may return to. If it runs at most
+    /// once, `rewind` covers every time in this period that has been run.
     gap: Range<u64>,
     rewind: Option<Rewind>,
     /// The time from which a changed schedule applies, while `upcoming` has the overdue times of
-    /// the old one. This is not stored.
+    /// the old one.
     changed_at: Option<u64>,
     /// The creation time of the record, unless an operator or release 0.3 has written it since.
     created: Option<u64>,
@@ -50,11 +51,13 @@ impl Record {
             changed_at: None,
             created: is_new.then_some(stat.ctime_ms),
         };
-        if let Some([noted, start, end, limit, high, upcoming @ ..]) = parse(notes).as_deref() {
+        let notes = parse(notes);
+        if let Some([noted, start, end, limit, high, changed, upcoming @ ..]) = notes.as_deref() {
             if *noted == last {
                 record.upcoming = upcoming.iter().copied().take(UPCOMING_MAX).collect();
                 record.gap = *start..*end;
                 record.rewind = (*high > 0).then_some(Rewind { limit: *limit, high: *high });
+                record.changed_at = (*changed > 0).then_some(*changed);
                 record.created = Some(stat.ctime_ms);
             }
         }
@@ -66,7 +69,10 @@ impl Record {
     pub(super) fn adopt(&mut self, schedule: &Schedule, now: u64) {
         let previous = [self.last].into_iter().chain(self.upcoming.iter().copied());
         let mut pairs = previous.zip(&self.upcoming);
-        if !pairs.all(|(previous, due)| self.look_ahead(schedule, previous) == Some(*due)) {
+        let is_same =
+            pairs.all(|(previous, due)| self.look_ahead(schedule, previous) == Some(*due));
+        // A change that an earlier leader has begun keeps its time.
+        if !is_same && self.changed_at.is_none() {
             self.upcoming.retain(|due| *due <= now);
             self.changed_at = Some(now);
         }
@@ -78,36 +84,56 @@ impl Record {
         self.is_ahead(now) || self.is_overdue(schedule, now)
     }
 
-    /// Continues at `now`, which lies `step` ahead of the time that this instance used before.
+    /// Continues at `now`, which this instance has reached by `step`. Returns whether it has
+    /// skipped times that it takes to be those of a wrong clock.
     ///
     /// `is_confirmed` says whether the clocks of two machines agree on `now`.
-    pub(super) fn correct(&mut self, schedule: &Schedule, now: u64, step: u64, is_confirmed: bool) {
+    pub(super) fn correct(
+        &mut self,
+        schedule: &Schedule,
+        now: u64,
+        step: Step,
+        is_confirmed: bool,
+    ) -> bool {
         if self.is_ahead(now) {
             self.go_back(schedule.is_at_most_once, now, is_confirmed);
         } else if self.is_overdue(schedule, now) {
-            // The times before the true start of a schedule were never due, and those before a
-            // rewind are done.
-            let floors = match (self.rewind, self.created) {
-                (Some(rewind), _) => vec![rewind.limit],
-                (None, Some(created)) => vec![created.saturating_add(step), created],
-                (None, None) => Vec::new(),
-            };
-            let leaps = self.last.saturating_add(LEAP_MS)..=now;
-            if let Some(floor) = floors.into_iter().find(|floor| leaps.contains(floor)) {
+            if let Some(floor) = self.floor(schedule, now, step) {
                 self.skip_to(floor);
                 self.upcoming.clear();
-            } else if !schedule.is_at_most_once {
+                return true;
+            }
+            if !schedule.is_at_most_once {
                 self.gap = self.last..now;
             }
         }
+        false
+    }
+
+    /// Returns the time up to which an overdue schedule has nothing to run: the times before a
+    /// rewind are done, and those before its true start were never due.
+    fn floor(&self, schedule: &Schedule, now: u64, step: Step) -> Option<u64> {
+        let leaps = self.last.saturating_add(LEAP_MS)..=now;
+        if let Some(rewind) = self.rewind.filter(|rewind| rewind.high > self.last) {
+            return Some(rewind.limit).filter(|limit| leaps.contains(limit));
+        }
+        // A step alone does not show that the earlier time was wrong, because a machine that
+        // resumes from suspension sees the same. It then owes every at-least-once run.
+        let was_wrong = step.is_refutation || step.ms > SUSPENSION_MAX_MS;
+        let has_followed_clock = !self.is_ahead(now.saturating_sub(step.ms));
+        let is_shifted = (was_wrong || schedule.is_at_most_once) && has_followed_clock;
+        let created = self.created?;
+        let shifted = is_shifted.then(|| created.saturating_add(step.ms));
+        shifted.into_iter().chain([created]).find(|floor| leaps.contains(floor))
     }
 
     /// Returns the first due time after `oldest`, and skips the earlier ones.
     pub(super) fn next_due(&mut self, schedule: &Schedule, oldest: u64) -> Result<u64, Error> {
+        self.plan(schedule);
         if oldest > self.last && self.upcoming.front().is_none_or(|due| *due <= oldest) {
             self.skip_to(oldest);
+            self.plan(schedule);
         }
-        self.plan(schedule);
         match self.upcoming.front() {
             Some(due) => Ok(*due),
             None => self.following(schedule, self.last),
@@ -119,13 +145,13 @@ impl Record {
         assert!(due > self.last, "due times only advance");
         self.last = due;
         self.upcoming.retain(|time| *time > due);
-        self.rewind.take_if(|rewind| rewind.high <= due);
         self.plan(schedule);
     }
 
     pub(super) fn notes(&self) -> Bytes {
         let rewind = self.rewind.unwrap_or(Rewind { limit: 0, high: 0 });
-        let fields = [self.last, self.gap.start, self.gap.end, rewind.limit, rewind.high];
+        let changed = self.changed_at.unwrap_or(0);
+        let fields = [self.last, self.gap.start, self.gap.end, rewind.limit, rewind.high, changed];
         let words: Vec<_> = fields.iter().chain(&self.upcoming).map(u64::to_string).collect();
         format!("{MARKER}{}", words.join(" ")).into()
     }
@@ -139,6 +165,8 @@ impl Record {
         if !is_record_wrong || (is_at_most_once && !is_in_gap) || self.last - now > AHEAD_MAX_MS {
             return;
         }
+        // No later return can reach the times before the gap.
+        self.rewind.take_if(|earlier| earlier.high <= self.gap.start);
         let high = self.rewind.map_or(self.last, |earlier| earlier.high.max(self.last));
         let limit = if is_at_most_once {
             self.rewind.map_or(self.gap.end, |earlier| earlier.limit.min(self.gap.end))
@@ -163,7 +191,8 @@ impl Record {
         self.upcoming.retain(|due| *due > time);
     }
 
-    /// Fills `upcoming`, once the times of an earlier schedule are done.
+    /// Lists the upcoming times anew, once those of an earlier schedule are done. The function of
+    /// a schedule may have changed its answers.
     fn plan(&mut self, schedule: &Schedule) {
         if let Some(changed_at) = self.changed_at {
             if !self.upcoming.is_empty() {
@@ -172,6 +201,7 @@ impl Record {
             self.skip_to(changed_at);
             self.changed_at = None;
         }
+        self.upcoming.clear();
         while self.upcoming.len() < UPCOMING_MAX {
             let previous = self.upcoming.back().copied().unwrap_or(self.last);
             let is_near = previous - self.last < HORIZON_MS;
@@ -211,7 +241,7 @@ impl Record {
 fn parse(notes: &[u8]) -> Option<Vec<u64>> {
     let words = str::from_utf8(notes).ok()?.strip_prefix(MARKER)?.split(' ');
     let numbers: Vec<u64> = words.map(|word| word.parse().ok()).collect::<Option<_>>()?;
-    let times = numbers.first().into_iter().chain(numbers.get(5..)?);
+    let times = numbers.first().into_iter().chain(numbers.get(6..)?);
     times.is_sorted_by(|earlier, later| earlier < later).then_some(numbers)
 }
 
@@ -224,6 +254,8 @@ const HORIZON_MS: u64 = 366 * DAY_MS;
 const LEAP_MS: u64 = 60_000;
 /// The time after a leap within which a single clock can undo it.
 const RECENT_MS: u64 = 3_600_000;
+/// A longer step of the clock is not the suspension of a machine.
+const SUSPENSION_MAX_MS: u64 = 366 * DAY_MS;
 /// A record that is further ahead did not come from a clock.
 const AHEAD_MAX_MS: u64 = 1_000 * 366 * DAY_MS;
 const DAY_MS: u64 = 86_400_000;

@@ -2,6 +2,10 @@
 
 use std::{
     future::{pending, ready},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::{Duration, SystemTime},
 };
 
@@ -175,4 +179,45 @@ fn new_times_apply_from_the_change_and_overdue_old_ones_are_still_run() {
     let _new = run(&mut sim, &service, Schedule::every(SECOND), &log);
     sim.run_for(2 * SECOND);
     assert_eq!(seconds(&log), [6, 8, 10, 11, 12]);
+}
+
+#[test]
+fn a_second_failover_keeps_the_time_of_a_change() {
+    let mut sim = Sim::new(Access::Member);
+    let service = sim.service(sim.local);
+    let log = Log::new();
+    let old = run(&mut sim, &service, Schedule::every(4 * SECOND), &log);
+    sim.run_until(|| log.entries().len() == 1);
+    sim.run_for(SECOND / 4);
+    drop(old);
+    sim.run_for(5 * SECOND);
+    // This leader ends during the overdue run of the old schedule.
+    let stuck = sim.spawn(service.schedule("/report", Schedule::every(SECOND), |_, _| pending()));
+    sim.run_for(3 * SECOND);
+    drop(stuck);
+    let _new = run(&mut sim, &service, Schedule::every(SECOND), &log);
+    sim.run_for(SECOND + SECOND / 4);
+    assert_eq!(seconds_since_first(&log), [0, 4, 6, 7, 8, 9]);
+}
+
+#[test]
+fn new_answers_of_the_function_apply_after_the_next_run() {
+    let mut sim = Sim::new(Access::Member);
+    let service = sim.service(sim.local);
+    let interval = Arc::new(AtomicU64::new(4));
+    let setting = Arc::clone(&interval);
+    let schedule =
+        Schedule::new(move |after| after + Duration::from_secs(setting.load(Ordering::Relaxed)));
+    let log = Log::new();
+    let _task = run(&mut sim, &service, schedule, &log);
+    sim.run_until(|| log.entries().len() == 1);
+    sim.run_for(SECOND);
+    interval.store(1, Ordering::Relaxed);
+    sim.run_until(|| log.entries().len() == 4);
+    assert_eq!(seconds_since_first(&log), [0, 4, 5, 6]);
+}
+
+fn seconds_since_first(log: &Log<(SystemTime, Term)>) -> Vec<u64> {
+    let runs = log.entries();
+    runs.iter().map(|(due, _)| due.duration_since(runs[0].0).unwrap().as_secs()).collect()
 }
