@@ -251,6 +251,10 @@ struct Decoded<T> {
 }
 
 impl<T: Clone> Decoded<T> {
+    fn uses_fallback(&self) -> bool {
+        self.good.is_none() && self.fallback.is_some()
+    }
+
     fn value(&self) -> Option<T> {
         self.good.as_ref().or(self.fallback.as_ref()).cloned()
     }
@@ -297,10 +301,14 @@ impl<T: DeserializeOwned + Clone> FollowedJson<T> {
     /// # Errors
     ///
     /// Fails with [`Error::Decode`] if that value does not decode; the next call waits for another
-    /// one. Fails with [`Error::Closed`] once the member has stopped.
+    /// one. While a [fallback](Service::follow_json_or) is in use, this returns it instead. Fails
+    /// with [`Error::Closed`] once the member has stopped.
     pub async fn changed(&self) -> Result<Option<T>, Error> {
         self.followed.changed().await?;
-        self.read(|decoded| decoded.error.clone().map_or_else(|| Ok(decoded.value()), Err))
+        self.read(|decoded| match &decoded.error {
+            Some(error) if !decoded.uses_fallback() => Err(error.clone()),
+            _ => Ok(decoded.value()),
+        })
     }
 
     /// Blocks for at most `timeout` until [`changed`](Self::changed) completes. Returns `None` on

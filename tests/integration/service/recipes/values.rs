@@ -103,13 +103,14 @@ fn a_fallback_stands_in_for_a_value_that_is_malformed_from_the_start_or_absent()
         let limit = sim.wait(service.follow_json_or("/limit", 1_u8)).unwrap();
         assert_eq!(limit.latest(), Some(1));
         assert!(matches!(limit.error(), Some(Error::Decode { .. })));
-        assert!(matches!(sim.wait(limit.changed()), Err(Error::Decode { .. })));
+        assert_eq!(sim.wait(limit.changed()), Ok(Some(1)));
 
         sim.wait(service.put("/limit", "7")).unwrap();
         assert_eq!(sim.wait(limit.changed()), Ok(Some(7)));
         assert_eq!(limit.error(), None);
         sim.wait(service.put("/limit", "eight")).unwrap();
         assert_eq!(limit.latest(), Some(7), "a good value is preferred to the fallback");
+        assert!(matches!(sim.wait(limit.changed()), Err(Error::Decode { .. })));
         sim.wait(service.delete("/limit")).unwrap();
         assert_eq!(sim.wait(limit.changed()), Ok(Some(1)));
     });
