@@ -67,7 +67,8 @@ pub use followed::Followed;
 pub use json::FollowedJson;
 pub use operation::Operation;
 pub use recipes::{
-    Assignment, Counter, Group, Ids, Lock, PartitionFailure, Partitioning, Schedule,
+    Assignment, Counter, Group, Ids, Lock, PartitionFailure, PartitionFailureCause, Partitioning,
+    Schedule,
 };
 pub use registration::Registration;
 pub use term::Term;

@@ -21,8 +21,9 @@ impl Service {
 
 /// A signed 64-bit counter, stored as decimal text as kazoo's `Counter` is.
 ///
-/// Each addition is a read and a write, and concurrent ones take turns. To number things at a high
-/// rate, use [`Ids`](super::Ids).
+/// Each addition is a read and a write, and concurrent ones take turns. Across regions, a counter
+/// thus serves about one addition a second, and further calls queue. Add in batches, or use
+/// [`Ids`](super::Ids) to number things.
 ///
 /// ```no_run
 /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {

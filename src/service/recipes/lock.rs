@@ -150,6 +150,9 @@ pub struct Lock(pub(super) Request);
 impl Lock {
     /// Limits the wait for other holders. It does not limit the job.
     ///
+    /// Waiters give up in batches, which keeps an overloaded lock in use. That extends the wait by
+    /// the time of a few writes, and by at most half of `timeout`.
+    ///
     /// A free lock is acquired however short the timeout is. If the cluster has not reported
     /// whether it is free, the call goes on for up to the request timeout longer, and then fails
     /// with [`RequestError::TimedOut`](crate::node::RequestError::TimedOut). While writes are slow

@@ -13,7 +13,14 @@ mod partitions;
 mod schedule;
 mod semaphore;
 
-use std::{convert::identity, future::poll_fn, mem, sync::Arc, task::Poll, time::Duration};
+use std::{
+    convert::identity,
+    future::poll_fn,
+    mem,
+    sync::Arc,
+    task::Poll,
+    time::{Duration, SystemTime},
+};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -22,7 +29,7 @@ pub use self::{
     counter::Counter,
     ids::Ids,
     lock::Lock,
-    partitions::{Assignment, Group, PartitionFailure, Partitioning},
+    partitions::{Assignment, Group, PartitionFailure, PartitionFailureCause, Partitioning},
     schedule::Schedule,
 };
 pub(super) use self::{partitions::Groups, semaphore::Monitor};
@@ -115,6 +122,10 @@ impl Request {
         let expired = async {
             let client = &service.client;
             client.sleep(timeout).await;
+            let delay = delay_to_batch(&self.service, timeout);
+            if !delay.is_zero() {
+                client.sleep(delay).await;
+            }
             // A free lock is acquired even if its requests take longer than the timeout.
             let requests_time_out = async {
                 client.sleep(client.call_timeout()).await;
@@ -242,6 +253,26 @@ impl Attempt {
     }
 }
 
+/// Returns the time until the waiters whose `timeout` has passed leave their queues together.
+///
+/// In an overloaded queue, the first waiter is always about to time out. If each left on time, the
+/// next would have left too before it saw that, and nobody would get the free lock. Waiters
+/// therefore leave at multiples of a period that spans several writes. Periods are powers of two in
+/// wall-clock time, so that those of different instances coincide.
+fn delay_to_batch(service: &Service, timeout: Duration) -> Duration {
+    let wanted = service.client().shared().write_latency.allowance(2);
+    let mut period = BATCH_PERIOD_MIN;
+    while period < wanted && 4 * period <= timeout {
+        period *= 2;
+    }
+    if 2 * period > timeout {
+        return Duration::ZERO;
+    }
+    let now = service.system_time().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let delay = now.as_nanos().next_multiple_of(period.as_nanos()) - now.as_nanos();
+    u64::try_from(delay).map_or(period, Duration::from_nanos)
+}
+
 /// Returns `value` if it is from 1 to `max`.
 fn check_range(name: &'static str, value: u32, max: u32) -> Result<u32, Error> {
     match (1..=max).contains(&value) {
@@ -257,5 +288,7 @@ const WAIT: Metric = Metric::new("quorate_recipe_wait_seconds", "duration of a s
 /// The writes for which a claim gets time after the request timeout, if they keep succeeding. Each
 /// missing parent takes two.
 const FURTHER_WRITES_MAX: u32 = 8;
+/// 1/256 s, so that whole seconds are among the periods.
+const BATCH_PERIOD_MIN: Duration = Duration::from_nanos(3_906_250);
 /// The interval at which a waiter looks again, because an ACL can hide a deletion from a watch.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);

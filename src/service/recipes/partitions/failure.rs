@@ -2,19 +2,34 @@
 
 use std::{any::Any, fmt, time::Duration};
 
-/// The report of a job that has panicked, or returned without notice. See
+/// The report of a partition's job that has failed. See
 /// [`Partitioning::restart_on_failure`](super::Partitioning::restart_on_failure).
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct PartitionFailure {
     /// The partition of the job.
     pub partition: u32,
-    /// The message of the panic, or `None` if the job returned.
-    pub panic: Option<String>,
-    /// The number of consecutive failures on this instance, including this one.
+    /// The way in which the job has ended.
+    pub cause: PartitionFailureCause,
+    /// The number of consecutive failures, including this one. The count starts again when the
+    /// partition moves, and with the failure of a job that had run for a minute.
     pub failures: u32,
     /// The time after which the job is started again, unless the partition moves first.
     pub delay: Duration,
+}
+
+/// The cause of a [`PartitionFailure`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum PartitionFailureCause {
+    /// The job has panicked.
+    #[non_exhaustive]
+    Panicked {
+        /// The message of the panic.
+        message: String,
+    },
+    /// The job has returned without notice. Its output is discarded, even if it is an error.
+    Returned,
 }
 
 /// The value with which a job has panicked.
@@ -24,7 +39,10 @@ impl PartitionFailure {
     pub(super) fn new(partition: u32, panic: Option<&Payload>, failures: u32) -> Self {
         let factor = 2_u32.saturating_pow(failures.saturating_sub(1));
         let delay = DELAY_MIN.saturating_mul(factor).min(DELAY_MAX);
-        Self { partition, panic: panic.map(message), failures, delay }
+        let cause = panic.map_or(PartitionFailureCause::Returned, |payload| {
+            PartitionFailureCause::Panicked { message: message(payload) }
+        });
+        Self { partition, cause, failures, delay }
     }
 }
 
@@ -32,9 +50,9 @@ impl fmt::Display for PartitionFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { partition, failures, delay, .. } = self;
         write!(f, "the job of partition {partition} ")?;
-        match &self.panic {
-            Some(message) => write!(f, "panicked: {message}")?,
-            None => f.write_str("returned without notice")?,
+        match &self.cause {
+            PartitionFailureCause::Panicked { message } => write!(f, "panicked: {message}")?,
+            PartitionFailureCause::Returned => f.write_str("returned without notice")?,
         }
         write!(f, " (failure {failures}; it restarts in {delay:?})")
     }

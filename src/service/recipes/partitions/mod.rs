@@ -19,7 +19,11 @@ use std::{fmt, sync::Arc, thread, time::Duration};
 use bytes::Bytes;
 
 pub(in crate::service) use self::groups::Groups;
-pub use self::{assignment::Assignment, failure::PartitionFailure, strategy::Group};
+pub use self::{
+    assignment::Assignment,
+    failure::{PartitionFailure, PartitionFailureCause},
+    strategy::Group,
+};
 use self::{member::GroupMember, owner::Run};
 use super::{
     check_range,
@@ -149,6 +153,9 @@ impl Service {
     /// the notice. Write through the term, or pass on its token, because the partition can move at
     /// any time.
     ///
+    /// The term is there before the job has loaded its state, so mark that state with the token.
+    /// The result is `None` while the job awaits a restart, and for an unknown path or partition.
+    ///
     /// ```no_run
     /// # async fn example(service: quorate::Service) -> Result<(), quorate::Error> {
     /// match service.partition_term("/accounts", 7) {
@@ -230,7 +237,7 @@ impl Partitioning {
 
     /// Sets the name by which the group recognizes this instance after a restart. The default is
     /// the [address](Self::address), or else the id of the member, or for a remote client on Linux
-    /// the host name.
+    /// the host name. Set it if the address changes with each start.
     ///
     /// An instance that has crashed, lost its session or ended this call with a failure in the last
     /// few minutes is on *probation*: it takes no partitions from working owners for two session
@@ -247,8 +254,12 @@ impl Partitioning {
     /// jobs keep running.
     ///
     /// The partition has no owner during the delay, which doubles from 100 ms to 30 s with each
-    /// consecutive failure. The job then gets a new term. Its output is discarded, so it must log
-    /// its own errors. `report` is called for each failure, and must not block.
+    /// [consecutive failure](PartitionFailure::failures). The job then gets a new term. Its output
+    /// is discarded, so it must log its own errors. `report` is called for each failure, and must
+    /// not block.
+    ///
+    /// A partition that keeps failing stays on its instance. If the cause is local, stop the
+    /// instance or close its service.
     ///
     /// ```
     /// use quorate::service::Partitioning;

@@ -1,10 +1,13 @@
-//! Updates, ids and barriers with many callers, and beside callers that are slow or have stopped.
+//! Recipes with many callers, and beside callers that are slow or have stopped.
 
 use std::{collections::BTreeSet, pin::pin, time::Duration};
 
 use bytes::Bytes;
-use futures_util::FutureExt;
-use quorate::{Acl, Consistency, Error, Grant, Path, Principal, Rights, Service};
+use futures_util::{FutureExt, future::join_all};
+use quorate::{
+    Acl, Consistency, Error, Grant, NodeId, Path, Principal, Rights, Service,
+    sim::{Cluster, Program},
+};
 
 use super::{Log, SETTLE};
 use crate::service::fixture::{
@@ -60,6 +63,31 @@ fn concurrent_updates_rarely_repeat_their_change() {
         let attempts = attempts.entries().len();
         assert!(attempts <= 150 + 20 * (instances - 1), "{attempts} attempts on {instances}");
     });
+}
+
+#[test]
+fn an_overloaded_lock_stays_in_use_while_its_waiters_time_out() {
+    let jobs = Log::new();
+    let log = jobs.clone();
+    let application = move |node: NodeId| {
+        let log = log.clone();
+        Program::new(move |client| async move {
+            let service = Service::new(client);
+            service.ready().await.unwrap();
+            // The lock can serve about two jobs a second, and is offered 18.
+            let call = async |index: u64| {
+                let arrival = Duration::from_millis(index * 167 + node.as_u64() * 55);
+                service.sleep(arrival).await.unwrap();
+                let lock = service.lock("/lock").timeout(2 * SECOND);
+                let _ = lock.run(|_| async { log.push(index) }).await;
+            };
+            join_all((0..60).map(call)).await;
+        })
+    };
+    let builder = Cluster::builder().round_trips(|_, _| SECOND / 4);
+    builder.application(application).build().unwrap().run_for(20 * SECOND).unwrap();
+    let served = jobs.entries().into_iter().filter(|index| (20..50).contains(index)).count();
+    assert!(served >= 5, "{served} of the calls that arrived in 5 s of overload");
 }
 
 #[test]
