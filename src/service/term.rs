@@ -33,7 +33,8 @@ use crate::{
 /// unrelated to Raft's terms.
 ///
 /// A term can be cloned and kept. It does not keep the lock, and reports [`LeaseState::Lost`] once
-/// its job has ended or the service is shutting down.
+/// its job has ended or the service is shutting down. A shutdown first gives partitions and
+/// scheduled runs [notice](Self::stopping), during which all terms are still held.
 ///
 /// ```no_run
 /// # async fn example(service: quorate::service::Service) -> Result<(), quorate::client::Error> {
