@@ -26,7 +26,9 @@ pub(super) struct Health {
     term: u64,
     /// The term of the last leader that has failed.
     failed_term: u64,
-    /// The number of terms since then that have had no leader.
+    /// Whether that leader could still send. The others then wait until it has stepped down.
+    was_heard: bool,
+    /// The number of terms since then that have had no leader, plus one if it `was_heard`.
     pub(super) split_votes: u32,
     /// The time by which the last election that a fault has caused must be over.
     elected_by: Duration,
@@ -65,6 +67,7 @@ impl Health {
             leader: None,
             term: 0,
             failed_term: 0,
+            was_heard: false,
             split_votes: 0,
             elected_by: Duration::ZERO,
         }
@@ -93,11 +96,13 @@ impl Health {
         }
         if leader_failure.is_some() {
             self.failed_term = self.term;
+            self.was_heard = self.leader.is_some_and(|at| is_heard(cluster, &cluster.members[at]));
         }
         if now < self.elected_by {
             let processes = cluster.members.iter().filter_map(Member::process);
             let term = processes.map(|process| process.node().basic_status().term).max();
             self.split_votes = term.unwrap_or(0).saturating_sub(self.failed_term + 1).min(9) as u32;
+            self.split_votes += u32::from(self.was_heard);
         }
         let leader = cluster.leader();
         self.leader = cluster.members.iter().position(|m| Some(m.id) == leader).or(self.leader);
@@ -201,6 +206,13 @@ impl Health {
         }
         failure.or(broken).map(|failure| bounds.relocation(failure, silent))
     }
+}
+
+/// Returns whether a member runs, and its frames reach another one.
+fn is_heard(cluster: &Cluster, member: &Member) -> bool {
+    let runs = |member: &Member| member.process().is_some() && member.paused_until <= cluster.now;
+    let mut others = cluster.members.iter().filter(|other| other.id != member.id && runs(other));
+    runs(member) && others.any(|other| cluster.network.passes((member.id, other.id)))
 }
 
 impl Machine {
