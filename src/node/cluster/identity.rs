@@ -81,6 +81,8 @@ pub(crate) struct Identity {
     changed: bool,
     /// Whether it has a change that need only precede later writes.
     amended: bool,
+    /// The peers whose new boots are pinned only by such a change, until it is durable.
+    unrecorded: BTreeSet<NodeId>,
     /// The number of records that are being written.
     records_out: usize,
 }
@@ -186,6 +188,7 @@ impl Identity {
             second: false,
             changed: true,
             amended: false,
+            unrecorded: BTreeSet::new(),
             records_out: 0,
         }
     }
@@ -324,8 +327,21 @@ impl Identity {
         self.records_out -= 1;
         if self.records_out == 0 && !self.has_record() {
             self.durable.clone_from(&self.pins);
+            self.unrecorded.clear();
         }
         self.try_complete_bootstrap();
+    }
+
+    /// Lets the node continue while it records the new boot of `peer`, which must be the only
+    /// change that needs a barrier.
+    pub(crate) fn record_in_background(&mut self, peer: NodeId) {
+        self.amended |= std::mem::take(&mut self.changed);
+        self.unrecorded.insert(peer);
+    }
+
+    /// Returns `true` if a crash could forget the boot of `peer`, so that nothing may depend on it.
+    pub(crate) fn is_unrecorded(&self, peer: NodeId) -> bool {
+        self.unrecorded.contains(&peer)
     }
 
     /// Returns `true` if the sender is a new boot, whose frames are ignored until its `Hello`.

@@ -147,6 +147,9 @@ impl Node {
             _ => None,
         };
         let newer = self.identity.pins.get(&from).is_some_and(|pin| *pin != frame.incarnation);
+        // With slow disks, a barrier on every member would cost the leader its term.
+        let is_steady = self.consensus.leader().is_some_and(|leader| leader != from)
+            && !self.identity.needs_barrier();
         let admitted = self.identity.admit(from, frame.incarnation, &self.membership, hello);
         if let Err(reason) = admitted {
             if reason == Refusal::NotAMember && self.consensus.leader().is_none() {
@@ -156,6 +159,9 @@ impl Node {
         }
         self.heard.note(from, self.clock.tick);
         if newer {
+            if is_steady {
+                self.identity.record_in_background(from);
+            }
             // Messages sent to its previous boot may have been lost.
             self.consensus.unreachable(from);
             // A leader that restarts comes back as a follower.
@@ -167,6 +173,7 @@ impl Node {
             // Raft traffic is ignored until the bootstrap has completed.
             _ if !self.identity.takes_part() => Ok(()),
             body if self.is_quarantined() => self.take_in_quarantine(from, body),
+            Body::Raft(_) if self.identity.is_unrecorded(from) => Ok(()),
             Body::Raft(message) => self.handle_raft_message(from, message),
             body => self.handle_body(from, body),
         }
