@@ -404,7 +404,6 @@ impl Client {
         self.shared.mailbox.call(call);
     }
 
-    #[cfg(feature = "sim")]
     pub(crate) fn is_remote(&self) -> bool {
         self.shared.is_remote()
     }

@@ -268,9 +268,10 @@ impl Restored {
     }
 }
 
-#[cfg(feature = "tcp")]
+#[cfg(any(feature = "tcp", feature = "zookeeper"))]
 impl Restored {
     /// Returns whether this is a founder's store, or `None` if no node has used it yet.
+    #[cfg(feature = "tcp")]
     pub(crate) fn is_founders(&self) -> Option<bool> {
         self.record().map(|it| it.founder)
     }
