@@ -57,9 +57,10 @@ impl Inspect {
         }
         for entry in &restored.entries {
             let (index, term, bytes) = (entry.index, entry.term, entry.data.len());
-            print::say(&match cluster.json {
-                true => print::json(&json!({ "index": index, "term": term, "bytes": bytes })),
-                false => format!("{index:>12} term {term:>4} {bytes:>9} bytes {:?}", entry.kind),
+            print::say(&if cluster.json {
+                print::json(&json!({ "index": index, "term": term, "bytes": bytes }))
+            } else {
+                format!("{index:>12} term {term:>4} {bytes:>9} bytes {:?}", entry.kind)
             })?;
         }
         Ok(())

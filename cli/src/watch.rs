@@ -61,18 +61,17 @@ fn print_changes(changes: &Changes, json: bool) -> Result<(), Failure> {
     for event in &changes.events {
         let data = event.after.as_deref().map(|it| &it.data[..]);
         let kind = kind(event.kind);
-        print::say(&match json {
-            true => print::json(&json!({
+        print::say(&if json {
+            print::json(&json!({
                 "zxid": event.zxid.as_u64(),
                 "kind": kind,
                 "path": event.path.as_str(),
                 "data": data.map(print::json_data),
-            })),
-            false => {
-                let data = data.map(|it| print::line(&String::from_utf8_lossy(it)));
-                let path = print::line(event.path.as_str());
-                format!("{kind:<8} {path} {}", data.unwrap_or_default()).trim_end().into()
-            }
+            }))
+        } else {
+            let data = data.map(|bytes| print::line(&String::from_utf8_lossy(bytes)));
+            let path = print::line(event.path.as_str());
+            format!("{kind:<8} {path} {}", data.unwrap_or_default()).trim_end().into()
         })?;
     }
     Ok(())

@@ -36,9 +36,9 @@ impl Serve {
         let stop = server::process::prepare().map_err(Failure::failed)?;
         if let Some(file) = &cluster.config {
             let cfg = ZooCfg::read(file, &ignore_setting, options)?;
-            cfg.remarks
-                .iter()
-                .for_each(|it| console::log(format_args!("{}: {it}", file.display())));
+            for remark in &cfg.remarks {
+                console::log(format_args!("{}: {remark}", file.display()));
+            }
             http = http.or_else(|| cfg.http.clone());
             let enforced = cfg.check_restrictions(http.is_some());
             enforced.map_err(|why| Failure::in_file(file, why))?;

@@ -150,14 +150,13 @@ impl Worker {
             Watching::Not => {
                 let from = records.resume.get(&self.node).copied();
                 let filter = Filter::Subtree(Path::root());
-                let arming = match records.marks {
-                    true => {
-                        let progress_ticks = NonZeroU32::new(MARK_TICKS);
-                        let watch = Watch { from, progress_ticks, ..Watch::of(filter, CREDIT) };
-                        at.client.watch_with(watch)
-                    }
-                    false => at.client.watch_with(Watch { from, ..Watch::of(filter, AMPLE) }),
+                let watch = if records.marks {
+                    let progress_ticks = NonZeroU32::new(MARK_TICKS);
+                    Watch { progress_ticks, ..Watch::of(filter, CREDIT) }
+                } else {
+                    Watch::of(filter, AMPLE)
                 };
+                let arming = at.client.watch_with(Watch { from, ..watch });
                 Watching::Arming(Box::new(arming), from)
             }
             Watching::Arming(mut arming, from) => match arming.try_take() {

@@ -96,7 +96,7 @@ mod tests {
         assert_eq!(unlimited, [Message::new(id(2), frame(100_000))]);
         let mut sender = Fragments::new(Some(256), 0);
         assert_eq!(split(&mut sender, &frame(256)), [Message::new(id(2), frame(256))]);
-        let lengths = split(&mut sender, &frame(257)).into_iter().map(|it| it.bytes.len());
+        let lengths = split(&mut sender, &frame(257)).into_iter().map(|piece| piece.bytes.len());
         assert!(lengths.eq([256, 49]));
     }
 
@@ -104,8 +104,9 @@ mod tests {
     fn reordered_and_duplicated_pieces_give_the_frame_once() {
         let pieces = split(&mut Fragments::new(Some(300), u64::MAX), &frame(5_000));
         let mut receiver = Fragments::new(None, 0);
-        let arrivals = pieces.iter().rev().flat_map(|it| [it, it]).chain(&pieces);
-        let receive = |it: &Message| receiver.receive(id(1), it.bytes.clone(), &mut Vec::new());
+        let arrivals = pieces.iter().rev().flat_map(|piece| [piece, piece]).chain(&pieces);
+        let receive =
+            |piece: &Message| receiver.receive(id(1), piece.bytes.clone(), &mut Vec::new());
         let frames: Vec<Bytes> = arrivals.map(receive).filter_map(Result::unwrap).collect();
         assert_eq!(frames, [frame(5_000)]);
         assert!(receiver.incoming.frames.is_empty() && receiver.incoming.bytes == 0);
@@ -114,8 +115,10 @@ mod tests {
     /// The transport carries 6 messages per round trip, and the sender keeps repeating the frame.
     #[test]
     fn a_frame_passes_a_short_queue_without_flooding_it() {
-        let (mut sender, mut receiver) = (Fragments::new(Some(256), 0), Fragments::new(None, 0));
-        let (large, mut requests) = (frame(70_000), Vec::<Message>::new());
+        let mut sender = Fragments::new(Some(256), 0);
+        let mut receiver = Fragments::new(None, 0);
+        let large = frame(70_000);
+        let mut requests = Vec::<Message>::new();
         let mut sent = 0;
         for round in 0..1_000 {
             let mut pieces = Vec::new();
@@ -143,7 +146,8 @@ mod tests {
 
     #[test]
     fn frames_that_never_complete_are_bounded_and_expire() {
-        let (mut sender, mut receiver) = (Fragments::new(Some(256), 0), Fragments::new(None, 0));
+        let mut sender = Fragments::new(Some(256), 0);
+        let mut receiver = Fragments::new(None, 0);
         for _ in 0..FRAMES_MAX + 50 {
             let first = split(&mut sender, &frame(300)).remove(0);
             assert_eq!(receiver.receive(id(1), first.bytes, &mut Vec::new()), Ok(None));

@@ -74,7 +74,9 @@ impl Service {
     /// Fails if `limit` is 0 or the path has another use, and otherwise as
     /// [`update`](Self::update) does.
     pub fn set_semaphore_limit(&self, path: impl AsRef<str>, limit: u32) -> Operation<'static, ()> {
-        let (service, layout, path) = (Arc::clone(&self.inner), self.layout, parse_path(path));
+        let service = Arc::clone(&self.inner);
+        let layout = self.layout;
+        let path = parse_path(path);
         Operation::new(self.client(), async move {
             let semaphore = Semaphore::new(layout, path?, limit, 1)?;
             let definition = &semaphore.znodes.definition;
