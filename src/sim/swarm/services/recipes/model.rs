@@ -156,10 +156,7 @@ impl Model {
 
     pub(super) fn begin_run(&mut self, due: SystemTime) {
         let next = *self.next_due.get_or_insert(due);
-        // A schedule that began on a wrong clock leaps to its true start.
-        if due > next + WRONG_START_MIN {
-            self.next_due = Some(due);
-        } else if due > next {
+        if due > next {
             self.fail("recipe schedules", format!("{due:?} is run before {next:?} is done"));
         }
     }
@@ -207,5 +204,3 @@ impl Holder {
 
 pub(super) const BARRIER_SIZE: u32 = 3;
 pub(super) const PARTITIONS: u32 = 5;
-/// Longer than any skip that a mistake in recording a run can cause.
-const WRONG_START_MIN: Duration = Duration::from_secs(50);
