@@ -88,9 +88,9 @@ impl Metric {
     }
 }
 
-#[cfg(feature = "metrics")]
 impl Drop for Counted {
     fn drop(&mut self) {
+        #[cfg(feature = "metrics")]
         self.gauge.decrement(1.0);
     }
 }
