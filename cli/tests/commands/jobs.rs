@@ -2,6 +2,7 @@
 
 use std::{
     fs::{self, File},
+    os::unix::process::CommandExt as _,
     path::Path,
     process::{Command, Stdio},
     sync::Arc,
@@ -30,6 +31,9 @@ fn start_worker(server: &Server, name: &str, stdin: Stdio) -> Background {
     let file = server.path(name);
     let mut command = server.command(&["lock", &format!("/{name}"), "--ttl=4s", "--grace=200ms"]);
     command.args(["--", "sh", "-c", DETACHED_WORKER, &file]).stdin(stdin);
+    // As a shell does. The tests' own group may be orphaned, and the kernel sends SIGHUP to the
+    // stopped holders in such a group when a job that shares it exits.
+    command.process_group(0);
     let holder = Background::start(&mut command, format!("{file}.log"));
     wait_for(Path::new(&file));
     holder
