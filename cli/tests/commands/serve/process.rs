@@ -56,9 +56,15 @@ fn clients_and_idle_connections_leave_descriptors_for_the_log_and_the_probes() {
     let idle: Vec<_> = (0..70).flat_map(|_| [connect(client), connect(http)]).collect();
     assert!(is_alive(http));
     assert_eq!(exchange(client, "ruok"), "imok");
-    let rejected = format!("zk_connection_rejected\t{}\n", 130 - sessions.len() + 70);
     drop(idle);
-    wait::until("the count", || exchange(client, "mntr").contains(&rejected));
+    // An idle connection is admitted if it gets a low descriptor that has been closed meanwhile.
+    let admitted = sessions.len()..64;
+    wait::until_ok("the count", || {
+        let report = exchange(client, "mntr");
+        let count = report.lines().find_map(|line| line.strip_prefix("zk_connection_rejected\t"));
+        let rejected: usize = count.map_or(0, |count| count.parse().unwrap());
+        if admitted.contains(&(130 + 70 - rejected)) { Ok(()) } else { Err(report) }
+    });
 
     // An operator's commands still connect, and the log goes on to its next file.
     let value = servers.path("value");
