@@ -26,8 +26,24 @@ macro_rules! settings {
         /// Resource limits of a member. Every limit is finite and has a default.
         ///
         /// Limits marked *replicated* apply to the whole cluster. They must be the same on every
-        /// founder, and can be changed later with
-        /// [`Client::set_limits`](crate::client::Client::set_limits). The others are local.
+        /// founder, and the configured values are used only at bootstrap. Afterwards, change them
+        /// with [`Client::set_limits`](crate::client::Client::set_limits). Lowering one deletes
+        /// nothing, but prevents further growth. The others are local, and take effect when the
+        /// member starts.
+        ///
+        /// These limits cannot be changed:
+        ///
+        /// | quantity | maximum |
+        /// |---|---|
+        /// | members, including learners | 64 |
+        /// | length of a path | 65,535 bytes |
+        /// | guards of a transaction | 64 |
+        /// | total length of the paths of the parents that one transaction creates | 4 MiB |
+        /// | one page of children | 1,024 children; a page also ends after 1 MiB |
+        /// | entries of an ACL | 64 |
+        /// | identities of a client | 16 |
+        /// | length of a user name, password hash or certificate subject | 256 bytes |
+        /// | TTL of a znode | about 34 years |
         #[derive(Clone, PartialEq, Eq, Debug)]
         #[non_exhaustive]
         pub struct Limits {
@@ -160,9 +176,11 @@ settings! {
     }
     limits(limits, renewal_ms):
     /// Maximum size of a znode's data, in bytes (*replicated*). Default: 1,048,575, the same as
-    /// ZooKeeper's `jute.maxbuffer`.
+    /// ZooKeeper's `jute.maxbuffer`. It also limits all values of one transaction together, and
+    /// must be at most 64 MiB.
     payload_bytes_max: usize = 1_048_575, "payload bytes", 1..=SIZE_MAX => 6 payload_bytes_max;
-    /// Minimum TTL of a session or lease (*replicated*). Default: 2 s.
+    /// Minimum TTL of a session or lease (*replicated*). Default: 2 s. It must be at least twice
+    /// the renewal interval.
     session_ttl_min: Duration = Duration::from_secs(2), "shortest session",
         2 * renewal_ms..=as_millis(limits.session_ttl_max) => 4 ttl_us_min;
     /// Maximum TTL of a session or lease (*replicated*). Default: 1 h.
@@ -188,7 +206,7 @@ settings! {
     /// Maximum number of unacknowledged responses per session (*replicated*). Default: 8,192.
     window_count_max: usize = 8_192, "window count", 1..=1 << 20 => 7 window_count_max;
     /// Maximum size of the unacknowledged responses per session, in bytes (*replicated*). Default:
-    /// 4 MiB.
+    /// 4 MiB. It must be at least twice `payload_bytes_max`, plus 16 KiB.
     window_bytes_max: usize = 4 << 20, "window bytes",
         window_bytes_min(limits)..=WINDOW_BYTES_MAX => 8 window_bytes_max;
     /// Maximum number of changes retained for resuming watches (*replicated*). Default: 100,000.
@@ -227,7 +245,8 @@ settings! {
     /// Maximum number of requests in flight, counted separately for writes and reads. Default:
     /// 65,536.
     pending_count_max: usize = 65_536, "pending count", 1..=1 << 32;
-    /// Maximum size of the writes in flight, in bytes. Default: 64 MiB.
+    /// Maximum size of the writes in flight, in bytes. Default: 64 MiB. It must be at least
+    /// `payload_bytes_max` plus 64 KiB.
     pending_bytes_max: usize = 64 << 20, "pending bytes", pending_bytes_min(limits)..=1 << 40;
     /// Maximum number of requests in flight per session on one member, counted separately for
     /// writes and reads. Default: 8,192.

@@ -240,6 +240,9 @@ impl fmt::Debug for Config {
 }
 
 /// A builder for [`Config`].
+///
+/// **The tick interval, the election timeout and the renewal interval are fixed at bootstrap.** A
+/// member with other values cannot join the cluster or open its store.
 #[derive(Clone, Debug)]
 #[must_use = "a builder makes nothing until `build` is called"]
 pub struct ConfigBuilder {
@@ -279,19 +282,20 @@ impl ConfigBuilder {
         }
     }
 
-    /// Sets the interval at which the node must be ticked. Default: 50 ms.
+    /// Sets the interval at which the node must be ticked, from 1 ms to 60 s. Default: 50 ms.
     pub fn tick_interval(mut self, interval: Duration) -> Self {
         self.config.tick_interval = interval;
         self
     }
 
-    /// Sets the number of ticks between the leader's heartbeats. Default: 2.
+    /// Sets the number of ticks between the leader's heartbeats, from 1 to 1,000. Default: 2.
     pub fn heartbeat_ticks(mut self, ticks: u32) -> Self {
         self.config.heartbeat_ticks = ticks;
         self
     }
 
-    /// Sets the minimum election timeout, in ticks. Default: 10.
+    /// Sets the minimum election timeout, from two heartbeat intervals to 10,000 ticks. Default:
+    /// 10.
     ///
     /// A follower starts an election after a randomized timeout of between one and two times this
     /// many ticks without contact from a leader.
@@ -302,7 +306,8 @@ impl ConfigBuilder {
 
     /// Sets how long the leader batches keep-alives into one log entry. Default: 500 ms.
     ///
-    /// While any deadline is pending, the replicated clock also advances at least this often.
+    /// It must be from one tick to 10 min. While any deadline is pending, the replicated clock also
+    /// advances at least this often.
     pub fn renewal_interval(mut self, interval: Duration) -> Self {
         self.config.renewal_interval = interval;
         self
@@ -319,6 +324,7 @@ impl ConfigBuilder {
     /// Sets the maximum clock drift between members, in parts per million. Default: 10,000 (1%).
     ///
     /// Leases are safe as long as no member's clock runs faster than another's by more than this.
+    /// It must be at most 500,000.
     pub fn max_drift_ppm(mut self, ppm: u32) -> Self {
         self.config.max_drift_ppm = ppm;
         self
@@ -399,7 +405,7 @@ impl ConfigBuilder {
     /// Sets the voters that the deployment is configured with. Default: the founders, or none for
     /// a member that joins.
     ///
-    /// This does not change the membership. The znode logs any difference from the actual voters,
+    /// This does not change the membership. The node logs any difference from the actual voters,
     /// and probes the configured members that are not in its cluster. If one of them has a
     /// different history, a sole voter refuses clients with
     /// [`Waiting::Conflict`](crate::node::Waiting::Conflict). An empty list disables both checks.
@@ -496,19 +502,20 @@ impl ConfigBuilder {
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum ConfigError {
-    /// The member is configured as a founder but is not in the list of founders.
+    /// The member is configured as a founder but is not in the list of founders. Add it, or use
+    /// [`Config::joining`].
     #[error("node {id} is not among the founding members: add it to that list, or let it join")]
     NotAFounder {
         /// The id of the member being configured.
         id: NodeId,
     },
-    /// The list of founders contains a duplicate.
+    /// The list of founders contains a duplicate. Remove it.
     #[error("member {id} must appear only once in the list of founders")]
     NamedTwice {
         /// The duplicate id.
         id: NodeId,
     },
-    /// A setting is outside its allowed range.
+    /// A setting is outside its allowed range. Use a value from `min` to `max`.
     #[error("{setting} must be from {min} to {max}, not {value}")]
     OutOfRange {
         /// The name of the setting.

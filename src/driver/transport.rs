@@ -136,7 +136,7 @@ impl MadeFor {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum Differs {
-    /// The transport was created for another member.
+    /// The transport was created for another member. Create a separate one for each member.
     #[error("the transport was made for member {made_for}, but the configuration has id {id}")]
     Member {
         /// The member id of the transport.
@@ -144,7 +144,8 @@ pub enum Differs {
         /// The member id in the configuration.
         id: NodeId,
     },
-    /// The transport was created for another cluster.
+    /// The transport was created for another cluster. Give the transport and the configuration the
+    /// same cluster id.
     #[error("the transport was made for cluster {made_for}, but the configuration has {cluster}")]
     Cluster {
         /// The cluster id of the transport.
@@ -152,7 +153,7 @@ pub enum Differs {
         /// The cluster id in the configuration.
         cluster: ClusterId,
     },
-    /// The transport delivers to another inbox.
+    /// The transport delivers to another inbox. Give the host and the transport the same one.
     #[error(
         "the transport delivers to another inbox: give the host and the transport the same one"
     )]

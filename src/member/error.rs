@@ -11,25 +11,28 @@ use crate::{config::ConfigError, driver::HostError, node::Ended, tcp::TcpError, 
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum MemberError {
-    /// An address is malformed.
+    /// An address is malformed. Write it as `host:port`.
     #[error("invalid address `{text}`: must be `host:port`, with a port from 0 to 65535")]
     Place {
         /// The rejected text.
         text: String,
     },
-    /// One of several founders has port 0, so the others could never connect to it.
+    /// One of several founders has port 0, so the others could never connect to it. Give each
+    /// founder a fixed port.
     #[error("invalid founder `{address}`: port 0 is allowed only for a sole founder")]
     FounderPort {
         /// The rejected address.
         address: String,
     },
-    /// No data directory was given.
+    /// No data directory was given. Set one with [`Builder::data`](super::Builder::data).
     #[error("no data directory was given: set one with `data`")]
     NoDirectory,
-    /// Neither founders nor seeds were given.
+    /// Neither founders nor seeds were given. List the voters with
+    /// [`Builder::founders`](super::Builder::founders).
     #[error("no founders were given: list the voters with `founders`, the same on every instance")]
     NobodyNamed,
-    /// Too many founders were given.
+    /// Too many founders were given. List three or five, and let the other instances join as
+    /// learners.
     #[error(
         "{actual} founders were given, but at most {max} may vote: list three or five, and let \
          the other instances join as learners"
@@ -52,10 +55,11 @@ pub enum MemberError {
     /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The system has run out of threads or file descriptors.
+    /// The system has run out of threads or file descriptors. Raise the limits of the process.
     #[error("cannot create a thread or a file descriptor: {0}")]
     Thread(#[source] io::Error),
-    /// The system failed to provide random bytes.
+    /// The system failed to provide random bytes. Check that the process's sandbox allows
+    /// `getrandom`.
     #[error("cannot get random bytes from the operating system: {why}")]
     NoRandomness {
         /// The underlying error message.
@@ -64,7 +68,8 @@ pub enum MemberError {
     /// The node has stopped, and cannot recover by itself.
     #[error(transparent)]
     Ended(#[from] Ended),
-    /// The store is damaged again, after it has been replaced repeatedly.
+    /// The store is damaged again, after it has been replaced repeatedly. Check or replace the
+    /// disk, and then delete the file `REPAIRS`.
     #[error(
         "the store is damaged again after {attempts} replacements: check the disk, then delete {} \
          to allow further ones. The damage: {cause}",
@@ -78,13 +83,15 @@ pub enum MemberError {
         /// The present damage.
         cause: Box<MemberError>,
     },
-    /// The instance has stopped, but could not leave the cluster.
+    /// The instance has stopped, but could not leave the cluster. It is a voter, and no other
+    /// instance took over its vote in time. Restart it, or start another instance at its address.
     #[error(
         "failed to leave the cluster, because no other instance could replace this one as a voter. \
          It remains a member that is down: start it again, or start another instance at its address"
     )]
     StillNeeded,
-    /// An address was given for a standalone member, or for a member of a test cluster.
+    /// An address was given for a standalone member, or for a member of a test cluster. Remove the
+    /// option, or use [`Member::builder`](super::Member::builder).
     #[error(
         "`{option}` cannot be set on a standalone member or in a test cluster, which use no \
          network: remove it, or use `Member::builder`"
@@ -93,7 +100,7 @@ pub enum MemberError {
         /// The method of the builder that was called.
         option: &'static str,
     },
-    /// A test cluster would have no members, or too many.
+    /// A test cluster would have no members, or too many. Ask for one to seven.
     #[error("invalid cluster size {actual}: must be from 1 to {max}")]
     ClusterSize {
         /// The requested number of members.
@@ -101,7 +108,7 @@ pub enum MemberError {
         /// The maximum.
         max: usize,
     },
-    /// A member of a test cluster did not become ready.
+    /// A member of a test cluster did not become ready. Correct the cause that the message gives.
     #[error("a member was not ready after {timeout:?}: {cause}")]
     NotReady {
         /// The time that it was given.

@@ -47,13 +47,15 @@ pub struct Health {
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum Unhealthy {
-    /// The node did not respond within a second.
+    /// The node did not respond within a second. Check for CPU starvation or a waker that blocks,
+    /// and restart the process if it persists.
     #[error("the node is unresponsive")]
     Unresponsive,
-    /// The instance has stopped, for this reason.
+    /// The instance has stopped, for this reason. The text gives the remedy.
     #[error("{0}")]
     Stopped(String),
-    /// The instance cannot serve yet, for example because it has not joined or has no quorum.
+    /// The instance cannot serve yet, for example because it has not joined or has no quorum. The
+    /// message gives the remedy.
     #[error("{message}")]
     Waiting {
         /// The condition that it waits for.
@@ -61,16 +63,17 @@ pub enum Unhealthy {
         /// The same as [`Member::waiting`].
         message: String,
     },
-    /// An election is in progress.
+    /// An election is in progress. If it does not end, start the voters that are down.
     #[error("no leader is known: an election usually takes about a second")]
     NoLeader,
-    /// The instance's tree is too far behind the leader's.
+    /// The instance's tree is too far behind the leader's. Wait for it to catch up.
     #[error("the instance is catching up, and is {entries} entries behind")]
     Lagging {
         /// The number of entries that it is known to lack.
         entries: u64,
     },
-    /// The instance hears the leader, but cannot send requests to it.
+    /// The instance hears the leader, but cannot send requests to it. Check its DNS, and its
+    /// firewall rules for outgoing connections.
     #[error("cannot connect to the leader: check DNS and outgoing connections")]
     LeaderUnreachable {
         /// The leader.

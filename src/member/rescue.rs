@@ -24,49 +24,52 @@ use crate::{
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum RescueError {
-    /// The cluster is working.
+    /// The cluster is working. Start the members that are down instead.
     #[error("the cluster has a leader, and needs no rescue")]
     HasLeader {
         /// The leader.
         leader: NodeId,
     },
-    /// This instance has no data of the cluster.
+    /// This instance has no data of the cluster. Run the rescue on another survivor.
     #[error("this instance has no cluster data: run the rescue on a surviving member")]
     NoState,
-    /// A member that was declared lost is running.
+    /// A member that was declared lost is running. Name only members that can never return.
     #[error("{place} was declared lost, but responds: name only members that can never return")]
     Answers {
         /// The address of that member.
         place: String,
     },
-    /// Some members neither respond nor were declared lost.
+    /// Some members neither respond nor were declared lost. Start them, or declare them lost as
+    /// well.
     #[error("no member is running at {places}: start these members, or declare them lost as well")]
     Silent {
         /// The addresses of those members, separated by commas.
         places: String,
     },
-    /// The remaining voters are a quorum.
+    /// The remaining voters are a quorum. Wait for their election.
     #[error("the voters that were not declared lost are a quorum, and can elect a leader")]
     Majority,
-    /// Another survivor has a more recent log.
+    /// Another survivor has a more recent log. Run the rescue there.
     #[error("the instance at {place} has a more recent log: run the rescue there")]
     Behind {
         /// The address of that survivor.
         place: String,
     },
-    /// The instance has stopped.
+    /// The instance has stopped. Run the rescue on another survivor.
     #[error("the instance has stopped: {why}")]
     Ended {
         /// The reason why it has stopped.
         why: String,
     },
-    /// Another survivor has already rescued the cluster.
+    /// Another survivor has already rescued the cluster. This instance joins the new cluster by
+    /// itself.
     #[error("the cluster has already been rescued: this instance will join {place} by itself")]
     AlreadyRescued {
         /// The address of a member of the new cluster.
         place: String,
     },
-    /// A rescue with a different list of lost members is in progress on this instance.
+    /// A rescue with a different list of lost members is in progress on this instance. Wait for its
+    /// outcome.
     #[error("another rescue is in progress on this instance: wait for its result")]
     InProgress,
 }

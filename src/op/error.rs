@@ -17,19 +17,20 @@ use crate::{
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum OpError {
-    /// The znode, or the parent of the znode to be created, does not exist.
+    /// The znode, or the parent of the znode to be created, does not exist. Check the path, or
+    /// create the parent first.
     #[error("no node {path}")]
     NoNode {
         /// The path of the missing znode.
         path: Path,
     },
-    /// The znode to be created already exists.
+    /// The znode to be created already exists. Set its value instead, or use another path.
     #[error("znode {path} already exists")]
     NodeExists {
         /// The path of the znode.
         path: Path,
     },
-    /// The znode does not have the expected version.
+    /// The znode does not have the expected version. Read it again, and retry with the new version.
     #[error("znode {path} is at {}, expected version {expected}", version(*actual))]
     BadVersion {
         /// The path of the znode.
@@ -39,7 +40,8 @@ pub enum OpError {
         /// The current version, or `None` if the caller may not read the znode.
         actual: Option<u64>,
     },
-    /// The znode cannot be deleted because it has children.
+    /// The znode cannot be deleted because it has children. Delete those first, or delete the whole
+    /// subtree.
     #[error("node {path} has {}children", counted(*children))]
     NotEmpty {
         /// The path of the znode.
@@ -47,28 +49,29 @@ pub enum OpError {
         /// The number of children, or `None` if the caller may not read the znode.
         children: Option<u64>,
     },
-    /// The parent is an ephemeral znode, which cannot have children.
+    /// The parent is an ephemeral znode, which cannot have children. Use another parent.
     #[error("cannot create a child of ephemeral znode {path}")]
     NoChildrenForEphemerals {
         /// The path of the ephemeral parent.
         path: Path,
     },
-    /// The root cannot be created or deleted.
+    /// The root cannot be created or deleted. Use another path.
     #[error("the root cannot be created or deleted")]
     Root,
-    /// An ephemeral znode was requested outside a session.
+    /// An ephemeral znode was requested outside a session. Submit the operation through a session.
     #[error("an ephemeral znode must be created in a session")]
     EphemeralWithoutSession,
-    /// A lease was to be granted or revoked outside a session.
+    /// A lease was to be granted or revoked outside a session. Submit the operation through a
+    /// session.
     #[error("a lease must be granted or revoked in a session")]
     LeaseWithoutSession,
-    /// The lease has expired, was revoked, or was never granted to this session.
+    /// The lease has expired, was revoked, or was never granted to this session. Grant a new one.
     #[error("the session has no lease {lease}: it expired, was revoked or was never granted to it")]
     NoLease {
         /// The id of the lease.
         lease: LeaseId,
     },
-    /// A guard of the transaction was not satisfied.
+    /// A guard of the transaction was not satisfied. Read again, and retry with the new state.
     #[error("transaction guard {index} on {path} is not satisfied")]
     GuardFailed {
         /// The zero-based index of the guard.
@@ -77,6 +80,7 @@ pub enum OpError {
         path: Path,
     },
     /// The znode's ACL does not grant the required permission to any of the caller's identities.
+    /// Authenticate as an identity that has it, or change the ACL.
     #[error("permission denied: the operation requires permission '{right}' on {path}")]
     NoAuth {
         /// The path of the znode.
@@ -85,7 +89,8 @@ pub enum OpError {
         right: Rights,
     },
     /// The ACL contains [`Principal::Auth`](crate::Principal::Auth), but the caller has no digest
-    /// or X.509 identity, or substituting its identities gives too many entries.
+    /// or X.509 identity, or substituting its identities gives too many entries. Authenticate, or
+    /// name the principals.
     #[error(
         "invalid ACL for {path}: an 'auth' entry requires a digest or x509 identity, and the \
          expanded ACL must not exceed the entry limit"
@@ -94,7 +99,7 @@ pub enum OpError {
         /// The path of the znode.
         path: Path,
     },
-    /// The operation would exceed a hard quota.
+    /// The operation would exceed a hard quota. Delete data in the subtree, or raise its quota.
     #[error("quota exceeded on {path}: {limit} must be at most {max}, got {value}")]
     Quota {
         /// The path of the znode that the quota is set on.
@@ -106,7 +111,8 @@ pub enum OpError {
         /// The maximum allowed value.
         max: u64,
     },
-    /// An operation failed, so the whole transaction was rejected.
+    /// An operation failed, so the whole transaction was rejected. `cause` is the error of that
+    /// operation.
     #[error("operation {index} of the transaction failed: {cause}")]
     InTxn {
         /// The zero-based index of the operation in the branch that was taken.
@@ -114,7 +120,8 @@ pub enum OpError {
         /// The error of that operation.
         cause: Box<OpError>,
     },
-    /// A limit of the cluster was exceeded.
+    /// A limit of the cluster was exceeded. Reduce the request, or raise that field of
+    /// [`Limits`](crate::Limits).
     #[error("limit exceeded: {limit} limited to {max}, got {value}")]
     Limit {
         /// The name of the limit.
@@ -124,13 +131,15 @@ pub enum OpError {
         /// The maximum allowed value.
         max: u64,
     },
-    /// The session does not exist: it expired or was closed.
+    /// The session does not exist: it expired or was closed. Open a new one, as a `Service` does by
+    /// itself.
     #[error("session {session} has expired or was closed")]
     SessionEnded {
         /// The id of the session.
         session: SessionId,
     },
-    /// The session was attached again with a later epoch, possibly to another member.
+    /// The session was attached again with a later epoch, possibly to another member. Use a session
+    /// in one place at a time.
     #[error("session {session} has moved: it was attached again with epoch {epoch}")]
     Moved {
         /// The id of the session.
@@ -138,13 +147,14 @@ pub enum OpError {
         /// The epoch of the current attachment.
         epoch: u64,
     },
-    /// The secret does not match that of the session.
+    /// The secret does not match that of the session. Use the key that the session was opened with.
     #[error("incorrect secret for session {session}")]
     BadSecret {
         /// The id of the session.
         session: SessionId,
     },
-    /// The request to open a session was retried with different identities.
+    /// The request to open a session was retried with different identities. Attach to the session
+    /// instead.
     #[error("session {session} is already open with different identities; attach to it instead")]
     OtherIdentities {
         /// The id of the session.
@@ -159,13 +169,15 @@ pub enum OpError {
         actual: u64,
     },
     /// A [`View`](crate::View) of a remote client was read, but only members have a copy of the
-    /// tree. This error is local and never comes from the state machine.
+    /// tree. This error is local and never comes from the state machine. Send a read request
+    /// instead.
     #[error("cannot read {path} from a view on a remote client; send a read request instead")]
     NoView {
         /// The path that was to be read.
         path: Path,
     },
-    /// The client has acknowledged the reply, so it is no longer cached.
+    /// The client has acknowledged the reply, so it is no longer cached. Do not repeat a request
+    /// after acknowledging its reply.
     #[error("the reply to sequence number {seq} was acknowledged and is no longer cached")]
     AlreadyAcknowledged {
         /// The sequence number of the request.

@@ -17,7 +17,7 @@ use crate::{
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum SubmitError {
-    /// The session is not attached to this node with the given epoch.
+    /// The session is not attached to this node with the given epoch. Attach it, or open a new one.
     #[error("session {session} is not attached to this member{}", under(*epoch))]
     NotAttached {
         /// The session.
@@ -25,7 +25,7 @@ pub enum SubmitError {
         /// The epoch in the request, or 0 if it had none.
         epoch: u64,
     },
-    /// The lease has ended, or is not one of this session's additional leases.
+    /// The lease has ended, or is not one of this session's additional leases. Grant a new one.
     #[error("session {session} has no lease {lease}")]
     NoLease {
         /// The session.
@@ -33,7 +33,7 @@ pub enum SubmitError {
         /// The lease.
         lease: LeaseId,
     },
-    /// The command does not have the session's next sequence number.
+    /// The command does not have the session's next sequence number. Submit the commands in order.
     #[error("expected sequence number {expected}, got {actual}")]
     OutOfSequence {
         /// The expected sequence number.
@@ -41,7 +41,8 @@ pub enum SubmitError {
         /// The sequence number in the request.
         actual: u64,
     },
-    /// The request exceeds a limit of the cluster.
+    /// The request exceeds a limit of the cluster. Reduce the request, or raise that field of
+    /// [`Limits`](crate::Limits).
     #[error("limit exceeded: {limit} limited to {max}, got {value}")]
     Limit {
         /// The name of the limit.
@@ -54,7 +55,7 @@ pub enum SubmitError {
     /// The path is invalid. A non-sequential znode needs a complete path, not a prefix.
     #[error(transparent)]
     Path(#[from] PathError),
-    /// The request would change a znode that the members maintain themselves.
+    /// The request would change a znode that the members maintain themselves. Use another path.
     #[error("cannot change {path}: it is reserved for the cluster's members; use another path")]
     Reserved {
         /// The path in the request.
@@ -68,7 +69,8 @@ pub enum SubmitError {
         /// The value of the limit.
         max: u64,
     },
-    /// The session has exceeded its [rate limit](crate::ConfigBuilder::session_rate).
+    /// The session has exceeded its [rate limit](crate::ConfigBuilder::session_rate). Retry after
+    /// `retry_after`.
     #[error("session {session} is limited to {max} {what}: try again in {retry_after:?}")]
     RateLimited {
         /// The session.
@@ -83,6 +85,7 @@ pub enum SubmitError {
     },
     /// This node's disk is nearly full. Deletes and session closes are still accepted, but requests
     /// that grow the tree are not. While a write to the log is waiting for space, no request is.
+    /// Free some space, or use another member.
     #[error(
         "the disk of this member is full or nearly full; free some space (deletes and session \
          closes are accepted while the log has room)"
@@ -109,10 +112,12 @@ pub enum SubmitError {
         /// The address of the peer.
         address: String,
     },
-    /// The request requires a leader, and none is known.
+    /// The request requires a leader, and none is known. Retry, and see
+    /// [`Status::waiting`](crate::node::Status::waiting) if this persists.
     #[error("no leader is known")]
     NoLeader,
-    /// Leadership cannot be transferred to the requested member.
+    /// Leadership cannot be transferred to the requested member. The [`MembershipError`] gives the
+    /// remedy.
     #[error("cannot transfer the leadership: {0}")]
     Membership(MembershipError),
     /// This node has not yet applied the transaction that the watch starts from. Read at that zxid
@@ -140,6 +145,7 @@ pub enum SubmitError {
     #[error(transparent)]
     Limits(#[from] ConfigError),
     /// The request requires a later release than the one whose rules are active in the cluster.
+    /// [Finish the upgrade](crate::manual::upgrading#finishing-an-upgrade).
     #[error(
         "the request needs the rules of release {needed}, which are not active yet{}",
         waits_for(held_back_by)
@@ -152,7 +158,7 @@ pub enum SubmitError {
         held_back_by: BTreeSet<NodeId>,
     },
     /// The operation is available only to clients in the member's own process, not to remote
-    /// clients.
+    /// clients. Use the alternative that the error names.
     #[error("a remote client has no {what}: {instead}")]
     NotHere {
         /// The unavailable operation.
@@ -160,13 +166,16 @@ pub enum SubmitError {
         /// The alternative for remote clients.
         instead: &'static str,
     },
-    /// A member rejected a remote client's request as invalid.
+    /// A member rejected a remote client's request as invalid. Correct the request as the error
+    /// describes.
     #[error("the member rejected the request: {why}")]
     Refused {
         /// The member's error message.
         why: String,
     },
-    /// A remote client could not reach any member before the timeout.
+    /// A remote client could not reach any member before the timeout. The error lists each address
+    /// and its failure. Start the members or correct the addresses. If they now belong to another
+    /// cluster, restart the client to use that one.
     #[error("no member is available: {tried}")]
     Unreachable {
         /// The addresses that were tried, with the error for each.
@@ -269,22 +278,24 @@ fn under(epoch: u64) -> String {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum MembershipError {
-    /// Another change is in progress. Only one is allowed at a time.
+    /// Another change is in progress. Only one is allowed at a time. Retry later.
     #[error("another membership change is in progress")]
     UnderWay,
-    /// The id belonged to a removed member, and ids cannot be reused.
+    /// The id belonged to a removed member, and ids cannot be reused. Use a new id.
     #[error("member {0} was removed, and ids cannot be reused")]
     IdReused(NodeId),
-    /// The node is already a member.
+    /// The node is already a member. Use a new id for a new member.
     #[error("id {0} is already a member")]
     AlreadyMember(NodeId),
-    /// The node is not a learner: it is a voter, or not a member.
+    /// The node is not a learner: it is a voter, or not a member. Check its role in the cluster's
+    /// status.
     #[error("member {0} is not a learner")]
     NotALearner(NodeId),
-    /// The node is not a member.
+    /// The node is not a member. Check the ids in the cluster's status.
     #[error("id {0} is not a member")]
     NotAMember(NodeId),
-    /// The learner cannot be promoted until it has caught up.
+    /// The learner cannot be promoted until it has caught up. Retry, and check that all members
+    /// know its address.
     #[error(
         "learner {node} is {behind} entries behind: promote it when it has caught up; if it does \
          not, check that all members know its address"
@@ -298,13 +309,15 @@ pub enum MembershipError {
     /// The leader cannot be removed or demoted. Transfer leadership first.
     #[error("the leader cannot be removed or demoted; transfer the leadership first")]
     RemovesLeader,
-    /// The last voter cannot be removed or demoted.
+    /// The last voter cannot be removed or demoted. Promote another member first.
     #[error("the last voter cannot be removed or demoted")]
     LastVoter,
-    /// The cluster already has the maximum number of members.
+    /// The cluster already has the maximum number of members. Remove one, or use remote clients in
+    /// place of members.
     #[error("a cluster must not have more than {0} members")]
     TooMany(u64),
-    /// The node is not a voter: it is a learner, or not a member.
+    /// The node is not a voter: it is a learner, or not a member. Check its role in the cluster's
+    /// status.
     #[error("member {0} is not a voter")]
     NotAVoter(NodeId),
 }
@@ -352,10 +365,12 @@ pub enum RequestError {
     /// The replicated state machine rejected the request.
     #[error(transparent)]
     Op(#[from] OpError),
-    /// The outcome is unknown: the request may have taken effect, or may still do so.
+    /// The outcome is unknown: the request may have taken effect, or may still do so. Check whether
+    /// it was applied, or make the retry conditional on a version.
     #[error("{0}")]
     Unknown(Unknown),
-    /// The membership change was rejected, and the membership is unchanged.
+    /// The membership change was rejected, and the membership is unchanged. The [`MembershipError`]
+    /// gives the remedy.
     #[error("the membership did not change: {0}")]
     Membership(MembershipError),
     /// The membership change was rejected because it would make the cluster unavailable.
@@ -386,6 +401,7 @@ pub enum RequestError {
     )]
     NoLeader,
     /// A read, or the wait for a lock, got no response from a quorum in time. It had no effect.
+    /// Check that a majority of the voters is running and reachable, and retry.
     #[error(
         "timed out waiting for a quorum; check that a majority of the voters is running and \
          reachable"

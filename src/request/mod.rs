@@ -517,17 +517,20 @@ pub struct Attachment {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, Error)]
 #[non_exhaustive]
 pub enum Detach {
-    /// The session was closed.
+    /// The session was closed. Open a new one.
     #[error("it was closed")]
     Closed,
-    /// The session expired because no keep-alive arrived in time.
+    /// The session expired because no keep-alive arrived in time. The process was paused or cut off
+    /// from the quorum, and its ephemeral znodes and locks are gone. Open a new session, as a
+    /// `Service` does by itself.
     #[error("it expired because no keep-alive arrived within its TTL")]
     Expired,
-    /// The session was attached elsewhere with a later epoch, or was released in order to move.
+    /// The session was attached elsewhere with a later epoch, or was released in order to move. Use
+    /// a session in one place at a time.
     #[error("it was attached to another member, or detached in order to move")]
     Moved,
     /// The node that the session was attached to has stopped. The member's next node does not know
-    /// the attachment.
+    /// the attachment. Open a new session, as a `Service` does by itself.
     #[error("the node that it was attached to has stopped")]
     NodeEnded,
     /// The cluster has lost changes that this remote client had seen, because the members' data
@@ -546,14 +549,15 @@ pub enum WatchEnd {
         /// The oldest zxid that a watch can resume from.
         resume_at: Zxid,
     },
-    /// The one-shot watch has fired.
+    /// The one-shot watch has fired. Set a new watch.
     #[error("the one-shot watch has fired")]
     Fired,
     /// The attachment that owns the watch has ended. Resume from the last zxid on another
     /// attachment.
     #[error("its session is no longer attached")]
     Detached,
-    /// The node has stopped. Its status gives the reason.
+    /// The node has stopped. Its status gives the reason. Resume from the last zxid on a running
+    /// member.
     #[error("the node has stopped")]
     NodeEnded,
     /// The cluster has lost changes that this remote client had seen, because the members' data

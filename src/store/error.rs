@@ -12,13 +12,17 @@ use crate::{
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum StoreError {
-    /// [`Store::load`](super::Store::load) failed.
+    /// [`Store::load`](super::Store::load) failed. Correct the cause, and restart on the same
+    /// store.
     #[error("failed to load the store: {0}")]
     Load(#[source] BoxError),
     /// [`Store::commit`](super::Store::commit) failed, so the contents of the store are unknown.
+    /// Correct the cause, and restart on the same store.
     #[error("failed to commit to the store: {0}")]
     Commit(#[source] BoxError),
-    /// The records are not those that were committed.
+    /// The records are not those that were committed. Test the implementation with
+    /// [`check`](super::check()), and
+    /// [replace the member](crate::manual::problems#replacing-a-member).
     #[error(
         "the store is corrupt: {reason}; test its implementation with `store::check`, and let the \
          member rejoin with an empty store under a new id"
@@ -27,7 +31,7 @@ pub enum StoreError {
         /// A description of the damage.
         reason: String,
     },
-    /// A later release has written the store.
+    /// A later release has written the store. Run that release.
     #[error(
         "record {key} has format {found}, but this release supports only {supported}: run the \
          release that wrote the store"
@@ -40,7 +44,8 @@ pub enum StoreError {
         /// The format that this release reads and writes.
         supported: u8,
     },
-    /// The store belongs to another cluster.
+    /// The store belongs to another cluster. Check the cluster's name, and give each member its own
+    /// store.
     #[error(
         "the store belongs to cluster {found}, not {expected}: check the cluster's name, and use a \
          separate store for each cluster"
@@ -51,7 +56,7 @@ pub enum StoreError {
         /// The configured cluster.
         expected: ClusterId,
     },
-    /// The store belongs to another member.
+    /// The store belongs to another member. Give each member its own store.
     #[error("the store belongs to member {found}, not {expected}: use a separate store for each")]
     OtherMember {
         /// The member that the store records.
@@ -59,13 +64,14 @@ pub enum StoreError {
         /// The configured member.
         expected: NodeId,
     },
-    /// The operating system failed to provide random bytes.
+    /// The operating system failed to provide random bytes. Check that the process's sandbox allows
+    /// `getrandom`.
     #[error("cannot get random bytes from the operating system: {reason}")]
     Entropy {
         /// The underlying error message.
         reason: String,
     },
-    /// A write is invalid, or follows one that failed.
+    /// A write is invalid, or follows one that failed. Pass each write of the node once, in order.
     #[error("invalid write: {reason}")]
     Misuse {
         /// The rule that the write violates.

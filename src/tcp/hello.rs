@@ -122,44 +122,53 @@ impl Welcome {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash, Error)]
 #[non_exhaustive]
 pub enum TcpRefusal {
-    /// The first bytes are not a valid handshake message.
+    /// The first bytes are not a valid handshake message. The other side usually speaks another
+    /// protocol, such as ZooKeeper's: point it at the right port.
     #[error("the first bytes are not a quorate handshake")]
     Garbage,
-    /// The peer uses a different protocol version.
+    /// The peer uses a different protocol version. Run a compatible release on both sides.
     #[error("the peer uses an incompatible protocol version")]
     Version,
-    /// The hello's checksum does not match.
+    /// The hello's checksum does not match. If this recurs, check the network path, including any
+    /// proxy.
     #[error("the handshake checksum does not match")]
     Checksum,
-    /// The peer belongs to another cluster.
+    /// The peer belongs to another cluster. Use the same cluster name on all members, or correct
+    /// the address.
     #[error("the peer belongs to another cluster")]
     OtherCluster,
-    /// The connection was meant for another member: an address is out of date.
+    /// The connection was meant for another member: an address is out of date. Correct the list of
+    /// peers.
     #[error("the connection was meant for another member")]
     OtherReceiver,
-    /// The sender has the receiver's id: a member dials itself, or two members share an id.
+    /// The sender has the receiver's id: a member dials itself, or two members share an id. Correct
+    /// the list of peers.
     #[error("the sender has the receiver's own id")]
     Itself,
-    /// The handshake did not complete in time.
+    /// The handshake did not complete in time. Check that the other side is a quorate member or
+    /// client, and that it is not overloaded.
     #[doc(alias = "timeout")]
     #[error("the handshake timed out")]
     Late,
-    /// A connection limit is reached.
+    /// A connection limit is reached. Find the source of the connections, or raise the limits in
+    /// [`TcpOptions`](super::TcpOptions) and the limit of open files.
     #[error("the connection limit is reached")]
     Full,
     /// The peer did not authenticate with the cluster secret, or is a client without credentials at
-    /// an address that requires them.
+    /// an address that requires them. Give all members the same secret, and each client a secret
+    /// that they accept.
     #[doc(alias = "unauthenticated")]
     #[error(
         "the connection was not authenticated: the secret is missing or wrong, or the member takes \
          clients without credentials only at other addresses"
     )]
     Unproven,
-    /// The peer connected without TLS, but TLS is required.
+    /// The peer connected without TLS, but TLS is required. Give the peer a certificate.
     #[doc(alias = "plaintext")]
     #[error("the connection is unencrypted, but only TLS is taken on this port")]
     Clear,
-    /// The TLS handshake failed, or the peer's certificate is not that of a member.
+    /// The TLS handshake failed, or the peer's certificate is not that of a member. Check that it
+    /// has not expired, is from a trusted CA, and has the name `member.CLUSTER`.
     #[error("no valid member certificate for this cluster was presented")]
     Untrusted,
 }

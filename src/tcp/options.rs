@@ -14,6 +14,25 @@ use super::{Streams, hello::Hello, secret::ClusterSecret};
 use crate::{id::NodeId, wire::FRAME_BYTES_MAX};
 
 /// The limits, timeouts, authentication and logger of a [`TcpTransport`](super::TcpTransport).
+///
+/// # Connection limits
+///
+/// Clients and members share one port but have separate limits, so that a crowd of reconnecting
+/// clients does not keep members from connecting:
+///
+/// | connections | limit | beyond the limit |
+/// |---|---|---|
+/// | handshakes of clients | `handshakes_max` | new ones wait, or are refused and retry |
+/// | handshakes of members | 128 | the oldest is closed |
+/// | clients | `clients_max` | new ones are refused, and try another member |
+/// | members | `connections_max` | new ones are refused |
+///
+/// With certificates, a member can be told from a client only after the TLS handshake, so at the
+/// first limit it waits in the same queue as the clients.
+///
+/// All listeners of a process also refuse clients while three quarters of its limit of open files
+/// are in use, for whatever purpose. The rest is for handshakes, members and the store; below a
+/// limit of 512, that is up to half.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct TcpOptions {
@@ -56,7 +75,8 @@ pub struct TcpOptions {
     #[doc(alias = "keepalive")]
     #[doc(alias = "ping")]
     pub probe_interval: Duration,
-    /// The time after which a connection that receives nothing is closed. Default: 10 s.
+    /// The time after which a connection that receives nothing is closed. It must be at least twice
+    /// `probe_interval`. Default: 10 s.
     #[doc(alias = "idle_timeout")]
     pub silence_max: Duration,
     /// The initial delay between connection attempts. It doubles after each failure. Default: 20
@@ -200,19 +220,19 @@ impl TcpOptions {
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum TcpError {
-    /// The listen address cannot be resolved or bound.
+    /// The listen address cannot be resolved or bound. Use a local address and a free port.
     #[error("failed to listen on the member port: {source}")]
     Listen {
         /// The underlying error. It names the address if that is in use, not local or privileged.
         source: io::Error,
     },
-    /// A thread could not be started.
+    /// A thread could not be started. Raise the process's limits on threads and open files.
     #[error("failed to start the transport thread: {source}")]
     Thread {
         /// The underlying error.
         source: io::Error,
     },
-    /// An option is outside its range.
+    /// An option is outside its range. Use a value from `min` to `max`.
     #[error("{setting} must be from {min} to {max}, not {value}")]
     OutOfRange {
         /// The name of the option.
@@ -224,13 +244,14 @@ pub enum TcpError {
         /// The maximum value.
         max: u64,
     },
-    /// An address is not of the form `host:port`.
+    /// An address is not of the form `host:port`. Give both the host and the port.
     #[error("address `{address}` is not of the form host:port")]
     Address {
         /// The address.
         address: String,
     },
-    /// A member list is not of the form `1=host:port,2=host:port`, or repeats an id.
+    /// A member list is not of the form `1=host:port,2=host:port`, or repeats an id. Correct the
+    /// part that the error names.
     #[error(
         "`{peers}` is no member entry: the list must have the form 1=host:port,2=host:port, \
          with distinct ids of 1 or more"
@@ -239,7 +260,7 @@ pub enum TcpError {
         /// The invalid part of the list.
         peers: String,
     },
-    /// A secret is too short to resist guessing.
+    /// A secret is too short to resist guessing. Generate one with `openssl rand -hex 32`.
     #[error(
         "secret must be at least {min} bytes long, but has {actual}: generate one with `openssl \
          rand -hex 32`"
@@ -250,7 +271,7 @@ pub enum TcpError {
         /// The minimum length in bytes.
         min: usize,
     },
-    /// The secret file cannot be read.
+    /// The secret file cannot be read. Check its path and permissions.
     #[error("failed to read the secret file {}: {source}", path.display())]
     SecretFile {
         /// The path of the file.
@@ -258,34 +279,35 @@ pub enum TcpError {
         /// The underlying error.
         source: io::Error,
     },
-    /// The peer has this member's own id.
+    /// The peer has this member's own id. Leave the member out of its own list of peers.
     #[error("member {id} must not be its own peer")]
     Itself {
         /// The id of this member.
         id: NodeId,
     },
-    /// The limit [`TcpOptions::peers_max`] is reached.
+    /// The limit [`TcpOptions::peers_max`] is reached. Remove a peer, or raise the limit.
     #[error("cannot add a peer: the limit of {max} (`TcpOptions::peers_max`) is reached")]
     TooManyPeers {
         /// The limit.
         max: usize,
     },
-    /// The transport was dropped.
+    /// The transport was dropped. Keep it alive for as long as its handles are used.
     #[error("the transport is closed")]
     Closed,
-    /// Client secrets or further accepted secrets are set, but the members' own secret is not.
+    /// Client secrets or further accepted secrets are set, but the members' own secret is not. Set
+    /// [`TcpOptions::secret`] too.
     #[error(
         "a client secret or an accepted secret is set without a secret for members, so connections \
          would not be authenticated: set the members' secret too"
     )]
     NoMemberSecret,
-    /// A client secret is also a secret of the members.
+    /// A client secret is also a secret of the members. Generate a separate one for clients.
     #[error(
         "a client secret must differ from the secrets of members, or clients could act as members: \
          generate one with `openssl rand -hex 32`"
     )]
     SharedClientSecret,
-    /// Another running member uses the same [`Streams`].
+    /// Another running member uses the same [`Streams`]. Create one for each member.
     #[error("the streams are already used by a running member: create one `Streams` for each")]
     StreamsTaken,
 }

@@ -91,7 +91,8 @@ pub(crate) struct Identity {
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum LocalRecordError {
-    /// The record is corrupt, or has a version that this release does not support.
+    /// The record is corrupt, or has a version that this release does not support. Run the release
+    /// that wrote it, or [replace the member](crate::manual::problems#replacing-a-member).
     #[error(
         "cannot read the member's local record (version {version}): run the release that wrote it, \
          or replace the store if it is damaged"
@@ -100,7 +101,8 @@ pub enum LocalRecordError {
         /// The version stated in the record.
         version: u32,
     },
-    /// The store has started a bootstrap with different members, intervals or limits.
+    /// The store has started a bootstrap with different members, intervals or limits. Start with
+    /// the original settings.
     #[error(
         "the store has started a bootstrap with different members, intervals or replicated limits \
          (stored checksum {stored:08x}, configured {configured:08x}); use the original settings"
@@ -112,6 +114,7 @@ pub enum LocalRecordError {
         configured: u32,
     },
     /// A backup is configured, but the store was bootstrapped without one or from a different one.
+    /// Restore into an empty directory, or start without the backup.
     #[error(
         "cannot restore backup {configured:08x}: the store was already bootstrapped {}; start with \
          an empty data directory, or without the backup",
@@ -124,6 +127,7 @@ pub enum LocalRecordError {
         configured: u32,
     },
     /// Peers have detected that the store was rolled back to an older copy.
+    /// [Replace the member](crate::manual::problems#replacing-a-member).
     #[error(
         "peers have detected that the store was rolled back to an older copy; the member must \
          rejoin with an empty data directory (unless you use `Member`, remove it and add a new id \
@@ -131,13 +135,15 @@ pub enum LocalRecordError {
     )]
     RolledBack,
     /// The member bootstrapped a second cluster after it had lost its disk.
+    /// [Replace the member](crate::manual::problems#replacing-a-member).
     #[error(
         "the store belongs to a second cluster, which this member bootstrapped while its original \
          cluster still existed; rejoin the original with an empty data directory (unless you use \
          `Member`, remove this member there and add a new id as a learner)"
     )]
     SecondCluster,
-    /// A founder's store was opened with a joining configuration, or the reverse.
+    /// A founder's store was opened with a joining configuration, or the reverse. Use the same kind
+    /// of configuration as at the first start.
     #[error(
         "the store {}; use the kind of configuration with which it was created",
         match founder {

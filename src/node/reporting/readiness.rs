@@ -18,19 +18,21 @@ use crate::{
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[non_exhaustive]
 pub enum NotReady {
-    /// The node has stopped.
+    /// The node has stopped. [`Ended`] gives the remedy.
     #[error("{0}")]
     Ended(Ended),
     /// The member cannot participate, for example because it has not joined or has no quorum.
+    /// [`Waiting`] gives the remedy.
     #[error("{0}")]
     Waiting(Waiting),
-    /// An election is in progress.
+    /// An election is in progress. If it does not end, start the voters that are down.
     #[error("no leader is known: an election usually takes about a second")]
     NoLeader,
-    /// The disk is nearly full, so the member rejects writes that grow the tree.
+    /// The disk is nearly full, so the member rejects writes that grow the tree. Free some space.
     #[error("the disk is nearly full, so writes that grow the tree are rejected: free space")]
     DiskFull,
-    /// The tree lacks writes that may be older than `limit`, or the member needs a snapshot.
+    /// The tree lacks writes that may be older than `limit`, or the member needs a snapshot. Wait
+    /// for it to catch up.
     #[error(
         "the member is catching up: it is {entries} entries behind the leader, and may be so by \
          more than {limit:?}"
@@ -43,7 +45,8 @@ pub enum NotReady {
         limit: Duration,
     },
     /// The leader has not confirmed a read of this member within `limit`, or the writes in this
-    /// member's log have not been committed for that long.
+    /// member's log have not been committed for that long. Check that the members reach each other
+    /// in both directions, and that the voters' disks have space.
     #[error(
         "waiting for the leader to confirm a read or commit the pending writes: if this takes \
          over {limit:?} and the member is not catching up, check that the members can reach each \

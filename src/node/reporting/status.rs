@@ -276,7 +276,9 @@ impl<T: Into<String>> From<T> for DiskError {
 #[non_exhaustive]
 #[doc(alias("Stopped", "Fatal"))]
 pub enum Ended {
-    /// A write or fsync failed, or previously durable data was lost.
+    /// A write or fsync failed, or previously durable data was lost. Check the disk and restart the
+    /// member. If its data is damaged,
+    /// [replace the member](crate::manual::problems#replacing-a-member).
     #[error("{}: {why}; {}", fault.what(), fault.remedy())]
     DiskFailed {
         /// The kind of the first error.
@@ -285,11 +287,15 @@ pub enum Ended {
         why: String,
     },
     /// A [`Token`](crate::node::Token) was dropped, so the contents of the disk are unknown.
+    /// Correct the run loop, and restart the member.
     #[error(
         "a write token was dropped, so the contents of the disk are unknown; restart the process"
     )]
     TokenDropped,
-    /// Peers have recorded a different store for this member: its data was lost or swapped.
+    /// Peers have recorded a different store for this member: its data was lost or swapped. Two
+    /// processes with the same id have this effect too. Put the original directory back, give the
+    /// second process its own id, or
+    /// [replace the member](crate::manual::problems#replacing-a-member).
     #[error(
         "member {id} has store {own}, but its peers expect store {known}. If another process also \
          runs as member {id}, give this one its own id. Otherwise the data directory was wiped or \
@@ -305,7 +311,8 @@ pub enum Ended {
         own: StoreId,
     },
     /// Peers have seen a boot of this store that the store has no record of: it was rolled back to
-    /// an older copy.
+    /// an older copy. A `Member` repairs itself; otherwise
+    /// [replace the member](crate::manual::problems#replacing-a-member).
     #[error(
         "peers have seen store {store} at boot {}, which is not a predecessor of the current boot \
          {}. If another process runs as member {id} on a copy of this data directory, give this \
@@ -325,7 +332,8 @@ pub enum Ended {
         own: Boot,
     },
     /// The store lacks a term, vote or entry that it has confirmed to a peer: it was rolled back to
-    /// a copy taken after its previous boot.
+    /// a copy taken after its previous boot. A `Member` repairs itself; otherwise
+    /// [replace the member](crate::manual::problems#replacing-a-member).
     #[error(
         "store {store} was rolled back to an older copy: it lacks a vote or log entry that it had \
          confirmed (term {term}, index {index}); a `Member` repairs itself, otherwise remove \
@@ -341,7 +349,8 @@ pub enum Ended {
         /// The index of the last entry that it has acknowledged in that term, or 0.
         index: u64,
     },
-    /// This member was removed from the cluster. Its id is never reused.
+    /// This member was removed from the cluster. Its id is never reused. A `Member` rejoins by
+    /// itself; otherwise join again under a new id.
     #[error(
         "member {id} was removed from the cluster; it can rejoin only as a learner under a new id"
     )]
@@ -350,13 +359,15 @@ pub enum Ended {
         id: NodeId,
     },
     /// A majority of the voters was declared permanently lost, and a rescue has started a new
-    /// cluster from the remaining data.
+    /// cluster from the remaining data. The instance joins that cluster by itself.
     #[error("another cluster has replaced this one, and the instance joins that cluster")]
     Succeeded,
-    /// This member is configured with different intervals than the cluster that it joined.
+    /// This member is configured with different intervals than the cluster that it joined. Use
+    /// those of the founders.
     #[error(transparent)]
     OtherParameters(crate::config::OtherParameters),
-    /// The log contains an entry that this release cannot apply.
+    /// The log contains an entry that this release cannot apply. Start the release that the error
+    /// names, on the same directory.
     #[error("log entry {index} cannot be applied: {error}{}", start_with(*needs))]
     Command {
         /// The index of the entry.
@@ -366,7 +377,9 @@ pub enum Ended {
         /// The first release that can apply it, if the entry names it.
         needs: Option<Release>,
     },
-    /// The log or a message from the leader contradicts the committed state of this member.
+    /// The log or a message from the leader contradicts the committed state of this member. Keep a
+    /// copy of the directory, report a bug, and
+    /// [replace the member](crate::manual::problems#replacing-a-member).
     #[error("{why}")]
     Consensus {
         /// A description of the error and its remedy.

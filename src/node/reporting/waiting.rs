@@ -13,19 +13,23 @@ pub enum Waiting {
     /// The member has discovered neither its cluster nor all of the founders. The text names the
     /// missing members and the remedy.
     Cluster(String),
-    /// These founders have not yet confirmed every founder's store.
+    /// These founders have not yet confirmed every founder's store. Start them, and check the
+    /// addresses and firewalls.
     Founders(Vec<NodeId>),
-    /// The given founder is configured with different members, intervals or limits.
+    /// The given founder is configured with different members, intervals or limits. Use the same
+    /// configuration on all founders.
     OtherBootstrap(NodeId),
-    /// These founders do not list this member as a founder.
+    /// These founders do not list this member as a founder. Use the same list everywhere, or join
+    /// their cluster if it is already running.
     Unlisted(Vec<NodeId>),
     /// This member is the only founder, and listens for members of an existing cluster before it
     /// bootstraps. See [`found_at_once`](crate::ConfigBuilder::found_at_once).
     Calls,
     /// This founder does not bootstrap, because the given member of an existing cluster treats it
-    /// as a peer.
+    /// as a peer. Join that cluster, with an empty directory.
     LivingCluster(NodeId),
-    /// There is no leader, and no quorum without these unresponsive voters.
+    /// There is no leader, and no quorum without these unresponsive voters. Start them. If they are
+    /// running, check the network and the addresses that each member knows.
     Voters(Vec<NodeId>),
     /// A damaged tail was truncated from the log. The member votes again once it has caught up with
     /// the leader.
@@ -36,18 +40,24 @@ pub enum Waiting {
     /// [`accept_cut_tail`](crate::ConfigBuilder::accept_cut_tail).
     CutTail,
     /// A disk write has taken longer than an election timeout. The node pauses until it completes,
-    /// and the other members may elect a new leader.
+    /// and the other members may elect a new leader. Check the disk, the volume or the storage
+    /// network.
     Disk,
-    /// The leader must add this member as a learner.
+    /// The leader must add this member as a learner. Add it, and give its address to all other
+    /// members.
     Admission,
-    /// This member has been added, and is waiting for a snapshot from the given leader.
+    /// This member has been added, and is waiting for a snapshot from the given leader. If this
+    /// persists, give the leader this member's address.
     Tree(NodeId),
     /// This member's state differs from that of most voters. It neither votes nor serves requests
     /// until it has received the state of another member, which requires a majority of the voters
-    /// to be up. See [`Status::divergence`](crate::node::Status::divergence).
+    /// to be up. See [`Status::divergence`](crate::node::Status::divergence). Start those that are
+    /// down, and test this machine's memory.
     GoodState,
     /// The cluster was restored from a backup, and accepts no writes or sessions until it has a
-    /// majority of the [configured voters](crate::ConfigBuilder::configured_voters).
+    /// majority of the [configured voters](crate::ConfigBuilder::configured_voters). Start the
+    /// other members with empty directories. If the old cluster is still running, empty this
+    /// directory instead, and let the member rejoin it.
     RestoredVoters {
         /// The current number of voters.
         voters: usize,
@@ -59,9 +69,10 @@ pub enum Waiting {
     /// [`abandon_bootstrap`](crate::node::Restored::abandon_bootstrap).
     RestoredPeer(NodeId),
     /// This member is the only voter, and refuses clients because a configured peer has another
-    /// history under the same cluster name.
+    /// history under the same cluster name. Choose the data to keep, and let the other members join
+    /// it with empty directories.
     Conflict(Conflict),
-    /// The condition that another member has reported, as text.
+    /// The condition that another member has reported, as text. Apply the remedy on that member.
     Told(String),
     /// A write to the log is waiting for disk space. The node pauses until space is freed, and the
     /// others may elect another leader.

@@ -57,6 +57,7 @@ pub enum OpenError {
     #[error(transparent)]
     Local(#[from] LocalRecordError),
     /// The snapshot cannot be decoded.
+    /// [Replace the member](crate::manual::problems#replacing-a-member).
     #[error(
         "snapshot {index} cannot be used: {why}; if the data directory cannot be repaired, the \
          member must rejoin with an empty one (unless you use `Member`, remove it and add a new id \
@@ -68,13 +69,14 @@ pub enum OpenError {
         /// A description of the problem.
         why: String,
     },
-    /// The backup cannot be used.
+    /// The backup cannot be used. It is truncated or corrupt, so use another one.
     #[error("the backup cannot be used: {why}")]
     Backup {
         /// A description of the problem.
         why: String,
     },
-    /// The log contains entries or votes, but its base snapshot is missing.
+    /// The log contains entries or votes, but its base snapshot is missing. Put the missing files
+    /// back, or [replace the member](crate::manual::problems#replacing-a-member).
     #[error(
         "the log has entries or votes but no snapshot; restore the missing files, or rejoin with \
          an empty data directory (unless you use `Member`, remove this member and add a new id as \
@@ -83,6 +85,7 @@ pub enum OpenError {
     NoSnapshot,
     /// One of the store's last 16 boots had the same [nonce](crate::node::Boot::nonce). The node
     /// would mistake that boot's requests for its own, and acknowledge writes that never happened.
+    /// Generate a random nonce at each start.
     #[error(
         "boot nonce {nonce} was already used by this store: generate a random one each time that \
          the store is opened, as `Wal` and `StoreLog` do"
@@ -91,10 +94,12 @@ pub enum OpenError {
         /// The nonce.
         nonce: u64,
     },
-    /// The member is configured with different intervals than its cluster.
+    /// The member is configured with different intervals than its cluster. Use those of the
+    /// founders.
     #[error(transparent)]
     OtherParameters(crate::config::OtherParameters),
     /// The recovered log is inconsistent.
+    /// [Replace the member](crate::manual::problems#replacing-a-member).
     #[error("the log cannot be used: {why}; the member must rejoin with an empty store")]
     Log {
         /// A description of the problem.
