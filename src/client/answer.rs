@@ -5,13 +5,11 @@ use std::task::Waker;
 use bytes::Bytes;
 
 use crate::{
-    client::{
-        Error, NodeGone,
-        completion::{Promise, wake},
-    },
+    client::{Error, NodeGone, completion::Promise},
     id::Zxid,
     op::{Acl, LeaseStat, Owned, Page, Quota, Stat, Usage},
     request::ReadOutcome,
+    task::wake,
 };
 
 /// The result of a read.

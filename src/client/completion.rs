@@ -6,7 +6,6 @@
 use std::{
     fmt,
     future::Future,
-    panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,
     sync::{
         Arc,
@@ -18,7 +17,10 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::client::{Error, NodeGone, parker::Parker};
+use crate::{
+    client::{Error, NodeGone},
+    task::{Parker, refuse_to_wait, wake},
+};
 
 /// The pending result of a request. Await it on any runtime, or call [`wait`](Self::wait).
 ///
@@ -215,27 +217,6 @@ impl<T> fmt::Debug for Promise<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Promise(submitted {})", self.submitted)
     }
-}
-
-/// # Panics
-///
-/// In a simulation, whose only thread would wait for itself.
-pub(crate) fn refuse_to_wait(simulated: bool) {
-    assert!(
-        !simulated,
-        "a blocking wait would deadlock the simulation's only thread; poll, or use `try_take`"
-    );
-}
-
-/// Wakes a task.
-pub(crate) fn wake(waker: Waker) {
-    guarded(|| waker.wake());
-}
-
-/// Calls application code, such as a waker. A panic is reported by the panic hook and does not stop
-/// the node.
-pub(crate) fn guarded(call: impl FnOnce()) {
-    let _ = catch_unwind(AssertUnwindSafe(call));
 }
 
 /// Advances a session's handle to this generation when dropped, which records that the application

@@ -13,14 +13,15 @@ use bytes::Bytes;
 
 use crate::{
     client::{
-        Client, Completion, Session, States, Written, answer::ReadPromise, notify::Subscription,
-        state::expiry::Expiry, states::Observable,
+        Client, Completion, Session, States, Written, answer::ReadPromise, state::expiry::Expiry,
+        states::Observable,
     },
     id::LeaseId,
     mutant::Mutant,
     op::{CreateMode, LeaseStat, Op, Owned, Txn},
     path::{Path, PathPrefix},
     request::{Consistency, ReadOp},
+    task::Subscription,
 };
 
 /// A lease, which is kept alive while any clone of this handle exists. It also keeps its session

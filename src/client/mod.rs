@@ -16,7 +16,6 @@
 pub(crate) mod answer;
 pub(crate) mod call;
 mod calls;
-mod clock;
 pub(crate) mod completion;
 mod error;
 #[cfg(feature = "tcp")]
@@ -25,9 +24,7 @@ mod gateway;
 pub(crate) mod lease;
 pub(crate) mod local;
 pub(crate) mod mailbox;
-pub(crate) mod notify;
 pub(crate) mod ownership;
-mod parker;
 pub(crate) mod recipe;
 mod runtime;
 mod session;
@@ -65,8 +62,6 @@ use crate::{
 };
 
 pub use answer::Answer;
-pub use clock::Clock;
-pub(crate) use clock::Pauses;
 pub use completion::Completion;
 pub use error::Error;
 pub(crate) use error::NodeGone;
@@ -92,6 +87,8 @@ pub use state::{
 };
 pub use states::States;
 pub use watcher::{Observation, Watcher};
+
+pub use crate::task::Clock;
 
 /// A handle for reading and writing znodes, opening sessions and administering the cluster. See the
 /// [module documentation](self).

@@ -12,17 +12,15 @@ use parking_lot::Mutex;
 
 use crate::{
     client::{
-        Client, Completion, Error, LeaseState, Session, States, Written,
-        call::Timeout,
-        notify::{Notify, Subscription},
-        state::session::SessionCell,
-        states::Observable,
+        Client, Completion, Error, LeaseState, Session, States, Written, call::Timeout,
+        state::session::SessionCell, states::Observable,
     },
     id::Zxid,
     op::{Check, Guard, OpError, Outcome, Txn},
     path::Path,
     recipes::{State, contender::OwnZnode},
     request::RequestError,
+    task::{Notify, Subscription},
 };
 
 /// The state of a contender, from joining its queue until it has left. It keeps neither the

@@ -8,17 +8,12 @@ use std::{
     time::Duration,
 };
 
-use crate::client::{
-    Client, Completion, Error, Shared,
-    completion::refuse_to_wait,
-    notify::Subscription,
-    parker::Parker,
-    state::{
-        expiry::Expiry,
-        services::Shutdown,
-        tasks::Tasks,
-        timers::{HOST_SLEEP_MAX, Timer},
+use crate::{
+    client::{
+        Client, Completion, Error, Shared,
+        state::{expiry::Expiry, services::Shutdown},
     },
+    task::{HOST_SLEEP_MAX, Parker, Subscription, Tasks, Timer, refuse_to_wait},
 };
 
 impl Client {

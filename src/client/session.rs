@@ -17,7 +17,6 @@ use crate::{
         calls::{WATCH_BUFFER, calls},
         completion::Promise,
         local::LocalCall,
-        notify::Subscription,
         recipe::{Held, LeaderGuard, LockGuard},
         state::session::SessionCell,
         states::Observable,
@@ -28,6 +27,7 @@ use crate::{
     path::{Path, PathPrefix},
     recipes::{Layout, layout::Role},
     request::{Caller, Consistency, Detach, Read, ReadOp, Watch},
+    task::Subscription,
 };
 
 /// A session, which is kept alive while any clone of this handle or any of its guards exists.

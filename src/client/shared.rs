@@ -14,18 +14,17 @@ use parking_lot::Mutex;
 
 use crate::{
     client::{
-        Clock, NodeGone,
+        NodeGone,
         mailbox::Mailbox,
         state::{
             followed::FollowedCell,
             latency::WriteLatency,
             services::{CLOSE_WAIT, Services},
-            tasks::Tasks,
-            timers::Timers,
         },
     },
     id::Zxid,
     namespace::View,
+    task::{Clock, Tasks, Timers},
 };
 
 /// The state that the handles of a node share with its host.

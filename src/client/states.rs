@@ -8,7 +8,10 @@ use std::{
     time::Duration,
 };
 
-use crate::client::{Client, LeaseState, notify::Subscription};
+use crate::{
+    client::{Client, LeaseState},
+    task::Subscription,
+};
 
 /// Something that has a [`LeaseState`].
 pub(crate) trait Observable: Send + Sync {

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use slog::Logger;
 
 use crate::{
-    client::{Clock, Pauses},
+    task::{Clock, Pauses},
     time::Now,
 };
 

@@ -3,7 +3,7 @@
 use std::{fmt, sync::Arc};
 
 #[cfg(feature = "sim")]
-use crate::client::Clock;
+use crate::task::Clock;
 #[cfg(any(feature = "sim", feature = "tcp"))]
 use crate::{client::Client, op::Identities};
 use crate::{

@@ -8,10 +8,7 @@ mod background;
 mod clock;
 mod context;
 mod disk;
-pub(crate) mod dispatcher;
-mod follows;
 mod host;
-mod ids;
 mod log;
 mod memory_network;
 #[cfg(feature = "metrics")]
@@ -20,11 +17,10 @@ mod meter;
 mod no_meter;
 #[cfg(feature = "tcp")]
 mod placeholder;
-mod recipes;
-mod routes;
+#[cfg(any(feature = "sim", feature = "tcp"))]
+mod remote_host;
 mod run_loop;
 mod server;
-mod sessions;
 #[cfg(test)]
 pub(crate) mod tests;
 mod thread;
@@ -48,6 +44,8 @@ use no_meter::{DiskTimer, Meter};
 use no_meter::{Gauges, PlaceholderMeter};
 #[cfg(feature = "tcp")]
 pub(crate) use placeholder::PlaceholderEndpoint;
+#[cfg(any(feature = "sim", feature = "tcp"))]
+pub(crate) use remote_host::RemoteHost;
 #[cfg(feature = "tcp")]
 pub(crate) use run_loop::HostSequence;
 pub use thread::Driver;

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use crate::{
-    client::{Clock, mailbox::Mailbox},
+    client::mailbox::Mailbox,
     driver::Transport,
     id::NodeId,
     node::{Node, Ready, SubmitError, Write},
+    task::Clock,
 };
 
 #[derive(Debug)]

@@ -28,7 +28,7 @@ fn read(frame: Bytes) -> Reading {
 
 /// Returns every message of protocol version 1.
 pub(super) fn seeds() -> Vec<Vec<u8>> {
-    let lines = include_str!("../remote/version_1.txt").lines();
+    let lines = include_str!("../remote/protocol/version_1.txt").lines();
     let hex = lines.filter_map(|it| it.split_once(' ')).map(|it| it.1.as_bytes());
     let digit = |it: u8| char::from(it).to_digit(16).unwrap_or(0) as u8;
     hex.map(|it| it.chunks(2).map(|it| digit(it[0]) << 4 | digit(it[1])).collect()).collect()
@@ -74,14 +74,13 @@ pub(super) fn remote(data: &[u8]) {
 
 /// Returns a client with pending requests of every kind.
 #[cfg(any(test, fuzzing))]
-fn busy() -> crate::remote_client::Link {
+fn busy() -> crate::remote::Link {
     use std::time::Duration;
 
     use crate::{
         id::{Lineage, Secret, SessionId, Zxid},
         op::Filter,
-        remote::{MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload},
-        remote_client::{Link, LinkOptions},
+        remote::{Link, LinkOptions, MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload},
         request::{Attachment, Caller, Consistency, Endpoint as _, Read, ReadOp, Seq, Watch},
     };
     let options = LinkOptions { max_drift_ppm: 1_000, request_timeout: Duration::from_secs(10) };

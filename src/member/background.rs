@@ -10,7 +10,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::client::notify::Notify;
+use crate::task::Notify;
 
 /// The latest run of a probe. Concurrent callers share it, so at most one thread runs.
 #[derive(Debug)]

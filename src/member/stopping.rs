@@ -12,11 +12,12 @@ use super::{
     reserved::ReservedZnodes,
 };
 use crate::{
-    client::{Client, Completion, Error, Written, notify::unless},
+    client::{Client, Completion, Error, Written},
     id::NodeId,
     node::Consistency,
     op::{Check, CreateMode, Guard, Lifetime, Op, Relation, Txn, reserved},
     path::Path,
+    task::unless,
 };
 
 /// One request for the permission.

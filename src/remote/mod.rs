@@ -1,49 +1,25 @@
-//! The protocol between remote clients and members: its messages and their encoding.
+//! The protocol between remote clients and members, and its client side, without IO.
 //!
-//! The messages carry the types of [`request`](crate::request), so a handle works the same with a
-//! local or a remote member. The client side is in `remote_client`, and the member side in
-//! `driver::server`. docs/design/remote.md has the rules that comments refer to by number.
+//! - `protocol` has the messages.
+//! - `link` is the client's state machine. Like a node, it implements `Endpoint`. It retries
+//!   requests, and resumes sessions and watches across connections.
+//! - `dialer` is the policy that finds a member for the link.
+//!
+//! `driver::RemoteHost` connects handles to a link, and `tcp::client` has its sockets. The member
+//! side is in `driver::server`. docs/design/remote.md has the rules that comments refer to by
+//! number.
 
-mod client_message;
-mod failure;
-mod server_message;
-#[cfg(test)]
-pub(crate) mod tests;
+#[cfg(any(feature = "sim", feature = "tcp"))]
+mod dialer;
+#[cfg(any(test, fuzzing, feature = "sim", feature = "tcp"))]
+mod link;
+pub(crate) mod protocol;
 
-use bytes::Bytes;
-use thiserror::Error;
-
-pub(crate) use self::{
-    client_message::{ClientMessage, ClientPayload},
-    server_message::{MemberState, ServerMessage, ServerPayload, ZnodeEntry},
+#[cfg(any(feature = "sim", feature = "tcp"))]
+pub(crate) use dialer::{DialAction, Dialer, HANDSHAKE_TIMEOUT, SocketId};
+#[cfg(any(test, fuzzing, feature = "sim", feature = "tcp"))]
+pub(crate) use link::{Link, LinkEvent, LinkOptions, NO_VIEW};
+pub(crate) use protocol::{
+    ClientMessage, ClientPayload, MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload,
+    ZnodeEntry,
 };
-
-/// An error in decoding a protocol message.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
-#[error("received an invalid {0}")]
-pub(crate) struct ProtocolError(&'static str);
-
-/// An iterator over the records of one frame.
-pub(crate) struct Records<T> {
-    rest: Bytes,
-    read: fn(&mut Bytes) -> Result<T, ProtocolError>,
-}
-
-impl<T> Iterator for Records<T> {
-    type Item = Result<T, ProtocolError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        if self.rest.is_empty() {
-            return None;
-        }
-        let read = (self.read)(&mut self.rest);
-        if read.is_err() {
-            self.rest.clear();
-        }
-        Some(read)
-    }
-}
-
-/// The protocol version. A member serves clients of all versions, and a client sends only requests
-/// that its member can decode. Version 2 adds the operations of release 0.3.
-pub(crate) const PROTOCOL_VERSION: u32 = 2;

@@ -15,9 +15,10 @@ use parking_lot::Mutex;
 
 use super::inner::Inner;
 use crate::{
-    client::{Client, Completion, notify::Notify},
+    client::{Client, Completion},
     mutant::Mutant,
     node::{NotReady, Status, Waiting},
+    task::Notify,
 };
 
 /// Whether an instance should take on leaderships, schedules and partitions.

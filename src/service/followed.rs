@@ -24,11 +24,11 @@ use crate::{
     client::{
         Client, Completion, Error,
         call::Call,
-        notify::Subscription,
         state::followed::{FollowedCell, Freshness, Scope},
         streams::impl_stream,
     },
     path::Path,
+    task::Subscription,
 };
 
 /// A local copy of a value, a subtree or a list of registrations that stays up to date.

@@ -20,10 +20,10 @@ use super::{
 use crate::{
     client::{
         Client, Completion, Error, Session,
-        notify::{Notify, unless},
         state::services::{Closing, JOB_GRACE, Shutdown},
     },
     mutant::Mutant,
+    task::{Notify, unless},
 };
 
 pub(super) struct Inner {

@@ -16,12 +16,12 @@ use super::{
 };
 use crate::{
     client::{
-        Completion, Error, LeaseState, States, completion::Promise, notify::unless,
-        state::services::JOB_GRACE,
+        Completion, Error, LeaseState, States, completion::Promise, state::services::JOB_GRACE,
     },
     id::Zxid,
     op::Guard,
     path::Path,
+    task::unless,
 };
 
 /// The handling of a job that is interrupted.

@@ -20,14 +20,13 @@ use super::{
 };
 use crate::{
     client::{
-        Client, Completion, Error, LeaseState, States,
-        notify::{Notify, Subscription, unless},
-        state::session::SessionCell,
+        Client, Completion, Error, LeaseState, States, state::session::SessionCell,
         states::Observable,
     },
     op::{CreateMode, Op, OpError},
     path::Path,
     request::Consistency,
+    task::{Notify, Subscription, unless},
 };
 
 /// An ephemeral znode that exists while this instance runs and this handle is kept. Dropping the

@@ -10,7 +10,10 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::client::{Client, Completion, Error, LeaseState, Session, SessionKey, notify::Notify};
+use crate::{
+    client::{Client, Completion, Error, LeaseState, Session, SessionKey},
+    task::Notify,
+};
 
 pub(super) struct SessionSlot {
     ttl: Duration,

@@ -19,14 +19,15 @@ use super::{
 };
 use crate::{
     client::{
-        Client, Completion, Error, LeaseState, States, Written, notify::Subscription,
-        ownership::Ownership, state::session::SessionCell, states::Observable,
+        Client, Completion, Error, LeaseState, States, Written, ownership::Ownership,
+        state::session::SessionCell, states::Observable,
     },
     id::Zxid,
     mutant::Mutant,
     op::{Guard, OpError, Txn},
     path::Path,
     request::RequestError,
+    task::Subscription,
 };
 
 /// One period of holding a lock, leadership, permit or partition, or one scheduled run. This is

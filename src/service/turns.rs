@@ -11,14 +11,12 @@ use parking_lot::Mutex;
 
 use super::{inner::Inner, registry::Registered};
 use crate::{
-    client::{
-        Acquire, Error, LockGuard,
-        notify::{Notify, unless},
-    },
+    client::{Acquire, Error, LockGuard},
     op::List,
     path::Path,
     recipes::{Layout, State, layout::sequence},
     request::Consistency,
+    task::{Notify, unless},
 };
 
 /// The updates of one znode that a service has in progress.

@@ -11,10 +11,11 @@ use super::{
     writes::{Origin, Plan},
 };
 use crate::{
-    client::{Completion, Error, Written, notify::unless},
+    client::{Completion, Error, Written},
     op::{Stat, Txn},
     path::Path,
     request::{Consistency, RequestError},
+    task::unless,
 };
 
 impl Service {

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{client::Clock, time::Now};
+use crate::{task::Clock, time::Now};
 
 /// The clocks of one machine, as functions of virtual time.
 #[derive(Clone, Debug)]

@@ -15,15 +15,15 @@ use parking_lot::Mutex;
 
 use crate::{
     client::{
-        Client, Clock,
+        Client,
         state::remote_queue::{ConnectionEvent, RemoteQueue},
     },
-    driver::HostContext,
+    driver::{HostContext, RemoteHost},
     id::NodeId,
     op::Identities,
-    remote::ClientMessage,
-    remote_client::{DialAction, Dialer, HANDSHAKE_TIMEOUT, LinkOptions, RemoteHost, SocketId},
+    remote::{ClientMessage, DialAction, Dialer, HANDSHAKE_TIMEOUT, LinkOptions, SocketId},
     sim::Rng,
+    task::Clock,
 };
 
 pub(super) struct RemoteClient {

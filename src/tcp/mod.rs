@@ -30,6 +30,7 @@
     sockets"
 )]
 
+mod client;
 pub(crate) mod dialing;
 pub(crate) mod discovery;
 mod fallback;
@@ -63,6 +64,7 @@ pub(crate) use self::discovery::{Answer, DiscoveryHandler, PROBE_BYTES_MAX, Prob
 #[cfg(all(any(test, fuzzing, feature = "sim"), feature = "tls"))]
 pub(crate) use self::secret::{handshake_seeds, read_handshake};
 pub use self::{
+    client::Connect,
     hello::TcpRefusal,
     options::{TcpError, TcpOptions},
     secret::ClusterSecret,
@@ -73,7 +75,6 @@ use self::{
     listener::Listener,
     network::{LoopService, Network},
 };
-pub use crate::remote_client::Connect;
 use crate::{
     driver::{Inbox, MadeFor, Sockets, Transport},
     id::{ClusterId, NodeId},

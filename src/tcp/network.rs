@@ -30,11 +30,11 @@ use super::{
     status::{InboundStatus, TcpStatus},
 };
 use crate::{
-    client::Clock,
     driver::{Inbox, SystemClock},
     id::{ClusterId, NodeId},
     net::{LoopHandle, NextTurn, Registration, Service},
     node::Message,
+    task::Clock,
 };
 
 /// The identity and options of this member, and its event loop registration.

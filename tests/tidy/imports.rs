@@ -25,32 +25,26 @@ const ROWS: [&[&str]; 16] = [
     &["node", "remote"],
     &["wal"],
     &["net", "store"],
+    &["task"],
     &["client"],
+    &["dispatch"],
     &["driver", "tls"],
-    &["tcp", "zookeeper"],
-    &["remote_client"],
-    &["service"],
+    &["tcp", "zookeeper", "service"],
     &["member"],
     &["sim"],
     &["fuzz", "manual"],
 ];
 
 /// Imports that are forbidden although the rows would allow them.
-const FORBIDDEN_IMPORTS: [(&str, &[&str]); 6] = [
+const FORBIDDEN_IMPORTS: [(&str, &[&str]); 4] = [
     ("consensus", &["path", "op", "command"]),
     ("namespace", &["wire"]),
     ("recipes", &["wire"]),
     ("remote", &["consensus", "wire"]),
-    ("remote_client", &["consensus", "wire", "zookeeper"]),
-    ("service", &["tcp", "zookeeper"]),
 ];
 
 /// The parts of `client` that `client::state` may import.
-const BELOW_HANDLES: [&str; 7] =
-    ["state", "completion", "Completion", "notify", "Changes", "Clock", "Error"];
-
-/// The only import from a later row. It keeps the public path `quorate::tcp::Connect`.
-const REEXPORT: (&str, [&str; 2]) = ("src/tcp/mod.rs", ["remote_client", "Connect"]);
+const BELOW_HANDLES: [&str; 5] = ["state", "completion", "Completion", "Changes", "Error"];
 
 /// The defining module of each name at the crate root.
 #[derive(Debug)]
@@ -106,17 +100,9 @@ pub(super) fn rows(file: &Source, root: &Root) -> Vec<Finding> {
             );
             continue;
         };
-        if file.path == REEXPORT.0 && path == REEXPORT.1 {
-            continue;
-        }
         let is_state = file.path.starts_with("src/client/state/") && module == own;
         if is_state && path.get(1).is_some_and(|name| !BELOW_HANDLES.contains(&name.as_str())) {
             finding(line, format!("shared state must not import `{}`", path.join("::")));
-        }
-        let is_link = file.path.starts_with("src/remote_client/link/");
-        let is_sans_io = module == "remote" || Some(their_row) < row("remote");
-        if is_link && module != own && !is_sans_io {
-            finding(line, format!("the link is sans-IO and must not import `{module}`"));
         }
         let strange =
             FORBIDDEN_IMPORTS.iter().any(|(who, whom)| *who == own && whom.contains(&module));
@@ -374,8 +360,9 @@ mod tests {
             ("src/node/mod.rs", "use crate::wal::Log;"),
             ("src/wal/mod.rs", "use crate::driver::Host;"),
             ("src/driver/mod.rs", "use crate::tcp::TcpTransport;"),
-            ("src/tcp/mod.rs", "use crate::remote_client::Link;"),
-            ("src/remote_client/link/mod.rs", "use crate::net::Stream;"),
+            ("src/service/mod.rs", "use crate::tcp::Connect;"),
+            ("src/task/mod.rs", "use crate::client::Client;"),
+            ("src/remote/link/mod.rs", "use crate::net::Stream;"),
             ("src/client/state/session.rs", "use crate::client::Session;"),
             ("src/cellar/mod.rs", ""),
         ];

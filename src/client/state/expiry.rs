@@ -11,7 +11,7 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::{
-    client::{Clock, notify::Notify, state::timers::Timer},
+    task::{Clock, Notify, Timer},
     time::as_micros,
 };
 

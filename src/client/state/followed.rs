@@ -14,13 +14,14 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::{
-    client::{Error, notify::Notify},
+    client::Error,
     id::Zxid,
     namespace::{Contents, View},
     op::{Content, Detail, Event, EventKind, Filter, Identities, OpError},
     path::Path,
     remote::ZnodeEntry,
     request::{Caller, Watch},
+    task::Notify,
 };
 
 #[derive(Debug)]

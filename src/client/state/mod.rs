@@ -11,6 +11,4 @@ pub(crate) mod remote_queue;
 pub(crate) mod services;
 pub(crate) mod session;
 pub(crate) mod stream;
-pub(crate) mod tasks;
-pub(crate) mod timers;
 pub(super) mod written;

@@ -10,7 +10,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::client::completion::guarded;
+use crate::task::guarded;
 
 /// Messages in the node's order, which are passed on in batches.
 pub(crate) struct Outgoing<T> {

@@ -10,12 +10,10 @@ use std::{
 use parking_lot::{Condvar, Mutex};
 
 use crate::{
-    client::{
-        Error,
-        completion::{refuse_to_wait, wake},
-    },
+    client::Error,
     id::Zxid,
     op::Event,
+    task::{refuse_to_wait, wake},
 };
 
 /// The events of one transaction.

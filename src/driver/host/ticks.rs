@@ -6,7 +6,7 @@
 use std::{mem, time::Duration};
 
 use super::Host;
-use crate::{client::state::timers::HOST_SLEEP_MAX, mutant::Mutant, time::Now};
+use crate::{mutant::Mutant, task::HOST_SLEEP_MAX, time::Now};
 
 impl Host {
     /// Returns the wakeup time for a caller that also turns the host on any input. This is the

@@ -15,7 +15,7 @@ use crate::{
         Changes, Error, NodeGone,
         state::gateway::{GatewayAnswer, GatewayCell, GatewayEvent, GatewayRequest},
     },
-    driver::{
+    dispatch::{
         ids::ConnectionId,
         routes::{Routed, Routes, Waiter, Watching},
         sessions::{SessionWrite, Sessions},

@@ -12,8 +12,8 @@ use std::time::Duration;
 use self::{gateways::Gateways, remote::RemoteServer};
 use crate::{
     client::{NodeGone, call::Call},
-    driver::{
-        dispatcher::Dispatcher,
+    dispatch::{
+        Dispatcher,
         ids::{ConnectionId, Protocol},
         routes::{Routed, Routes},
     },

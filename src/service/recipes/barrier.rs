@@ -13,7 +13,7 @@ use super::{
     definition::{Definition, foreign},
 };
 use crate::{
-    client::{Error, Watcher, notify::unless, state::session::SessionCell},
+    client::{Error, Watcher, state::session::SessionCell},
     id::Zxid,
     mutant::Mutant,
     op::{
@@ -23,6 +23,7 @@ use crate::{
     path::Path,
     request::{Consistency, Watch},
     service::{Operation, Service, inner::Latch, meter::Meter, parse_path, writes::Origin},
+    task::unless,
 };
 
 impl Service {

@@ -10,7 +10,7 @@ use super::{
     definition::{check_unused, conflict},
 };
 use crate::{
-    client::{Error, notify::unless},
+    client::Error,
     mutant::Mutant,
     path::Path,
     request::Consistency,
@@ -19,6 +19,7 @@ use crate::{
         inner::{Inner, Latch},
         parse_path,
     },
+    task::unless,
 };
 
 impl Service {

@@ -10,7 +10,7 @@ use super::{
     definition::{conflict, is_marker},
 };
 use crate::{
-    client::{Error, notify::unless},
+    client::Error,
     op::List,
     path::Path,
     recipes::layout::{Role, sequence},
@@ -20,6 +20,7 @@ use crate::{
         job::{self, Kind},
         parse_path,
     },
+    task::unless,
 };
 
 impl Service {

@@ -42,13 +42,14 @@ use super::{
 };
 use crate::{
     client::{
-        Acquire, Completion, Error, Session, call::Start, completion::Promise, notify::unless,
+        Acquire, Completion, Error, Session, call::Start, completion::Promise,
         ownership::Ownership, recipe::Held,
     },
     op::{CreateMode, Op, Outcome, Txn},
     path::Path,
     recipes::{contender::OwnZnode, layout::Role},
     request::RequestError,
+    task::unless,
 };
 
 /// A way to become a holder.

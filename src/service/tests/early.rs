@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use super::{id, path, remote::RemoteClient};
 use crate::{
-    client::{Clock, Error},
+    client::Error,
     config::Config,
     driver::{Host, MemoryNetwork, tests::Trio},
     id::ClusterId,
@@ -12,6 +12,7 @@ use crate::{
     release::Release,
     request::SubmitError,
     store::MemoryStore,
+    task::Clock,
 };
 
 /// Returns the results of a put on a sole founder of `release`, and of one through a remote client.

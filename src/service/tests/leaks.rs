@@ -12,9 +12,10 @@ use futures_util::future::try_join;
 
 use super::{WakeCounter, path, remote::RemoteClient};
 use crate::{
-    client::{Client, notify::unless},
+    client::Client,
     op::{Filter, Op},
     service::{Schedule, Service, Term, inner::Latch},
+    task::unless,
 };
 
 /// Everything that a call could leave behind on its host or in the cluster.

@@ -15,15 +15,12 @@ use std::{
 use super::{Callback, Entry, Origin, write::Write};
 use crate::{
     client::{
-        Client, Completion, Error, LeaseState, Written,
-        call::Timeout,
-        completion::wake,
-        notify::Subscription,
-        state::{session::SessionCell, timers::Timer},
+        Client, Completion, Error, LeaseState, Written, call::Timeout, state::session::SessionCell,
         states::Observable,
     },
     request::{RequestError, SubmitError},
     service::{RETRY_DELAY, inner::Inner},
+    task::{Subscription, Timer, wake},
 };
 
 #[derive(Default)]

@@ -5,14 +5,12 @@ use std::{sync::Arc, task::Waker};
 use super::Plan;
 use crate::{
     client::{
-        Error, Written,
-        completion::{Promise, wake},
-        ownership::without_fence,
-        state::session::SessionCell,
+        Error, Written, completion::Promise, ownership::without_fence, state::session::SessionCell,
     },
     op::Txn,
     request::SubmitError,
     service::Term,
+    task::wake,
 };
 
 pub(super) struct Write {

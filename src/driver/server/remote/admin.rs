@@ -2,7 +2,7 @@
 
 use super::RemoteServer;
 use crate::{
-    driver::ids::ConnectionId,
+    dispatch::ids::ConnectionId,
     node::Node,
     op::{OpError, Rights},
     path::Path,

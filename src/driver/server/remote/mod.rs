@@ -22,7 +22,7 @@ use crate::{
         Changes,
         state::remote_queue::{ConnectionEvent, RemoteQueue},
     },
-    driver::{
+    dispatch::{
         ids::ConnectionId,
         routes::{Routed, Routes, Waiter, Watching},
     },

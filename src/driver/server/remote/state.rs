@@ -5,7 +5,7 @@ use std::{mem, time::Duration};
 use super::RemoteServer;
 use crate::{
     client::state::remote_queue::RemoteQueue,
-    driver::ids::ConnectionId,
+    dispatch::ids::ConnectionId,
     node::Node,
     remote::{MemberState, PROTOCOL_VERSION, ServerPayload},
     request::Endpoint as _,

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use super::{plan::loads, roster::session_of};
-use crate::{client::notify::Notify, path::Path, service::Term};
+use crate::{path::Path, service::Term, task::Notify};
 
 #[derive(Default)]
 pub(in crate::service) struct Groups {

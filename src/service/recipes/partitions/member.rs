@@ -25,7 +25,7 @@ use super::{
     probation::{Presence, end_probations},
 };
 use crate::{
-    client::{Error, notify::unless, state::followed::Scope},
+    client::{Error, state::followed::Scope},
     op::OpError,
     path::Path,
     service::{
@@ -36,6 +36,7 @@ use crate::{
         recipes::{Attempt, Claim, Recipe, Request, check_range, definition::Definition},
         snapshots::Znodes,
     },
+    task::unless,
 };
 
 #[derive(Clone)]

@@ -16,7 +16,7 @@ use super::{
     member::GroupMember,
 };
 use crate::{
-    client::{Error, completion::guarded, notify::unless},
+    client::Error,
     mutant::Mutant,
     op::{CreateMode, Guard, Op, OpError, Txn},
     path::Path,
@@ -29,6 +29,7 @@ use crate::{
         recipes::{Attempt, Claim, RECHECK_INTERVAL, Recipe, Request, definition::foreign},
         registration::deleted,
     },
+    task::{guarded, unless},
 };
 
 /// Claims a partition by creating its ephemeral znode, as soon as the previous owner's is gone.

@@ -13,11 +13,12 @@ use super::{
     roster::{Member, Probation, roster},
 };
 use crate::{
-    client::{Error, notify::unless},
+    client::Error,
     op::{Check, Guard, Op, Relation, Txn},
     service::{
         Followed, RETRY_DELAY, Service, Term, recipes::definition::conflict, snapshots::Znodes,
     },
+    task::unless,
 };
 
 pub(super) struct Planner<'a> {

@@ -14,11 +14,12 @@ use super::{
     roster::{MEMBER_SUFFIX, Member, PROBATION_SUFFIX, Probation, identity_of, roster},
 };
 use crate::{
-    client::{Error, notify::unless},
+    client::Error,
     mutant::Mutant,
     op::{Check, CreateMode, Guard, Op, Relation, Txn},
     path::Path,
     service::{Followed, Service, Term, recipes::Attempt, snapshots::Znodes, writes::Origin},
+    task::unless,
 };
 
 /// The znode that an instance keeps while it is in a group, and deletes only if it leaves in order.

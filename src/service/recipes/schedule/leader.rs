@@ -17,12 +17,13 @@ use super::{
     system_time,
 };
 use crate::{
-    client::{Error, notify::unless, state::services::JOB_GRACE},
+    client::{Error, state::services::JOB_GRACE},
     id::Zxid,
     mutant::Mutant,
     op::{Check, CreateMode, Field, Guard, Op, Outcome, Relation, Stat, Txn},
     path::Path,
     service::{Term, job::JobGuard, meter::Metric, recipes::definition::conflict, writes::Origin},
+    task::unless,
 };
 
 pub(super) struct Leader<'a> {

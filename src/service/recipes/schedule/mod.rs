@@ -20,7 +20,7 @@ use bytes::Bytes;
 use self::{candidates::Candidates, clock::Clock, leader::Leader};
 use super::definition::Definition;
 use crate::{
-    client::{Error, notify::unless},
+    client::Error,
     op::OpError,
     path::Path,
     service::{
@@ -29,6 +29,7 @@ use crate::{
         meter::Meter,
         parse_path,
     },
+    task::unless,
 };
 
 impl Service {

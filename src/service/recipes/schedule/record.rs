@@ -8,10 +8,7 @@ use std::{collections::VecDeque, ops::Range, str};
 use bytes::Bytes;
 
 use super::{Schedule, clock::Step};
-use crate::{
-    client::{Error, completion::guarded},
-    op::Stat,
-};
+use crate::{client::Error, op::Stat, task::guarded};
 
 /// The progress of a schedule. Release 0.3 knows only `last`; the other fields are its *notes*.
 #[derive(Clone, PartialEq, Eq, Debug)]

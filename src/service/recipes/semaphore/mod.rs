@@ -22,13 +22,14 @@ use super::{
     definition::{Definition, Size, conflict},
 };
 use crate::{
-    client::{Error, notify::unless},
+    client::Error,
     mutant::Mutant,
     op::{Check, CreateMode, Field, Guard, List, Op, Relation, Txn},
     path::Path,
     recipes::Layout,
     request::Consistency,
     service::{Operation, RETRY_DELAY, Service, parse_path},
+    task::unless,
 };
 
 impl Service {

@@ -19,11 +19,7 @@ use super::{
     queue::{Key, Part, Queue},
 };
 use crate::{
-    client::{
-        Client, Completion, Error, Watcher,
-        notify::{Notify, unless},
-        ownership::Ownership,
-    },
+    client::{Client, Completion, Error, Watcher, ownership::Ownership},
     id::Zxid,
     op::{Children, Event, EventKind, Filter, List, Stat},
     path::Path,
@@ -37,6 +33,7 @@ use crate::{
         },
         registry::Registered,
     },
+    task::{Notify, unless},
 };
 
 /// The copy of one semaphore. Its task is cancelled when the last waiter has left.

@@ -16,11 +16,12 @@ use futures_util::{StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
 use parking_lot::Mutex;
 
 use crate::{
-    client::{Client, Error, LeaseState, notify::unless},
+    client::{Client, Error, LeaseState},
     id::Zxid,
     op::{Op, Txn},
     path::Path,
     service::{Schedule, Service, Term},
+    task::unless,
 };
 
 /// The calls of one process. They are polled only after a wake-up.

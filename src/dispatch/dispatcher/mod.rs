@@ -1,0 +1,516 @@
+//! Translates the calls of handles into endpoint requests, and endpoint outputs into their results.
+//!
+//! Invariants: every promise is filled, by an output or when the endpoint ends. Waiters are woken
+//! only after a whole batch of promises is filled. Otherwise each response would cost two thread
+//! switches.
+
+mod deferred;
+mod watches;
+
+use std::{sync::Arc, task::Waker, time::Duration};
+
+use crate::{
+    client::{
+        Answer, Changes, Client, Error, Lease, NodeGone, Session, SessionKey, Shared, Written,
+        call::{Call, Start, Timeout},
+        completion::Promise,
+        lease::LeaseCell,
+        ownership::Ownership,
+        state::session::SessionCell,
+    },
+    dispatch::{
+        follows::Follows,
+        ids::ConnectionId,
+        recipes::Recipes,
+        routes::{Routed, Routes, Waiter, Watching},
+        sessions::{Owner, first_keep_alive, over},
+    },
+    id::{LeaseId, Secret, SessionId},
+    op::{Identities, Op, Outcome, Txn},
+    recipes::{Observer, contender::Contender},
+    request::{
+        Attachment, Caller, Consistency, Detach, Endpoint, Output, Read, ReadOp, ReadOutcome,
+        Request, Ticket,
+    },
+    task::wake,
+};
+
+pub(crate) struct Dispatcher {
+    pub(super) shared: Arc<Shared>,
+    entropy: Entropy,
+    pub(crate) routes: Routes,
+    pub(super) recipes: Recipes,
+    pub(super) follows: Follows,
+    /// The wakers of the promises that were filled in this batch.
+    wakers: Vec<Waker>,
+    /// The start of the current turn, a lower bound for the time of any new request.
+    now: Duration,
+}
+
+/// A fallible source of random bytes.
+pub(crate) struct Entropy(Box<dyn FnMut() -> Result<[u8; 16], String> + Send>);
+
+impl Entropy {
+    pub(crate) fn new(generate: impl FnMut() -> Result<[u8; 16], String> + Send + 'static) -> Self {
+        Self(Box::new(generate))
+    }
+
+    fn random_bytes(&mut self) -> Result<[u8; 16], Error> {
+        (self.0)().map_err(|why| Error::NoRandomness { why })
+    }
+}
+
+impl Dispatcher {
+    pub(crate) fn new(shared: Arc<Shared>, entropy: Entropy) -> Self {
+        Self {
+            follows: Follows::new(Arc::clone(&shared)),
+            shared,
+            entropy,
+            routes: Routes::default(),
+            recipes: Recipes::default(),
+            wakers: Vec::new(),
+            now: Duration::ZERO,
+        }
+    }
+
+    /// Handles a call from a client handle.
+    pub(crate) fn call(&mut self, call: Call, endpoint: &mut dyn Endpoint) {
+        match call {
+            Call::Txn { identities, txn, promise } => {
+                let request = Request::Txn { identities, txn };
+                let waiter = |promise| Waiter::Written(promise, Timeout::Request);
+                self.submit(request, promise, waiter, endpoint);
+            }
+            Call::SessionTxn { session, generation, txn, timeout, promise } => {
+                let waiter = |promise| Waiter::Written(promise, timeout);
+                let ticket = self.write(&session, generation, txn, promise, waiter, endpoint);
+                if let (Some(ticket), Timeout::Session) = (ticket, timeout) {
+                    endpoint.disable_timeout(session.id, ticket);
+                }
+            }
+            Call::Read { read, promise } => match endpoint.read(read) {
+                Ok(ticket) => self.routes.expect(ticket, None, Waiter::Answer(promise)),
+                Err(error) => promise.refuse(error.into()),
+            },
+            Call::Change { request, promise } => {
+                self.submit(request, promise, Waiter::Done, endpoint);
+            }
+            Call::Grant { session, generation, ttl, promise } => {
+                let (cell, requested_at) = (Arc::clone(session.cell()), self.now);
+                let waiter = |promise| Waiter::Granted(promise, session, requested_at);
+                let txn = Txn::new(Op::Grant { ttl });
+                self.write(&cell, generation, txn, promise, waiter, endpoint);
+            }
+            Call::KeepLease { session, lease, promise } => {
+                self.keep_lease(session, lease, promise, endpoint);
+            }
+            Call::Watch { watch, promise } => self.watch(watch, promise, endpoint),
+            Call::Progress(watch) => endpoint.progress(watch),
+            Call::Credit(watch, events) => endpoint.credit(watch, events),
+            Call::Unwatch(watch) => self.routes.unwatch(watch, endpoint),
+            Call::Unfollow(id) => self.follows.remove(id, endpoint, &mut self.routes),
+            Call::Open { secret, ttl, identities, promise } => {
+                let is_own = secret.is_some();
+                let secret =
+                    secret.map_or_else(|| self.entropy.random_bytes().map(Secret::from_bytes), Ok);
+                let secret = match secret {
+                    Ok(secret) => secret,
+                    Err(error) => return promise.fill(Err(error)),
+                };
+                let who = identities.clone();
+                let request = Request::OpenSession { secret, ttl, identities };
+                let waiter = |promise| Waiter::Session(promise, secret, who);
+                let ticket = self.submit(request, promise, waiter, endpoint);
+                if let Some(ticket) = ticket.filter(|_| !is_own) {
+                    endpoint.may_draw_again(ticket);
+                }
+            }
+            Call::Attach { key: SessionKey { session, secret, epoch }, identities, promise } => {
+                let who = identities.clone();
+                let request = Request::Attach { session, secret, epoch, identities };
+                let waiter = |promise| Waiter::Session(promise, secret, who);
+                self.submit(request, promise, waiter, endpoint);
+            }
+            Call::Close { session, promise } => self.close(&session, promise, endpoint),
+            Call::Leave(cell) => {
+                cell.end(Detach::Moved);
+                if self.routes.sessions.is_of_handle(&cell) {
+                    let owner = self.routes.sessions.remove(cell.id);
+                    endpoint.leave_session(cell.id);
+                    self.detached(cell.id, owner, Detach::Moved, endpoint);
+                }
+            }
+            Call::Contend { session, start, ownership, promise } => {
+                self.contend(start, session, ownership, promise)
+            }
+            Call::Release { id, promise } => self.recipes.release(id, promise, self.now),
+            Call::Observe { id, who, path, cell } => {
+                self.recipes.observe(id, Observer::new(path), who, cell);
+            }
+            Call::Unobserve(id) => self.recipes.remove(id, endpoint, &mut self.routes),
+            call => call.refuse(Error::Taken),
+        }
+    }
+
+    /// Routes an output to its owner.
+    pub(crate) fn deliver(&mut self, output: Output, endpoint: &mut dyn Endpoint) {
+        match output {
+            Output::Reply { ticket, .. }
+            | Output::Read { ticket, .. }
+            | Output::Session { ticket, .. } => self.answer(ticket, output, endpoint),
+            Output::Renewed { session, epoch, until } => {
+                match self.routes.sessions.owner(session, epoch) {
+                    Some(Owner::Handle(handle)) => {
+                        handle.cell.expiry.renew(until, &self.shared.clock)
+                    }
+                    Some(&Owner::Connection(client)) => {
+                        self.routes.route(client, Routed::Renewed { session, lease: None, until });
+                    }
+                    None => {}
+                }
+            }
+            Output::LeaseRenewed { session, epoch, lease, until } => {
+                match self.routes.sessions.owner(session, epoch) {
+                    Some(Owner::Handle(_)) => {
+                        if let Some(cell) = self.routes.sessions.lease(session, lease) {
+                            cell.expiry.renew(until, &self.shared.clock);
+                        }
+                    }
+                    Some(&Owner::Connection(client)) => {
+                        let lease = Some(lease);
+                        self.routes.route(client, Routed::Renewed { session, lease, until });
+                    }
+                    None => {}
+                }
+            }
+            Output::LeaseEnded { session, epoch, lease } => {
+                if let Some(&Owner::Connection(client)) = self.routes.sessions.owner(session, epoch)
+                {
+                    self.routes.route(client, Routed::LeaseEnded { session, lease });
+                }
+                self.routes.sessions.lease_ended(session, epoch, lease);
+            }
+            Output::Detached { session, epoch, cause } => {
+                let owner = self.routes.sessions.detached(session, epoch);
+                self.detached(session, owner, cause, endpoint);
+            }
+            Output::Events { watch, zxid, events } => {
+                self.events(watch, Changes { zxid, events }, endpoint);
+            }
+            Output::Progress { watch, zxid } => match self.routes.watching(watch) {
+                Some(Watching::Handle(stream)) => {
+                    stream.push(Changes { zxid, events: Vec::new() });
+                }
+                Some(Watching::Follower(cell)) => cell.set_loaded(Ok(())),
+                Some(&Watching::Connection(client, number)) => {
+                    self.routes.route(client, Routed::Progress(number, zxid));
+                }
+                _ => {}
+            },
+            Output::WatchEnded { watch, cause } => self.watch_ended(watch, cause, endpoint),
+        }
+    }
+
+    /// Wakes the waiters whose responses were delivered.
+    pub(crate) fn wake(&mut self) {
+        self.wakers.drain(..).for_each(wake);
+    }
+
+    /// Sets the time with which new requests are stamped.
+    pub(crate) fn begin_turn(&mut self, now: Duration) {
+        (self.now, self.routes.now) = (now, now);
+    }
+
+    /// Runs the timers of recipes, followers and sessions.
+    pub(crate) fn tick(&mut self, endpoint: &mut dyn Endpoint) {
+        self.recipes.tick(endpoint, &mut self.routes);
+        self.follows.tick(endpoint, &mut self.routes);
+        self.routes.sessions.tick(endpoint, self.now);
+    }
+
+    /// Returns whether any work is deferred to the next tick.
+    pub(crate) fn waits_for_a_tick(&self) -> bool {
+        self.recipes.waits_for_a_tick() || self.follows.waits_for_a_tick()
+    }
+
+    /// Returns the time at which the next keep-alive of a handle is due.
+    pub(crate) fn next_keep_alive(&self) -> Option<Duration> {
+        self.routes.sessions.next_keep_alive()
+    }
+
+    /// Submits the pending requests of recipes and followers. Returns whether this gave the
+    /// endpoint work.
+    pub(crate) fn pump(&mut self, endpoint: &mut dyn Endpoint) -> bool {
+        let recipes = self.recipes.pump(endpoint, &mut self.routes);
+        let follows = self.follows.adopt(endpoint, &mut self.routes);
+        recipes || follows
+    }
+
+    /// Times out the requests made before `late`. The endpoint does this itself while its clock
+    /// advances.
+    pub(crate) fn give_up(&mut self, late: Duration) {
+        self.routes.give_up(late);
+        self.recipes.give_up(late);
+    }
+
+    /// Returns whether the release of a guard or the closing of a session is in flight.
+    pub(crate) fn gives_back(&self) -> bool {
+        self.recipes.gives_back() || self.routes.closes()
+    }
+
+    /// Fails all pending calls, because the endpoint has stopped.
+    pub(crate) fn end(&mut self, gone: &NodeGone) {
+        self.routes.end(gone);
+        self.recipes.end(gone);
+        self.follows.end();
+    }
+
+    /// Submits a request that has no sequence number, and registers its waiter.
+    fn submit<T>(
+        &mut self,
+        request: Request,
+        mut promise: Promise<T>,
+        waiter: impl FnOnce(Promise<T>) -> Waiter,
+        endpoint: &mut dyn Endpoint,
+    ) -> Option<Ticket> {
+        match endpoint.submit(request) {
+            Ok(ticket) => {
+                promise.submitted();
+                self.routes.expect(ticket, None, waiter(promise));
+                Some(ticket)
+            }
+            Err(error) => {
+                promise.fill(Err(error.into()));
+                None
+            }
+        }
+    }
+
+    /// Submits a transaction of a session. `generation` counts the refusals that the handle has
+    /// seen.
+    fn write<T>(
+        &mut self,
+        session: &Arc<SessionCell>,
+        generation: u64,
+        txn: Txn,
+        mut promise: Promise<T>,
+        waiter: impl FnOnce(Promise<T>) -> Waiter,
+        endpoint: &mut dyn Endpoint,
+    ) -> Option<Ticket> {
+        let request = |seq| Request::SessionTxn { seq, txn };
+        let sessions = &mut self.routes.sessions;
+        match sessions.submit_of_handle(endpoint, session, generation, request) {
+            Ok((ticket, write)) => {
+                promise.submitted();
+                self.routes.expect(ticket, Some(write), waiter(promise));
+                Some(ticket)
+            }
+            Err(refusal) => {
+                promise.fill_adopting(Err(refusal.error), refusal.adopt);
+                None
+            }
+        }
+    }
+
+    fn close(
+        &mut self,
+        session: &Arc<SessionCell>,
+        promise: Option<Promise<()>>,
+        endpoint: &mut dyn Endpoint,
+    ) {
+        let closed = self.routes.sessions.close(endpoint, session);
+        match (closed, promise) {
+            (Ok((ticket, write)), mut promise) => {
+                promise.iter_mut().for_each(Promise::submitted);
+                self.routes.expect(ticket, Some(write), Waiter::Closed(promise));
+            }
+            (Err(error), Some(promise)) => promise.fill(Err(error)),
+            (Err(_), None) => {}
+        }
+    }
+
+    /// Enqueues a contender at `path`. `prefix` derives the start of its name from random bytes.
+    fn contend(
+        &mut self,
+        start: Start,
+        session: Session,
+        ownership: Arc<Ownership>,
+        grant: Promise<()>,
+    ) {
+        if !self.routes.sessions.is_of_handle(session.cell()) {
+            return grant.fill(Err(over(session.cell())));
+        }
+        let contender = match start {
+            Start::Adopt(znode) => Contender::holding(znode),
+            Start::Join { layout, role, path, data } => {
+                let id = match self.entropy.random_bytes() {
+                    Ok(id) => id,
+                    Err(error) => return grant.fill(Err(error)),
+                };
+                let mut contender = Contender::new(path);
+                contender.contend(layout.prefix(role, id), data);
+                contender
+            }
+        };
+        self.recipes.contend(contender, session, ownership, grant);
+    }
+
+    fn answer(&mut self, ticket: Ticket, output: Output, endpoint: &mut dyn Endpoint) {
+        let Some((waiter, waited)) = self.routes.answered(ticket) else {
+            return;
+        };
+        if matches!(
+            output,
+            Output::Reply { result: Ok(_), .. } | Output::Session { result: Ok(_), .. }
+        ) {
+            self.shared.write_latency.record(waited, self.now);
+            self.follows.set_caught_up(endpoint, &mut self.routes);
+        }
+        let wakers = &mut self.wakers;
+        match waiter {
+            Waiter::Barrier => {
+                let result = found(output).map(drop);
+                self.follows.barrier_done(ticket, result, endpoint, &mut self.routes);
+            }
+            Waiter::Written(promise, _) => promise.fill_quietly(written(output), wakers),
+            Waiter::Answer(promise) => promise.fill_quietly(found(output), wakers),
+            Waiter::Recipe(id, recipe_request) => self.recipes.answer(id, recipe_request, output),
+            Waiter::Connection(client, number) => {
+                self.routes.route(client, Routed::Answer(number, output));
+            }
+            Waiter::Done(promise) | Waiter::Closed(Some(promise)) => promise.fill(match output {
+                Output::Reply { result, .. } => result.map(drop).map_err(Error::from),
+                _ => Err(Error::Taken),
+            }),
+            Waiter::Closed(None) | Waiter::Nobody => {}
+            Waiter::Session(promise, secret, who) => {
+                promise.fill(match output {
+                    Output::Session { result: Ok(attachment), .. } => {
+                        Ok(self.attached(attachment, secret, who, endpoint))
+                    }
+                    Output::Session { result: Err(error), .. } => Err(error.into()),
+                    _ => Err(Error::session_ended()),
+                });
+            }
+            Waiter::Watch(watch, promise) => match found(output) {
+                Ok(_) => self.watch(*watch, promise, endpoint),
+                Err(error) => promise.fill(Err(error)),
+            },
+            Waiter::Granted(promise, session, requested_at) => {
+                promise.fill(written(output).and_then(|written| match written.outcome {
+                    Outcome::Granted { lease, ttl } => {
+                        let until = endpoint.earliest_end(requested_at, ttl);
+                        let cell = LeaseCell::new(lease, ttl, session, until);
+                        Ok(self.keep(cell, first_keep_alive(until, ttl)))
+                    }
+                    _ => Err(Error::Taken),
+                }));
+            }
+            Waiter::KeptLease(promise, session) => {
+                promise.fill(found(output).and_then(|answer| match answer.outcome {
+                    ReadOutcome::Lease(stat) => {
+                        // The lease is not guaranteed until a keep-alive commits, so send one now.
+                        let until = Duration::ZERO;
+                        let cell = LeaseCell::new(stat.lease, stat.ttl, session, until);
+                        Ok(self.keep(cell, self.now))
+                    }
+                    _ => Err(Error::Taken),
+                }));
+            }
+        }
+    }
+
+    /// Registers a session that a client in another process has attached.
+    pub(crate) fn attach_connection(
+        &mut self,
+        client: ConnectionId,
+        attachment: &Attachment,
+        endpoint: &mut dyn Endpoint,
+    ) {
+        // A client that reattaches has ended its previous attachment itself.
+        self.routes.sessions.release(attachment.session, client);
+        let before = self.routes.sessions.attach(attachment, Owner::Connection(client));
+        self.detached(attachment.session, before, Detach::Moved, endpoint);
+    }
+
+    /// Registers a session that a handle has attached.
+    fn attached(
+        &mut self,
+        attachment: Attachment,
+        secret: Secret,
+        who: Identities,
+        endpoint: &mut dyn Endpoint,
+    ) -> Session {
+        let secret = endpoint.session_secret(attachment.session).unwrap_or(secret);
+        let key = SessionKey::new(attachment.session, secret, attachment.epoch);
+        let cell = Arc::new(SessionCell::new(key, attachment.ttl, attachment.until));
+        let before = self.routes.sessions.attach_handle(Arc::clone(&cell), &attachment);
+        self.detached(attachment.session, before, Detach::Moved, endpoint);
+        Session::new(cell, Client::new(Arc::clone(&self.shared), who))
+    }
+
+    /// Notifies the local owner, if any, that its attachment has ended.
+    fn detached(
+        &mut self,
+        session: SessionId,
+        owner: Option<Owner>,
+        cause: Detach,
+        endpoint: &mut dyn Endpoint,
+    ) {
+        match owner {
+            Some(Owner::Handle(handle)) => {
+                handle.cell.end(cause);
+                self.recipes.session_over(session, endpoint, &mut self.routes);
+            }
+            Some(Owner::Connection(client)) => {
+                self.routes.route(client, Routed::Detached { session, cause });
+            }
+            None => {}
+        }
+    }
+
+    /// Creates a handle for a lease that was granted earlier.
+    fn keep_lease(
+        &mut self,
+        session: Session,
+        lease: LeaseId,
+        promise: Promise<Lease>,
+        endpoint: &mut dyn Endpoint,
+    ) {
+        if let Some(cell) = self.routes.sessions.lease(session.id(), lease) {
+            return promise.fill(Ok(Lease::new(cell)));
+        }
+        let (caller, op) = (Caller::Session(session.id()), ReadOp::Lease(lease));
+        match endpoint.read(Read { caller, op, consistency: Consistency::Local }) {
+            Ok(ticket) => {
+                self.routes.expect(ticket, None, Waiter::KeptLease(promise, session));
+            }
+            Err(error) => promise.fill(Err(error.into())),
+        }
+    }
+
+    /// Sends keep-alives for a lease from `first` on, while the handle or a clone of it exists.
+    fn keep(&mut self, cell: LeaseCell, first: Duration) -> Lease {
+        let cell = Arc::new(cell);
+        let lease = Lease::new(Arc::clone(&cell));
+        self.routes.sessions.keep_lease(&cell, lease.session().id(), first);
+        lease
+    }
+}
+
+fn written(output: Output) -> Result<Written, Error> {
+    match output {
+        Output::Reply { zxid, result, .. } => match result? {
+            Some(outcome) => Ok(Written { zxid, outcome }),
+            None => Err(Error::Taken),
+        },
+        _ => Err(Error::Taken),
+    }
+}
+
+fn found(output: Output) -> Result<Answer, Error> {
+    match output {
+        Output::Read { zxid, result, .. } => Ok(Answer { zxid, outcome: result? }),
+        _ => Err(Error::Taken),
+    }
+}

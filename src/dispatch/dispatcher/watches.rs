@@ -1,0 +1,118 @@
+//! Arms the watches of handles, and routes the events of all watches to their owners.
+
+use std::sync::Arc;
+
+use super::Dispatcher;
+use crate::{
+    client::{
+        Changes, Error, Watcher,
+        completion::Promise,
+        state::{followed::Scope, stream::Stream},
+    },
+    dispatch::{
+        ids::Protocol,
+        routes::{Routed, Waiter, Watching},
+    },
+    namespace::View,
+    op::EventKind,
+    request::{Consistency, Endpoint, Read, ReadOp, SubmitError, Watch, WatchEnd, WatchId},
+};
+
+impl Dispatcher {
+    pub(super) fn watch(
+        &mut self,
+        watch: Watch,
+        promise: Promise<Watcher>,
+        endpoint: &mut dyn Endpoint,
+    ) {
+        let (caller, buffer) = (watch.caller.clone(), watch.credit);
+        match endpoint.arm(watch.clone(), false) {
+            Err(SubmitError::Behind { from, .. }) => {
+                let (op, consistency) = (ReadOp::Barrier, Consistency::AtLeast(from));
+                match endpoint.read(Read { caller, op, consistency }) {
+                    Ok(ticket) => {
+                        let waiter = Waiter::Watch(Box::new(watch), promise);
+                        self.routes.expect(ticket, None, waiter);
+                    }
+                    Err(error) => promise.fill(Err(error.into())),
+                }
+            }
+            Err(error) => promise.fill(Err(error.into())),
+            Ok((id, None)) => self.routes.watch(id, Watching::Arming(promise, buffer)),
+            Ok((id, Some(view))) => self.watcher(id, view, promise, buffer),
+        }
+    }
+
+    /// Completes `promise` with a `Watcher` for an armed watch.
+    pub(in crate::dispatch) fn watcher(
+        &mut self,
+        id: WatchId,
+        view: View,
+        promise: Promise<Watcher>,
+        buffer: u32,
+    ) {
+        let stream = Arc::new(Stream::new());
+        self.routes.watch(id, Watching::Handle(Arc::clone(&stream)));
+        let mailbox = Arc::clone(&self.shared.mailbox);
+        promise.fill(Ok(Watcher::new(id, view, stream, mailbox, buffer)));
+    }
+
+    pub(super) fn events(&mut self, watch: WatchId, changes: Changes, endpoint: &mut dyn Endpoint) {
+        let Some(watching) = self.routes.watching(watch) else {
+            return;
+        };
+        let taken = u32::try_from(changes.events.len()).unwrap_or(u32::MAX);
+        match *watching {
+            // The reader of the stream returns the credit.
+            Watching::Handle(ref stream) => stream.push(changes),
+            Watching::Recipe(id) => {
+                endpoint.credit(watch, taken);
+                self.recipes.events(id, changes.events);
+            }
+            Watching::Follower(ref cell) => {
+                endpoint.credit(watch, taken);
+                let mut kinds = changes.events.iter().map(|event| event.kind);
+                if cell.scope != Scope::Value && kinds.any(|kind| kind == EventKind::AclChanged) {
+                    self.follows.acl_changed(cell.id, self.now);
+                }
+                cell.apply(changes.events);
+            }
+            Watching::Connection(client, number) => {
+                // A remote client returns the credit itself.
+                if client.protocol == Protocol::Gateway {
+                    endpoint.credit(watch, taken);
+                }
+                self.routes.route(client, Routed::Changes(number, changes));
+            }
+            // No events are delivered before the watch is armed.
+            Watching::Arming(..) => {}
+        }
+    }
+
+    pub(super) fn watch_ended(
+        &mut self,
+        watch: WatchId,
+        cause: WatchEnd,
+        endpoint: &mut dyn Endpoint,
+    ) {
+        match self.routes.watch_ended(watch) {
+            Some(Watching::Handle(stream)) if cause == WatchEnd::Fired => stream.finish(),
+            Some(Watching::Handle(stream)) => stream.end(Error::WatchEnded(cause)),
+            Some(Watching::Recipe(id)) => {
+                self.recipes.watch_ended(id, watch);
+                if cause == WatchEnd::RolledBack {
+                    let error = Error::WatchEnded(cause);
+                    self.recipes.end_observer(id, error, endpoint, &mut self.routes);
+                }
+            }
+            Some(Watching::Follower(cell)) => {
+                self.follows.watch_ended(cell.id, endpoint, &mut self.routes);
+            }
+            Some(Watching::Connection(client, number)) => {
+                self.routes.route(client, Routed::WatchEnded(number, cause));
+            }
+            Some(Watching::Arming(promise, _)) => promise.fill(Err(Error::WatchEnded(cause))),
+            None => {}
+        }
+    }
+}

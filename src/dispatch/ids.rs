@@ -1,0 +1,39 @@
+//! Identifiers of the owners of requests, sessions and watches.
+
+use crate::request::WatchId;
+
+/// A client in another process.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub(crate) struct ConnectionId {
+    pub(crate) protocol: Protocol,
+    /// The id of its gateway, or of its transport's queue.
+    pub(crate) queue: u64,
+    /// The number that the gateway or the transport has assigned.
+    pub(crate) number: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub(crate) enum Protocol {
+    Gateway,
+    Remote,
+}
+
+impl ConnectionId {
+    pub(crate) fn gateway(queue: u64, number: u64) -> Self {
+        Self { protocol: Protocol::Gateway, queue, number }
+    }
+
+    pub(crate) fn remote(queue: u64, number: u64) -> Self {
+        Self { protocol: Protocol::Remote, queue, number }
+    }
+}
+
+/// The kind of request whose response a recipe waits for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum RecipeRequest {
+    Submit,
+    List,
+    Get,
+    /// Whether the znode of this watch still exists.
+    Exists(WatchId),
+}

@@ -1,0 +1,558 @@
+//! Runs the recipes of handles: feeds them responses and events, and performs their actions.
+//!
+//! A refusal by the endpoint is handled at the next tick, so that no recipe spins.
+
+mod contention;
+mod queues;
+mod refusals;
+mod sweep;
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    mem,
+    sync::Arc,
+    time::Duration,
+};
+
+use self::{contention::Contention, queues::Queues, refusals::Refusal, sweep::Sweep};
+use crate::{
+    client::{
+        Error, NodeGone, Session, completion::Promise, ownership::Ownership, state::stream::Stream,
+    },
+    dispatch::{
+        ids::RecipeRequest,
+        routes::{Routes, Waiter, Watching},
+        sessions::over,
+    },
+    id::{SessionId, Zxid},
+    op::{Event, Filter, Identities, List, OpError},
+    recipes::{
+        Action, Failure, Input, Leadership, Observer, contender::Contender, queue::SharedQueue,
+    },
+    request::{
+        Caller, Consistency, Endpoint, Output, Read, ReadOp, ReadOutcome, Request, RequestError,
+        SubmitError, Watch, WatchId,
+    },
+};
+
+#[derive(Debug, Default)]
+pub(super) struct Recipes {
+    running: BTreeMap<u64, Recipe>,
+    /// The ids of the contenders of each session.
+    by_session: BTreeSet<(SessionId, u64)>,
+    queues: Queues,
+    sweep: Sweep,
+    /// The recipes that may have work to do.
+    touched: BTreeSet<u64>,
+    /// The recipes of sessions that have a request in flight.
+    in_flight: BTreeSet<u64>,
+    /// The requests that wait for room in `in_flight`, oldest first.
+    backlog: VecDeque<(u64, Action)>,
+    /// The refusals to handle at the next tick.
+    deferred: Vec<(u64, Refusal)>,
+    /// Recipes to run at the next tick: they wait for a renewal, or for the rate limit.
+    suspended: BTreeSet<u64>,
+    /// The start time and recipe id of each awaited release, oldest first.
+    releasing: VecDeque<(Duration, u64)>,
+}
+
+#[derive(Debug)]
+struct Recipe {
+    id: u64,
+    machine: Machine,
+    watches: Vec<ArmedWatch>,
+    /// The watches that the rate limit refused, each with its starting zxid.
+    unarmed: Vec<(Filter, Zxid)>,
+    /// The inputs that make an orphan repeat actions that were refused permanently.
+    at_next_sweep: Vec<Input>,
+}
+
+#[derive(Debug)]
+struct ArmedWatch {
+    id: WatchId,
+    filter: Filter,
+    from: Zxid,
+}
+
+#[derive(Debug)]
+enum Machine {
+    Contender(Box<Contention>),
+    /// An election observer, with the identities of its client.
+    Observer(Box<Observer>, Identities, Arc<Stream<Leadership>>),
+    Queue(Box<SharedQueue>, Identities),
+    /// A contender whose znode could not be deleted. It does not keep its session open.
+    Orphan(Box<Contender>, SessionId),
+}
+
+/// The state of a recipe after it has handled all inputs.
+enum RecipeStatus {
+    Running,
+    /// It is first in the queue, but its session is waiting for a renewal.
+    Suspended,
+    /// Its handles are done with it, but its znode remains.
+    Orphaned,
+    Over,
+}
+
+impl Recipes {
+    /// Starts a contender. One that has yet to join can get its position from a shared queue.
+    pub(super) fn contend(
+        &mut self,
+        contender: Contender,
+        session: Session,
+        ownership: Arc<Ownership>,
+        grant: Promise<()>,
+    ) {
+        let id = ownership.id;
+        let shares_queue = contender.held().is_none()
+            && self.queues.join(contender.path(), session.client().identities());
+        let contention = Contention {
+            contender,
+            session,
+            ownership,
+            grant: Some(grant),
+            released: Vec::new(),
+            shares_queue,
+            lists_next: false,
+        };
+        self.run(id, Machine::Contender(Box::new(contention)));
+    }
+
+    /// Starts observing an election.
+    pub(super) fn observe(
+        &mut self,
+        id: u64,
+        observer: Observer,
+        who: Identities,
+        stream: Arc<Stream<Leadership>>,
+    ) {
+        self.run(id, Machine::Observer(Box::new(observer), who, stream));
+    }
+
+    /// Removes a contender from its queue. `promise` is filled when its znode is deleted.
+    pub(super) fn release(&mut self, id: u64, promise: Option<Promise<()>>, now: Duration) {
+        let machine = self.running.get_mut(&id).map(|recipe| &mut recipe.machine);
+        let Some(Machine::Contender(contention)) = machine else {
+            // The contender and its znode are already gone.
+            if let Some(promise) = promise {
+                promise.fill(Ok(()));
+            }
+            return;
+        };
+        contention.grant = None;
+        if let Some(promise) = promise {
+            contention.released.push(promise);
+            self.releasing.push_back((now, id));
+        }
+        contention.contender.leave();
+        self.touched.insert(id);
+    }
+
+    /// Times out the releases that started before `late`. The znodes are still deleted.
+    pub(super) fn give_up(&mut self, late: Duration) {
+        while self.releasing.front().is_some_and(|(requested_at, _)| *requested_at < late) {
+            let Some((_, id)) = self.releasing.pop_front() else {
+                return;
+            };
+            if let Some(Machine::Contender(it)) =
+                self.running.get_mut(&id).map(|it| &mut it.machine)
+            {
+                it.released.drain(..).for_each(|promise| promise.fill(Err(Error::timed_out())));
+            }
+        }
+    }
+
+    /// Returns whether a release is in progress.
+    pub(super) fn gives_back(&self) -> bool {
+        let mut machines = self.running.values().map(|recipe| &recipe.machine);
+        machines.any(|it| matches!(it, Machine::Contender(it) if !it.contender.contends()))
+    }
+
+    pub(super) fn remove(&mut self, id: u64, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
+        self.take(id, endpoint, routes);
+    }
+
+    /// Feeds a recipe the response to its request.
+    pub(super) fn answer(&mut self, id: u64, recipe_request: RecipeRequest, output: Output) {
+        if let RecipeRequest::Exists(watch) = recipe_request {
+            self.predecessor_checked(id, watch, &output);
+            return;
+        }
+        self.in_flight.remove(&id);
+        if let Some(input) = input(recipe_request, output) {
+            self.feed(id, input);
+        }
+    }
+
+    /// Handles the late refusal of a request.
+    pub(super) fn refused(&mut self, id: u64, recipe_request: RecipeRequest, error: SubmitError) {
+        if let Some(refusal) = Refusal::of_request(recipe_request, error) {
+            self.deferred.push((id, refusal));
+            self.in_flight.remove(&id);
+        }
+    }
+
+    /// Feeds a transaction's events.
+    pub(super) fn events(&mut self, id: u64, events: Vec<Event>) {
+        for event in events {
+            self.feed(id, Input::Event(event));
+        }
+    }
+
+    /// Handles the end of a recipe's watch.
+    pub(super) fn watch_ended(&mut self, id: u64, watch: WatchId) {
+        let Some(recipe) = self.running.get_mut(&id) else {
+            return;
+        };
+        if let Some(ArmedWatch { filter, .. }) = recipe.take_watch(watch) {
+            self.feed(id, Input::WatchEnded(filter));
+        }
+    }
+
+    /// Handles the late refusal of a recipe's watch.
+    pub(super) fn watch_refused(&mut self, id: u64, watch: WatchId, error: SubmitError) {
+        let Some(recipe) = self.running.get_mut(&id) else { return };
+        let Some(ArmedWatch { filter, from, .. }) = recipe.take_watch(watch) else { return };
+        match recipe.watch_refused(filter, from, error) {
+            Some(refusal) => self.deferred.push((id, refusal)),
+            None => drop(self.suspended.insert(id)),
+        }
+    }
+
+    /// Ends all contenders of a session that is no longer attached here.
+    pub(super) fn session_over(
+        &mut self,
+        session: SessionId,
+        endpoint: &mut dyn Endpoint,
+        routes: &mut Routes,
+    ) {
+        let keys = self.by_session.range((session, 0)..=(session, u64::MAX));
+        for id in keys.map(|&(_, id)| id).collect::<Vec<_>>() {
+            if let Some(Machine::Contender(contention)) = self.take(id, endpoint, routes) {
+                let error = over(contention.session.cell());
+                contention.end(&error, Ok(()));
+            }
+        }
+    }
+
+    pub(super) fn waits_for_a_tick(&self) -> bool {
+        !(self.deferred.is_empty() && self.suspended.is_empty()) || self.queues.has_waiting()
+    }
+
+    /// Runs the periodic checks, and handles the deferred refusals.
+    pub(super) fn tick(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
+        self.sweep(endpoint, routes);
+        self.touched.append(&mut self.suspended);
+        self.bypass_stalled_queues();
+        for (id, refusal) in mem::take(&mut self.deferred) {
+            self.handle_refusal(id, refusal, endpoint, routes);
+        }
+    }
+
+    /// Performs the actions of the recipes. Returns whether any request was submitted.
+    pub(super) fn pump(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) -> bool {
+        let mut requested_any = false;
+        while let Some(id) = self.touched.pop_first() {
+            while let Some(action) = self.running.get_mut(&id).and_then(|it| it.machine.action()) {
+                if self.query_shared_queue(id, &action) {
+                    continue;
+                }
+                let Some(recipe) = self.running.get_mut(&id) else { break };
+                let has_answer = action.has_answer();
+                if has_answer && recipe.machine.session().is_some() {
+                    self.backlog.push_back((id, action));
+                    continue;
+                }
+                let refusal = recipe.perform(action, endpoint, routes);
+                requested_any |= has_answer && refusal.is_none();
+                self.deferred.extend(refusal.map(|refusal| (id, refusal)));
+            }
+            self.answer_from_queue(id);
+            let Some(recipe) = self.running.get_mut(&id) else { continue };
+            for (filter, from) in mem::take(&mut recipe.unarmed) {
+                let refusal = recipe.perform(Action::Watch { filter, from }, endpoint, routes);
+                self.deferred.extend(refusal.map(|refusal| (id, refusal)));
+            }
+            if !recipe.unarmed.is_empty() {
+                self.suspended.insert(id);
+            }
+            match recipe.settle() {
+                RecipeStatus::Over => self.remove(id, endpoint, routes),
+                RecipeStatus::Orphaned => {
+                    if let Some(Machine::Contender(contention)) = self.take(id, endpoint, routes) {
+                        let Contention { contender, session, .. } = *contention;
+                        self.run(id, Machine::Orphan(Box::new(contender), session.id()));
+                    }
+                }
+                RecipeStatus::Suspended => drop(self.suspended.insert(id)),
+                RecipeStatus::Running => {}
+            }
+        }
+        self.send_backlog(endpoint, routes) || requested_any
+    }
+
+    /// Sends the requests of contenders, as far as there is room. Returns whether any was sent.
+    fn send_backlog(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) -> bool {
+        let before = self.in_flight.len();
+        while self.in_flight.len() < IN_FLIGHT_MAX {
+            let Some((id, action)) = self.backlog.pop_front() else { break };
+            let Some(recipe) = self.running.get_mut(&id) else { continue };
+            match recipe.perform(action, endpoint, routes) {
+                Some(refusal) => self.deferred.push((id, refusal)),
+                None => drop(self.in_flight.insert(id)),
+            }
+        }
+        self.in_flight.len() > before
+    }
+
+    /// Fails all recipes, because the endpoint has stopped.
+    pub(super) fn end(&mut self, gone: &NodeGone) {
+        self.deferred.clear();
+        self.touched.clear();
+        self.in_flight.clear();
+        self.backlog.clear();
+        self.by_session.clear();
+        self.queues = Queues::default();
+        for (_, recipe) in mem::take(&mut self.running) {
+            let error = gone.error(true);
+            match recipe.machine {
+                Machine::Observer(_, _, stream) => stream.end(error),
+                Machine::Queue(..) | Machine::Orphan(..) => {}
+                Machine::Contender(contention) => {
+                    contention.end(&error, Err(error.clone()));
+                }
+            }
+        }
+    }
+
+    fn run(&mut self, id: u64, machine: Machine) {
+        self.by_session.extend(machine.session().map(|session| (session, id)));
+        let recipe = Recipe {
+            id,
+            machine,
+            watches: Vec::new(),
+            unarmed: Vec::new(),
+            at_next_sweep: Vec::new(),
+        };
+        self.running.insert(id, recipe);
+        self.touched.insert(id);
+    }
+
+    fn take(
+        &mut self,
+        id: u64,
+        endpoint: &mut dyn Endpoint,
+        routes: &mut Routes,
+    ) -> Option<Machine> {
+        let recipe = self.running.remove(&id)?;
+        self.in_flight.remove(&id);
+        recipe.unwatch(endpoint, routes);
+        if let Some(session) = recipe.machine.session() {
+            self.by_session.remove(&(session, id));
+        }
+        if let Machine::Contender(contention) = &recipe.machine {
+            if contention.shares_queue {
+                if let Some(unused) = self.queues.leave(contention.contender.path()) {
+                    self.remove(unused, endpoint, routes);
+                }
+            }
+        }
+        Some(recipe.machine)
+    }
+
+    fn feed(&mut self, id: u64, input: Input) {
+        let Some(recipe) = self.running.get_mut(&id) else {
+            return;
+        };
+        match &mut recipe.machine {
+            Machine::Contender(contention) => {
+                // The shared queue's zxid may be too old to watch from.
+                contention.lists_next |= matches!(input, Input::WatchEnded(_));
+                contention.contender.handle(input);
+            }
+            Machine::Queue(queue, _) => queue.handle(input),
+            Machine::Orphan(contender, _) => contender.handle(input),
+            Machine::Observer(observer, _, stream) => {
+                if let Some(leadership) = observer.handle(input) {
+                    stream.replace(leadership);
+                }
+            }
+        }
+        self.touched.insert(id);
+    }
+}
+
+impl Machine {
+    fn action(&mut self) -> Option<Action> {
+        match self {
+            Self::Contender(contention) => contention.contender.action(),
+            Self::Observer(observer, ..) => observer.action(),
+            Self::Queue(queue, _) => queue.action(),
+            Self::Orphan(contender, _) => contender.action(),
+        }
+    }
+
+    /// Returns the caller of the recipe's reads and watches.
+    fn caller(&self) -> Caller {
+        match self {
+            // Use the session, so that a read is ordered after its earlier writes.
+            Self::Contender(contention) => Caller::Session(contention.session.id()),
+            Self::Orphan(_, session) => Caller::Session(*session),
+            Self::Observer(_, who, _) | Self::Queue(_, who) => Caller::Plain(who.clone()),
+        }
+    }
+
+    /// Returns the session in which the recipe writes.
+    fn session(&self) -> Option<SessionId> {
+        self.caller().session()
+    }
+}
+
+impl Recipe {
+    /// Performs an action, and returns the refusal if there is one.
+    fn perform(
+        &mut self,
+        action: Action,
+        endpoint: &mut dyn Endpoint,
+        routes: &mut Routes,
+    ) -> Option<Refusal> {
+        match action {
+            Action::Submit(txn) => {
+                let session = self.machine.session().expect("only contenders write");
+                let request = |seq| Request::SessionTxn { seq, txn };
+                match routes.sessions.submit(endpoint, session, request) {
+                    Ok((ticket, write)) => {
+                        let waiter = Waiter::Recipe(self.id, RecipeRequest::Submit);
+                        routes.expect(ticket, Some(write), waiter);
+                        None
+                    }
+                    Err(error) => Refusal::of_request(RecipeRequest::Submit, error),
+                }
+            }
+            Action::List { path, after, at_least } => {
+                let op = ReadOp::List(List { after, ..List::of(path) });
+                self.read(op, at_least, RecipeRequest::List, endpoint, routes)
+            }
+            Action::Get { path, at_least } => {
+                self.read(ReadOp::Get(path), at_least, RecipeRequest::Get, endpoint, routes)
+            }
+            Action::Watch { filter, from } => {
+                let caller = self.machine.caller();
+                let credit =
+                    if matches!(self.machine, Machine::Queue(..)) { u32::MAX } else { CREDIT };
+                let watch = Watch { caller, from: Some(from), ..Watch::of(filter.clone(), credit) };
+                match endpoint.watch(watch) {
+                    Ok(id) => {
+                        self.watches.push(ArmedWatch { id, filter, from });
+                        routes.watch(id, Watching::Recipe(self.id));
+                        None
+                    }
+                    Err(error) => self.watch_refused(filter, from, error),
+                }
+            }
+            Action::Unwatch(filter) => {
+                self.unarmed.retain(|(unarmed, _)| *unarmed != filter);
+                let at = self.watches.iter().position(|watch| watch.filter == filter)?;
+                routes.unwatch(self.watches.swap_remove(at).id, endpoint);
+                None
+            }
+        }
+    }
+
+    fn read(
+        &self,
+        op: ReadOp,
+        at_least: Zxid,
+        recipe_request: RecipeRequest,
+        endpoint: &mut dyn Endpoint,
+        routes: &mut Routes,
+    ) -> Option<Refusal> {
+        let caller = self.machine.caller();
+        match endpoint.read(Read { caller, op, consistency: Consistency::AtLeast(at_least) }) {
+            Ok(ticket) => {
+                routes.expect(ticket, None, Waiter::Recipe(self.id, recipe_request));
+                None
+            }
+            Err(error) => Refusal::of_request(recipe_request, error),
+        }
+    }
+
+    fn unwatch(&self, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
+        for watch in &self.watches {
+            routes.unwatch(watch.id, endpoint);
+        }
+    }
+
+    fn take_watch(&mut self, id: WatchId) -> Option<ArmedWatch> {
+        let at = self.watches.iter().position(|watch| watch.id == id)?;
+        Some(self.watches.swap_remove(at))
+    }
+
+    /// Returns the refusal of a watch, unless the watch is armed again at the next tick.
+    fn watch_refused(&mut self, filter: Filter, from: Zxid, error: SubmitError) -> Option<Refusal> {
+        // An ended watch causes a read first, which would use up the next permit.
+        if matches!(error, SubmitError::RateLimited { .. }) {
+            self.unarmed.push((filter, from));
+            return None;
+        }
+        Some(Refusal::of_watch(filter, error))
+    }
+
+    /// Publishes the recipe's state to its handle.
+    fn settle(&mut self) -> RecipeStatus {
+        match &mut self.machine {
+            Machine::Contender(contention) => contention.settle(),
+            Machine::Queue(queue, _) if queue.has_failed() => RecipeStatus::Over,
+            Machine::Orphan(contender, _) if !contender.has_znode() => RecipeStatus::Over,
+            Machine::Queue(..) | Machine::Orphan(..) => RecipeStatus::Running,
+            Machine::Observer(observer, _, stream) => match observer.failure() {
+                None => RecipeStatus::Running,
+                Some(error) => {
+                    stream.end(RequestError::Op(error.clone()).into());
+                    RecipeStatus::Over
+                }
+            },
+        }
+    }
+}
+
+/// Converts a response to the input for the recipe that made the request.
+fn input(recipe_request: RecipeRequest, output: Output) -> Option<Input> {
+    Some(match (recipe_request, output) {
+        (_, Output::Reply { zxid, result, .. }) => Input::Replied {
+            zxid,
+            result: match result {
+                Ok(outcome) => Ok(outcome?),
+                // The recipe's next read is in the same session, so it waits for the write.
+                Err(error) if error.outcome_unknown() => Err(Failure::Unknown),
+                Err(error) => Err(error.into()),
+            },
+        },
+        (RecipeRequest::List, Output::Read { zxid, result, .. }) => Input::Listed {
+            zxid,
+            result: match result {
+                Ok(ReadOutcome::Listed(page)) => {
+                    let names = page.children.into_iter().map(|child| child.name);
+                    Ok((names.collect(), page.resume.is_some()))
+                }
+                Ok(_) => return None,
+                Err(error) => Err(error.into()),
+            },
+        },
+        (_, Output::Read { zxid, result, .. }) => Input::Read {
+            zxid,
+            result: match result {
+                Ok(ReadOutcome::Node { data, stat }) => Ok(Some((data, stat))),
+                Ok(_) | Err(RequestError::Op(OpError::NoNode { .. })) => Ok(None),
+                Err(error) => Err(error.into()),
+            },
+        },
+        _ => return None,
+    })
+}
+
+/// The most requests that contenders have in flight. A burst of them must leave room in a session's
+/// default limits for its writes and for closing it.
+const IN_FLIGHT_MAX: usize = 1024;
+/// The credit of a recipe's watch.
+const CREDIT: u32 = 16;

@@ -1,0 +1,86 @@
+//! Periodic checks for changes of permissions, which no event reports.
+//!
+//! The deletion of a predecessor is hidden if the waiter may not read that znode, so waiters ask
+//! whether it still exists. A contender whose delete was denied or refused tries it again.
+
+use std::time::Duration;
+
+use super::{Machine, Recipes};
+use crate::{
+    dispatch::{
+        ids::RecipeRequest,
+        routes::{Routes, Waiter},
+    },
+    recipes::Input,
+    request::{Caller, Consistency, Endpoint, Output, Read, ReadOp, ReadOutcome, WatchId},
+};
+
+#[derive(Debug, Default)]
+pub(super) struct Sweep {
+    next_start: Duration,
+    /// The recipe id at which the current sweep continues.
+    cursor: Option<u64>,
+}
+
+impl Recipes {
+    /// Starts or continues a sweep, with a bounded number of requests.
+    pub(super) fn sweep(&mut self, endpoint: &mut dyn Endpoint, routes: &mut Routes) {
+        if self.sweep.cursor.is_none() && routes.now >= self.sweep.next_start {
+            self.sweep = Sweep { next_start: routes.now.saturating_add(INTERVAL), cursor: Some(0) };
+        }
+        let Some(first) = self.sweep.cursor.take() else { return };
+        let mut requests = 0;
+        for (&id, recipe) in self.running.range_mut(first..) {
+            if requests == REQUESTS_PER_TICK {
+                self.sweep.cursor = Some(id);
+                return;
+            }
+            match &mut recipe.machine {
+                Machine::Contender(contention) => {
+                    let Some(predecessor) = contention.contender.predecessor() else { continue };
+                    let watch = recipe.watches.iter().find(|watch| watch.filter == *predecessor);
+                    let Some(watch) = watch.map(|watch| watch.id) else { continue };
+                    let read = Read {
+                        caller: Caller::Plain(contention.session.client().identities().clone()),
+                        op: ReadOp::Exists(predecessor.path().clone()),
+                        consistency: Consistency::Local,
+                    };
+                    // If this is refused, the next sweep asks again.
+                    if let Ok(ticket) = endpoint.read(read) {
+                        routes.expect(
+                            ticket,
+                            None,
+                            Waiter::Recipe(id, RecipeRequest::Exists(watch)),
+                        );
+                    }
+                }
+                Machine::Orphan(contender, _) => {
+                    recipe.at_next_sweep.drain(..).for_each(|input| contender.handle(input));
+                    contender.leave();
+                    self.touched.insert(id);
+                }
+                Machine::Observer(..) | Machine::Queue(..) => continue,
+            }
+            requests += 1;
+        }
+    }
+
+    /// Makes a contender list its queue again if the znode of `watch` is gone without an event.
+    pub(super) fn predecessor_checked(&mut self, id: u64, watch: WatchId, output: &Output) {
+        let Output::Read { result: Ok(ReadOutcome::Exists(None)), .. } = output else { return };
+        let Some(recipe) = self.running.get(&id) else { return };
+        let Machine::Contender(contention) = &recipe.machine else { return };
+        let Some(armed) = recipe.watches.iter().find(|armed| armed.id == watch) else {
+            return;
+        };
+        let ended = Input::WatchEnded(armed.filter.clone());
+        // The shared queue has missed the deletion, too.
+        if let Some(queue) = self.queues.queue_of(contention.contender.path()) {
+            self.feed(queue, ended.clone());
+        }
+        self.feed(id, ended);
+    }
+}
+
+const INTERVAL: Duration = Duration::from_secs(5);
+const REQUESTS_PER_TICK: usize = 64;

@@ -1,0 +1,261 @@
+//! The routing tables from an endpoint's tickets and watches to their owners.
+
+use std::{
+    collections::{HashMap, VecDeque},
+    mem,
+    sync::Arc,
+    time::Duration,
+};
+
+use foldhash::fast::FixedState;
+
+use crate::{
+    client::{
+        Changes, Error, Lease, NodeGone, Session, Watcher, Written,
+        answer::ReadPromise,
+        call::Timeout,
+        completion::{Adopt, Promise},
+        state::{followed::FollowedCell, stream::Stream},
+    },
+    dispatch::{
+        ids::{ConnectionId, RecipeRequest},
+        sessions::{SessionWrite, Sessions},
+    },
+    id::{LeaseId, Secret, SessionId, Zxid},
+    op::Identities,
+    request::{
+        Detach, Endpoint, Output, RequestError, SubmitError, Ticket, Watch, WatchEnd, WatchId,
+    },
+};
+
+#[derive(Default)]
+pub(crate) struct Routes {
+    pub(crate) sessions: Sessions,
+    /// The requests in flight.
+    requests: HashMap<Ticket, Expected, FixedState>,
+    watches: HashMap<WatchId, Watching, FixedState>,
+    /// The outputs that the host's server has yet to take.
+    routed: VecDeque<(ConnectionId, Routed)>,
+    /// The start of the current turn.
+    pub(crate) now: Duration,
+    /// A lower bound for the submission time of the requests that have not timed out.
+    oldest_request: Duration,
+}
+
+/// A request in flight.
+struct Expected {
+    waiter: Waiter,
+    /// The sequence number, if the request is a write of a session.
+    write: Option<SessionWrite>,
+    requested_at: Duration,
+}
+
+/// The recipient of a response.
+pub(crate) enum Waiter {
+    Written(Promise<Written>, Timeout),
+    /// Followers that wait for the tree to catch up.
+    Barrier,
+    Answer(ReadPromise),
+    /// A call that opens or attaches a session.
+    Session(Promise<Session>, Secret, Identities),
+    Done(Promise<()>),
+    /// The closing of a session, which may or may not be awaited.
+    Closed(Option<Promise<()>>),
+    /// The waiter has timed out.
+    Nobody,
+    /// A lease grant, with the time at which it was requested.
+    Granted(Promise<Lease>, Session, Duration),
+    KeptLease(Promise<Lease>, Session),
+    /// A watch that waits for its starting zxid to be applied.
+    Watch(Box<Watch>, Promise<Watcher>),
+    Recipe(u64, RecipeRequest),
+    /// A client in another process, with its number of the request if it has one.
+    Connection(ConnectionId, u64),
+}
+
+/// The owner of a watch.
+#[derive(Debug)]
+pub(crate) enum Watching {
+    Handle(Arc<Stream<Changes>>),
+    /// A handle that waits for the watch to be armed, with the size of its buffer.
+    Arming(Promise<Watcher>, u32),
+    Recipe(u64),
+    Follower(Arc<FollowedCell>),
+    /// A remote client with its number of the watch, or a whole gateway.
+    Connection(ConnectionId, u64),
+}
+
+/// An output for a client in another process. Numbers are the client's own.
+#[derive(Debug)]
+pub(crate) enum Routed {
+    Answer(u64, Output),
+    Refused(u64, SubmitError),
+    Renewed { session: SessionId, lease: Option<LeaseId>, until: Duration },
+    LeaseEnded { session: SessionId, lease: LeaseId },
+    Detached { session: SessionId, cause: Detach },
+    Changes(u64, Changes),
+    Progress(u64, Zxid),
+    WatchEnded(u64, WatchEnd),
+}
+
+impl Routes {
+    /// Registers the recipient of a response.
+    pub(crate) fn expect(&mut self, ticket: Ticket, write: Option<SessionWrite>, waiter: Waiter) {
+        self.requests.insert(ticket, Expected { waiter, write, requested_at: self.now });
+    }
+
+    /// Times out the waiters of requests made before `late`. The requests stay in flight.
+    pub(super) fn give_up(&mut self, late: Duration) {
+        if self.oldest_request >= late {
+            return;
+        }
+        self.oldest_request = self.now;
+        let mut tickets = Vec::new();
+        for (&ticket, expected) in &self.requests {
+            match expected.requested_at < late {
+                true => tickets.push(ticket),
+                false => self.oldest_request = self.oldest_request.min(expected.requested_at),
+            }
+        }
+        tickets.sort_unstable();
+        for ticket in tickets {
+            if let Some(expected) = self.requests.get_mut(&ticket) {
+                expected.waiter.give_up();
+            }
+        }
+    }
+
+    /// Returns whether a session is being closed.
+    pub(super) fn closes(&self) -> bool {
+        self.requests.values().any(|it| matches!(it.waiter, Waiter::Closed(_)))
+    }
+
+    /// Takes the recipient of a response, and the time that it has waited. The session acknowledges
+    /// the response from now on.
+    pub(super) fn answered(&mut self, ticket: Ticket) -> Option<(Waiter, Duration)> {
+        let Expected { waiter, write, requested_at } = self.requests.remove(&ticket)?;
+        if let Some(write) = write {
+            self.sessions.replied(write);
+        }
+        Some((waiter, self.now.saturating_sub(requested_at)))
+    }
+
+    /// Takes the recipient of a late refusal, and the sequence number of the write.
+    pub(super) fn refused(&mut self, ticket: Ticket) -> Option<(Waiter, Option<SessionWrite>)> {
+        let Expected { waiter, write, .. } = self.requests.remove(&ticket)?;
+        Some((waiter, write))
+    }
+
+    /// Queues an output for the server of a connection.
+    pub(super) fn route(&mut self, to: ConnectionId, routed: Routed) {
+        self.routed.push_back((to, routed));
+    }
+
+    pub(crate) fn next_routed(&mut self) -> Option<(ConnectionId, Routed)> {
+        self.routed.pop_front()
+    }
+
+    /// Registers the owner of a watch.
+    pub(crate) fn watch(&mut self, watch: WatchId, watching: Watching) {
+        self.watches.insert(watch, watching);
+    }
+
+    pub(super) fn watching(&self, watch: WatchId) -> Option<&Watching> {
+        self.watches.get(&watch)
+    }
+
+    /// Removes a watch that has ended, and returns its owner.
+    pub(super) fn watch_ended(&mut self, watch: WatchId) -> Option<Watching> {
+        self.watches.remove(&watch)
+    }
+
+    /// Cancels a watch.
+    pub(crate) fn unwatch(&mut self, watch: WatchId, endpoint: &mut dyn Endpoint) {
+        self.watches.remove(&watch);
+        endpoint.unwatch(watch);
+    }
+
+    /// Fails the requests and watches of handles, because the endpoint has stopped.
+    pub(super) fn end(&mut self, gone: &NodeGone) {
+        let mut requests: Vec<_> = mem::take(&mut self.requests).into_iter().collect();
+        requests.sort_by_key(|(ticket, _)| *ticket);
+        for (_, expected) in requests {
+            expected.waiter.close(gone);
+        }
+        let mut watches: Vec<_> = mem::take(&mut self.watches).into_iter().collect();
+        watches.sort_by_key(|(watch, _)| *watch);
+        for (_, watching) in watches {
+            match watching {
+                Watching::Handle(stream) => stream.end(gone.error(false)),
+                Watching::Arming(promise, _) => promise.close(gone),
+                Watching::Follower(_) | Watching::Recipe(_) | Watching::Connection(..) => {}
+            }
+        }
+        self.sessions.end(gone);
+    }
+}
+
+impl Waiter {
+    /// Fails the waiter with a timeout, if it is of a kind that times out.
+    fn give_up(&mut self) {
+        let late = || Error::Request(RequestError::TimedOut);
+        match mem::replace(self, Self::Nobody) {
+            Self::Written(promise, Timeout::Request) => promise.fill(Err(Error::timed_out())),
+            Self::Session(promise, ..) => promise.fill(Err(Error::timed_out())),
+            Self::Done(promise) => promise.fill(Err(Error::timed_out())),
+            Self::Granted(promise, ..) => promise.fill(Err(Error::timed_out())),
+            Self::Answer(promise) => promise.refuse(late()),
+            Self::KeptLease(promise, _) => promise.fill(Err(late())),
+            Self::Watch(_, promise) => promise.fill(Err(late())),
+            Self::Closed(promise) => {
+                *self = Self::Closed(None);
+                if let Some(promise) = promise {
+                    promise.fill(Err(Error::timed_out()));
+                }
+            }
+            // These wait indefinitely by design, or handle timeouts themselves.
+            waiter @ (Self::Written(_, Timeout::Session)
+            | Self::Recipe(..)
+            | Self::Connection(..)
+            | Self::Barrier
+            | Self::Nobody) => *self = waiter,
+        }
+    }
+
+    /// Fails the waiter of a refused request. Reading a write's error applies `adopt`.
+    pub(super) fn refuse(self, error: Error, adopt: Option<Adopt>) {
+        match self {
+            Self::Written(promise, _) => promise.fill_adopting(Err(error), adopt),
+            Self::Granted(promise, ..) => promise.fill_adopting(Err(error), adopt),
+            Self::Answer(promise) => promise.refuse(error),
+            Self::Session(promise, ..) => promise.fill(Err(error)),
+            Self::Done(promise) | Self::Closed(Some(promise)) => promise.fill(Err(error)),
+            Self::KeptLease(promise, _) => promise.fill(Err(error)),
+            Self::Watch(_, promise) => promise.fill(Err(error)),
+            Self::Closed(None)
+            | Self::Recipe(..)
+            | Self::Connection(..)
+            | Self::Barrier
+            | Self::Nobody => {}
+        }
+    }
+
+    /// Returns whether the application reads the result of this write.
+    pub(super) fn is_looked_at(&self) -> bool {
+        matches!(self, Self::Written(..) | Self::Granted(..))
+    }
+
+    /// Fails the waiter, because the endpoint has stopped.
+    fn close(self, gone: &NodeGone) {
+        match self {
+            Self::Written(promise, _) => promise.close(gone),
+            Self::Answer(promise) => promise.close(gone),
+            Self::Session(promise, ..) => promise.close(gone),
+            Self::Done(promise) => promise.close(gone),
+            Self::Granted(promise, ..) | Self::KeptLease(promise, _) => promise.close(gone),
+            Self::Watch(_, promise) => promise.close(gone),
+            Self::Closed(promise) => promise.into_iter().for_each(|it| it.close(gone)),
+            Self::Recipe(..) | Self::Connection(..) | Self::Barrier | Self::Nobody => {}
+        }
+    }
+}

@@ -1,0 +1,405 @@
+//! The sessions that are attached here, with their sequence numbers and owners.
+//!
+//! Invariant (docs/design/sessions.md, "Sequence numbers"): after a session's write is refused
+//! here, none of its writes that were submitted before the application saw the refusal is sent.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use foldhash::fast::FixedState;
+
+use crate::{
+    client::{Error, NodeGone, completion::Adopt, lease::LeaseCell, state::session::SessionCell},
+    dispatch::ids::ConnectionId,
+    id::{LeaseId, SessionId},
+    mutant::Mutant,
+    request::{Attachment, Detach, Endpoint, Request, Seq, SubmitError, Ticket},
+};
+
+#[derive(Debug, Default)]
+pub(crate) struct Sessions {
+    attached: HashMap<SessionId, AttachedSession, FixedState>,
+    /// The due time of the next keep-alive of each session and lease that has a handle, and of
+    /// the retry for any other session.
+    keep_alives: BTreeSet<(Duration, SessionId, Option<LeaseId>)>,
+}
+
+#[derive(Debug)]
+struct AttachedSession {
+    id: SessionId,
+    epoch: u64,
+    ttl: Duration,
+    /// The sequence number of the last write that the endpoint accepted.
+    last_seq: u64,
+    /// Every reply up to this number has reached its client.
+    acked: u64,
+    /// The due time of its entry in `Sessions::keep_alives`, if it has one.
+    keep_alive_at: Option<Duration>,
+    owner: Owner,
+}
+
+/// The owner of an attached session.
+#[derive(Debug)]
+pub(super) enum Owner {
+    Handle(HandleSession),
+    /// A client in another process, which requests its own keep-alives.
+    Connection(ConnectionId),
+}
+
+/// The additional state of a session that handles keep alive.
+#[derive(Debug)]
+pub(super) struct HandleSession {
+    pub(super) cell: Arc<SessionCell>,
+    /// The number of refused writes.
+    generation: u64,
+    /// Whether a write was refused and no result for the application reports that yet.
+    has_unreported_gap: bool,
+    leases: BTreeMap<LeaseId, KeptLease>,
+}
+
+/// A lease that is kept alive while it has handles.
+#[derive(Debug)]
+struct KeptLease {
+    cell: Weak<LeaseCell>,
+    keep_alive_at: Duration,
+}
+
+/// The session and sequence number of a write.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SessionWrite {
+    session: SessionId,
+    seq: u64,
+}
+
+/// The error of a handle's refused write, and the generation that its reader adopts.
+#[derive(Debug)]
+pub(super) struct Refusal {
+    pub(super) error: Error,
+    pub(super) adopt: Option<Adopt>,
+}
+
+impl Sessions {
+    /// Registers a session that a handle has attached. Returns the previous local owner.
+    pub(super) fn attach_handle(
+        &mut self,
+        cell: Arc<SessionCell>,
+        attachment: &Attachment,
+    ) -> Option<Owner> {
+        let keep_alive_at = first_keep_alive(attachment.until, cell.ttl);
+        let leases = BTreeMap::new();
+        let handle = HandleSession { cell, generation: 0, has_unreported_gap: false, leases };
+        let before = self.attach(attachment, Owner::Handle(handle));
+        self.schedule_keep_alive(attachment.session, Some(keep_alive_at));
+        before
+    }
+
+    /// Registers an attached session. Returns the previous local owner.
+    pub(super) fn attach(&mut self, attachment: &Attachment, owner: Owner) -> Option<Owner> {
+        let &Attachment { session: id, epoch, ttl, last_seq, .. } = attachment;
+        let before = self.remove(id);
+        let session = AttachedSession {
+            id,
+            epoch,
+            ttl,
+            last_seq,
+            acked: last_seq,
+            keep_alive_at: None,
+            owner,
+        };
+        self.attached.insert(id, session);
+        before
+    }
+
+    /// Removes a session, and returns its owner.
+    pub(super) fn remove(&mut self, id: SessionId) -> Option<Owner> {
+        let session = self.attached.remove(&id)?;
+        session.forget_keep_alives(&mut self.keep_alives);
+        Some(session.owner)
+    }
+
+    /// Removes a session if it is attached with `epoch`, and returns its owner.
+    pub(super) fn detached(&mut self, id: SessionId, epoch: u64) -> Option<Owner> {
+        self.owner(id, epoch)?;
+        self.remove(id)
+    }
+
+    /// Returns the owner of a session if it is attached with `epoch`.
+    pub(super) fn owner(&self, id: SessionId, epoch: u64) -> Option<&Owner> {
+        let session = self.attached.get(&id).filter(|session| session.epoch == epoch)?;
+        Some(&session.owner)
+    }
+
+    /// Forgets a session of a client that has disconnected, unless another owner has attached it.
+    /// The session stays open.
+    pub(crate) fn release(&mut self, id: SessionId, client: ConnectionId) {
+        let owner = self.attached.get(&id).map(|session| &session.owner);
+        if matches!(owner, Some(Owner::Connection(owner)) if *owner == client) {
+            self.remove(id);
+        }
+    }
+
+    /// Returns whether this handle owns the session.
+    pub(super) fn is_of_handle(&self, cell: &Arc<SessionCell>) -> bool {
+        let handle = self.attached.get(&cell.id).and_then(AttachedSession::handle);
+        handle.is_some_and(|handle| Arc::ptr_eq(&handle.cell, cell))
+    }
+
+    /// Submits the next write of a session.
+    pub(crate) fn submit(
+        &mut self,
+        endpoint: &mut dyn Endpoint,
+        id: SessionId,
+        request: impl FnOnce(Seq) -> Request,
+    ) -> Result<(Ticket, SessionWrite), SubmitError> {
+        let session =
+            self.attached.get_mut(&id).ok_or(SubmitError::NotAttached { session: id, epoch: 0 })?;
+        session.submit(endpoint, request)
+    }
+
+    /// Submits a handle's write, unless the application has not yet seen an earlier refusal.
+    /// `generation` counts the refusals that it has seen.
+    pub(super) fn submit_of_handle(
+        &mut self,
+        endpoint: &mut dyn Endpoint,
+        cell: &Arc<SessionCell>,
+        generation: u64,
+        request: impl FnOnce(Seq) -> Request,
+    ) -> Result<(Ticket, SessionWrite), Refusal> {
+        if !self.is_of_handle(cell) {
+            return Err(Refusal { error: over(cell), adopt: None });
+        }
+        let refused = |error| Refusal { error, adopt: None };
+        let session = self.attached.get_mut(&cell.id).ok_or_else(|| refused(over(cell)))?;
+        let seen = session.handle().is_none_or(|handle| generation >= handle.generation);
+        if !seen && !Mutant::LaterTaken.active() {
+            // Only a caller that has read the refusal knows of the gap in its writes.
+            return Err(refused(Error::Withheld));
+        }
+        session.submit(endpoint, request).map_err(|error| {
+            let adopt = session.handle_mut().map(|handle| {
+                handle.generation += 1;
+                Adopt { handle: Arc::clone(&cell.generation), generation: handle.generation }
+            });
+            Refusal { error: error.into(), adopt }
+        })
+    }
+
+    /// Closes a handle's session.
+    pub(super) fn close(
+        &mut self,
+        endpoint: &mut dyn Endpoint,
+        cell: &Arc<SessionCell>,
+    ) -> Result<(Ticket, SessionWrite), Error> {
+        if !self.is_of_handle(cell) {
+            return Err(over(cell));
+        }
+        let session = self.attached.get_mut(&cell.id).ok_or_else(|| over(cell))?;
+        // Stop the keep-alives whether or not the close succeeds.
+        session.forget_keep_alives(&mut self.keep_alives);
+        Ok(session.submit(endpoint, |seq| Request::CloseSession { seq })?)
+    }
+
+    /// Frees the sequence numbers of a write that the member refused, and of all later ones.
+    pub(super) fn take_back(&mut self, write: SessionWrite) {
+        let Some(session) = self.attached.get_mut(&write.session) else { return };
+        session.last_seq = session.last_seq.min(write.seq.saturating_sub(1));
+        if let Some(handle) = session.handle_mut() {
+            handle.has_unreported_gap = true;
+        }
+    }
+
+    /// Withholds further writes until the result of `write` is read, if it is the application's
+    /// first one that was taken back. The refused write itself may have been a recipe's.
+    pub(super) fn report_gap(&mut self, write: SessionWrite) -> Option<Adopt> {
+        let handle = self.attached.get_mut(&write.session)?.handle_mut()?;
+        if !std::mem::take(&mut handle.has_unreported_gap) {
+            return None;
+        }
+        handle.generation += 1;
+        let generation = handle.generation;
+        Some(Adopt { handle: Arc::clone(&handle.cell.generation), generation })
+    }
+
+    /// Records that the reply to a write has reached its client.
+    pub(super) fn replied(&mut self, write: SessionWrite) {
+        if let Some(session) = self.attached.get_mut(&write.session) {
+            session.acked = session.acked.max(write.seq.min(session.last_seq));
+        }
+    }
+
+    /// Submits a session's keep-alive, and schedules its retry or, for a handle, the next one.
+    pub(crate) fn keep_alive(&mut self, endpoint: &mut dyn Endpoint, id: SessionId, now: Duration) {
+        let Some(session) = self.attached.get(&id) else { return };
+        let &AttachedSession { epoch, ttl, acked, .. } = session;
+        let submitted = endpoint.submit(Request::KeepAlive { session: id, epoch, acked });
+        let regular = session.handle().map(|_| next_keep_alive(now, ttl));
+        self.schedule_keep_alive(id, retry_at(&submitted, now, ttl).or(regular));
+    }
+
+    fn schedule_keep_alive(&mut self, id: SessionId, at: Option<Duration>) {
+        let Some(session) = self.attached.get_mut(&id) else { return };
+        if let Some(before) = std::mem::replace(&mut session.keep_alive_at, at) {
+            self.keep_alives.remove(&(before, id, None));
+        }
+        self.keep_alives.extend(at.map(|at| (at, id, None)));
+    }
+
+    /// Sends keep-alives for a lease from `first` on, while it has handles.
+    pub(super) fn keep_lease(&mut self, cell: &Arc<LeaseCell>, id: SessionId, first: Duration) {
+        let session = self.attached.get_mut(&id);
+        if let Some(handle) = session.and_then(AttachedSession::handle_mut) {
+            let kept = KeptLease { cell: Arc::downgrade(cell), keep_alive_at: first };
+            if let Some(before) = handle.leases.insert(cell.id, kept) {
+                self.keep_alives.remove(&(before.keep_alive_at, id, Some(cell.id)));
+            }
+            self.keep_alives.insert((first, id, Some(cell.id)));
+        }
+    }
+
+    /// Returns the lease if it has handles here.
+    pub(super) fn lease(&self, id: SessionId, lease: LeaseId) -> Option<Arc<LeaseCell>> {
+        self.attached.get(&id)?.handle()?.leases.get(&lease)?.cell.upgrade()
+    }
+
+    /// Ends a lease if its session is attached with `epoch`.
+    pub(super) fn lease_ended(&mut self, id: SessionId, epoch: u64, lease: LeaseId) {
+        let session = self.attached.get_mut(&id).filter(|session| session.epoch == epoch);
+        let handle = session.and_then(AttachedSession::handle_mut);
+        if let Some(kept) = handle.and_then(|handle| handle.leases.remove(&lease)) {
+            self.keep_alives.remove(&(kept.keep_alive_at, id, Some(lease)));
+            if let Some(cell) = kept.cell.upgrade() {
+                cell.end();
+            }
+        }
+    }
+
+    pub(super) fn next_keep_alive(&self) -> Option<Duration> {
+        self.keep_alives.first().map(|(at, ..)| *at)
+    }
+
+    /// Submits the keep-alives that are due.
+    pub(super) fn tick(&mut self, endpoint: &mut dyn Endpoint, now: Duration) {
+        // Collect first, so that each is sent once even if its successor is already due.
+        let due = self.keep_alives.iter().take_while(|(at, ..)| *at <= now);
+        for (at, id, lease) in due.copied().collect::<Vec<_>>() {
+            self.keep_alives.remove(&(at, id, lease));
+            let Some(lease) = lease else {
+                self.keep_alive(endpoint, id, now);
+                continue;
+            };
+            let session = self.attached.get_mut(&id);
+            let next = session.and_then(|session| session.keep_lease_alive(endpoint, lease, now));
+            self.keep_alives.extend(next.map(|at| (at, id, Some(lease))));
+        }
+    }
+
+    /// Forgets all sessions, because the endpoint has stopped. If another endpoint follows, the
+    /// sessions and leases of handles end, and must be opened again.
+    pub(super) fn end(&mut self, gone: &NodeGone) {
+        self.keep_alives.clear();
+        let handles = self.attached.drain().filter_map(|(_, session)| match session.owner {
+            Owner::Handle(handle) => Some(handle),
+            Owner::Connection(_) => None,
+        });
+        for handle in handles.filter(|_| matches!(gone, NodeGone::Replaced)) {
+            handle.cell.end(Detach::NodeEnded);
+            let leases = handle.leases.values().filter_map(|it| it.cell.upgrade());
+            leases.for_each(|it| it.end());
+        }
+    }
+}
+
+impl AttachedSession {
+    fn handle(&self) -> Option<&HandleSession> {
+        match &self.owner {
+            Owner::Handle(handle) => Some(handle),
+            Owner::Connection(_) => None,
+        }
+    }
+
+    fn handle_mut(&mut self) -> Option<&mut HandleSession> {
+        match &mut self.owner {
+            Owner::Handle(handle) => Some(handle),
+            Owner::Connection(_) => None,
+        }
+    }
+
+    fn submit(
+        &mut self,
+        endpoint: &mut dyn Endpoint,
+        request: impl FnOnce(Seq) -> Request,
+    ) -> Result<(Ticket, SessionWrite), SubmitError> {
+        let &mut Self { id: session, epoch, last_seq, acked, .. } = self;
+        let seq = last_seq + 1;
+        let ticket = endpoint.submit(request(Seq { session, epoch, seq, acked }))?;
+        self.last_seq = seq;
+        Ok((ticket, SessionWrite { session, seq }))
+    }
+
+    /// Submits a lease's keep-alive. Returns the time of the next one, if the lease has handles.
+    fn keep_lease_alive(
+        &mut self,
+        endpoint: &mut dyn Endpoint,
+        lease: LeaseId,
+        now: Duration,
+    ) -> Option<Duration> {
+        let &mut Self { id: session, epoch, .. } = self;
+        let leases = &mut self.handle_mut()?.leases;
+        let kept = leases.get_mut(&lease)?;
+        if let Some(cell) = kept.cell.upgrade().filter(|cell| !cell.is_over()) {
+            match endpoint.submit(Request::KeepLeaseAlive { session, epoch, lease }) {
+                Err(SubmitError::NoLease { .. }) => cell.end(),
+                submitted => {
+                    kept.keep_alive_at = retry_at(&submitted, now, cell.ttl)
+                        .unwrap_or_else(|| next_keep_alive(now, cell.ttl));
+                    return Some(kept.keep_alive_at);
+                }
+            }
+        }
+        leases.remove(&lease);
+        None
+    }
+
+    /// Cancels the keep-alives of the session and its leases.
+    fn forget_keep_alives(&self, due: &mut BTreeSet<(Duration, SessionId, Option<LeaseId>)>) {
+        if let Some(at) = self.keep_alive_at {
+            due.remove(&(at, self.id, None));
+        }
+        if let Some(handle) = self.handle() {
+            for (&lease, kept) in &handle.leases {
+                due.remove(&(kept.keep_alive_at, self.id, Some(lease)));
+            }
+        }
+    }
+}
+
+/// Returns the error for a write of a session that is not attached here.
+pub(super) fn over(cell: &SessionCell) -> Error {
+    cell.over_error().unwrap_or(Error::SessionOver { session: cell.id, cause: Detach::Moved })
+}
+
+/// Returns the time at which to repeat a keep-alive, if it was refused. Whatever the reason, the
+/// lease ends unless one is accepted, so it is repeated at ten times the regular rate for as long
+/// as the session is attached.
+fn retry_at(
+    submitted: &Result<Ticket, SubmitError>,
+    now: Duration,
+    ttl: Duration,
+) -> Option<Duration> {
+    let retries = submitted.is_err() && !Mutant::DropsKeepAlive.active();
+    retries.then(|| now.saturating_add(ttl / 30))
+}
+
+/// Returns the time of the next keep-alive, which is a third of the TTL away to tolerate losses.
+fn next_keep_alive(now: Duration, ttl: Duration) -> Duration {
+    now.saturating_add(ttl / 3)
+}
+
+/// Returns the time of the first keep-alive for a lease that lasts `until`. The TTL counts from the
+/// request, so little of it may be left when the response arrives.
+pub(super) fn first_keep_alive(until: Duration, ttl: Duration) -> Duration {
+    next_keep_alive(until.saturating_sub(ttl), ttl)
+}

@@ -1,0 +1,631 @@
+//! One turn of the run loop.
+//!
+//! Invariants: a message that depends on a write is sent only after the fsync. Only a drained node
+//! is ticked. A turn takes a bounded amount of input, and none while the node waits for its disk.
+
+mod drain;
+mod manual;
+mod ticks;
+
+use std::{collections::BTreeSet, fmt, io, path::Path, sync::Arc, thread, time::Duration};
+
+use thiserror::Error;
+
+use self::manual::Manual;
+pub use self::manual::Woken;
+use crate::{
+    client::{
+        Client, Error, NodeGone, Shared,
+        call::Call,
+        mailbox::{Answerable, Arrivals},
+    },
+    config::{Config, ConfigError},
+    dispatch::{Dispatcher, Entropy},
+    driver::{
+        BackgroundTask, BackgroundTaskDone, Differs, HostContext, Inbox, Log, Meter, Storage,
+        SystemClock, Transport,
+        clock::TurnClock,
+        disk::{Disk, Job, Queue},
+        server::Server,
+        transport::Sockets,
+    },
+    id::NodeId,
+    net::LoopHandle,
+    node::{Ended, Message, Node, OpenError, Restored},
+    op::Identities,
+    random,
+    store::StoreError,
+    task::Clock,
+    time::{Now, with_margin},
+    wal::WalError,
+};
+
+/// A node together with its log, its transport and the requests of its client handles.
+///
+/// [`Driver::spawn`](crate::driver::Driver::spawn) runs it on a thread, and
+/// [`Host::manual`] opens one for the application's own loop. Any host can also be turned by hand,
+/// whenever input has arrived or the next tick is due:
+///
+/// ```
+/// use std::time::Duration;
+/// use quorate::{ClusterId, Config, NodeId, Now};
+/// use quorate::driver::{Host, Inbox, Log, MemoryNetwork};
+/// # use quorate::{Boot, StoreId, node::Restored};
+/// let id = NodeId::new(1).expect("not 0");
+/// let config = Config::founding(ClusterId::named("alone"), id, [id]).found_at_once(true).build()?;
+/// let inbox = Inbox::new();
+/// let transport = MemoryNetwork::new().connect(id, inbox.clone());
+/// # let (log, restored) = (Log::Memory, Restored::new(
+/// #     StoreId::from_bytes([1; 16]), Boot { counter: 1, nonce: 1 }));
+/// // `log` and `restored` come from opening the data directory.
+/// let mut host = Host::new(config, log, restored, transport, inbox)?;
+/// let client = host.client();
+/// let write = client.create(&"/a".parse()?, "1", quorate::CreateMode::Persistent);
+/// let mut mono = Duration::ZERO;
+/// while !write.is_done() {
+///     let turn = host.turn(Now { mono, wall_ms: 0 });
+///     mono = turn.next_tick; // virtual time, so there is no need to sleep
+/// }
+/// assert!(write.wait().is_ok());
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub struct Host {
+    node: Node,
+    disk: Disk,
+    transport: Box<dyn Transport>,
+    shared: Arc<Shared>,
+    dispatcher: Dispatcher,
+    server: Server,
+    clock: SystemClock,
+    /// The handles' clock, while the application supplies the time of each turn.
+    turn_clock: Option<TurnClock>,
+    tick_interval: Duration,
+    next_tick: Duration,
+    /// The number of ticks that the idle host is sleeping through.
+    deferred_ticks: u32,
+    request_timeout: Duration,
+    id: NodeId,
+    arrivals: Arrivals,
+    /// Whether another host may replace this one and take over its handles.
+    has_successor: bool,
+    /// The transport's sockets, until a driver serves them.
+    sockets: Option<Sockets>,
+    background: Vec<BackgroundTask>,
+    /// The time until which views are published even if they are not read.
+    publish_until: Option<Duration>,
+    /// The number of outstanding background tasks of the log.
+    log_tasks_out: usize,
+    next_scrub: Duration,
+    /// The time at which the transport is next asked for the reachability of peers.
+    next_peers: Duration,
+    meter: Meter,
+    /// Whether this turn has notified any handle.
+    told: bool,
+    over: bool,
+    /// Declared after `disk`, whose thread it waits for when it is dropped.
+    manual: Option<Manual>,
+}
+
+/// An error from opening a host.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum HostError {
+    /// The data directory cannot be opened.
+    #[error(transparent)]
+    Wal(#[from] WalError),
+    /// The stored state does not match the configuration.
+    #[error(transparent)]
+    Node(#[from] OpenError),
+    /// The inbox was already used by a host. Each host needs a new inbox, even when it is reopened.
+    #[error("the inbox was already used by another host: create a new one for each host")]
+    InboxTaken,
+    /// The transport was created for another host.
+    #[error(transparent)]
+    Transport(#[from] Differs),
+    /// The application's store cannot be opened.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The transport's size limit is too small.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+}
+
+/// The result of [`Host::turn`].
+#[derive(Debug)]
+#[non_exhaustive]
+#[doc(alias = "Ready")]
+pub struct Turn {
+    /// The messages to send to other members. Empty unless the host is from [`Host::manual`].
+    pub messages: Vec<Message>,
+    /// The longest time to wait before the next turn. It is zero if [`more`](Self::more) is set.
+    pub timeout: Duration,
+    /// Whether work remains, in which case the host should be turned again immediately.
+    pub more: bool,
+    /// The time of the next tick or of a handle's next timer, on the clock of [`Now::mono`].
+    pub next_tick: Duration,
+    /// Tasks to run on another thread, or on this one if the delay is acceptable. Always empty
+    /// for a host from [`Host::manual`], which runs them itself.
+    pub housework: Vec<BackgroundTask>,
+    /// Whether any handle may have been notified. An application that turns the host on its own
+    /// thread should then check its completions.
+    pub told: bool,
+    /// The cause, if the node has ended. Further turns then do nothing.
+    pub ended: Option<Ended>,
+}
+
+impl Host {
+    /// Opens a host for the member that `config` describes, creating the data directory `dir` if it
+    /// does not exist. `inbox` must be the inbox to which `transport` delivers.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory cannot be opened, and in the same cases as [`new`](Self::new).
+    pub fn open(
+        config: Config,
+        dir: &Path,
+        transport: impl Transport + 'static,
+        inbox: Inbox,
+    ) -> Result<Self, HostError> {
+        Self::with_storage(config, dir, transport, inbox)
+    }
+
+    /// Opens a host like [`open`](Self::open), on any [`Storage`], such as a
+    /// [`Store`](crate::store::Store) of the application.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the storage cannot be opened, and in the same cases as [`new`](Self::new).
+    pub fn with_storage(
+        config: Config,
+        storage: impl Into<Storage>,
+        transport: impl Transport + 'static,
+        inbox: Inbox,
+    ) -> Result<Self, HostError> {
+        let (log, restored) = storage.into().open(config.cluster(), config.id())?;
+        Self::new(config, log, restored, transport, inbox)
+    }
+
+    /// Creates a host for the member that `config` describes, from the state restored from `log`.
+    /// `inbox` must be the inbox to which `transport` delivers.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`HostError`] if the restored state or the transport does not match the
+    /// configuration, or if the inbox was already used by a host.
+    pub fn new(
+        config: Config,
+        log: Log,
+        restored: Restored,
+        transport: impl Transport + 'static,
+        inbox: Inbox,
+    ) -> Result<Self, HostError> {
+        let turn_clock = TurnClock::new(config.logger.clone());
+        let shared = Arc::new(Shared::new(Arc::clone(&inbox.mailbox), turn_clock.handle()));
+        let host_context = HostContext { inbox, shared, clock: SystemClock::start() };
+        let mut host = Self::with_context(config, log, restored, transport, &host_context)?;
+        host.has_successor = false;
+        host.turn_clock = Some(turn_clock);
+        Ok(host)
+    }
+
+    /// Creates one of the successive hosts that share `host_context`.
+    pub(crate) fn with_context(
+        mut config: Config,
+        log: Log,
+        restored: Restored,
+        transport: impl Transport + 'static,
+        host_context: &HostContext,
+    ) -> Result<Self, HostError> {
+        let HostContext { inbox, shared, clock } = host_context;
+        let (shared, clock) = (Arc::clone(shared), *clock);
+        let made_for = transport.made_for();
+        made_for.differs(config.id(), config.cluster(), inbox).map_or(Ok(()), Err)?;
+        if let Some(bytes) = transport.frame_bytes_max() {
+            config.limit_frames(bytes)?;
+        }
+        if !inbox.mailbox.occupy() {
+            return Err(HostError::InboxTaken);
+        }
+        #[cfg(feature = "zookeeper")]
+        inbox.mailbox.set_logger(Some(config.logger.clone()));
+        let tick_interval = config.tick_interval();
+        let request_timeout = tick_interval.saturating_mul(config.limits().request_ticks_max);
+        *shared.request_timeout.lock() = request_timeout;
+        let id = config.id();
+        let mut node = Node::open(config, restored)?;
+        node.set_hosted();
+        let meter = Meter::new(id, &transport);
+        let dispatcher = Dispatcher::new(Arc::clone(&shared), Entropy::new(random::bytes));
+        Ok(Self {
+            node,
+            disk: Disk::new(log, id),
+            transport: Box::new(transport),
+            shared,
+            dispatcher,
+            server: Server::default(),
+            clock,
+            turn_clock: None,
+            tick_interval,
+            next_tick: Duration::ZERO,
+            deferred_ticks: 0,
+            request_timeout,
+            id,
+            arrivals: Arrivals::default(),
+            has_successor: true,
+            sockets: made_for.sockets,
+            background: Vec::new(),
+            publish_until: None,
+            log_tasks_out: 0,
+            next_scrub: Duration::ZERO,
+            next_peers: Duration::ZERO,
+            meter,
+            told: false,
+            over: false,
+            manual: None,
+        })
+    }
+
+    /// Replaces the handles' clock and the source of session secrets and recipe ids, for
+    /// simulation. The clock must be the one that supplies the time of each turn. Call this before
+    /// [`client`](Self::client).
+    ///
+    /// The handles must be used on the thread that turns the host. Blocking on a pending result
+    /// there would deadlock, so it panics instead.
+    #[must_use]
+    pub fn simulated(
+        mut self,
+        clock: Clock,
+        mut entropy: impl FnMut() -> [u8; 16] + Send + 'static,
+    ) -> Self {
+        let mailbox = Arc::clone(&self.shared.mailbox);
+        mailbox.simulate();
+        self.shared = Arc::new(Shared::new(mailbox, clock));
+        *self.shared.request_timeout.lock() = self.request_timeout;
+        self.turn_clock = None;
+        self.dispatcher =
+            Dispatcher::new(Arc::clone(&self.shared), Entropy::new(move || Ok(entropy())));
+        self
+    }
+
+    /// Replaces the source of session secrets and recipe ids.
+    #[cfg(all(feature = "sim", feature = "tcp"))]
+    pub(crate) fn drawing(
+        mut self,
+        mut generate: impl FnMut() -> [u8; 16] + Send + 'static,
+    ) -> Self {
+        self.dispatcher =
+            Dispatcher::new(Arc::clone(&self.shared), Entropy::new(move || Ok(generate())));
+        self
+    }
+
+    /// Runs one iteration of the loop: takes input, ticks if due, drains the node, and responds.
+    ///
+    /// This blocks only on the log, and not at all under a [`Driver`](crate::driver::Driver) or
+    /// with [disk threads](Self::with_disk_threads).
+    ///
+    /// [`Now::mono`] may have any origin: the handles' clock ([`Client::now`]) adopts it. It must
+    /// keep pace with real time, as [`now`](Self::now) does. If it falls behind, as `Instant` does
+    /// during a suspend, the host logs a warning and follows the machine's clock. The lost time
+    /// counts against the leases that were obtained before it, and [`Client::now`] stays ahead by
+    /// that much. For virtual time, use [`simulated`](Self::simulated).
+    #[doc(alias = "poll")]
+    pub fn turn(&mut self, now: Now) -> Turn {
+        let lag = self.turn_clock.as_mut().map_or(Duration::ZERO, |clock| clock.align(now.mono));
+        let now = Now { mono: now.mono.saturating_add(lag), ..now };
+        let mut turn = if self.is_manual() { self.manual_turn(now) } else { self.run_turn(now) };
+        turn.next_tick = turn.next_tick.saturating_sub(lag);
+        turn
+    }
+
+    fn run_turn(&mut self, now: Now) -> Turn {
+        self.shared.mailbox.begin_turn(now.mono);
+        self.dispatcher.begin_turn(now.mono);
+        if !self.over {
+            self.node.set_disk(self.disk.disk_use());
+            // Only a drained node takes a tick. Until its first one it dates requests at zero,
+            // which is not the origin of the application's clock.
+            let awaits_first_tick = self.turn_clock.is_some() && self.next_tick.is_zero();
+            if self.settle_disk() || awaits_first_tick {
+                self.drain();
+            }
+            self.tick(now);
+            self.give_up(now.mono);
+            let more = self.node.ended().is_none() && self.take();
+            let more = self.drain() || more || (self.node.has_more() && !self.node.is_blocked());
+            self.publish(now.mono);
+            self.scrub(now.mono);
+            let more = self.run_timers_and_tasks() || more;
+            self.end_with_node();
+            self.measure(now.mono);
+            return self.done(more, now.mono);
+        }
+        self.done(false, now.mono)
+    }
+
+    /// Accepts the result of [`BackgroundTask::run`]. A failed task ends the node in the next turn.
+    pub fn background_task_done(&mut self, done: BackgroundTaskDone) {
+        self.log_tasks_out = self.log_tasks_out.saturating_sub(1);
+        self.disk.give(Job::ChoreDone(done.0));
+    }
+
+    /// The old name of [`background_task_done`](Self::background_task_done).
+    #[deprecated(since = "0.2.0", note = "renamed to `background_task_done`")]
+    pub fn housework_done(&mut self, done: BackgroundTaskDone) {
+        self.background_task_done(done);
+    }
+
+    /// Returns a client without identities, which has the permissions that ACLs grant to everyone.
+    /// See [`client`](crate::client).
+    pub fn client(&self) -> Client {
+        Client::new(Arc::clone(&self.shared), Identities::none())
+    }
+
+    /// Returns the node, for inspection.
+    pub fn node(&self) -> &Node {
+        &self.node
+    }
+
+    /// Returns the member's id.
+    pub fn id(&self) -> NodeId {
+        self.id
+    }
+
+    /// Returns the node, so that the simulator can corrupt its memory.
+    #[cfg(feature = "sim")]
+    pub(crate) fn node_mut(&mut self) -> &mut Node {
+        &mut self.node
+    }
+
+    #[cfg(test)]
+    pub(super) fn without_entropy(mut self) -> Self {
+        self.dispatcher =
+            Dispatcher::new(Arc::clone(&self.shared), Entropy::new(|| Err("none".into())));
+        self
+    }
+
+    #[cfg(test)]
+    pub(super) fn next_due(&self) -> Duration {
+        self.next_tick
+    }
+
+    #[cfg(test)]
+    pub(super) fn log_status(&self) -> Option<crate::wal::WalStatus> {
+        match self.disk.log()? {
+            Log::Wal(wal) => Some(wal.status()),
+            _ => None,
+        }
+    }
+
+    /// Starts a transfer of the Raft leadership, if this member has it, and then tells remote
+    /// clients to move to another member. Returns `true` while that, or the release of a dropped
+    /// guard or session, is in progress.
+    ///
+    /// For a graceful shutdown, [close](crate::service::Service::close) the services first. Then
+    /// keep turning the host while this returns `true`, and drop it. Give up after a second, or
+    /// after several if the members are far apart or their disks are slow.
+    #[doc(alias = "shutdown")]
+    pub fn prepare_to_stop(&mut self) -> bool {
+        let calls = &self.arrivals.calls;
+        !self.over
+            && (self.shared.mailbox.gives_back()
+                || calls.iter().any(|(_, call)| call.gives_back())
+                || self.dispatcher.gives_back()
+                || self.node.hand_over()
+                || self.server.dismiss_clients(&self.node, self.dispatcher.routes.now))
+    }
+
+    /// Moves the transport's sockets, if any, to the given event loop.
+    pub(super) fn move_sockets(&mut self, to: &LoopHandle) -> io::Result<()> {
+        self.sockets.take().map_or(Ok(()), |sockets| sockets.move_to(to))
+    }
+
+    /// Takes the gauges that the host has published, so that they can be retired later.
+    #[cfg(feature = "tcp")]
+    pub(super) fn take_gauges(&mut self) -> super::Gauges {
+        self.meter.take_gauges()
+    }
+
+    /// Returns the clock for all further turns.
+    pub(super) fn take_clock(&mut self) -> SystemClock {
+        self.turn_clock.take().map_or(self.clock, TurnClock::into_system)
+    }
+
+    /// Moves the log's writes to the thread that calls [`Queue::work`].
+    pub(super) fn offload_disk(&mut self) -> Option<Arc<Queue>> {
+        self.disk.offload(self.tick_interval, true)
+    }
+
+    /// Moves the log's writes to a simulated disk thread.
+    #[cfg(feature = "sim")]
+    pub(crate) fn simulated_writer(&mut self) -> Option<crate::driver::Writer> {
+        self.offload_disk().and_then(crate::driver::Writer::new)
+    }
+
+    /// Fails the requests that have timed out. A running node does this itself, with more precise
+    /// errors. A node that waits for its disk takes no input, and its clock does not advance.
+    fn give_up(&mut self, now: Duration) {
+        let waits = self.node.is_blocked();
+        let request_timeout =
+            if waits { self.request_timeout } else { with_margin(self.request_timeout) };
+        let late = now.saturating_sub(request_timeout);
+        self.dispatcher.give_up(late);
+        if !waits {
+            return;
+        }
+        let refusal = self.node.blocked_error();
+        let why = Error::Submit(refusal.clone());
+        let mut holes = BTreeSet::new();
+        let first = self.arrivals.pick(late, &why, &mut holes);
+        let then = self.shared.mailbox.pick(late, &why, &mut holes);
+        for Answerable { status, late } in [first, then] {
+            self.told |= !(status.is_empty() && late.is_empty());
+            self.meter.gave_up(&refusal, late.len());
+            status.into_iter().for_each(|call| call.answer(&mut self.node));
+            late.into_iter().for_each(|(call, why, adopt)| call.refuse_adopting(why, adopt));
+        }
+    }
+
+    /// Takes a bounded amount of input. Returns whether more remains.
+    fn take(&mut self) -> bool {
+        if self.node.is_blocked() {
+            return false;
+        }
+        if self.arrivals.frames.is_empty() && self.arrivals.calls.is_empty() {
+            self.shared.mailbox.take(&mut self.arrivals);
+        }
+        self.arrivals.sending.drain(..).for_each(|peer| self.node.partial_frame(peer));
+        let frames = self.arrivals.frames.len().min(FRAMES_PER_TURN);
+        for (from, bytes) in self.arrivals.frames.drain(..frames) {
+            // The node counts and logs the frames that it rejects.
+            let _ = self.node.step(from, bytes);
+        }
+        if self.arrivals.frames.is_empty() {
+            self.arrivals.disconnected.drain(..).for_each(|peer| self.node.disconnected(peer));
+        }
+        let calls = self.arrivals.calls.len().min(CALLS_PER_TURN);
+        self.told |= calls > 0;
+        if calls > 0 {
+            self.renew_view();
+        }
+        self.disk.count_inputs(frames);
+        for (_, call) in self.arrivals.calls.drain(..calls) {
+            self.disk.count_inputs(call.requests());
+            match call {
+                Call::Local(call) => call.answer(&mut self.node),
+                call => {
+                    let routes = &mut self.dispatcher.routes;
+                    if let Some(call) = self.server.call(call, &mut self.node, routes) {
+                        self.dispatcher.call(call, &mut self.node);
+                    }
+                }
+            }
+        }
+        !(self.arrivals.frames.is_empty() && self.arrivals.calls.is_empty())
+    }
+
+    /// Publishes a view of the tree only while there are readers, because sharing it slows writes.
+    fn publish(&mut self, now: Duration) {
+        let published = &self.shared.published;
+        if published.take_wanted() {
+            self.publish_until = Some(now.saturating_add(self.tick_interval * PUBLISH_TICKS));
+        }
+        match self.publish_until {
+            None => {}
+            Some(until) if now < until && !self.node.is_quarantined() => {
+                drop(published.publish(Some(self.node.view())))
+            }
+            Some(_) => {
+                self.publish_until = None;
+                drop(published.publish(None));
+            }
+        }
+    }
+
+    /// Updates the view before handles are notified, so that they never see an older tree
+    /// afterwards.
+    fn renew_view(&self) {
+        if self.shared.published.is_older(self.node.zxid()) && !self.node.is_quarantined() {
+            drop(self.shared.published.publish(Some(self.node.view())));
+        }
+    }
+
+    /// Schedules a scrub of the stored files. It has the lowest priority, so the log must be idle.
+    fn scrub(&mut self, now: Duration) {
+        if now < self.next_scrub || self.log_tasks_out > 0 || self.node.is_blocked() {
+            return;
+        }
+        self.next_scrub = now.saturating_add(SCRUB_INTERVAL);
+        self.disk.give(Job::Scrub);
+    }
+
+    /// Returns whether a task ran, and so may have made calls.
+    fn run_timers_and_tasks(&mut self) -> bool {
+        self.told |= self.shared.timers.fire(&self.shared.clock);
+        let ran = self.shared.tasks.run();
+        self.told |= ran;
+        ran
+    }
+
+    fn measure(&mut self, now: Duration) {
+        if !self.over {
+            let mailbox = &self.shared.mailbox;
+            self.meter.publish(now, &self.node, &*self.transport, mailbox);
+        }
+    }
+
+    fn end_with_node(&mut self) {
+        if let Some(ended) = self.node.ended() {
+            let why = ended.to_string();
+            self.end(&why);
+        }
+    }
+
+    /// Fails all pending requests, and stops taking input.
+    fn end(&mut self, why: &str) {
+        self.over = true;
+        self.meter.end(&self.node, &*self.transport, &self.shared.mailbox);
+        let is_last =
+            !self.has_successor || self.shared.mailbox.is_stopped() || thread::panicking();
+        let gone = if is_last { NodeGone::Closed(why.to_owned()) } else { NodeGone::Replaced };
+        self.shared.mailbox.detach_host(&gone);
+        self.shared.published.publish(None);
+        let left = std::mem::take(&mut self.arrivals);
+        left.calls.into_iter().for_each(|(_, call)| call.refuse(gone.error(false)));
+        self.dispatcher.end(&gone);
+        self.server.end(&gone);
+        if is_last {
+            self.shared.end(why);
+        }
+    }
+
+    fn done(&mut self, more: bool, now: Duration) -> Turn {
+        let next_tick = match self.node.is_blocked() {
+            // Nothing can happen until the disk completes, which causes a turn of its own.
+            true => self.next_tick.max(now.saturating_add(self.tick_interval)),
+            false => self.next_tick,
+        };
+        let next_tick = self.shared.timers.next_deadline(next_tick);
+        Turn {
+            messages: Vec::new(),
+            timeout: if more { Duration::ZERO } else { next_tick.saturating_sub(now) },
+            more,
+            next_tick,
+            housework: std::mem::take(&mut self.background),
+            told: std::mem::take(&mut self.told) || self.over,
+            ended: self.node.ended().cloned(),
+        }
+    }
+}
+
+impl Drop for Host {
+    fn drop(&mut self) {
+        if !self.over {
+            self.end(match thread::panicking() {
+                true => {
+                    "the node stopped because of a panic: see the standard error of the \
+                    process"
+                }
+                false => "the node was stopped",
+            });
+        }
+    }
+}
+
+impl fmt::Debug for Host {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Host")
+            .field("id", &self.id)
+            .field("next_tick", &self.next_tick)
+            .field("over", &self.over)
+            .finish_non_exhaustive()
+    }
+}
+
+/// The maximum number of frames per turn.
+const FRAMES_PER_TURN: usize = 4096;
+/// The maximum number of requests per turn.
+const CALLS_PER_TURN: usize = 8192;
+/// The interval between scrubs, which read up to 4 MiB each, and between retries on a full disk.
+const SCRUB_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of ticks for which views are published after the last one was read.
+const PUBLISH_TICKS: u32 = 4;

@@ -1,0 +1,215 @@
+//! The run loop of a remote client, which has a link in place of a node.
+//!
+//! It owns no socket. The owner of the sockets exchanges frames with the link.
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use foldhash::fast::FixedState;
+
+use crate::{
+    client::{
+        Error, NodeGone, Shared, call::Call, completion::Promise, local::LocalCall,
+        mailbox::Arrivals,
+    },
+    dispatch::{Dispatcher, Entropy},
+    driver::HostContext,
+    node::{Image, Status},
+    remote::{Link, LinkEvent, LinkOptions, NO_VIEW},
+    request::{AdminRequest, SubmitError, Ticket},
+    time::with_margin,
+};
+
+/// A client's handles, and the link that serves them.
+pub(crate) struct RemoteHost {
+    pub(crate) link: Link,
+    shared: Arc<Shared>,
+    dispatcher: Dispatcher,
+    arrivals: Arrivals,
+    /// The pending administrative requests, by ticket.
+    admin_requests: HashMap<Ticket, LocalCall, FixedState>,
+    /// Filled when the sessions have no request in flight.
+    flushes: Vec<Promise<()>>,
+    request_timeout: Duration,
+    next_tick: Duration,
+    ticked: Duration,
+}
+
+/// The result of a turn.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RemoteTurn {
+    /// Whether work remains for another turn.
+    pub(crate) more: bool,
+    /// The time of the next turn if no event occurs.
+    pub(crate) next: Duration,
+}
+
+impl RemoteHost {
+    /// Creates a host for the handles of the given context.
+    pub(crate) fn new(
+        options: LinkOptions,
+        host_context: &HostContext,
+        generate: impl FnMut() -> Result<[u8; 16], String> + Clone + Send + 'static,
+    ) -> Self {
+        let shared = Arc::clone(&host_context.shared);
+        *shared.request_timeout.lock() = options.request_timeout;
+        let mut generator = generate.clone();
+        Self {
+            link: Link::new(options, shared.clock.now(), move || generator().ok()),
+            dispatcher: Dispatcher::new(Arc::clone(&shared), Entropy::new(generate)),
+            shared,
+            arrivals: Arrivals::default(),
+            admin_requests: HashMap::default(),
+            flushes: Vec::new(),
+            request_timeout: options.request_timeout,
+            next_tick: Duration::ZERO,
+            ticked: Duration::ZERO,
+        }
+    }
+
+    /// Sets the current time for the input that follows.
+    pub(crate) fn begin_turn(&mut self, now: Duration) {
+        self.shared.mailbox.begin_turn(now);
+        self.dispatcher.begin_turn(now);
+        self.link.begin_turn(now);
+    }
+
+    /// Processes the handles' calls and delivers responses.
+    pub(crate) fn turn(&mut self, now: Duration) -> RemoteTurn {
+        self.begin_turn(now);
+        if now >= self.next_tick {
+            self.link.tick();
+            self.dispatcher.tick(&mut self.link);
+            self.dispatcher.give_up(now.saturating_sub(with_margin(self.request_timeout)));
+            self.ticked = now;
+        }
+        // Process rejections first: the next write must reuse a sequence number that they free.
+        let more = self.answer();
+        self.shared.mailbox.take(&mut self.arrivals);
+        for (_, call) in self.arrivals.calls.drain(..) {
+            match call {
+                Call::Local(call) => match call.admin() {
+                    Some(what) => {
+                        drop(self.admin_requests.insert(self.link.admin_request(what), call))
+                    }
+                    None => call.refuse_elsewhere(),
+                },
+                #[cfg(feature = "tcp")]
+                Call::Flush(promise) => self.flushes.push(promise),
+                Call::Gateway { gateway, .. } => gateway.end(Error::Submit(NO_VIEW)),
+                call => self.dispatcher.call(call, &mut self.link),
+            }
+        }
+        let more = self.answer() || more;
+        // Avoid needless wake-ups: thousands of idle clients may share a machine.
+        let rest = if self.dispatcher.waits_for_a_tick() { TICK } else { self.link.rest() };
+        let keep_alive = self.dispatcher.next_keep_alive().unwrap_or(Duration::MAX);
+        self.next_tick = self.ticked.saturating_add(rest).min(keep_alive);
+        self.dispatcher.wake();
+        self.shared.timers.fire(&self.shared.clock);
+        let more = self.shared.tasks.run() || more;
+        let is_flushed = || !more && !self.shared.mailbox.has_work(false) && self.link.is_flushed();
+        if !self.flushes.is_empty() && is_flushed() {
+            self.flushes.drain(..).for_each(|promise| promise.fill(Ok(())));
+        }
+        RemoteTurn { more, next: self.shared.timers.next_deadline(self.next_tick).max(now) }
+    }
+
+    /// Returns whether any handle or pending request exists.
+    pub(crate) fn is_wanted(&self) -> bool {
+        let mailbox = &self.shared.mailbox;
+        self.shared.has_handles() || mailbox.has_work(false) || self.link.is_waited_for()
+    }
+
+    /// Fails all pending calls, and accepts no more.
+    pub(crate) fn end(&mut self, why: &str) {
+        let gone = NodeGone::Closed(why.to_owned());
+        self.admin_requests.drain().for_each(|(_, call)| call.refuse(gone.error(true)));
+        self.dispatcher.end(&gone);
+        self.shared.end(why);
+    }
+
+    /// Delivers the link's events. Returns whether work remains for another turn.
+    fn answer(&mut self) -> bool {
+        for _ in 0..ROUNDS_PER_TURN {
+            while let Some(link_event) = self.link.next_event() {
+                match link_event {
+                    LinkEvent::Learned(ticket, learned) => {
+                        if let Some(call) = self.admin_requests.remove(&ticket) {
+                            call.learn(learned.map_err(Error::from));
+                        }
+                    }
+                    LinkEvent::Refused(ticket, error)
+                        if self.admin_requests.contains_key(&ticket) =>
+                    {
+                        let call = self.admin_requests.remove(&ticket);
+                        call.into_iter().for_each(|call| call.refuse(error.clone().into()));
+                    }
+                    LinkEvent::Refused(ticket, error) => {
+                        self.dispatcher.refused(ticket, error, &mut self.link)
+                    }
+                    LinkEvent::Output(output) => self.dispatcher.deliver(output, &mut self.link),
+                    LinkEvent::Withheld(ticket) => self.dispatcher.withheld(ticket),
+                    LinkEvent::Armed { watch, zxid, lineage } => {
+                        self.dispatcher.armed(watch, zxid, lineage)
+                    }
+                    LinkEvent::Content { watch, zxid, nodes } => {
+                        self.dispatcher.content(watch, zxid, nodes)
+                    }
+                    LinkEvent::Unarmed(watch, error) => self.dispatcher.unarmed(watch, error),
+                }
+            }
+            if !self.dispatcher.pump(&mut self.link) {
+                return false;
+            }
+        }
+        true
+    }
+}
+
+impl LocalCall {
+    /// Returns the equivalent request to a remote member, if there is one.
+    fn admin(&self) -> Option<AdminRequest> {
+        match self {
+            Self::Status(_) => Some(AdminRequest::Status),
+            Self::Image(_) => Some(AdminRequest::Image),
+            Self::TransferLeader(to, _) => Some(AdminRequest::TransferLeader(*to)),
+            _ => None,
+        }
+    }
+
+    /// Completes the call with a remote member's response.
+    fn learn(self, learned: Result<Vec<Bytes>, Error>) {
+        let odd = || Error::Closed {
+            why: "a member sent an unexpected response".into(),
+            submitted: false,
+        };
+        match (self, learned) {
+            (Self::Status(promise), Ok(chunks)) => {
+                promise.fill(Status::from_pieces(chunks).ok_or_else(odd));
+            }
+            (Self::Image(promise), Ok(chunks)) => {
+                promise.fill(Image::from_pieces(chunks).ok_or_else(odd));
+            }
+            (Self::TransferLeader(_, promise), Ok(_)) => promise.fill(Ok(())),
+            (call, Ok(_)) => call.refuse(odd()),
+            (call, Err(error)) => call.refuse(error),
+        }
+    }
+
+    /// Rejects the call, naming the alternative for remote clients.
+    fn refuse_elsewhere(self) {
+        let not_here = |what, instead| SubmitError::NotHere { what, instead };
+        let error = match &self {
+            Self::View(..) => NO_VIEW,
+            Self::Past(..) => not_here("access to the history", "call this in a member's process"),
+            _ => not_here("local member", "call this in a member's process"),
+        };
+        self.refuse(Error::Submit(error));
+    }
+}
+
+/// The tick interval of recipes.
+const TICK: Duration = Duration::from_millis(100);
+/// The maximum number of request and response rounds for recipes in one turn.
+const ROUNDS_PER_TURN: usize = 64;

@@ -1,0 +1,173 @@
+//! The addresses that a client knows, and the order in which it dials them.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use crate::{mutant::Mutant, remote::link::ReportedAddresses};
+
+#[derive(Debug)]
+pub(super) struct Candidates(BTreeMap<String, Candidate>);
+
+/// The recent history of one address.
+#[derive(Debug, Default)]
+struct Candidate {
+    is_given: bool,
+    is_voter: bool,
+    /// Whether a socket to it is open.
+    is_dialed: bool,
+    /// The number of failures since a member last served the client, and the last of them.
+    failures: u32,
+    failure: Option<(Failure, String)>,
+    retry_at: Duration,
+    /// The time until which the other addresses get their turn first.
+    avoided_until: Duration,
+}
+
+/// The way in which an address has failed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Failure {
+    /// No connection was established.
+    Unreachable,
+    /// The member has closed the connection, or said that it cannot serve.
+    Declined,
+    /// The member has accepted the connection, and then failed to serve the client.
+    Abandoned,
+}
+
+impl Candidates {
+    pub(super) fn new(given: Vec<String>) -> Self {
+        let candidate = || Candidate { is_given: true, ..Candidate::default() };
+        Self(given.into_iter().map(|address| (address, candidate())).collect())
+    }
+
+    /// Adds the addresses that a member has reported. A complete list replaces the earlier ones,
+    /// except for that of the member itself, which it does not list.
+    pub(super) fn learn(&mut self, reported: ReportedAddresses) {
+        let ReportedAddresses { addresses, voters, is_complete } = reported;
+        if is_complete {
+            self.0.retain(|address, candidate| {
+                candidate.is_given || candidate.is_dialed || addresses.contains(address)
+            });
+        }
+        for (position, address) in addresses.into_iter().enumerate() {
+            if self.0.len() < ADDRESSES_MAX || self.0.contains_key(&address) {
+                let candidate = self.0.entry(address).or_default();
+                let stays_voter = candidate.is_voter && !is_complete;
+                candidate.is_voter = position < voters || stays_voter;
+            }
+        }
+    }
+
+    /// Marks the best address that is due as dialed, and returns it with its number of failures.
+    /// `random` is from 0 to 1, and spreads the clients over equally good addresses.
+    pub(super) fn dial(&mut self, now: Duration, random: f64) -> Option<(String, u32)> {
+        let due = || self.waiting().filter(|(_, _, at)| *at <= now);
+        let best_rank = due().map(|(_, candidate, _)| candidate.rank()).min()?;
+        let best: Vec<&String> = due()
+            .filter(|(_, candidate, _)| candidate.rank() == best_rank)
+            .map(|(address, ..)| address)
+            .collect();
+        let address = best[(random * best.len() as f64) as usize % best.len()].clone();
+        let candidate = self.0.get_mut(&address)?;
+        candidate.is_dialed = true;
+        Some((address, candidate.failures))
+    }
+
+    /// Records that the socket to an address was closed through no fault of its own.
+    pub(super) fn release(&mut self, address: &str) {
+        if let Some(candidate) = self.0.get_mut(address) {
+            candidate.is_dialed = false;
+        }
+    }
+
+    /// Records a failure, and backs off. `random` is from 0 to 1.
+    pub(super) fn fail(
+        &mut self,
+        address: &str,
+        failure: Failure,
+        why: String,
+        now: Duration,
+        random: f64,
+    ) {
+        let Some(candidate) = self.0.get_mut(address) else { return };
+        let doubled = BACKOFF_MIN.saturating_mul(1 << candidate.failures.min(16));
+        let backoff = doubled.min(BACKOFF_MAX).mul_f64(0.5 + random / 2.0);
+        candidate.retry_at = now.saturating_add(backoff);
+        if failure == Failure::Abandoned {
+            candidate.avoided_until = now.saturating_add(AVOIDANCE);
+        }
+        candidate.is_dialed = false;
+        candidate.failures = candidate.failures.saturating_add(1);
+        candidate.failure = Some((failure, why));
+    }
+
+    /// Forgets the failures, because a member serves the client.
+    pub(super) fn reset(&mut self) {
+        for candidate in self.0.values_mut() {
+            candidate.failures = 0;
+            candidate.failure = None;
+        }
+    }
+
+    /// Returns the earliest time at which an address is due.
+    pub(super) fn next_due(&self) -> Duration {
+        self.waiting().map(|(_, _, at)| at).min().unwrap_or(Duration::MAX)
+    }
+
+    /// Lists the addresses that have failed, each with its last error.
+    pub(super) fn describe_failures(&self) -> String {
+        let failures = self.0.iter().filter_map(|(address, candidate)| {
+            candidate.failure.as_ref().map(|(_, why)| format!("{address}: {why}"))
+        });
+        failures.collect::<Vec<_>>().join("; ")
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Returns the addresses that may be dialed, each with the time from which it is due.
+    fn waiting(&self) -> impl Iterator<Item = (&String, &Candidate, Duration)> {
+        // Each class has its own limit, so that silent learners never hold up a voter.
+        let has_room = [false, true].map(|is_preferred| {
+            let dialed = self.0.values().filter(|candidate| candidate.is_dialed);
+            dialed.filter(|candidate| candidate.is_preferred() == is_preferred).count() < DIALS_MAX
+        });
+        // An abandoned member that is near would win every race against a sound one that is far.
+        let has_alternative = self.0.values().any(Candidate::may_serve);
+        let waiting = self.0.iter().filter(move |(_, candidate)| {
+            !candidate.is_dialed && has_room[usize::from(candidate.is_preferred())]
+        });
+        waiting.map(move |(address, candidate)| {
+            let avoided = if has_alternative { candidate.avoided_until } else { Duration::ZERO };
+            let avoided = if candidate.may_serve() { Duration::ZERO } else { avoided };
+            (address, candidate, candidate.retry_at.max(avoided))
+        })
+    }
+}
+
+impl Candidate {
+    /// Learners come and go, and nothing answers at the address of one that has gone.
+    fn is_preferred(&self) -> bool {
+        self.is_given || self.is_voter || Mutant::DialsOneByOne.active()
+    }
+
+    /// Returns a key that sorts the best address first.
+    fn rank(&self) -> (bool, u32) {
+        (!self.is_preferred(), self.failures)
+    }
+
+    /// Returns whether the address is untried, or has a member that may serve after an election.
+    fn may_serve(&self) -> bool {
+        matches!(self.failure, None | Some((Failure::Declined, _)))
+    }
+}
+
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// The time for which an abandoned member is avoided. It covers an election or a distant handshake,
+/// and is limited because members without a leader would otherwise keep the client from it.
+const AVOIDANCE: Duration = Duration::from_secs(2);
+/// The number of sockets that may be open to preferred addresses, and also to the others.
+const DIALS_MAX: usize = 32;
+/// The number of addresses above which no more are learned.
+const ADDRESSES_MAX: usize = 1_024;

@@ -1,0 +1,271 @@
+//! The policy by which a client chooses and dials members (docs/design/remote.md, "Choosing a
+//! member").
+//!
+//! It owns no socket or clock. The owner of the sockets reports what becomes of each one, and
+//! carries out the actions of [`Dialer::poll`].
+//!
+//! Invariant: the link uses at most one socket. The others stay open until its member serves it,
+//! because the first member to respond may be one that cannot.
+
+mod candidates;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    fmt,
+    time::Duration,
+};
+
+use slog::{Logger, debug, info, warn};
+
+use self::candidates::{Candidates, Failure};
+use crate::{mutant::Mutant, remote::Link};
+
+/// The search for a member that serves a link.
+pub(crate) struct Dialer {
+    candidates: Candidates,
+    /// Returns a number from 0 to 1.
+    random: Box<dyn FnMut() -> f64 + Send>,
+    logger: Logger,
+    sockets: BTreeMap<SocketId, Socket>,
+    /// The socket that the link uses.
+    current: Option<SocketId>,
+    /// Whether the link has accepted that socket's member, which ends the search.
+    is_settled: bool,
+    actions: VecDeque<DialAction>,
+    /// The socket that was opened last, and when.
+    newest: Option<(SocketId, Duration)>,
+    /// The time of the first dial since one last succeeded.
+    unanswered_since: Option<Duration>,
+    /// The number of dials that have failed since then.
+    failed_dials: usize,
+    /// The time that the last successful dial took.
+    dial_time: Duration,
+    /// Whether the last member has declined the client from the start, as in an election.
+    was_turned_away: bool,
+    /// The time at which the last connection ended, and the share of the link's reconnect delay
+    /// that must pass from then on.
+    pause: Option<(Duration, f64)>,
+}
+
+/// The number of a socket, which is not reused for a long time.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct SocketId(pub(crate) usize);
+
+/// An instruction to the owner of the sockets.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum DialAction {
+    /// Connect and shake hands, within [`HANDSHAKE_TIMEOUT`] for the latter.
+    Open {
+        socket: SocketId,
+        address: String,
+        connect_timeout: Duration,
+    },
+    /// Exchange the link's frames over this established socket from now on.
+    Use(SocketId),
+    Close(SocketId),
+}
+
+#[derive(Debug)]
+struct Socket {
+    address: String,
+    opened_at: Duration,
+    /// The time that it took to establish, once it is established.
+    dial_time: Option<Duration>,
+}
+
+impl Dialer {
+    /// Creates a dialer that starts from the `given` addresses. `random` returns a number from 0
+    /// to 1.
+    pub(crate) fn new(
+        given: Vec<String>,
+        logger: Logger,
+        random: impl FnMut() -> f64 + Send + 'static,
+    ) -> Self {
+        Self {
+            candidates: Candidates::new(given),
+            random: Box::new(random),
+            logger,
+            sockets: BTreeMap::new(),
+            current: None,
+            is_settled: false,
+            actions: VecDeque::new(),
+            newest: None,
+            unanswered_since: None,
+            failed_dials: 0,
+            dial_time: Duration::ZERO,
+            was_turned_away: false,
+            pause: None,
+        }
+    }
+
+    /// Reports that a socket has completed its handshake.
+    pub(crate) fn established(&mut self, id: SocketId, now: Duration) {
+        let Some(socket) = self.sockets.get_mut(&id) else { return };
+        self.dial_time = now.saturating_sub(socket.opened_at);
+        socket.dial_time = Some(self.dial_time);
+        self.unanswered_since = None;
+        self.failed_dials = 0;
+    }
+
+    /// Reports that a socket has failed or timed out, and is closed.
+    pub(crate) fn failed(
+        &mut self,
+        id: SocketId,
+        why: &dyn fmt::Display,
+        link: &mut Link,
+        now: Duration,
+    ) {
+        self.follow(link, now);
+        if self.current == Some(id) {
+            self.end_connection(Failure::Declined, why.to_string(), link, now);
+        } else if self.sockets.contains_key(&id) {
+            self.record_failure(id, Failure::Unreachable, why.to_string(), link, now);
+            self.failed_dials += 1;
+            let rounds = self.failed_dials / self.candidates.len();
+            if self.failed_dials % self.candidates.len() == 0 && rounds.is_power_of_two() {
+                warn!(self.logger, "no member is reachable; start one or check addresses";
+                    "tried" => self.candidates.describe_failures());
+            }
+        }
+    }
+
+    /// Returns the next action, and tells the link when its connection changes. Call this until it
+    /// returns `None`, after any input to the link or the dialer, and at [`Self::next_at`].
+    pub(crate) fn poll(&mut self, link: &mut Link, now: Duration) -> Option<DialAction> {
+        self.follow(link, now);
+        if let Some(action) = self.actions.pop_front() {
+            return Some(action);
+        }
+        if let Some(id) = self.adopt(link) {
+            return Some(DialAction::Use(id));
+        }
+        if now < self.next_at(link) {
+            return None;
+        }
+        let (address, failures) = self.candidates.dial(now, (self.random)())?;
+        let id = SocketId(self.newest.map_or(1, |(last, _)| last.0 % SOCKET_ID_MAX + 1));
+        let socket = Socket { address: address.clone(), opened_at: now, dial_time: None };
+        self.sockets.insert(id, socket);
+        self.newest = Some((id, now));
+        self.unanswered_since.get_or_insert(now);
+        self.pause = None;
+        let connect_timeout = if failures == 0 { FIRST_CONNECT_TIMEOUT } else { CONNECT_TIMEOUT };
+        Some(DialAction::Open { socket: id, address, connect_timeout })
+    }
+
+    /// Returns the time of the next dial. A new request can bring it forward.
+    pub(crate) fn next_at(&self, link: &Link) -> Duration {
+        let has_spare = || {
+            let mut others = self.sockets.iter().filter(|(id, _)| Some(**id) != self.current);
+            others.any(|(_, socket)| socket.dial_time.is_some())
+        };
+        let is_serial = Mutant::DialsOneByOne.active() && !self.sockets.is_empty();
+        if self.is_settled || has_spare() || is_serial {
+            return Duration::MAX;
+        }
+        let paused_until = self.pause.map_or(Duration::ZERO, |(since, share)| {
+            since.saturating_add(link.reconnect_delay_max().mul_f64(share))
+        });
+        self.candidates.next_due().max(self.staggered_until()).max(paused_until)
+    }
+
+    /// Returns the time until which the newest dial holds back the next.
+    fn staggered_until(&self) -> Duration {
+        let Some((newest, opened_at)) = self.newest else { return Duration::ZERO };
+        let earliest = opened_at.saturating_add(STAGGER_MIN);
+        if !self.sockets.contains_key(&newest) {
+            return earliest;
+        }
+        // After a long silence, most of the known addresses are likely to be out of date.
+        let patience = (2 * self.dial_time).clamp(PATIENCE_MIN, PATIENCE_MAX);
+        let hurry_at = self.unanswered_since.map(|since| since.saturating_add(patience));
+        // Members that are slow to turn clients away would only get slower with more handshakes.
+        let stagger = if self.was_turned_away { self.dial_time / 2 * 3 } else { Duration::ZERO };
+        opened_at
+            .saturating_add(stagger.max(STAGGER))
+            .min(hurry_at.unwrap_or(Duration::MAX))
+            .max(earliest)
+    }
+
+    /// Acts on what the link has learned from its member.
+    fn follow(&mut self, link: &mut Link, now: Duration) {
+        if let Some(reported) = link.take_addresses() {
+            self.candidates.learn(reported);
+        }
+        link.set_has_choice(self.candidates.len() > 1);
+        let Some(current) = self.current else { return };
+        if let Some(why) = link.leaves().map(str::to_owned) {
+            let failure =
+                if link.was_turned_away() { Failure::Declined } else { Failure::Abandoned };
+            self.end_connection(failure, why, link, now);
+            self.actions.push_back(DialAction::Close(current));
+        } else if !self.is_settled && link.has_accepted_member() {
+            self.is_settled = true;
+            self.unanswered_since = None;
+            if link.is_up() {
+                self.candidates.reset();
+            }
+            self.sockets.retain(|&id, socket| {
+                if id != current {
+                    self.candidates.release(&socket.address);
+                    self.actions.push_back(DialAction::Close(id));
+                }
+                id == current
+            });
+        }
+    }
+
+    /// Gives the link an established socket, if it has none.
+    fn adopt(&mut self, link: &mut Link) -> Option<SocketId> {
+        if self.current.is_some() {
+            return None;
+        }
+        let (&id, socket) = self.sockets.iter().find(|(_, socket)| socket.dial_time.is_some())?;
+        info!(self.logger, "connected to a member"; "address" => &socket.address);
+        self.current = Some(id);
+        link.connected();
+        link.set_dial_time(socket.dial_time?);
+        Some(id)
+    }
+
+    fn end_connection(&mut self, failure: Failure, why: String, link: &mut Link, now: Duration) {
+        let Some(id) = self.current.take() else { return };
+        self.was_turned_away = !self.is_settled && failure == Failure::Declined;
+        self.is_settled = false;
+        self.pause = Some((now, (self.random)()));
+        link.disconnected();
+        self.record_failure(id, failure, why, link, now);
+    }
+
+    fn record_failure(
+        &mut self,
+        id: SocketId,
+        failure: Failure,
+        why: String,
+        link: &mut Link,
+        now: Duration,
+    ) {
+        let Some(Socket { address, .. }) = self.sockets.remove(&id) else { return };
+        debug!(self.logger, "no connection to a member"; "address" => &address, "why" => &why);
+        self.candidates.fail(&address, failure, why, now, (self.random)());
+        link.tried(self.candidates.describe_failures());
+    }
+}
+
+/// Small enough for a token of the event loop on a 32-bit platform.
+const SOCKET_ID_MAX: usize = 1 << 24;
+/// The time that a handshake gets. The kernel of a paused process still accepts connections.
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout of an address's first connection. It is short because the IP addresses of a host
+/// name are tried in turn.
+const FIRST_CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// The time for which a dial runs alone before the next one starts.
+const STAGGER: Duration = Duration::from_millis(250);
+/// The time between dials after a failure, or when none has been answered for a while.
+const STAGGER_MIN: Duration = Duration::from_millis(25);
+/// The limits of that while, which is otherwise twice the time of the last successful dial.
+const PATIENCE_MIN: Duration = Duration::from_millis(750);
+const PATIENCE_MAX: Duration = Duration::from_millis(1_500);

@@ -1,0 +1,289 @@
+//! Tests of the dialing policy, against members that behave in a fixed way.
+
+use std::{collections::BTreeMap, ops::Range, time::Duration};
+
+use bytes::BytesMut;
+
+use super::{DialAction, Dialer, HANDSHAKE_TIMEOUT, SocketId};
+use crate::{
+    Lineage,
+    remote::{Link, LinkOptions, MemberState, PROTOCOL_VERSION, ServerMessage, ServerPayload},
+};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Behavior {
+    /// Completes the handshake after this many milliseconds, and has a leader.
+    Serves(u64),
+    /// The same, without a leader.
+    Leaderless(u64),
+    /// Completes the handshake, and then says nothing.
+    Hangs,
+    Refuses,
+    /// Accepts the connection, and never completes the handshake.
+    Silent,
+}
+
+struct Scene {
+    now: Duration,
+    link: Link,
+    dialer: Dialer,
+    /// An address that is not listed is silent.
+    members: BTreeMap<String, Behavior>,
+    /// The address of each dial in progress, and the time at which it ends.
+    dials: BTreeMap<SocketId, (String, Duration)>,
+    established: BTreeMap<SocketId, String>,
+    current: Option<SocketId>,
+    dialed: Vec<String>,
+}
+
+impl Scene {
+    fn new(seed: u64, given: &[&str]) -> Self {
+        let options = LinkOptions { max_drift_ppm: 0, request_timeout: Duration::from_secs(10) };
+        let mut random = testkit::random::XorShift(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
+        let given = given.iter().map(ToString::to_string).collect();
+        let logger = slog::Logger::root(slog::Discard, slog::o!());
+        Self {
+            now: Duration::ZERO,
+            link: Link::new(options, Duration::ZERO, || None),
+            dialer: Dialer::new(given, logger, move || random.index(1_000) as f64 / 1_000.0),
+            members: BTreeMap::new(),
+            dials: BTreeMap::new(),
+            established: BTreeMap::new(),
+            current: None,
+            dialed: Vec::new(),
+        }
+    }
+
+    /// Starts with a client of member `a`, which reports these other members.
+    fn connected(seed: u64, others: Vec<String>, voters: usize) -> Self {
+        let mut scene = Self::new(seed, &["a"]);
+        scene.set("a", Behavior::Serves(1));
+        scene.time_to_connect();
+        scene.report(true, others, voters);
+        scene.run(Duration::from_secs(1));
+        scene
+    }
+
+    fn set(&mut self, address: &str, behavior: Behavior) {
+        self.members.insert(address.to_owned(), behavior);
+    }
+
+    fn report(&mut self, led: bool, addresses: Vec<String>, voters: usize) {
+        let state = MemberState {
+            lineage: Lineage::from_bytes([1; 16]),
+            led,
+            version: PROTOCOL_VERSION,
+            addresses,
+            voters,
+            ..MemberState::default()
+        };
+        let mut frame = BytesMut::new();
+        ServerMessage { number: 0, what: ServerPayload::State(state) }.put(&mut frame);
+        self.link.receive(frame.freeze()).expect("valid");
+    }
+
+    /// Stops the connected member, which must be `a`.
+    fn stop_member(&mut self) {
+        self.set("a", Behavior::Refuses);
+        self.dialed.clear();
+        let socket = self.current.take().expect("it is connected");
+        self.established.remove(&socket);
+        self.dialer.failed(socket, &"closed", &mut self.link, self.now);
+    }
+
+    fn behavior(&self, address: &str) -> Behavior {
+        self.members.get(address).copied().unwrap_or(Behavior::Silent)
+    }
+
+    fn step(&mut self) {
+        self.now += Duration::from_millis(5);
+        self.link.begin_turn(self.now);
+        self.link.tick();
+        for (socket, (address, ends_at)) in self.dials.clone() {
+            if ends_at > self.now {
+                continue;
+            }
+            self.dials.remove(&socket);
+            if matches!(self.behavior(&address), Behavior::Refuses | Behavior::Silent) {
+                self.dialer.failed(socket, &"failed", &mut self.link, self.now);
+            } else {
+                self.established.insert(socket, address);
+                self.dialer.established(socket, self.now);
+            }
+        }
+        while let Some(action) = self.dialer.poll(&mut self.link, self.now) {
+            self.act(action);
+        }
+        assert!(self.dialer.next_at(&self.link) > self.now, "the owner would spin");
+    }
+
+    fn act(&mut self, action: DialAction) {
+        match action {
+            DialAction::Open { socket, address, .. } => {
+                let time = match self.behavior(&address) {
+                    Behavior::Serves(millis) | Behavior::Leaderless(millis) => {
+                        Duration::from_millis(millis)
+                    }
+                    Behavior::Silent => HANDSHAKE_TIMEOUT,
+                    Behavior::Hangs | Behavior::Refuses => Duration::ZERO,
+                };
+                self.dialed.push(address.clone());
+                self.dials.insert(socket, (address, self.now + time));
+            }
+            DialAction::Use(socket) => {
+                assert_eq!(self.current.replace(socket), None);
+                match self.behavior(&self.established[&socket]) {
+                    Behavior::Hangs => {}
+                    behavior => self.report(matches!(behavior, Behavior::Serves(_)), Vec::new(), 0),
+                }
+            }
+            DialAction::Close(socket) => {
+                self.dials.remove(&socket);
+                self.established.remove(&socket);
+                self.current.take_if(|current| *current == socket);
+            }
+        }
+    }
+
+    fn run(&mut self, time: Duration) {
+        let end = self.now + time;
+        while self.now < end {
+            self.step();
+        }
+    }
+
+    /// Runs until a member serves the link, and returns the milliseconds that this took.
+    fn time_to_connect(&mut self) -> u128 {
+        let began = self.now;
+        while !self.link.is_up() {
+            assert!(self.now < began + Duration::from_secs(30), "dialed {:?}", self.dialed);
+            self.step();
+        }
+        assert!(self.dials.is_empty() && self.established.len() == 1, "the others are closed");
+        (self.now - began).as_millis()
+    }
+}
+
+const SEEDS: Range<u64> = 0..20;
+
+/// Returns the addresses of the voters `b` and `c`, followed by those of learners.
+fn voters_and_learners(learners: usize) -> Vec<String> {
+    let learners = (0..learners).map(|number| format!("learner-{number}"));
+    ["b".to_owned(), "c".to_owned()].into_iter().chain(learners).collect()
+}
+
+#[test]
+fn clients_spread_over_the_voters_and_dial_no_learner() {
+    let mut chosen = BTreeMap::<String, u32>::new();
+    for seed in SEEDS {
+        let mut scene = Scene::connected(seed, voters_and_learners(50), 2);
+        scene.set("b", Behavior::Serves(1));
+        scene.set("c", Behavior::Serves(1));
+        scene.stop_member();
+        assert!(scene.time_to_connect() <= 310);
+        assert_eq!(scene.dialed.len(), 1, "{:?}", scene.dialed);
+        *chosen.entry(scene.dialed.remove(0)).or_default() += 1;
+    }
+    assert_eq!(Vec::from_iter(chosen.keys()), ["b", "c"]);
+}
+
+#[test]
+fn a_silent_voter_costs_one_stagger() {
+    for seed in SEEDS {
+        let mut scene = Scene::connected(seed, voters_and_learners(50), 2);
+        scene.set("c", Behavior::Serves(1));
+        scene.stop_member();
+        assert!(scene.time_to_connect() <= 310 + 250);
+    }
+}
+
+/// Members before release 0.4 list departed learners, and do not say which members are voters.
+#[test]
+fn a_member_is_found_among_many_silent_addresses() {
+    for seed in SEEDS {
+        let mut scene = Scene::connected(seed, voters_and_learners(30), 0);
+        scene.set("c", Behavior::Serves(1));
+        scene.stop_member();
+        let time = scene.time_to_connect();
+        assert!(time <= 2_500, "{time} ms");
+    }
+}
+
+#[test]
+fn silent_learners_do_not_delay_the_return_to_a_restarted_voter() {
+    for seed in SEEDS {
+        let mut scene = Scene::connected(seed, voters_and_learners(200), 2);
+        scene.set("b", Behavior::Refuses);
+        scene.set("c", Behavior::Refuses);
+        scene.stop_member();
+        scene.run(Duration::from_secs(5));
+        assert!(scene.dials.len() <= 33, "{} sockets", scene.dials.len());
+        scene.set("b", Behavior::Serves(1));
+        let time = scene.time_to_connect();
+        assert!(time <= 1_100, "{time} ms");
+    }
+}
+
+#[test]
+fn a_newer_list_replaces_the_earlier_one_unless_its_member_has_no_leader() {
+    let mut scene = Scene::connected(1, voters_and_learners(5), 2);
+    scene.report(true, vec!["d".to_owned()], 1);
+    scene.run(Duration::from_secs(1));
+    scene.stop_member();
+    // This one reports no addresses.
+    scene.set("a", Behavior::Leaderless(0));
+    scene.run(Duration::from_secs(10));
+    assert!(scene.dialed.iter().all(|address| address == "a" || address == "d"));
+    scene.set("d", Behavior::Serves(1));
+    assert!(scene.time_to_connect() <= 3_100);
+}
+
+#[test]
+fn a_near_member_that_cannot_serve_does_not_keep_the_client_from_a_distant_one() {
+    for near in [Behavior::Leaderless(0), Behavior::Hangs] {
+        for seed in SEEDS {
+            let mut scene = Scene::new(seed, &["near", "distant"]);
+            scene.set("near", near);
+            scene.set("distant", Behavior::Serves(1_200));
+            let time = scene.time_to_connect();
+            assert!(time <= 1_600, "{near:?}: {time} ms");
+        }
+    }
+}
+
+#[test]
+fn a_learner_serves_if_no_voter_does() {
+    for seed in SEEDS {
+        let mut scene = Scene::connected(seed, voters_and_learners(1), 2);
+        scene.set("b", Behavior::Leaderless(0));
+        scene.set("c", Behavior::Leaderless(0));
+        scene.set("learner-0", Behavior::Serves(1));
+        scene.stop_member();
+        let time = scene.time_to_connect();
+        assert!(time <= 5_000, "{time} ms");
+    }
+}
+
+#[test]
+fn a_large_cluster_without_a_leader_is_dialed_at_a_low_rate() {
+    let mut scene = Scene::connected(1, voters_and_learners(50), 2);
+    for address in voters_and_learners(50) {
+        scene.set(&address, Behavior::Leaderless(0));
+    }
+    scene.stop_member();
+    scene.run(Duration::from_secs(10));
+    assert!(scene.dialed.len() <= 100, "{} dials", scene.dialed.len());
+}
+
+#[test]
+fn overloaded_members_without_a_leader_are_dialed_one_at_a_time() {
+    let mut scene = Scene::new(1, &["a", "b", "c"]);
+    for address in ["a", "b", "c"] {
+        scene.set(address, Behavior::Leaderless(900));
+    }
+    scene.run(Duration::from_secs(3));
+    for _ in 0..2_000 {
+        scene.step();
+        assert!(scene.dials.len() <= 1);
+    }
+}

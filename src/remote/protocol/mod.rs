@@ -1,0 +1,48 @@
+//! The messages between remote clients and members, and their encoding.
+//!
+//! The messages carry the types of [`request`](crate::request), so a handle works the same with a
+//! local or a remote member.
+
+mod client_message;
+mod failure;
+mod server_message;
+#[cfg(test)]
+pub(crate) mod tests;
+
+use bytes::Bytes;
+use thiserror::Error;
+
+pub(crate) use self::{
+    client_message::{ClientMessage, ClientPayload},
+    server_message::{MemberState, ServerMessage, ServerPayload, ZnodeEntry},
+};
+
+/// An error in decoding a protocol message.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
+#[error("received an invalid {0}")]
+pub(crate) struct ProtocolError(&'static str);
+
+/// An iterator over the records of one frame.
+pub(crate) struct Records<T> {
+    rest: Bytes,
+    read: fn(&mut Bytes) -> Result<T, ProtocolError>,
+}
+
+impl<T> Iterator for Records<T> {
+    type Item = Result<T, ProtocolError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if self.rest.is_empty() {
+            return None;
+        }
+        let read = (self.read)(&mut self.rest);
+        if read.is_err() {
+            self.rest.clear();
+        }
+        Some(read)
+    }
+}
+
+/// The protocol version. A member serves clients of all versions, and a client sends only requests
+/// that its member can decode. Version 2 adds the operations of release 0.3.
+pub(crate) const PROTOCOL_VERSION: u32 = 2;

@@ -1,0 +1,574 @@
+//! Tests of services on manually driven hosts, in virtual time.
+
+#[cfg(all(feature = "sim", feature = "tcp"))]
+mod early;
+#[cfg(all(feature = "sim", feature = "tcp"))]
+mod leaks;
+#[cfg(all(feature = "sim", feature = "tcp"))]
+mod queues;
+#[cfg(all(feature = "sim", feature = "tcp"))]
+mod refusals;
+#[cfg(all(feature = "sim", feature = "tcp"))]
+mod remote;
+#[cfg(all(feature = "sim", feature = "tcp"))]
+mod retries;
+
+use std::{
+    future::Future,
+    pin::{Pin, pin},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    task::{Context, Poll, Wake, Waker},
+    time::Duration,
+};
+
+use super::*;
+use crate::{
+    client::{
+        LeaseState, LockGuard,
+        state::followed::{FollowedCell, Freshness, Scope},
+    },
+    driver::tests::Trio,
+    id::NodeId,
+    op::{Check, CreateMode, Guard, List, Op, OpError, Outcome, Txn},
+    request::Consistency,
+    task::Clock,
+    time::Now,
+};
+
+const TTL: Duration = Duration::from_secs(3);
+/// A time after which a session without keep-alives has expired.
+const LONG: Duration = Duration::from_secs(10);
+
+fn id(id: u64) -> NodeId {
+    NodeId::new(id).expect("small")
+}
+
+fn path(text: &str) -> Path {
+    Path::new(text).expect("valid")
+}
+
+fn service(trio: &Trio, n: u64) -> Service {
+    Service::with_ttl(trio.client(n), TTL)
+}
+
+/// Polls a future once, with a waker that does nothing.
+fn poll<F: Future>(future: &mut Pin<&mut F>) -> Option<F::Output> {
+    match future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(output) => Some(output),
+        Poll::Pending => None,
+    }
+}
+
+fn is_held(state: LeaseState) -> bool {
+    matches!(state, LeaseState::Held { .. })
+}
+
+/// The observed state of a job that never completes.
+#[derive(Clone, Default)]
+struct Trace {
+    polls: Arc<AtomicU64>,
+    lives: Arc<AtomicBool>,
+    held_at_end: Arc<AtomicBool>,
+    terms: Arc<Mutex<Vec<Term>>>,
+}
+
+struct Job(Trace);
+
+impl Trace {
+    fn begin(&self, term: Term) -> Job {
+        assert!(!self.lives.swap(true, Ordering::SeqCst), "one at a time");
+        self.terms.lock().expect("nobody panics").push(term);
+        Job(self.clone())
+    }
+
+    fn polls(&self) -> u64 {
+        self.polls.load(Ordering::SeqCst)
+    }
+
+    fn lives(&self) -> bool {
+        self.lives.load(Ordering::SeqCst)
+    }
+
+    fn term(&self, at: usize) -> Term {
+        self.terms.lock().expect("nobody panics")[at].clone()
+    }
+}
+
+impl Future for Job {
+    type Output = ();
+
+    fn poll(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<()> {
+        self.0.polls.fetch_add(1, Ordering::SeqCst);
+        Poll::Pending
+    }
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        let term = self.0.terms.lock().expect("nobody panics").last().cloned();
+        // The next job must not start before this one is dropped.
+        self.0.held_at_end.store(term.is_some_and(|it| it.is_held()), Ordering::SeqCst);
+        self.0.lives.store(false, Ordering::SeqCst);
+    }
+}
+
+/// A waker that counts its wakeups.
+#[derive(Default)]
+struct WakeCounter(AtomicU64);
+
+impl Wake for WakeCounter {
+    fn wake(self: Arc<Self>) {
+        self.0.fetch_add(1, Ordering::SeqCst);
+    }
+}
+
+#[test]
+fn after_a_pause_the_old_job_is_not_polled_again() {
+    let mut trio = Trio::new();
+    let (one, two) = (Trace::default(), Trace::default());
+    let (first, second) = (service(&trio, 1), service(&trio, 2));
+    let mut first = pin!(first.lead("/app/leader", |term| one.begin(term)));
+    let mut leads = Box::new(second.lead("/app/leader", |term| two.begin(term)));
+    let mut second = Pin::new(&mut *leads);
+    trio.until("the first leads", |_| (poll(&mut first).is_none() && one.lives()).then_some(()));
+    trio.until("the other one waits", |_| {
+        assert!(poll(&mut second).is_none());
+        (poll(&mut first).is_none() && one.polls() > 100).then_some(())
+    });
+    assert!(!two.lives() && one.term(0).is_held());
+
+    // Pause its process, which stops both the member and the job.
+    let stopped = trio.hosts[0].take();
+    trio.until("another one leads", |_| (poll(&mut second).is_none() && two.lives()).then_some(()));
+    let polls = one.polls();
+    assert!(one.lives(), "nobody has told it");
+    assert!(poll(&mut first).is_none());
+    assert_eq!(one.polls(), polls, "it is not polled before it hears from the cluster");
+    assert!(!one.lives(), "and it is gone");
+
+    trio.hosts[0] = stopped;
+    for _ in 0..500 {
+        trio.step();
+        assert!(poll(&mut first).is_none() && poll(&mut second).is_none());
+    }
+    assert_eq!(one.polls(), polls, "the other one leads");
+    assert!(two.term(0).token() > one.term(0).token() && two.term(0).is_held());
+    let fenced = Op::Set { path: Path::root(), data: "stale".into(), version: None };
+    let stale = trio.wait(one.term(0).txn(fenced.clone().into()));
+    assert!(stale.is_err(), "the cluster refuses it");
+    // The transaction's other branch does not bypass the fence either.
+    let never = Guard { path: Path::root(), check: Check::Version(u64::MAX >> 2) };
+    let branches = || Txn::all([]).guard(never.clone()).or_else([fenced.clone()]);
+    let stale = trio.wait(one.term(0).txn(branches()));
+    assert!(stale.is_err(), "{stale:?}");
+    let written = trio.wait(two.term(0).txn(branches())).expect("it leads");
+    assert!(
+        matches!(&written.outcome, Outcome::Txn { held: false, results } if results.len() == 1),
+        "{written:?}"
+    );
+    trio.wait(two.term(0).txn(fenced.into())).expect("it leads");
+    drop(leads);
+    assert!(two.held_at_end.load(Ordering::SeqCst), "the job goes first");
+    trio.until("it leads again", |_| (poll(&mut first).is_none() && one.lives()).then_some(()));
+    assert_eq!(one.term(0).state(), LeaseState::Lost, "for ever");
+}
+
+/// The clocks of a paused machine do not count the pause. When its wall clock is corrected, earlier
+/// deadlines must be shortened.
+#[test]
+fn a_paused_machine_suspends_its_leases() {
+    let mut trio = Trio::new();
+    let (now, paused) = (Arc::clone(&trio.now), Arc::new(Mutex::new(Duration::ZERO)));
+    let shown = Arc::clone(&paused);
+    let clock = Clock::new(move || *now.lock().expect("nobody panics"))
+        .with_pauses(move |_| *shown.lock().expect("nobody panics"));
+    let mut draws = 0;
+    let draw = move || {
+        draws += 1;
+        [draws; 16]
+    };
+    trio.hosts[0] = trio.hosts[0].take().map(|it| it.simulated(clock, draw));
+    let session = trio.session(1);
+    let mut lock = session.lock(&"/lock".parse().expect("valid"));
+    let lock: LockGuard = trio.until("its turn", |_| lock.try_take()).expect("it is free");
+    assert!(matches!(lock.state(), crate::recipes::State::Held { .. }));
+    *paused.lock().expect("nobody panics") = LONG;
+    assert!(matches!(lock.state(), crate::recipes::State::Suspended { .. }));
+    assert_eq!(session.state(), LeaseState::Suspended);
+}
+
+#[test]
+fn the_host_wakes_waiters_exactly_at_the_end_of_a_lease() {
+    let mut trio = Trio::new();
+    let (trace, service) = (Trace::default(), service(&trio, 1));
+    let mut lead = pin!(service.lead("/leader", |term| trace.begin(term)));
+    // Advance to a point between two ticks, so that later renewals also fall between ticks.
+    *trio.now.lock().expect("nobody panics") += Duration::from_millis(3);
+    trio.until("it leads", |_| (poll(&mut lead).is_none() && trace.lives()).then_some(()));
+    trio.board.isolate(id(1));
+    trio.run(Duration::from_millis(200));
+    let wakes = Arc::new(WakeCounter::default());
+    let waker = Waker::from(Arc::clone(&wakes));
+    assert!(lead.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+    let LeaseState::Held { until } = trace.term(0).state() else { panic!("it is held") };
+    // Advance virtual time from one requested turn to the next.
+    let mut host = trio.hosts[0].take().expect("it runs");
+    while wakes.0.load(Ordering::SeqCst) == 0 {
+        let mono = *trio.now.lock().expect("nobody panics");
+        assert!(mono <= until, "nobody was woken");
+        let turn = host.turn(Now { mono, wall_ms: 7 });
+        let rings = wakes.0.load(Ordering::SeqCst) > 0;
+        assert_eq!((rings, rings && turn.told), (mono == until, mono == until));
+        *trio.now.lock().expect("nobody panics") = turn.next_tick;
+    }
+    assert!(lead.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+    assert!(!trace.lives(), "it is dropped");
+}
+
+#[test]
+fn states_are_delivered_once_each_and_only_the_newest() {
+    let mut trio = Trio::new();
+    let session = trio.session(1);
+    let (mut states, mut late) = (session.states(), session.states());
+    let mut next = |trio: &mut Trio| trio.until("a state", |_| states.next_timeout(Duration::ZERO));
+    assert!(is_held(next(&mut trio)));
+    assert!(late.next_timeout(Duration::ZERO).is_some_and(is_held));
+    // Without a quorum, the session can be neither expired nor renewed.
+    let others = [trio.hosts[1].take(), trio.hosts[2].take()];
+    assert_eq!(next(&mut trio), LeaseState::Suspended);
+    assert_eq!(session.state(), LeaseState::Suspended);
+    let [two, three] = others;
+    (trio.hosts[1], trio.hosts[2]) = (two, three);
+    assert!(is_held(next(&mut trio)), "it lives on");
+    assert_eq!(late.next_timeout(Duration::ZERO), None, "what has passed is not told");
+    let closed = session.close();
+    assert_eq!(next(&mut trio), LeaseState::Lost);
+    trio.wait(closed).expect("closed");
+    assert_eq!(late.next_timeout(Duration::ZERO), Some(LeaseState::Lost));
+    assert_eq!(late.next(), None, "nothing follows");
+}
+
+#[test]
+fn the_states_of_a_lease_and_a_lock_end_with_them_and_with_the_member() {
+    let mut trio = Trio::new();
+    let session = trio.session(1);
+    let lease = trio.wait(session.grant_lease(TTL)).expect("granted");
+    let mut lock = session.lock(&"/lock".parse().expect("valid"));
+    let lock = trio.until("its turn", |_| lock.try_take()).expect("it is free");
+    let mut of_member = session.states();
+    let mut all = [lease.states(), lock.states()];
+    for states in &mut all {
+        assert!(states.next_timeout(Duration::ZERO).is_some_and(is_held));
+    }
+    drop((lease, lock));
+    for states in &mut all {
+        assert_eq!(states.next_timeout(Duration::ZERO), Some(LeaseState::Lost), "at once");
+    }
+    assert!(of_member.next_timeout(Duration::ZERO).is_some_and(is_held), "the session lives");
+    let mut lost = pin!(of_member.lost());
+    assert_eq!(poll(&mut lost), None);
+    trio.hosts[0] = None;
+    assert_eq!(poll(&mut lost), Some(()), "nobody would tell it later");
+}
+
+#[test]
+fn a_job_that_returns_resigns_first() {
+    let mut trio = Trio::new();
+    let (one, two) = (service(&trio, 1), service(&trio, 2));
+    let mut first = pin!(one.lead("/leader", |term| async move { term.token() }));
+    let (token, left) = trio.until("it is done", |trio| {
+        let token = poll(&mut first)?;
+        let view = trio.hosts[0].as_ref()?.node().view();
+        Some((token, view.stat(&Path::new("/leader").ok()?).ok()??.children))
+    });
+    let token = token.expect("it returned");
+    assert_eq!(left, 0, "nobody stands for election any more");
+    let mut second = pin!(two.lead("/leader", |term| async move { term.token() }));
+    let next = trio.until("the next", |_| poll(&mut second)).expect("it is free");
+    assert!(next > token);
+}
+
+#[test]
+fn work_under_a_lock_is_exclusive_and_reports_a_lost_lock() {
+    let mut trio = Trio::new();
+    let (one, two) = (service(&trio, 1), service(&trio, 2));
+    let (first, second) = (Trace::default(), Trace::default());
+    let mut holder = pin!(one.with_lock("/lock", |held| first.begin(held)));
+    trio.until("it holds", |_| (poll(&mut holder).is_none() && first.lives()).then_some(()));
+    let mut waiting = pin!(two.with_lock("/lock", |held| second.begin(held)));
+    trio.until("time passes", |trio| {
+        assert!(poll(&mut waiting).is_none() && poll(&mut holder).is_none());
+        (first.polls() > 500).then(|| trio.board.isolate(id(1)))
+    });
+    assert!(!second.lives());
+    let lost = trio.until("it loses it", |_| poll(&mut holder));
+    assert_eq!(lost, Err(Error::LockLost));
+    assert!(!first.lives());
+    trio.until("the next", |_| (poll(&mut waiting).is_none() && second.lives()).then_some(()));
+}
+
+#[test]
+fn a_term_puts_a_value_only_while_it_leads() {
+    let mut trio = Trio::new();
+    let (one, two) = (service(&trio, 1), service(&trio, 2));
+    let (first, second) = (Trace::default(), Trace::default());
+    let mut leads = pin!(one.lead("/leader", |term| first.begin(term)));
+    trio.until("it leads", |_| (poll(&mut leads).is_none() && first.lives()).then_some(()));
+    trio.wait(first.term(0).put("/new/parents/value", "1")).expect("they are made");
+    trio.wait(first.term(0).put("/new/parents/value", "2")).expect("it is there");
+    assert!(trio.wait(first.term(0).put("no path", "")).is_err());
+    let stopped = trio.hosts[0].take();
+    let mut next = pin!(two.lead("/leader", |term| second.begin(term)));
+    trio.until("another leads", |_| (poll(&mut next).is_none() && second.lives()).then_some(()));
+    trio.hosts[0] = stopped;
+    for path in ["/new/parents/value", "/new/parents/other", "/other/parents/value"] {
+        assert!(trio.wait(first.term(0).put(path, "stale")).is_err(), "{path}");
+    }
+    trio.wait(second.term(0).put("/new/parents/other", "3")).expect("it leads");
+    let values = ["/new/parents/value", "/new/parents/other"].map(|it| trio.wait(two.get(it)));
+    assert_eq!(values, ["2", "3"].map(|it| Ok(Some(it.into()))));
+    assert_eq!(trio.wait(two.client().exists(&path("/other"), Consistency::Local)), Ok(None));
+}
+
+#[test]
+fn a_service_uses_the_names_of_the_layout_that_it_is_given() {
+    let mut trio = Trio::new();
+    let service = service(&trio, 1);
+    for (layout, mark) in [(Layout::Curator, "-latch-"), (Layout::Kazoo, "__lock__")] {
+        let (trace, service) = (Trace::default(), service.with_layout(layout));
+        let mut leads = pin!(service.lead("/leader", |term| trace.begin(term)));
+        trio.until("it leads", |_| (poll(&mut leads).is_none() && trace.lives()).then_some(()));
+        let list = trio.wait(service.client().list(List::of(path("/leader")), Consistency::Local));
+        let names: Vec<_> =
+            list.expect("it is there").children.into_iter().map(|it| it.name).collect();
+        assert!(names.last().is_some_and(|it| it.contains(mark)), "{names:?}");
+    }
+}
+
+#[test]
+fn a_registration_is_recreated_after_its_deletion() {
+    let mut trio = Trio::new();
+    let (one, two) = (service(&trio, 1), service(&trio, 2));
+    let here = trio.wait(one.register("/workers", "one")).expect("made");
+    trio.wait(here.update("newer")).expect("written");
+    let living = trio.wait(two.living("/workers")).expect("watched");
+    for _ in 0..2 {
+        let list = trio.wait(two.client().list(List::of(path("/workers")), Consistency::Local));
+        let name = list.expect("it is there").children.remove(0).name;
+        trio.wait(two.delete(format!("/workers/{name}"))).expect("it is there");
+        trio.until("it has gone", |_| living.get().is_empty().then_some(()));
+        trio.until("it is back", |_| (living.get() == ["newer"]).then_some(()));
+    }
+    let mut states = here.states();
+    trio.until("held", |_| states.next_timeout(Duration::ZERO).filter(|it| is_held(*it)));
+    drop(here);
+    trio.until("removed", |_| living.get().is_empty().then_some(()));
+    trio.run(LONG);
+    assert!(living.get().is_empty(), "for good");
+}
+
+#[test]
+fn a_registration_is_recreated_after_a_lost_session() {
+    let mut trio = Trio::new();
+    let (one, two) = (service(&trio, 1), service(&trio, 2));
+    let here = trio.wait(one.register("/a/workers", "one")).expect("made");
+    let other = trio.wait(two.register(Path::new("/a/workers").expect("valid"), "two"));
+    let other = other.expect("made");
+    let living = trio.wait(two.living("/a/workers")).expect("watched");
+    assert_eq!(living.get(), ["one", "two"]);
+    let mut states = here.states();
+    assert!(states.next_timeout(Duration::ZERO).is_some_and(is_held));
+
+    trio.board.isolate(id(1));
+    trio.run(LONG);
+    assert_eq!(living.get(), ["two"], "its session is over");
+    assert_eq!(states.next_timeout(Duration::ZERO), Some(LeaseState::Suspended));
+    trio.board.heal();
+    trio.until("it is back", |_| (living.get() == ["two", "one"]).then_some(()));
+    assert!(
+        trio.until("held", |_| states.next_timeout(Duration::ZERO).filter(|it| is_held(*it)))
+            != LeaseState::Lost
+    );
+    trio.run(LONG);
+    assert_eq!(living.get(), ["two", "one"], "once");
+
+    trio.wait(here.update("moved")).expect("written");
+    let (first, last) = (here.update("1"), here.update("2"));
+    trio.wait(first).expect("replaced by the next");
+    trio.wait(last).expect("written");
+    trio.until("told", |_| (living.get() == ["two", "2"]).then_some(()));
+    let long = vec![0; 2 << 20];
+    let refused = trio.wait(here.update(long)).expect_err("it is too long");
+    assert!(refused.to_string().contains("limited"), "{refused}");
+    assert_eq!(living.get(), ["two", "2"], "it keeps what it had");
+    drop(other);
+    trio.until("removed", |_| (living.get() == ["2"]).then_some(()));
+    assert_eq!(states.next_timeout(Duration::ZERO), None);
+}
+
+/// A member delivers many responses in one turn. A followed value must be at least as new as each.
+#[test]
+fn a_followed_value_is_as_new_as_any_answer() {
+    let mut trio = Trio::new();
+    let service = service(&trio, 1);
+    let (path, client) = (Path::new("/value").expect("valid"), trio.client(1));
+    let followed = trio.wait(service.follow(&path)).expect("armed");
+    let tree = trio.wait(service.follow_tree("/")).expect("armed");
+    assert_eq!((followed.get(), tree.get().len()), (None, 1));
+    trio.wait(service.put("/once", "")).expect("made");
+    let mut made = client.create(&path, "0", CreateMode::Persistent);
+    for n in 1..3_000_u32 {
+        let mut answered = None;
+        while answered.is_none() {
+            let mut now = trio.now.lock().expect("nobody panics");
+            *now += Duration::from_millis(1);
+            let mono = *now;
+            drop(now);
+            for host in trio.hosts.iter_mut().flatten() {
+                host.turn(Now { mono, wall_ms: 7 });
+                answered = answered.or_else(|| made.try_take());
+                if answered.is_some() {
+                    break;
+                }
+            }
+        }
+        answered.expect("there").expect("a leader is there");
+        let last = (n - 1).to_string();
+        assert_eq!(followed.get().as_deref(), Some(last.as_bytes()));
+        // A follower that is rarely read starts over instead of accumulating changes.
+        if n % 1_500 == 0 {
+            assert!(tree.get().contains_key("/once"), "it was made before that");
+            assert_eq!(tree.get().get("/value").map(|it| &it[..]), Some(last.as_bytes()));
+        }
+        made = client.set(&path, n.to_string(), None);
+    }
+}
+
+/// A reader that has started over is ahead of the events that are still in flight.
+#[test]
+fn the_initial_value_of_a_reader_is_not_replaced_by_older_events() {
+    let mut trio = Trio::new();
+    let (path, client) = (Path::new("/value").expect("valid"), trio.client(1));
+    trio.wait(client.create(&path, "old", CreateMode::Persistent)).expect("made");
+    let who = client.identities().clone();
+    let cell = FollowedCell::new(1, path.clone(), Scope::Value, Freshness::Local, who);
+    let mut watcher = trio.wait(client.watch_with(cell.watch())).expect("armed");
+    trio.wait(client.set(&path, "older", None)).expect("set");
+    trio.wait(client.set(&path, "new", None)).expect("set");
+    cell.load_view(trio.wait(client.view()).expect("there"));
+    while let Some(changes) = watcher.next_timeout(Duration::ZERO) {
+        cell.apply(changes.expect("it goes on").events);
+    }
+    let (update, _) = cell.take();
+    assert_eq!(cell.read(update.snapshot.expect("loaded"))[&path], "new");
+    assert!(update.changes.is_empty());
+}
+
+#[test]
+fn changes_reach_each_reader_and_end_with_the_member() {
+    let mut trio = Trio::new();
+    let (service, writer) = (service(&trio, 1), service(&trio, 2));
+    let mut config = trio.wait(service.follow("/a/b")).expect("armed");
+    let second = config.clone();
+    assert_eq!(config.next_timeout(Duration::ZERO), Some(Ok(None)), "what is there comes first");
+    assert_eq!(config.next_timeout(Duration::ZERO), None);
+    for value in ["1", "2"] {
+        trio.wait(writer.put("/a/b", value)).expect("written");
+        let told = trio.until("told", |_| config.next_timeout(Duration::ZERO));
+        assert_eq!(told, Ok(Some(value.into())));
+    }
+    let mut changed = pin!(second.changed());
+    assert_eq!(poll(&mut changed), Some(Ok(Some("2".into()))), "the newest only");
+    let mut changed = pin!(second.changed());
+    assert_eq!(poll(&mut changed), None);
+    trio.wait(writer.delete("/a/b")).expect("removed");
+    assert_eq!(trio.until("told", |_| poll(&mut changed)), Ok(None));
+    trio.hosts[0] = None;
+    assert!(matches!(config.next(), Some(Ok(None))));
+    assert!(matches!(config.next(), Some(Err(Error::Closed { .. }))));
+    assert_eq!(config.next(), None);
+}
+
+#[test]
+fn values_are_written_read_and_removed_by_text() {
+    let mut trio = Trio::new();
+    let service = service(&trio, 3);
+    assert_eq!(trio.wait(service.get("/a/b/c")), Ok(None));
+    assert_eq!(trio.wait(service.delete("/a/b/c")), Ok(()));
+    for value in ["1", "2"] {
+        assert_eq!(trio.wait(service.put("/a/b/c", value)), Ok(()));
+        assert_eq!(trio.wait(service.get("/a/b/c")), Ok(Some(value.into())));
+    }
+    let refused = trio.wait(service.delete("/a/b")).expect_err("it has a child");
+    assert!(refused.to_string().contains("children"), "{refused}");
+    assert_eq!(trio.wait(service.delete("/a/b/c")), Ok(()));
+    assert_eq!(trio.wait(service.get("/a/b/c")), Ok(None));
+    let wrong = "path must start with '/'";
+    assert_eq!(service.put("x", "").wait().expect_err("relative").to_string(), wrong);
+    assert_eq!(service.follow("x").wait().expect_err("relative").to_string(), wrong);
+    assert_eq!(service.register("x", "").wait().expect_err("relative").to_string(), wrong);
+    let mut lead = pin!(service.lead("x", |_| async {}));
+    assert_eq!(poll(&mut lead).expect("at once").expect_err("relative").to_string(), wrong);
+    assert!(service.lead_blocking("x", |_| ()).is_err());
+}
+
+#[test]
+fn a_permanent_failure_is_an_error() {
+    let mut trio = Trio::new();
+    let (service, client) = (service(&trio, 1), trio.client(1));
+    let (path, read) = (Path::new("/mine").expect("valid"), crate::Rights::READ);
+    trio.wait(client.create(&path, "", CreateMode::Persistent)).expect("made");
+    let acl = crate::Acl::new([crate::Grant { principal: crate::Principal::World, rights: read }]);
+    trio.wait(client.set_acl(&path, acl.expect("valid"), None)).expect("set");
+    let refused = trio.wait(service.register("/mine", "")).expect_err("no right");
+    assert!(matches!(refused.op(), Some(OpError::NoAuth { .. })), "{refused}");
+    let mut lead = pin!(service.lead("/mine/leader", |_| async {}));
+    let refused = trio.until("refused", |_| poll(&mut lead)).expect_err("no right");
+    assert!(matches!(refused.op(), Some(OpError::NoAuth { .. })), "{refused}");
+}
+
+#[test]
+fn one_session_has_all_and_closing_it_hands_all_over() {
+    let mut trio = Trio::new();
+    let (one, two) = (service(&trio, 1), service(&trio, 2));
+    let (first, second) = (Trace::default(), Trace::default());
+    let mut lead = pin!(one.lead("/leader", |term| first.begin(term)));
+    let here = trio.wait(one.register("/workers", "")).expect("made");
+    trio.wait(one.put("/x", "")).expect("written");
+    trio.until("it leads", |_| (poll(&mut lead).is_none() && first.lives()).then_some(()));
+    let sessions = |trio: &Trio| {
+        let view = trio.hosts[0].as_ref().expect("it runs").node().view();
+        view.leases(None).expect("it sees all").len()
+    };
+    assert_eq!(sessions(&trio), 1);
+    let mut next = pin!(two.lead("/leader", |term| second.begin(term)));
+    trio.until("it waits", |trio| {
+        assert!(poll(&mut next).is_none());
+        (sessions(trio) == 2).then_some(())
+    });
+    let closed = one.close();
+    assert_eq!(poll(&mut lead), Some(Err(Error::ServiceClosed)));
+    trio.wait(closed).expect("closed");
+    assert!(!first.lives() && sessions(&trio) == 1);
+    let began = trio.client(2).now();
+    trio.until("the next", |_| (poll(&mut next).is_none() && second.lives()).then_some(()));
+    assert!(trio.client(2).now() - began < Duration::from_secs(1), "at once");
+    assert_eq!(trio.wait(one.put("/x", "")), Err(Error::ServiceClosed));
+    drop(here);
+    let here = trio.client(2).exists(&"/workers".parse().expect("valid"), Consistency::Local);
+    assert_eq!(trio.wait(here).expect("read").map(|it| it.children), Some(0));
+}
+
+/// An application that stops drops its handles and then its member. The other members must not have
+/// to wait for its session to expire.
+#[test]
+fn dropping_everything_closes_the_session() {
+    let mut trio = Trio::new();
+    let one = service(&trio, 1);
+    let here = trio.wait(one.register("/workers", "")).expect("made");
+    drop((here, one));
+    assert!(trio.hosts[0].as_mut().expect("it runs").prepare_to_stop());
+}

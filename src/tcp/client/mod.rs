@@ -1,0 +1,237 @@
+//! `Client::connect`, and the thread of a remote client.
+
+mod sockets;
+
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread::Builder,
+    time::Duration,
+};
+
+use mio::event::Event;
+use parking_lot::Mutex;
+use slog::Logger;
+
+use crate::{
+    client::{Client, exit},
+    driver::{HostContext, RemoteHost},
+    id::ClusterId,
+    net::{EventLoop, NextTurn, Service},
+    remote::{Dialer, LinkOptions, SocketId},
+    tcp::{ClusterSecret, Streams, TcpError, TcpOptions, client::sockets::Sockets, is_address},
+};
+
+/// A builder for a remote client. See [`Client::connect`].
+#[doc(alias("ConnectOptions", "CuratorFrameworkFactory"))]
+#[derive(Clone, Debug)]
+pub struct Connect {
+    addresses: Vec<String>,
+    cluster: Option<ClusterId>,
+    login: Option<(String, String)>,
+    stale_images: bool,
+    options: TcpOptions,
+}
+
+impl Client {
+    /// Returns a builder for a remote client, which uses a cluster without being a member. It has
+    /// the same handles and guarantees as a member's client: sessions, locks, watches and
+    /// [`Service`](crate::service::Service).
+    ///
+    /// One member's address (`host:port`) is enough; the client discovers the others. It connects
+    /// to one member at a time, and fails over if that member is unreachable, partitioned or
+    /// stopped. Sessions, watches and requests in flight move with it. Operations that need the
+    /// local tree (views and history) fail with an error that names the alternative.
+    ///
+    /// The client stays in the cluster that it contacts first, even if another cluster later takes
+    /// over an address. Use [`Connect::cluster`] to check the first one too.
+    ///
+    /// The connection closes when the last handle is dropped. When `main` returns, the process
+    /// waits up to 1 s for the cluster to release the sessions and locks that were dropped. That
+    /// relies on thread-local destructors of the main thread, which glibc runs and some platforms
+    /// do not; waiting for [`Service::close`](crate::service::Service::close) works everywhere.
+    ///
+    /// ```no_run
+    /// # fn example() -> Result<(), Box<dyn std::error::Error>> {
+    /// use std::time::Duration;
+    /// use quorate::client::Client;
+    /// let client = Client::connect(["10.0.0.1:7001", "10.0.0.2:7001"]).start()?;
+    /// let session = client.open_session(Duration::from_secs(10)).wait()?;
+    /// let lock = session.lock(&"/locks/report".parse()?).wait()?;
+    /// println!("held, fenced by token {}", lock.token());
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(alias("connectString", "endpoints", "newClient"))]
+    pub fn connect(addresses: impl IntoIterator<Item = impl ToString>) -> Connect {
+        let addresses = addresses.into_iter().map(|it| it.to_string()).collect();
+        let options = TcpOptions::default();
+        Connect { addresses, cluster: None, login: None, stale_images: false, options }
+    }
+}
+
+impl Connect {
+    /// Sets the name of the cluster to connect to. Default: that of the first member that responds.
+    ///
+    /// The name is checked at first contact, which needs a member of release 0.3 or later. From
+    /// then on the client accepts only that cluster, or one that was restored or rescued from it
+    /// under any name.
+    #[must_use]
+    pub fn cluster(mut self, name: &str) -> Self {
+        self.cluster = Some(ClusterId::named(name));
+        self
+    }
+
+    /// Authenticates with one of the cluster's [client secrets](TcpOptions::client_secrets), or
+    /// with the secret of its members.
+    #[must_use]
+    pub fn secret(mut self, secret: ClusterSecret) -> Self {
+        self.options.secret = Some(secret);
+        self
+    }
+
+    /// Authenticates as a user of ZooKeeper's `digest` ACL scheme. The user name and password are
+    /// sent to the members as they are, so use TLS as well.
+    #[doc(alias("digest", "login"))]
+    #[must_use]
+    pub fn user(mut self, user: impl Into<String>, password: impl Into<String>) -> Self {
+        self.login = Some((user.into(), password.into()));
+        self
+    }
+
+    /// Enables TLS with this client's certificate and the name of the cluster whose members it
+    /// trusts. The certificate's subject is the client's identity in ACLs.
+    #[cfg(feature = "tls-no-provider")]
+    #[must_use]
+    pub fn tls(mut self, certificates: crate::tls::MemberCertificates) -> Self {
+        self.options.certificates = Some(certificates);
+        self
+    }
+
+    /// Connects through byte streams that the application dials, instead of TCP sockets.
+    #[must_use]
+    pub fn streams(mut self, streams: Streams) -> Self {
+        self.options.streams = Some(streams);
+        self
+    }
+
+    /// Lets [`Client::image`] use a member that has no leader, to back up a cluster that has lost
+    /// its quorum. Such an image may lack committed writes. By default, the request fails over to a
+    /// member that has a leader.
+    #[must_use]
+    pub fn allow_stale_images(mut self) -> Self {
+        self.stale_images = true;
+        self
+    }
+
+    /// Sets the logger. By default, logs are discarded, or go to `tracing` if that feature is
+    /// enabled.
+    #[must_use]
+    pub fn logger(mut self, logger: Logger) -> Self {
+        self.options.logger = logger;
+        self
+    }
+
+    /// Starts the client without waiting for a connection. Requests wait for one.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`TcpError::Address`] if an address is invalid or none was given, and
+    /// [`TcpError::Thread`] if a thread or file descriptor cannot be allocated.
+    pub fn start(self) -> Result<Client, TcpError> {
+        let wrong = |address: &str| TcpError::Address { address: address.to_owned() };
+        if let Some(address) = self.addresses.iter().find(|it| !is_address(it)) {
+            return Err(wrong(address));
+        }
+        if self.addresses.is_empty() {
+            return Err(wrong(""));
+        }
+        let failed = |source| TcpError::Thread { source };
+        let host_context = HostContext::remote();
+        let options =
+            LinkOptions { max_drift_ppm: MAX_DRIFT_PPM, request_timeout: REQUEST_TIMEOUT };
+        let mut host = RemoteHost::new(options, &host_context, crate::random::bytes);
+        if let Some(cluster) = self.cluster {
+            host.link.expect_cluster(cluster);
+        }
+        if let Some((user, password)) = self.login {
+            host.link.log_in(user, password);
+        }
+        if self.stale_images {
+            host.link.allow_stale_images();
+        }
+        let client = host_context.client();
+        exit::register(&host_context.shared);
+        let event_loop = EventLoop::new().map_err(failed)?;
+        client.mailbox().set_event_loop(event_loop.handle());
+        let dialer = Dialer::new(self.addresses, self.options.logger.clone(), random_part);
+        let mut made = None;
+        let make = |registration| -> io::Result<Box<dyn Service>> {
+            let sockets = Mutex::new(Sockets::new(dialer, self.options, registration));
+            let shared = made.insert(Arc::new(Shared { sockets, noticed: false.into() }));
+            Ok(Box::new(LoopService(Arc::clone(shared))))
+        };
+        event_loop.handle().register(make).map_err(failed)?;
+        let shared = made.ok_or_else(|| failed(io::ErrorKind::Other.into()))?;
+        let thread = Builder::new().name("quorate-client".into());
+        let thread = thread.spawn(move || run(host, &host_context, event_loop, &shared));
+        thread.map(|_| client).map_err(failed)
+    }
+}
+
+/// Runs the client's thread, which serves the handles and the sockets.
+fn run(mut host: RemoteHost, context: &HostContext, mut event_loop: EventLoop, shared: &Shared) {
+    let clock = context.clock;
+    let mailbox = &context.shared.mailbox;
+    while host.is_wanted() {
+        mailbox.poll_stopped();
+        let now = clock.now().mono;
+        host.begin_turn(now);
+        let mut sockets = shared.sockets.lock();
+        let next = sockets.turn(&mut host.link, now);
+        #[cfg(feature = "tls-no-provider")]
+        let next = next.min(sockets.renew(clock.now()));
+        let turn = host.turn(now);
+        sockets.send(&mut host.link, now);
+        let next = next.min(sockets.next_dial(&host.link)).min(turn.next);
+        drop(sockets);
+        let more = turn.more || host.link.leaves().is_some();
+        let left = if more { Duration::ZERO } else { next.saturating_sub(clock.now().mono) };
+        let noticed = || shared.noticed.swap(false, Ordering::AcqRel);
+        event_loop.serve_until(left, || noticed() || mailbox.has_work(false));
+    }
+    host.end("all handles were dropped");
+}
+
+/// The sockets, and whether the event loop has reported anything about them.
+struct Shared {
+    sockets: Mutex<Sockets>,
+    noticed: AtomicBool,
+}
+
+struct LoopService(Arc<Shared>);
+
+impl Service for LoopService {
+    fn notice(&mut self, number: usize, event: &Event) {
+        self.0.sockets.lock().notice(SocketId(number), event);
+        self.0.noticed.store(true, Ordering::Release);
+    }
+
+    fn turn(&mut self) -> NextTurn {
+        self.0.noticed.store(true, Ordering::Release);
+        NextTurn::Within(Duration::MAX)
+    }
+}
+
+/// Returns a random number from 0 to 1.
+fn random_part() -> f64 {
+    let drawn = crate::random::bytes().map_or(1 << 31, u32::from_le_bytes);
+    f64::from(drawn) / f64::from(u32::MAX)
+}
+
+/// The same as the members' default.
+const MAX_DRIFT_PPM: u32 = 10_000;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,0 +1,246 @@
+//! The sockets of a remote client, which carry out the actions of its dialer.
+
+use std::{collections::BTreeMap, fmt, io, time::Duration};
+
+use mio::event::Event;
+
+use crate::{
+    id::ClusterId,
+    net::{Registration, Stream},
+    remote::{DialAction, Dialer, HANDSHAKE_TIMEOUT, Link, SocketId},
+    tcp::{
+        TcpOptions,
+        dialing::{Connecting, DialFault, Next, OutboundHandshake},
+        discovery::ANY_NODE,
+        frames::{FrameBatch, FrameReader},
+        hello::Hello,
+    },
+};
+
+/// The connection to the current member, and the dials to the next.
+pub(super) struct Sockets {
+    options: TcpOptions,
+    registration: Registration,
+    dialer: Dialer,
+    dials: BTreeMap<SocketId, Dial>,
+    connection: Option<Box<Connection>>,
+    /// Reloads changed certificate files.
+    #[cfg(feature = "tls-no-provider")]
+    renewal: Option<crate::tls::Renewal>,
+}
+
+/// A socket that the link does not use.
+enum Dial {
+    Connecting { connecting: Box<Connecting>, timeout: Duration },
+    Handshake(Box<OutboundHandshake>),
+    Established(Box<OutboundHandshake>),
+}
+
+struct Connection {
+    id: SocketId,
+    stream: Stream,
+    reader: FrameReader,
+    batch: FrameBatch,
+}
+
+impl Sockets {
+    pub(super) fn new(dialer: Dialer, mut options: TcpOptions, registration: Registration) -> Self {
+        options.handshake_timeout = HANDSHAKE_TIMEOUT;
+        Self {
+            #[cfg(feature = "tls-no-provider")]
+            renewal: options.certificates.as_ref().map(|files| {
+                crate::tls::Renewal::new(files.certificates().clone(), options.logger.clone())
+            }),
+            options,
+            registration,
+            dialer,
+            dials: BTreeMap::new(),
+            connection: None,
+        }
+    }
+
+    /// Handles a readiness event.
+    pub(super) fn notice(&mut self, id: SocketId, event: &Event) {
+        let stream = match (&mut self.connection, self.dials.get_mut(&id)) {
+            (Some(connection), _) if connection.id == id => Some(&mut connection.stream),
+            (_, Some(Dial::Connecting { connecting, .. })) => connecting.stream.as_mut(),
+            (_, Some(Dial::Handshake(handshake) | Dial::Established(handshake))) => {
+                Some(&mut handshake.stream)
+            }
+            (_, None) => None,
+        };
+        if let Some(stream) = stream {
+            stream.notice(event);
+        }
+    }
+
+    /// Advances the dials, and passes received frames to the link. Returns the time at which a dial
+    /// times out next.
+    pub(super) fn turn(&mut self, link: &mut Link, now: Duration) -> Duration {
+        loop {
+            self.receive(link, now);
+            let next = self.advance_dials(link, now);
+            let Some(action) = self.dialer.poll(link, now) else { return next };
+            self.act(action, link, now);
+        }
+    }
+
+    #[cfg(feature = "tls-no-provider")]
+    pub(super) fn renew(&mut self, now: crate::time::Now) -> Duration {
+        let service_waker = self.registration.service_waker();
+        let renewal = self.renewal.as_mut();
+        renewal.map_or(Duration::MAX, |renewal| renewal.tick(now.mono, now, service_waker))
+    }
+
+    /// Sends the queued requests.
+    pub(super) fn send(&mut self, link: &mut Link, now: Duration) {
+        if let Some(Err(error)) = self.connection.as_mut().map(|connection| connection.write(link))
+        {
+            self.disconnect(&error, link, now);
+            // Continue in the next turn.
+            self.registration.service_waker().wake();
+        }
+    }
+
+    /// Returns the time of the next dial.
+    pub(super) fn next_dial(&self, link: &Link) -> Duration {
+        self.dialer.next_at(link)
+    }
+
+    fn act(&mut self, action: DialAction, link: &mut Link, now: Duration) {
+        match action {
+            DialAction::Open { socket, address, connect_timeout } => {
+                match Connecting::to(&address, socket.0, &self.options, &self.registration) {
+                    Ok(connecting) => {
+                        let connecting = Box::new(connecting);
+                        let dial = Dial::Connecting { connecting, timeout: connect_timeout };
+                        self.dials.insert(socket, dial);
+                    }
+                    Err(fault) => self.dialer.failed(socket, &fault, link, now),
+                }
+            }
+            DialAction::Use(id) => {
+                let Some(Dial::Established(handshake)) = self.dials.remove(&id) else {
+                    unreachable!("the dialer uses only an established socket");
+                };
+                self.connection = Some(Box::new(Connection {
+                    id,
+                    stream: handshake.stream,
+                    reader: FrameReader::new(self.options.frame_bytes_max),
+                    batch: FrameBatch::default(),
+                }));
+            }
+            DialAction::Close(id) => {
+                self.dials.remove(&id);
+                self.connection.take_if(|connection| connection.id == id);
+            }
+        }
+    }
+
+    fn receive(&mut self, link: &mut Link, now: Duration) {
+        if let Some(Err(error)) = self.connection.as_mut().map(|connection| connection.read(link)) {
+            self.disconnect(&error, link, now);
+        }
+    }
+
+    fn disconnect(&mut self, error: &io::Error, link: &mut Link, now: Duration) {
+        if let Some(connection) = self.connection.take() {
+            self.dialer.failed(connection.id, error, link, now);
+        }
+    }
+
+    fn advance_dials(&mut self, link: &mut Link, now: Duration) -> Duration {
+        let mut next = Duration::MAX;
+        for (id, dial) in std::mem::take(&mut self.dials) {
+            match self.advance(id, dial, now) {
+                Ok((dial, timeout_at)) => {
+                    next = next.min(timeout_at);
+                    self.dials.insert(id, dial);
+                }
+                Err(fault) => self.dialer.failed(id, &fault, link, now),
+            }
+        }
+        next
+    }
+
+    /// Takes a dial as far as its socket allows, and returns it with the time of its timeout.
+    fn advance(
+        &mut self,
+        id: SocketId,
+        mut dial: Dial,
+        now: Duration,
+    ) -> Result<(Dial, Duration), DialFault> {
+        while let Dial::Connecting { connecting, timeout } = &mut dial {
+            self.options.connect_timeout = *timeout;
+            match connecting.step(id.0, &self.options, &self.registration, now)? {
+                Some(Next::Step) => {}
+                Some(Next::At(timeout_at)) => return Ok((dial, timeout_at)),
+                None => {
+                    let stream = connecting.stream.take().expect("it is connected");
+                    let hello = client_hello(self.options.secret.is_some());
+                    let handshake =
+                        OutboundHandshake::new(stream, &hello, &self.options, false, now)?;
+                    dial = Dial::Handshake(Box::new(handshake));
+                }
+            }
+        }
+        let Dial::Handshake(mut handshake) = dial else { return Ok((dial, Duration::MAX)) };
+        let timeout_at = handshake.until;
+        match handshake.welcome(&self.options, &mut None)? {
+            None if now < timeout_at => Ok((Dial::Handshake(handshake), timeout_at)),
+            None => Err(io::Error::from(io::ErrorKind::TimedOut).into()),
+            Some(_) => {
+                self.dialer.established(id, now);
+                Ok((Dial::Established(handshake), Duration::MAX))
+            }
+        }
+    }
+}
+
+impl Connection {
+    fn read(&mut self, link: &mut Link) -> io::Result<()> {
+        while self.stream.is_readable() {
+            match self.reader.fill(&mut self.stream) {
+                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+                Ok(_) => link.heard(),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                Err(error) => return Err(error),
+            }
+            let wrong = |error: &dyn fmt::Display| {
+                io::Error::new(io::ErrorKind::InvalidData, error.to_string())
+            };
+            while let Some(frame) = self.reader.next().map_err(|error| wrong(&error))? {
+                link.receive(frame).map_err(|error| wrong(&error))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, link: &mut Link) -> io::Result<()> {
+        loop {
+            while !self.batch.is_full() && !self.batch.is_begun() {
+                let Some(frame) = link.send(FRAME_BYTES) else { break };
+                self.batch.push(frame);
+            }
+            if self.batch.is_empty() || !self.batch.write_to(&mut self.stream)? {
+                return Ok(());
+            }
+            self.batch.clear();
+        }
+    }
+}
+
+/// Returns the hello of a client, which names neither a cluster nor a member.
+fn client_hello(proves: bool) -> Hello {
+    Hello {
+        cluster: ClusterId::from_bytes([0; 16]),
+        from: ANY_NODE,
+        to: ANY_NODE,
+        hears: false,
+        proves,
+        serves: false,
+    }
+}
+
+/// The size up to which queued requests are batched into one frame.
+const FRAME_BYTES: usize = 64 << 10;
