@@ -59,6 +59,7 @@ use crate::{
     op::{Acl, CreateMode, Filter, Identities, List, Op, Owned, Page, Quota, Stat, Txn, Usage},
     path::{Path, PathPrefix},
     request::{Caller, Consistency, Read, ReadOp, Request, Watch},
+    task::HostSignal,
 };
 
 pub use answer::Answer;
@@ -136,7 +137,7 @@ impl Drop for HandleCount {
         #[cfg(feature = "tcp")]
         exit::install();
         if self.0.handles.as_ref().is_some_and(|it| it.fetch_sub(1, Ordering::AcqRel) == 1) {
-            self.0.mailbox.request_turn();
+            self.0.signal.request_turn();
         }
     }
 }
@@ -385,7 +386,7 @@ impl Client {
     /// Returns a completion and the promise that fills it.
     pub(crate) fn promise<T>(&self) -> (Completion<T>, Promise<T>) {
         let (completion, promise) = Completion::pair();
-        (completion.simulated(self.shared.mailbox.is_simulated()), promise)
+        (completion.simulated(self.shared.signal.is_simulated()), promise)
     }
 
     /// Returns the timeout of a call that consists of several requests.
@@ -411,6 +412,10 @@ impl Client {
 
     pub(crate) fn mailbox(&self) -> &Arc<Mailbox> {
         &self.shared.mailbox
+    }
+
+    pub(crate) fn signal(&self) -> &Arc<HostSignal> {
+        &self.shared.signal
     }
 
     fn caller(&self) -> Caller {

@@ -73,7 +73,7 @@ impl Client {
     fn start_task(&self, future: Pin<Box<dyn Future<Output = ()> + Send>>) -> u64 {
         let id = self.next_id();
         self.shared.tasks.insert(id, future, self.task_waker(id, Tasks::wake));
-        self.mailbox().request_turn();
+        self.signal().request_turn();
         id
     }
 
@@ -123,7 +123,7 @@ impl Client {
             if left == Some(Duration::ZERO) {
                 return None;
             }
-            refuse_to_wait(self.mailbox().is_simulated());
+            refuse_to_wait(self.signal().is_simulated());
             parker.wait(left);
         }
     }
@@ -180,7 +180,7 @@ impl Wake for TaskWaker {
     fn wake(self: Arc<Self>) {
         let Some(shared) = self.shared.upgrade() else { return };
         if (self.schedule)(&shared.tasks, self.id) {
-            shared.mailbox.request_turn();
+            shared.signal.request_turn();
         }
     }
 }
@@ -191,7 +191,7 @@ impl Timer {
         let (timer, is_first) =
             Self::insert(&client.shared.timers, client.next_id(), deadline, waker);
         if is_first && deadline <= client.now().saturating_add(HOST_SLEEP_MAX) {
-            client.mailbox().request_turn();
+            client.signal().request_turn();
         }
         timer
     }

@@ -24,12 +24,13 @@ use crate::{
     },
     id::Zxid,
     namespace::View,
-    task::{Clock, Tasks, Timers},
+    task::{Clock, HostSignal, Tasks, Timers},
 };
 
 /// The state that the handles of a node share with its host.
 pub(crate) struct Shared {
     pub(crate) mailbox: Arc<Mailbox>,
+    pub(crate) signal: Arc<HostSignal>,
     pub(crate) clock: Clock,
     pub(crate) published: Published,
     pub(crate) timers: Arc<Timers>,
@@ -48,6 +49,7 @@ pub(crate) struct Shared {
 impl Shared {
     pub(crate) fn new(mailbox: Arc<Mailbox>, clock: Clock) -> Self {
         Self {
+            signal: Arc::clone(mailbox.signal()),
             mailbox,
             clock,
             published: Published::default(),

@@ -1,5 +1,5 @@
-//! The dispatcher, which runs the calls of handles on an `Endpoint`: a node, or the link of a remote
-//! client. It does no IO, and both kinds of host run it in their turns.
+//! The dispatcher, which runs the calls of handles on an `Endpoint`: a node, or the link of a
+//! remote client. It does no IO, and both kinds of host run it in their turns.
 //!
 //! Each file imports only those that are listed before it:
 //!

@@ -5,7 +5,11 @@ use std::{mem, sync::Arc, time::Duration};
 use crossbeam_channel::Sender;
 use parking_lot::Mutex;
 
-use crate::{client::mailbox::Mailbox, node::Garbage, wal::Chore, wal::ChoreDone};
+use crate::{
+    node::Garbage,
+    task::HostSignal,
+    wal::{Chore, ChoreDone},
+};
 
 /// A task that is slow and not urgent.
 #[derive(Debug)]
@@ -62,14 +66,14 @@ pub(super) struct TaskQueue {
 
 impl TaskQueue {
     /// Returns a queue, and the body of its thread.
-    pub(super) fn new() -> (Self, impl FnOnce(&Mailbox) + Send + 'static) {
+    pub(super) fn new() -> (Self, impl FnOnce(&HostSignal) + Send + 'static) {
         let (tasks, received) = crossbeam_channel::bounded(TASKS_MAX);
         let done = Arc::new(Mutex::new(Vec::new()));
         let results = Arc::clone(&done);
-        let body = move |mailbox: &Mailbox| {
+        let body = move |signal: &HostSignal| {
             for finished in received.into_iter().filter_map(BackgroundTask::run) {
                 results.lock().push(finished);
-                mailbox.request_turn();
+                signal.request_turn();
             }
         };
         (Self { tasks, done }, body)

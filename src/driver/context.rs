@@ -38,7 +38,7 @@ impl HostContext {
     /// Creates the context of a member in a single-threaded simulation with the given clock.
     #[cfg(feature = "sim")]
     pub(crate) fn simulated(inbox: Inbox, clock: Clock) -> Self {
-        inbox.mailbox.simulate();
+        inbox.signal().simulate();
         let shared = Arc::new(Shared::new(Arc::clone(&inbox.mailbox), clock));
         Self { inbox, shared, clock: SystemClock::start() }
     }
@@ -47,7 +47,7 @@ impl HostContext {
     #[cfg(feature = "sim")]
     pub(crate) fn simulated_remote(clock: Clock) -> Self {
         let inbox = Inbox::new();
-        inbox.mailbox.simulate();
+        inbox.signal().simulate();
         let shared = Arc::new(Shared::remote(Arc::clone(&inbox.mailbox), clock));
         Self { inbox, shared, clock: SystemClock::start() }
     }

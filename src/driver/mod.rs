@@ -9,6 +9,7 @@ mod clock;
 mod context;
 mod disk;
 mod host;
+mod inbox;
 mod log;
 mod memory_network;
 #[cfg(feature = "metrics")]
@@ -32,6 +33,7 @@ pub(crate) use context::HostContext;
 #[cfg(feature = "sim")]
 pub(crate) use disk::Writer;
 pub use host::{Host, HostError, Turn, Woken};
+pub use inbox::Inbox;
 pub use log::{Log, Storage};
 pub use memory_network::{MemoryNetwork, MemoryTransport};
 #[cfg(feature = "metrics")]
@@ -51,7 +53,7 @@ pub(crate) use run_loop::HostSequence;
 pub use thread::Driver;
 #[cfg(feature = "tcp")]
 pub(crate) use transport::Sockets;
-pub use transport::{Differs, Inbox, MadeFor, Transport};
+pub use transport::{Differs, MadeFor, Transport};
 #[cfg(feature = "metrics")]
 pub use transport::{Link, Traffic};
 

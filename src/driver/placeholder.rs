@@ -6,8 +6,9 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 
 use crate::{
-    client::{Error, Shared, local::LocalCall, mailbox::Answerable},
+    client::{Error, local::LocalCall, mailbox::Answerable},
     config::Config,
+    driver::HostContext,
     id::{Boot, StoreId},
     node::{Node, OpenError, Restored, Waiting},
     request::RequestError,
@@ -33,10 +34,11 @@ impl PlaceholderEndpoint {
 
     /// Answers status requests, fails the requests that have timed out, and runs the timers and
     /// tasks of handles. Returns the time of the next turn.
-    pub(crate) fn turn(&self, shared: &Arc<Shared>, now: Now) -> Duration {
+    pub(crate) fn turn(&self, context: &HostContext, now: Now) -> Duration {
+        let HostContext { inbox, shared, .. } = context;
         let mailbox = &shared.mailbox;
         mailbox.begin_turn(now.mono);
-        mailbox.drop_frames();
+        inbox.take_all();
         let late = now.mono.saturating_sub(self.request_timeout);
         let why = Error::Request(RequestError::NoLeader);
         let Answerable { status, late } = mailbox.pick(late, &why, &mut BTreeSet::new());

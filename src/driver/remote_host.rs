@@ -9,8 +9,7 @@ use foldhash::fast::FixedState;
 
 use crate::{
     client::{
-        Error, NodeGone, Shared, call::Call, completion::Promise, local::LocalCall,
-        mailbox::Arrivals,
+        Error, NodeGone, Shared, call::Call, completion::Promise, local::LocalCall, mailbox::Calls,
     },
     dispatch::{Dispatcher, Entropy},
     driver::HostContext,
@@ -25,7 +24,7 @@ pub(crate) struct RemoteHost {
     pub(crate) link: Link,
     shared: Arc<Shared>,
     dispatcher: Dispatcher,
-    arrivals: Arrivals,
+    calls: Calls,
     /// The pending administrative requests, by ticket.
     admin_requests: HashMap<Ticket, LocalCall, FixedState>,
     /// Filled when the sessions have no request in flight.
@@ -58,7 +57,7 @@ impl RemoteHost {
             link: Link::new(options, shared.clock.now(), move || generator().ok()),
             dispatcher: Dispatcher::new(Arc::clone(&shared), Entropy::new(generate)),
             shared,
-            arrivals: Arrivals::default(),
+            calls: Calls::new(),
             admin_requests: HashMap::default(),
             flushes: Vec::new(),
             request_timeout: options.request_timeout,
@@ -85,8 +84,8 @@ impl RemoteHost {
         }
         // Process rejections first: the next write must reuse a sequence number that they free.
         let more = self.answer();
-        self.shared.mailbox.take(&mut self.arrivals);
-        for (_, call) in self.arrivals.calls.drain(..) {
+        self.shared.mailbox.take(&mut self.calls);
+        for (_, call) in self.calls.drain(..) {
             match call {
                 Call::Local(call) => match call.admin() {
                     Some(what) => {
@@ -108,7 +107,7 @@ impl RemoteHost {
         self.dispatcher.wake();
         self.shared.timers.fire(&self.shared.clock);
         let more = self.shared.tasks.run() || more;
-        let is_flushed = || !more && !self.shared.mailbox.has_work(false) && self.link.is_flushed();
+        let is_flushed = || !more && !self.shared.signal.has_work(false) && self.link.is_flushed();
         if !self.flushes.is_empty() && is_flushed() {
             self.flushes.drain(..).for_each(|promise| promise.fill(Ok(())));
         }
@@ -117,8 +116,8 @@ impl RemoteHost {
 
     /// Returns whether any handle or pending request exists.
     pub(crate) fn is_wanted(&self) -> bool {
-        let mailbox = &self.shared.mailbox;
-        self.shared.has_handles() || mailbox.has_work(false) || self.link.is_waited_for()
+        let signal = &self.shared.signal;
+        self.shared.has_handles() || signal.has_work(false) || self.link.is_waited_for()
     }
 
     /// Fails all pending calls, and accepts no more.

@@ -53,7 +53,7 @@ impl Driver {
         let client = host.client();
         let name = host.id().to_string();
         let clock = host.take_clock();
-        let (mut run_loop, threads) = RunLoop::new(&name, client.mailbox(), clock)?;
+        let (mut run_loop, threads) = RunLoop::new(&name, client.signal(), clock)?;
         run_loop.attach_host(host)?;
         run_loop.spawn()?;
         Ok(Self { client, threads: Some(threads) })
@@ -67,8 +67,8 @@ impl Driver {
         placeholder: PlaceholderEndpoint,
     ) -> io::Result<(Self, HostSequence)> {
         let client = host_context.client();
-        let (mut run_loop, threads) = RunLoop::new(name, client.mailbox(), host_context.clock)?;
-        let hosts = run_loop.attach_host_sequence(placeholder, &host_context.shared);
+        let (mut run_loop, threads) = RunLoop::new(name, client.signal(), host_context.clock)?;
+        let hosts = run_loop.attach_host_sequence(placeholder, host_context.clone());
         run_loop.spawn()?;
         Ok((Self { client, threads: Some(threads) }, hosts))
     }
@@ -95,10 +95,10 @@ impl Driver {
     }
 
     fn join(&mut self) -> Option<Ended> {
-        if self.threads.as_ref()?.may_wait() && !self.client.mailbox().is_simulated() {
+        if self.threads.as_ref()?.may_wait() && !self.client.signal().is_simulated() {
             self.client.close_services();
         }
-        self.client.mailbox().stop();
+        self.client.signal().stop();
         self.threads.take()?.join()
     }
 }

@@ -1,17 +1,11 @@
 //! The interface between a host and the network.
 
-use std::{collections::BTreeMap, fmt, io, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt, io, sync::Arc};
 
-use bytes::Bytes;
 use thiserror::Error;
 
-#[cfg(feature = "tcp")]
-use crate::client::{
-    call::Call,
-    state::remote_queue::{ConnectionEvent, RemoteQueue},
-};
 use crate::{
-    client::mailbox::{Arrivals, Mailbox},
+    driver::Inbox,
     id::{ClusterId, NodeId},
     net::LoopHandle,
     node::{Message, Peer},
@@ -158,104 +152,4 @@ pub enum Differs {
         "the transport delivers to another inbox: give the host and the transport the same one"
     )]
     Inbox,
-}
-
-/// The bounded queue through which a host receives frames from its transport and requests from its
-/// clients.
-///
-/// It is cheap to clone, and is the only source of input that the host waits on. Create one, give a
-/// clone to the transport, and pass the original to [`Host::new`](crate::driver::Host::new).
-///
-/// ```
-/// use std::time::Duration;
-/// use quorate::{NodeId, driver::Inbox};
-/// let inbox = Inbox::new();
-/// let peer = NodeId::new(2).expect("not 0");
-/// assert!(inbox.deliver(peer, "frame".into()));
-/// // A custom run loop takes the frames itself:
-/// assert_eq!(inbox.take_frames(Duration::ZERO), [(peer, "frame".into())]);
-/// ```
-#[derive(Clone, Debug)]
-pub struct Inbox {
-    pub(super) mailbox: Arc<Mailbox>,
-}
-
-impl Inbox {
-    /// Creates an inbox for up to 16,384 frames totaling 256 MiB, and 65,536 requests.
-    pub fn new() -> Self {
-        Self::bounded(16_384, 256 << 20, 65_536)
-    }
-
-    /// Creates an inbox with the given capacity. `frame_bytes_max` limits the total size of the
-    /// queued frames, but an empty inbox accepts a frame of any size.
-    pub fn bounded(frames_max: usize, frame_bytes_max: usize, requests_max: usize) -> Self {
-        Self { mailbox: Arc::new(Mailbox::new(frames_max, frame_bytes_max, requests_max)) }
-    }
-
-    /// Delivers a frame from member `from`.
-    ///
-    /// Returns `false` and drops the frame if the host is gone or the inbox is full. This is safe,
-    /// because Raft retransmits.
-    pub fn deliver(&self, from: NodeId, bytes: Bytes) -> bool {
-        self.mailbox.deliver(from, [bytes]) == 1
-    }
-
-    /// Delivers several frames like [`deliver`](Self::deliver), and wakes the host only once.
-    ///
-    /// Returns the number of leading frames that were accepted.
-    pub fn deliver_all(&self, from: NodeId, frames: impl IntoIterator<Item = Bytes>) -> usize {
-        self.mailbox.deliver(from, frames)
-    }
-
-    /// Reports that the connection on which `peer` sends to this member has closed. Call this after
-    /// delivering the last frame of that connection.
-    ///
-    /// This is optional, and speeds up the election after a leader's process has died. See
-    /// [`Node::disconnected`](crate::node::Node::disconnected).
-    pub fn disconnected(&self, peer: NodeId) {
-        self.mailbox.disconnected(peer);
-    }
-
-    /// Reports that `peer` is in the middle of a frame that takes long to arrive.
-    #[cfg(feature = "tcp")]
-    pub(crate) fn partial_frame(&self, peer: NodeId) {
-        self.mailbox.partial_frame(peer);
-    }
-
-    /// Delivers events from the connections of remote clients.
-    #[cfg(feature = "tcp")]
-    pub(crate) fn connection_events(
-        &self,
-        remote_queue: &Arc<RemoteQueue>,
-        connection_events: Vec<(u64, ConnectionEvent)>,
-    ) {
-        self.mailbox
-            .call(Call::Remote { remote_queue: Arc::clone(remote_queue), connection_events });
-    }
-
-    /// Takes the received frames, each with its sender, for a loop around a bare
-    /// [`Node`](crate::node::Node). Waits up to `timeout` for the first one.
-    ///
-    /// This discards the calls of handles and the reports of closed connections. A loop around a
-    /// host uses [`Host::wait`](crate::driver::Host::wait) instead.
-    pub fn take_frames(&self, timeout: Duration) -> Vec<(NodeId, Bytes)> {
-        self.mailbox.wait(timeout);
-        let mut arrivals = Arrivals::default();
-        self.mailbox.take(&mut arrivals);
-        arrivals.frames.into()
-    }
-
-    /// Takes the reports of closed connections, and discards all other input.
-    #[cfg(all(test, feature = "tcp"))]
-    pub(crate) fn take_disconnected(&self) -> Vec<NodeId> {
-        let mut arrivals = Arrivals::default();
-        self.mailbox.take(&mut arrivals);
-        arrivals.disconnected
-    }
-}
-
-impl Default for Inbox {
-    fn default() -> Self {
-        Self::new()
-    }
 }

@@ -192,7 +192,7 @@ impl<T> Followed<T> {
         let who = client.identities().clone();
         let cell = Arc::new(FollowedCell::new(client.next_id(), path, scope, freshness, who));
         client.shared().followed.lock().insert(cell.id, Arc::clone(&cell));
-        client.mailbox().request_turn();
+        client.signal().request_turn();
         let source = Source { cell, client: client.clone(), znodes: Mutex::default() };
         let subscription = Subscription::default();
         Self {

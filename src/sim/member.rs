@@ -224,7 +224,7 @@ impl Member {
             self.disk.begin_turn();
         }
         // This turn handles everything that is pending.
-        up.client.mailbox().poll_stopped();
+        up.client.signal().poll_stopped();
         let turn = up.host.turn(self.clock.show(now));
         for chore in turn.housework {
             let at = now + up.rng.between(Duration::from_millis(1), CHORE_MAX);
@@ -349,7 +349,7 @@ impl Process {
 
     /// Returns whether the host has input that it can process now.
     fn has_mail(&self) -> bool {
-        !self.host.node().is_blocked() && !self.client.mailbox().is_quiet()
+        !self.host.node().is_blocked() && self.client.signal().has_work(false)
     }
 
     /// Lets the disk thread perform the pending writes, unless it is busy. The host is notified

@@ -141,7 +141,7 @@ impl RemoteClient {
 
     /// Wakes the client, because the application may have made a request.
     pub(super) fn wake(&mut self, now: Duration) {
-        if !self.client.mailbox().is_quiet() {
+        if self.client.signal().has_work(false) {
             self.turns_at = self.turns_at.min(now + HOP);
         }
     }
@@ -153,8 +153,8 @@ impl RemoteClient {
         self.advance_dials(world);
         let mut has_news = self.deliver(world);
         has_news |= self.follow_dialer(world);
-        if has_news || self.turns_at <= world.now || !self.client.mailbox().is_quiet() {
-            self.client.mailbox().poll_stopped();
+        if has_news || self.turns_at <= world.now || self.client.signal().has_work(false) {
+            self.client.signal().poll_stopped();
             let turn = self.host.turn(world.shown);
             self.send(world);
             let more = turn.more || self.host.link.leaves().is_some();

@@ -131,8 +131,7 @@ impl Listener {
             servers = server.system_znodes.servers();
             Ok(Box::new(server))
         };
-        let (service_waker, thread) = match client.mailbox().event_loop().filter(|it| it.is_open())
-        {
+        let (service_waker, thread) = match client.signal().event_loop().filter(|it| it.is_open()) {
             Some(driver) => (driver.register(make)?, None),
             None => {
                 let name = format!("quorate-zookeeper-{}", plain_port.or(secure_port).unwrap_or(0));

@@ -16,7 +16,7 @@ use crossbeam_channel::Receiver;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::{Job, JobResult, Worker};
-use crate::{client::mailbox::Mailbox, driver::run_loop::RunLoop, node::DiskUse};
+use crate::{driver::run_loop::RunLoop, node::DiskUse, task::HostSignal};
 
 /// The jobs for a log, and their results.
 #[derive(Debug)]
@@ -125,12 +125,12 @@ impl Queue {
     }
 
     /// Runs jobs until the host is dropped, or until this thread has to take over the loop, which
-    /// it then returns. Requests a turn through `mailbox` when there are results.
-    pub(in crate::driver) fn work(&self, mailbox: &Mailbox) -> Option<Box<RunLoop>> {
+    /// it then returns. Requests a turn through `signal` when there are results.
+    pub(in crate::driver) fn work(&self, signal: &HostSignal) -> Option<Box<RunLoop>> {
         let mut state = self.state.lock();
         loop {
             if !state.ends.is_empty() {
-                MutexGuard::unlocked(&mut state, || mailbox.request_turn());
+                MutexGuard::unlocked(&mut state, || signal.request_turn());
             }
             self.stand_by(&mut state);
             self.await_jobs(&mut state);

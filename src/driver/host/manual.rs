@@ -19,7 +19,6 @@ use parking_lot::Mutex;
 
 use super::{Host, HostError, Turn};
 use crate::{
-    client::mailbox::Mailbox,
     config::Config,
     driver::{
         BackgroundTask, Inbox, Storage, Transport,
@@ -27,6 +26,7 @@ use crate::{
     },
     id::NodeId,
     node::Message,
+    task::HostSignal,
     time::Now,
 };
 
@@ -52,7 +52,7 @@ struct DiskThreads(Receiver<()>);
 #[derive(Debug)]
 #[must_use = "futures do nothing unless they are awaited"]
 pub struct Woken {
-    mailbox: Arc<Mailbox>,
+    signal: Arc<HostSignal>,
     is_blocked: bool,
     has_yielded: bool,
 }
@@ -112,14 +112,14 @@ impl Host {
         let Some(queue) = self.disk.offload(self.tick_interval, false) else { return Ok(self) };
         let (running, exited) = crossbeam_channel::bounded(0);
         let (tasks, run_tasks) = TaskQueue::new();
-        let spawn = |role: &str, body: Box<dyn FnOnce(&Mailbox) + Send>| {
-            let (mailbox, running) = (Arc::clone(&self.shared.mailbox), running.clone());
+        let spawn = |role: &str, body: Box<dyn FnOnce(&HostSignal) + Send>| {
+            let (signal, running) = (Arc::clone(&self.shared.signal), running.clone());
             Builder::new().name(format!("quorate-{}-{role}", self.id)).spawn(move || {
                 let _running = running;
-                body(&mailbox);
+                body(&signal);
             })
         };
-        spawn("disk", Box::new(move |mailbox| drop(queue.work(mailbox))))?;
+        spawn("disk", Box::new(move |signal| drop(queue.work(signal))))?;
         spawn("tasks", Box::new(run_tasks))?;
         manual.tasks = Some(tasks);
         manual._threads = Some(DiskThreads(exited));
@@ -136,13 +136,13 @@ impl Host {
     /// The message is dropped if the [`inbox`](Self::inbox) is full, and is rejected and counted in
     /// the [status](crate::node::Status::refused_frames) if it is invalid. Both are safe.
     pub fn step(&self, from: NodeId, message: Bytes) {
-        self.shared.mailbox.deliver(from, [message]);
+        self.inbox.deliver(from, message);
     }
 
     /// Returns a handle through which other tasks and threads can deliver messages. A delivery
     /// wakes the loop.
     pub fn inbox(&self) -> Inbox {
-        Inbox { mailbox: Arc::clone(&self.shared.mailbox) }
+        self.inbox.clone()
     }
 
     /// Waits until the host has work: a call from a handle, a message, or a completed write.
@@ -151,14 +151,14 @@ impl Host {
     /// cancel safe, and works on any runtime. It always yields once, so that a busy host does not
     /// starve other tasks.
     pub fn woken(&self) -> Woken {
-        let mailbox = Arc::clone(&self.shared.mailbox);
-        Woken { mailbox, is_blocked: self.node.is_blocked(), has_yielded: false }
+        let signal = Arc::clone(&self.shared.signal);
+        Woken { signal, is_blocked: self.node.is_blocked(), has_yielded: false }
     }
 
     /// Blocks until the host has work, at most for `timeout`. This is the blocking form of
     /// [`woken`](Self::woken).
     pub fn wait(&self, timeout: Duration) {
-        self.shared.mailbox.wait_for_work(self.node.is_blocked(), timeout);
+        self.shared.signal.wait_for_work(self.node.is_blocked(), timeout);
     }
 
     pub(in crate::driver) fn is_manual(&self) -> bool {
@@ -187,7 +187,7 @@ impl Host {
         turn.more |= self.disk.has_deferred();
         turn.timeout = if turn.more {
             // Timers of async runtimes round even a zero timeout up.
-            self.shared.mailbox.request_turn();
+            self.shared.signal.request_turn();
             Duration::ZERO
         } else if self.over {
             self.tick_interval
@@ -209,7 +209,7 @@ impl Future for Woken {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
-        self.mailbox.poll_work(self.is_blocked, cx.waker())
+        self.signal.poll_work(self.is_blocked, cx.waker())
     }
 }
 

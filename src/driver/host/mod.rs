@@ -17,7 +17,7 @@ use crate::{
     client::{
         Client, Error, NodeGone, Shared,
         call::Call,
-        mailbox::{Answerable, Arrivals},
+        mailbox::{Answerable, Calls, pick},
     },
     config::{Config, ConfigError},
     dispatch::{Dispatcher, Entropy},
@@ -26,6 +26,7 @@ use crate::{
         SystemClock, Transport,
         clock::TurnClock,
         disk::{Disk, Job, Queue},
+        inbox::Arrivals,
         server::Server,
         transport::Sockets,
     },
@@ -85,7 +86,10 @@ pub struct Host {
     deferred_ticks: u32,
     request_timeout: Duration,
     id: NodeId,
+    inbox: Inbox,
+    /// The input that was taken from the inbox, and exceeded the bound of a turn.
     arrivals: Arrivals,
+    calls: Calls,
     /// Whether another host may replace this one and take over its handles.
     has_successor: bool,
     /// The transport's sockets, until a driver serves them.
@@ -250,7 +254,9 @@ impl Host {
             deferred_ticks: 0,
             request_timeout,
             id,
+            inbox: inbox.clone(),
             arrivals: Arrivals::default(),
+            calls: Calls::new(),
             has_successor: true,
             sockets: made_for.sockets,
             background: Vec::new(),
@@ -278,7 +284,7 @@ impl Host {
         mut entropy: impl FnMut() -> [u8; 16] + Send + 'static,
     ) -> Self {
         let mailbox = Arc::clone(&self.shared.mailbox);
-        mailbox.simulate();
+        mailbox.signal().simulate();
         self.shared = Arc::new(Shared::new(mailbox, clock));
         *self.shared.request_timeout.lock() = self.request_timeout;
         self.turn_clock = None;
@@ -405,10 +411,9 @@ impl Host {
     /// after several if the members are far apart or their disks are slow.
     #[doc(alias = "shutdown")]
     pub fn prepare_to_stop(&mut self) -> bool {
-        let calls = &self.arrivals.calls;
         !self.over
             && (self.shared.mailbox.gives_back()
-                || calls.iter().any(|(_, call)| call.gives_back())
+                || self.calls.iter().any(|(_, call)| call.gives_back())
                 || self.dispatcher.gives_back()
                 || self.node.hand_over()
                 || self.server.dismiss_clients(&self.node, self.dispatcher.routes.now))
@@ -455,7 +460,7 @@ impl Host {
         let refusal = self.node.blocked_error();
         let why = Error::Submit(refusal.clone());
         let mut holes = BTreeSet::new();
-        let first = self.arrivals.pick(late, &why, &mut holes);
+        let first = pick(&mut self.calls, late, &why, &mut holes);
         let then = self.shared.mailbox.pick(late, &why, &mut holes);
         for Answerable { status, late } in [first, then] {
             self.told |= !(status.is_empty() && late.is_empty());
@@ -470,8 +475,9 @@ impl Host {
         if self.node.is_blocked() {
             return false;
         }
-        if self.arrivals.frames.is_empty() && self.arrivals.calls.is_empty() {
-            self.shared.mailbox.take(&mut self.arrivals);
+        if self.arrivals.frames.is_empty() && self.calls.is_empty() {
+            self.inbox.take(&mut self.arrivals);
+            self.shared.mailbox.take(&mut self.calls);
         }
         self.arrivals.sending.drain(..).for_each(|peer| self.node.partial_frame(peer));
         let frames = self.arrivals.frames.len().min(FRAMES_PER_TURN);
@@ -482,13 +488,13 @@ impl Host {
         if self.arrivals.frames.is_empty() {
             self.arrivals.disconnected.drain(..).for_each(|peer| self.node.disconnected(peer));
         }
-        let calls = self.arrivals.calls.len().min(CALLS_PER_TURN);
+        let calls = self.calls.len().min(CALLS_PER_TURN);
         self.told |= calls > 0;
         if calls > 0 {
             self.renew_view();
         }
         self.disk.count_inputs(frames);
-        for (_, call) in self.arrivals.calls.drain(..calls) {
+        for (_, call) in self.calls.drain(..calls) {
             self.disk.count_inputs(call.requests());
             match call {
                 Call::Local(call) => call.answer(&mut self.node),
@@ -500,7 +506,7 @@ impl Host {
                 }
             }
         }
-        !(self.arrivals.frames.is_empty() && self.arrivals.calls.is_empty())
+        !(self.arrivals.frames.is_empty() && self.calls.is_empty())
     }
 
     /// Publishes a view of the tree only while there are readers, because sharing it slows writes.
@@ -564,13 +570,13 @@ impl Host {
     fn end(&mut self, why: &str) {
         self.over = true;
         self.meter.end(&self.node, &*self.transport, &self.shared.mailbox);
-        let is_last =
-            !self.has_successor || self.shared.mailbox.is_stopped() || thread::panicking();
+        let is_last = !self.has_successor || self.shared.signal.is_stopped() || thread::panicking();
         let gone = if is_last { NodeGone::Closed(why.to_owned()) } else { NodeGone::Replaced };
         self.shared.mailbox.detach_host(&gone);
         self.shared.published.publish(None);
-        let left = std::mem::take(&mut self.arrivals);
-        left.calls.into_iter().for_each(|(_, call)| call.refuse(gone.error(false)));
+        self.inbox.take_all();
+        self.arrivals = Arrivals::default();
+        self.calls.drain(..).for_each(|(_, call)| call.refuse(gone.error(false)));
         self.dispatcher.end(&gone);
         self.server.end(&gone);
         if is_last {

@@ -6,8 +6,7 @@ use parking_lot::Mutex;
 
 use super::{DISK_TIMEOUT, RunLoop, RunningHost, Spawner};
 use crate::{
-    client::Shared,
-    driver::{Host, PlaceholderEndpoint, PlaceholderMeter},
+    driver::{Host, HostContext, PlaceholderEndpoint, PlaceholderMeter},
     net::LoopHandle,
     node::{Ended, Node},
 };
@@ -23,7 +22,7 @@ pub(crate) struct HostSequence {
 pub(super) struct SequenceState {
     placeholder: PlaceholderEndpoint,
     next: Arc<Mutex<Next>>,
-    shared: Arc<Shared>,
+    context: HostContext,
 }
 
 /// The next host, and the fate of the previous one.
@@ -45,7 +44,7 @@ impl HostSequence {
     pub(crate) fn put(&self, host: Host) -> io::Result<()> {
         let running_host = self.spawner.attach_host(host)?;
         self.next.lock().running_host = Some(running_host);
-        self.spawner.mailbox.request_turn();
+        self.spawner.signal.request_turn();
         Ok(())
     }
 
@@ -68,7 +67,7 @@ impl HostSequence {
     /// Ends the sequence. Requests then fail with `why`.
     pub(crate) fn close(&self, why: String) {
         self.next.lock().over = Some(why);
-        self.spawner.mailbox.request_turn();
+        self.spawner.signal.request_turn();
     }
 }
 
@@ -77,11 +76,11 @@ impl RunLoop {
     pub(in crate::driver) fn attach_host_sequence(
         &mut self,
         placeholder: PlaceholderEndpoint,
-        shared: &Arc<Shared>,
+        context: HostContext,
     ) -> HostSequence {
         let hosts = HostSequence { spawner: self.spawner.clone(), next: Arc::default() };
-        let (next, shared) = (Arc::clone(&hosts.next), Arc::clone(shared));
-        self.sequence = Some(SequenceState { placeholder, next, shared });
+        let next = Arc::clone(&hosts.next);
+        self.sequence = Some(SequenceState { placeholder, next, context });
         hosts
     }
 
@@ -98,7 +97,7 @@ impl RunLoop {
         let log_closed = self.running_host.as_mut().and_then(|it| it.log_closed.take());
         let gauges = self.running_host.as_mut().map(|it| it.host.take_gauges());
         self.drop_host();
-        let Some(SequenceState { placeholder, next, shared }) = &self.sequence else {
+        let Some(SequenceState { placeholder, next, context }) = &self.sequence else {
             return false;
         };
         if let Some(closed) = log_closed {
@@ -109,7 +108,7 @@ impl RunLoop {
         }
         next.lock().ended.clone_from(&self.loop_status.lock().ended);
         self.notify_observer();
-        let mailbox = &self.spawner.mailbox;
+        let signal = &self.spawner.signal;
         let mut meter = PlaceholderMeter::new(self.clock.now().mono, gauges);
         let why = loop {
             self.running_host = next.lock().running_host.take();
@@ -117,7 +116,7 @@ impl RunLoop {
                 meter.retire_previous();
                 return true;
             }
-            if mailbox.poll_stopped() {
+            if signal.poll_stopped() {
                 meter.retire_previous();
                 break "the member was stopped".to_owned();
             }
@@ -125,12 +124,13 @@ impl RunLoop {
                 break why;
             }
             meter.publish(self.clock.now().mono);
-            let next_at = placeholder.turn(shared, self.clock.now());
-            let follows = || next.lock().running_host.is_some() || mailbox.has_work(true);
+            let next_at = placeholder.turn(context, self.clock.now());
+            let follows = || next.lock().running_host.is_some() || signal.has_work(true);
             let left = next_at.saturating_sub(self.clock.now().mono);
             self.sockets.serve_until(left, follows);
         };
-        shared.end(&why);
+        context.shared.end(&why);
+        context.inbox.take_all();
         false
     }
 }

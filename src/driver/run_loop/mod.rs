@@ -19,7 +19,6 @@ use parking_lot::Mutex;
 #[cfg(feature = "tcp")]
 pub(crate) use self::hosts::HostSequence;
 use crate::{
-    client::mailbox::Mailbox,
     driver::{
         Host, SystemClock,
         background::{DISK_TIMEOUT, TaskQueue},
@@ -27,6 +26,7 @@ use crate::{
     },
     net::{EventLoop, LoopHandle},
     node::Ended,
+    task::HostSignal,
 };
 
 /// A member's run loop, which turns a host and serves sockets between turns.
@@ -62,7 +62,7 @@ struct RunningHost {
 #[derive(Clone, Debug)]
 struct Spawner {
     name: String,
-    mailbox: Arc<Mailbox>,
+    signal: Arc<HostSignal>,
     sockets: LoopHandle,
     /// Each thread holds a clone while it runs.
     running: Sender<()>,
@@ -93,15 +93,15 @@ enum ThreadRole {
 impl RunLoop {
     pub(super) fn new(
         name: &str,
-        mailbox: &Arc<Mailbox>,
+        signal: &Arc<HostSignal>,
         clock: SystemClock,
     ) -> io::Result<(Self, Threads)> {
         let sockets = EventLoop::new()?;
-        mailbox.set_event_loop(sockets.handle());
+        signal.set_event_loop(sockets.handle());
         let (running, any_runs) = crossbeam_channel::bounded(0);
         let (runs, loop_runs) = crossbeam_channel::bounded(0);
-        let (name, mailbox) = (name.to_owned(), Arc::clone(mailbox));
-        let spawner = Spawner { name, mailbox, sockets: sockets.handle(), running };
+        let (name, signal) = (name.to_owned(), Arc::clone(signal));
+        let spawner = Spawner { name, signal, sockets: sockets.handle(), running };
         let (tasks, run_tasks) = TaskQueue::new();
         spawner.spawn("-tasks", run_tasks)?;
         let threads = Threads { loop_status: Arc::default(), loop_runs, any_runs };
@@ -128,7 +128,7 @@ impl RunLoop {
     /// Starts the loop.
     pub(super) fn spawn(self) -> io::Result<()> {
         let (spawner, role) = (self.spawner.clone(), ThreadRole::Loop(Box::new(self)));
-        spawner.spawn("", |mailbox| role.run(mailbox)).map(drop)
+        spawner.spawn("", |signal| role.run(signal)).map(drop)
     }
 
     /// Runs the loop until it ends, or until the other thread takes it over. In that case, returns
@@ -150,10 +150,10 @@ impl RunLoop {
             let running_host = self.running_host.as_ref()?;
             let (queue, is_writer) = (running_host.queue.clone(), running_host.writer == thread);
             let has_write = queue.as_ref().is_some_and(|it| it.has_lone_write());
-            let (mailbox, takes_nothing) =
-                (&self.spawner.mailbox, running_host.host.node().is_blocked());
+            let (signal, takes_nothing) =
+                (&self.spawner.signal, running_host.host.node().is_blocked());
             let pause = if has_write { Duration::ZERO } else { pause };
-            self.sockets.serve_until(pause, || mailbox.has_work(takes_nothing));
+            self.sockets.serve_until(pause, || signal.has_work(takes_nothing));
             let kept = match &queue {
                 // Allocators keep per-thread arenas, so one thread should modify the tree.
                 Some(queue) if is_writer => queue.hand_back(self),
@@ -169,7 +169,7 @@ impl RunLoop {
     /// stopped.
     fn turn(&mut self) -> Option<Duration> {
         let RunningHost { host, stopped_at, .. } = self.running_host.as_mut()?;
-        if self.spawner.mailbox.poll_stopped() {
+        if self.spawner.signal.poll_stopped() {
             let now = self.clock.now().mono;
             let waited = now.saturating_sub(*stopped_at.get_or_insert(now));
             let releases = host.client().shared().write_latency.allowance(1);
@@ -210,7 +210,7 @@ impl Spawner {
         host.move_sockets(&self.sockets)?;
         let queue = host.offload_disk();
         let log_closed = queue.as_ref().map(|queue| queue.log_closed());
-        let spawn = |queue| self.spawn("-disk", |mailbox| ThreadRole::Disk(queue).run(mailbox));
+        let spawn = |queue| self.spawn("-disk", |signal| ThreadRole::Disk(queue).run(signal));
         let writer = queue.clone().map(spawn).transpose()?;
         Ok(RunningHost { host, queue, log_closed, writer, stopped_at: None })
     }
@@ -218,25 +218,25 @@ impl Spawner {
     fn spawn(
         &self,
         suffix: &str,
-        body: impl FnOnce(&Mailbox) + Send + 'static,
+        body: impl FnOnce(&HostSignal) + Send + 'static,
     ) -> io::Result<ThreadId> {
-        let (mailbox, running) = (Arc::clone(&self.mailbox), self.running.clone());
+        let (signal, running) = (Arc::clone(&self.signal), self.running.clone());
         let thread = Builder::new().name(format!("quorate-{}{suffix}", self.name));
         let spawned = thread.spawn(move || {
             let _running = running;
-            body(&mailbox);
+            body(&signal);
         });
         Ok(spawned?.thread().id())
     }
 }
 
 impl ThreadRole {
-    fn run(self, mailbox: &Mailbox) {
+    fn run(self, signal: &HostSignal) {
         let mut next = Some(self);
         while let Some(role) = next {
             next = match role {
                 Self::Loop(run_loop) => run_loop.run().map(Self::Disk),
-                Self::Disk(queue) => queue.work(mailbox).map(Self::Loop),
+                Self::Disk(queue) => queue.work(signal).map(Self::Loop),
             };
         }
     }

@@ -341,7 +341,7 @@ fn a_host_that_waits_for_its_disk_takes_nothing_and_does_not_spin() {
         Host::new(config.build().expect("valid"), log, restored, line, inbox).expect("it opens");
     let queue = host.offload_disk().expect("it has one");
     let client = host.client();
-    let mailbox = Arc::clone(client.mailbox());
+    let signal = Arc::clone(client.signal());
     let turn_after = |host: &mut Host, ms| {
         let mut mono = now.lock().unwrap();
         *mono += Duration::from_millis(ms);
@@ -357,13 +357,13 @@ fn a_host_that_waits_for_its_disk_takes_nothing_and_does_not_spin() {
     }
     assert!(host.node().is_blocked() && !write.is_done());
     std::thread::scope(|scope| {
-        scope.spawn(|| queue.work(&mailbox));
+        scope.spawn(|| queue.work(&signal));
         let answer = loop {
             // Stop the clock while the node is blocked, so that a slow worker does not look like a
             // hung disk.
             let ms = if host.node().is_blocked() { 0 } else { 1 };
             turn_after(&mut host, ms);
-            mailbox.wait(Duration::from_millis(1));
+            signal.wait_for_input(Duration::from_millis(1));
             if let Some(answer) = write.try_take() {
                 break answer;
             }

@@ -37,10 +37,10 @@ impl IdleHosts {
     fn turn(&mut self, at: usize) -> bool {
         let mono = *self.trio.now.lock().unwrap();
         let Some(host) = &mut self.trio.hosts[at] else { return false };
-        if mono < self.wake_at[at] && !host.client().mailbox().has_work(false) {
+        if mono < self.wake_at[at] && !host.client().signal().has_work(false) {
             return false;
         }
-        host.client().mailbox().poll_stopped();
+        host.client().signal().poll_stopped();
         let turn = host.turn(Now { mono, wall_ms: 7 });
         self.wake_at[at] = if turn.more { mono } else { host.sleep_until(turn.next_tick) };
         true
@@ -78,7 +78,7 @@ fn members_that_sleep_miss_their_leader_as_soon_as_those_that_do_not() {
         all.trio.hosts[leader as usize - 1] = None;
         all.until(|trio| {
             let hosts = || trio.hosts.iter().flatten();
-            hosts().filter(|_| is_kept_awake).for_each(|it| it.client().mailbox().request_turn());
+            hosts().filter(|_| is_kept_awake).for_each(|it| it.client().signal().request_turn());
             hosts().any(|it| it.node().status().leader != Some(id(leader)))
         })
     });
@@ -98,7 +98,7 @@ fn a_session_ends_at_the_same_moment_whenever_its_leader_wakes() {
         IdleHosts::new(trio).until(|trio| {
             ms += 1;
             if ms % woken_each_ms == 0 {
-                trio.client(leader).mailbox().request_turn();
+                trio.client(leader).signal().request_turn();
             }
             host_of(trio, leader).node().zxid() > zxid
         })

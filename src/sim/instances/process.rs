@@ -170,10 +170,10 @@ impl Process {
     /// Returns the time of the next turn, or `None` if it is due at once.
     fn turn_host(&mut self, now: Now) -> Option<Duration> {
         let Some(host) = &mut self.host else {
-            return Some(self.placeholder.turn(&self.host_context.shared, now));
+            return Some(self.placeholder.turn(&self.host_context, now));
         };
-        let mailbox = &self.host_context.shared.mailbox;
-        mailbox.poll_stopped();
+        let signal = &self.host_context.shared.signal;
+        signal.poll_stopped();
         let turn = run_host(host, now);
         if turn.ended.is_some() {
             self.ended = turn.ended;
@@ -184,7 +184,7 @@ impl Process {
             self.host = None;
             return None;
         }
-        let has_mail = !host.node().is_blocked() && !mailbox.is_quiet();
+        let has_mail = !host.node().is_blocked() && signal.has_work(false);
         (!turn.more && !has_mail).then(|| host.sleep_until(turn.next_tick))
     }
 

@@ -166,7 +166,7 @@ impl Connect {
         let client = host_context.client();
         exit::register(&host_context.shared);
         let event_loop = EventLoop::new().map_err(failed)?;
-        client.mailbox().set_event_loop(event_loop.handle());
+        client.signal().set_event_loop(event_loop.handle());
         let dialer = Dialer::new(self.addresses, self.options.logger.clone(), random_part);
         let mut made = None;
         let make = |registration| -> io::Result<Box<dyn Service>> {
@@ -185,9 +185,9 @@ impl Connect {
 /// Runs the client's thread, which serves the handles and the sockets.
 fn run(mut host: RemoteHost, context: &HostContext, mut event_loop: EventLoop, shared: &Shared) {
     let clock = context.clock;
-    let mailbox = &context.shared.mailbox;
+    let signal = &context.shared.signal;
     while host.is_wanted() {
-        mailbox.poll_stopped();
+        signal.poll_stopped();
         let now = clock.now().mono;
         host.begin_turn(now);
         let mut sockets = shared.sockets.lock();
@@ -201,7 +201,7 @@ fn run(mut host: RemoteHost, context: &HostContext, mut event_loop: EventLoop, s
         let more = turn.more || host.link.leaves().is_some();
         let left = if more { Duration::ZERO } else { next.saturating_sub(clock.now().mono) };
         let noticed = || shared.noticed.swap(false, Ordering::AcqRel);
-        event_loop.serve_until(left, || noticed() || mailbox.has_work(false));
+        event_loop.serve_until(left, || noticed() || signal.has_work(false));
     }
     host.end("all handles were dropped");
 }

@@ -195,7 +195,7 @@ impl Identity {
             return Ok(Some(Self::new(name, 0)));
         }
         if client.is_remote() {
-            let name = (!client.mailbox().is_simulated()).then(host_name).flatten();
+            let name = (!client.signal().is_simulated()).then(host_name).flatten();
             return Ok(name.map(|name| Self::new(&name, 0)));
         }
         let status = client.status().await?;

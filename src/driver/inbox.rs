@@ -1,0 +1,245 @@
+//! The input of a member: the frames from other members, and the mailbox of its handles.
+
+use std::{collections::VecDeque, mem, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
+
+#[cfg(feature = "tcp")]
+use crate::client::{
+    call::Call,
+    state::remote_queue::{ConnectionEvent, RemoteQueue},
+};
+use crate::{
+    client::mailbox::{Calls, Mailbox},
+    config::MEMBERS_MAX,
+    id::NodeId,
+    task::{HostSignal, Work},
+};
+
+/// The bounded queue through which a host receives frames from its transport and requests from its
+/// clients.
+///
+/// It is cheap to clone, and is the only source of input that the host waits on. Create one, give a
+/// clone to the transport, and pass the original to [`Host::new`](crate::driver::Host::new).
+///
+/// ```
+/// use std::time::Duration;
+/// use quorate::{NodeId, driver::Inbox};
+/// let inbox = Inbox::new();
+/// let peer = NodeId::new(2).expect("not 0");
+/// assert!(inbox.deliver(peer, "frame".into()));
+/// // A custom run loop takes the frames itself:
+/// assert_eq!(inbox.take_frames(Duration::ZERO), [(peer, "frame".into())]);
+/// ```
+#[derive(Clone, Debug)]
+pub struct Inbox {
+    pub(super) mailbox: Arc<Mailbox>,
+    queue: Arc<Mutex<FrameQueue>>,
+}
+
+#[derive(Debug)]
+struct FrameQueue {
+    arrivals: Arrivals,
+    bytes: usize,
+    frames_max: usize,
+    bytes_max: usize,
+}
+
+/// The input from other members, in order of arrival.
+#[derive(Debug, Default)]
+pub(super) struct Arrivals {
+    pub(super) frames: VecDeque<(NodeId, Bytes)>,
+    /// The peers whose connections have closed after their last frame.
+    pub(super) disconnected: Vec<NodeId>,
+    /// The peers from which a part of a slow frame has arrived.
+    pub(super) sending: Vec<NodeId>,
+}
+
+impl Inbox {
+    /// Creates an inbox for up to 16,384 frames totaling 256 MiB, and 65,536 requests.
+    pub fn new() -> Self {
+        Self::bounded(16_384, 256 << 20, 65_536)
+    }
+
+    /// Creates an inbox with the given capacity. `frame_bytes_max` limits the total size of the
+    /// queued frames, but an empty inbox accepts a frame of any size.
+    pub fn bounded(frames_max: usize, frame_bytes_max: usize, requests_max: usize) -> Self {
+        let queue = FrameQueue {
+            arrivals: Arrivals::default(),
+            bytes: 0,
+            frames_max,
+            bytes_max: frame_bytes_max,
+        };
+        Self { mailbox: Arc::new(Mailbox::new(requests_max)), queue: Arc::new(Mutex::new(queue)) }
+    }
+
+    /// Delivers a frame from member `from`.
+    ///
+    /// Returns `false` and drops the frame if the host is gone or the inbox is full. This is safe,
+    /// because Raft retransmits.
+    pub fn deliver(&self, from: NodeId, bytes: Bytes) -> bool {
+        self.deliver_all(from, [bytes]) == 1
+    }
+
+    /// Delivers several frames like [`deliver`](Self::deliver), and wakes the host only once.
+    ///
+    /// Returns the number of leading frames that were accepted.
+    pub fn deliver_all(&self, from: NodeId, frames: impl IntoIterator<Item = Bytes>) -> usize {
+        let Some(mut queue) = self.lock_if_open() else { return 0 };
+        let mut taken = 0;
+        for bytes in frames {
+            // An empty queue accepts a frame of any size, or it could never be delivered.
+            let waiting = queue.arrivals.frames.len();
+            let is_too_large = queue.bytes.saturating_add(bytes.len()) > queue.bytes_max;
+            if waiting >= queue.frames_max || (waiting > 0 && is_too_large) {
+                break;
+            }
+            queue.bytes += bytes.len();
+            queue.arrivals.frames.push_back((from, bytes));
+            taken += 1;
+        }
+        if taken > 0 {
+            queue.arrivals.disconnected.retain(|peer| *peer != from);
+            self.raise(Work::Frames, queue);
+        }
+        taken
+    }
+
+    /// Reports that the connection on which `peer` sends to this member has closed. Call this after
+    /// delivering the last frame of that connection.
+    ///
+    /// This is optional, and speeds up the election after a leader's process has died. See
+    /// [`Node::disconnected`](crate::node::Node::disconnected).
+    pub fn disconnected(&self, peer: NodeId) {
+        let Some(mut queue) = self.lock_if_open() else { return };
+        add_peer(&mut queue.arrivals.disconnected, peer);
+        self.raise(Work::Disconnects, queue);
+    }
+
+    /// Reports that `peer` is in the middle of a frame that takes long to arrive.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn partial_frame(&self, peer: NodeId) {
+        // The host takes this with its next turn, which is at the latest the one of its next tick.
+        add_peer(&mut self.queue.lock().arrivals.sending, peer);
+    }
+
+    /// Delivers events from the connections of remote clients.
+    #[cfg(feature = "tcp")]
+    pub(crate) fn connection_events(
+        &self,
+        remote_queue: &Arc<RemoteQueue>,
+        connection_events: Vec<(u64, ConnectionEvent)>,
+    ) {
+        self.mailbox
+            .call(Call::Remote { remote_queue: Arc::clone(remote_queue), connection_events });
+    }
+
+    /// Takes the received frames, each with its sender, for a loop around a bare
+    /// [`Node`](crate::node::Node). Waits up to `timeout` for the first one.
+    ///
+    /// This discards the calls of handles and the reports of closed connections. A loop around a
+    /// host uses [`Host::wait`](crate::driver::Host::wait) instead.
+    pub fn take_frames(&self, timeout: Duration) -> Vec<(NodeId, Bytes)> {
+        self.signal().wait_for_input(timeout);
+        self.mailbox.take(&mut Calls::new());
+        self.take_all().frames.into()
+    }
+
+    /// Takes the reports of closed connections, and discards all frames.
+    #[cfg(all(test, feature = "tcp"))]
+    pub(crate) fn take_disconnected(&self) -> Vec<NodeId> {
+        self.take_all().disconnected
+    }
+
+    /// Swaps the arrivals with `empty`, whose allocations are reused.
+    pub(super) fn take(&self, empty: &mut Arrivals) {
+        let mut queue = self.queue.lock();
+        queue.bytes = 0;
+        mem::swap(&mut queue.arrivals, empty);
+        self.signal().clear(Work::Frames);
+        self.signal().clear(Work::Disconnects);
+    }
+
+    /// Takes the arrivals. It is safe to drop them, because the peers retransmit their frames.
+    pub(super) fn take_all(&self) -> Arrivals {
+        let mut arrivals = Arrivals::default();
+        self.take(&mut arrivals);
+        arrivals
+    }
+
+    pub(super) fn signal(&self) -> &Arc<HostSignal> {
+        self.mailbox.signal()
+    }
+
+    fn lock_if_open(&self) -> Option<MutexGuard<'_, FrameQueue>> {
+        // Checked under the lock, so that no frame stays behind when the last host empties it.
+        Some(self.queue.lock()).filter(|_| !self.mailbox.is_closed())
+    }
+
+    fn raise(&self, work: Work, queue: MutexGuard<'_, FrameQueue>) {
+        let must_wake = self.signal().raise(work);
+        drop(queue);
+        if must_wake {
+            self.signal().wake();
+        }
+    }
+}
+
+fn add_peer(peers: &mut Vec<NodeId>, peer: NodeId) {
+    if peers.len() < MEMBERS_MAX && !peers.contains(&peer) {
+        peers.push(peer);
+    }
+}
+
+impl Default for Inbox {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A host that waits for its disk takes no frames. Queued frames must not wake it, or it would
+    /// spin until the write completes.
+    #[test]
+    fn arrivals_do_not_wake_a_blocked_host() {
+        let inbox = Inbox::bounded(8, 10, 1);
+        let signal = inbox.signal();
+        assert!(inbox.deliver(NodeId::new(2).expect("not 0"), "x".into()));
+        assert!(signal.has_work(false) && !signal.has_work(true));
+        signal.request_turn();
+        assert!(signal.has_work(true));
+        assert!(!signal.poll_stopped() && !signal.has_work(true));
+        signal.stop();
+        assert!(signal.has_work(true) && signal.poll_stopped());
+    }
+
+    #[test]
+    fn a_closed_connection_is_reported_until_the_peer_sends_again() {
+        let inbox = Inbox::bounded(1, 10, 1);
+        let [one, other] = [1, 2].map(|id| NodeId::new(id).expect("not 0"));
+        inbox.disconnected(one);
+        assert!(inbox.signal().has_work(false) && !inbox.signal().has_work(true));
+        assert!(inbox.deliver(one, "x".into()));
+        // The queue of frames is full.
+        inbox.disconnected(other);
+        let mut arrivals = Arrivals::default();
+        inbox.take(&mut arrivals);
+        assert_eq!(arrivals.disconnected, [other]);
+        assert!(!inbox.signal().has_work(false));
+    }
+
+    #[test]
+    fn takes_a_frame_above_the_bound_alone() {
+        let inbox = Inbox::bounded(8, 10, 1);
+        let peer = NodeId::new(2).expect("not 0");
+        let deliver = |bytes: usize| inbox.deliver_all(peer, [vec![1; bytes].into()]);
+        assert_eq!(deliver(11), 1, "or it would never arrive");
+        assert_eq!(deliver(1), 0);
+        inbox.take(&mut Arrivals::default());
+        assert_eq!([9, 2, 1].map(deliver), [1, 0, 1]);
+    }
+}

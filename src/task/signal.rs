@@ -1,0 +1,185 @@
+//! The one thing that a host waits on, whether it blocks, awaits or serves an event loop.
+//!
+//! A queue raises its kind of [`Work`] and clears it under its own lock, so the flag is set exactly
+//! while the queue has items. Only the producer that sets a flag wakes the host, so a busy host
+//! costs its producers no wake-up.
+
+use std::{
+    sync::{
+        OnceLock,
+        atomic::{AtomicBool, AtomicU8, Ordering::SeqCst},
+    },
+    task::{Poll, Waker},
+    time::Duration,
+};
+
+use parking_lot::{Condvar, Mutex};
+
+use crate::net::LoopHandle;
+
+#[derive(Debug, Default)]
+pub(crate) struct HostSignal {
+    /// The raised kinds of [`Work`].
+    raised: AtomicU8,
+    is_stopped: AtomicBool,
+    is_simulated: AtomicBool,
+    /// The task of a loop that awaits the host. Waiters check `raised` under this lock.
+    task: Mutex<Option<Waker>>,
+    woken: Condvar,
+    /// The event loop that the host's thread waits on, if a driver runs it.
+    event_loop: OnceLock<LoopHandle>,
+}
+
+/// A reason for a host to take a turn.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Work {
+    /// A task, a timer or the disk has asked for one.
+    Turn = 1,
+    /// A status request, which even a blocked host can answer.
+    Status = 2,
+    Calls = 4,
+    Frames = 8,
+    Disconnects = 16,
+}
+
+impl HostSignal {
+    /// Sets a flag. Returns whether the caller must [`wake`](Self::wake) the host, after it has
+    /// released its lock.
+    #[must_use]
+    pub(crate) fn raise(&self, work: Work) -> bool {
+        self.raised.fetch_or(work as u8, SeqCst) & work as u8 == 0
+    }
+
+    pub(crate) fn clear(&self, work: Work) {
+        if self.is_raised(work as u8) {
+            self.raised.fetch_and(!(work as u8), SeqCst);
+        }
+    }
+
+    pub(crate) fn wake(&self) {
+        let task = self.task.lock().take();
+        self.woken.notify_one();
+        if let Some(task) = task {
+            task.wake();
+        }
+        if let Some(event_loop) = self.event_loop.get() {
+            event_loop.wake();
+        }
+    }
+
+    /// Wakes the host, or makes its next wait return immediately.
+    pub(crate) fn request_turn(&self) {
+        if self.raise(Work::Turn) {
+            self.wake();
+        }
+    }
+
+    /// Requests the host to stop, and wakes it.
+    pub(crate) fn stop(&self) {
+        self.is_stopped.store(true, SeqCst);
+        self.request_turn();
+    }
+
+    /// Returns whether the member is stopped permanently, so that no other host will follow.
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.is_stopped.load(SeqCst)
+    }
+
+    /// Acknowledges a wake-up of the run loop. Returns whether the host must stop.
+    pub(crate) fn poll_stopped(&self) -> bool {
+        self.clear(Work::Turn);
+        self.is_stopped()
+    }
+
+    /// Returns whether the host has work. For a blocked host, only turn and status requests count.
+    pub(crate) fn has_work(&self, is_blocked: bool) -> bool {
+        self.is_raised(if is_blocked { Work::Turn as u8 | Work::Status as u8 } else { u8::MAX })
+    }
+
+    /// Acknowledges a wake-up if the host has work. Otherwise wakes `task` when that may change.
+    pub(crate) fn poll_work(&self, is_blocked: bool, task: &Waker) -> Poll<()> {
+        let mut slot = self.task.lock();
+        if self.has_work(is_blocked) {
+            self.clear(Work::Turn);
+            return Poll::Ready(());
+        }
+        let previous = slot.replace(task.clone());
+        // Dropping a waker can drop its task, and with it handles that wake the host.
+        drop(slot);
+        drop(previous);
+        Poll::Pending
+    }
+
+    /// Blocks for at most `timeout` until the host [has work](Self::has_work).
+    pub(crate) fn wait_for_work(&self, is_blocked: bool, timeout: Duration) {
+        self.wait_until(|| self.has_work(is_blocked), timeout);
+    }
+
+    /// Blocks for at most `timeout` until there is any work but the report of a closed connection.
+    pub(crate) fn wait_for_input(&self, timeout: Duration) {
+        self.wait_until(|| self.is_raised(!(Work::Disconnects as u8)), timeout);
+    }
+
+    /// Sets the event loop on which the host's thread waits and serves its sockets.
+    pub(crate) fn set_event_loop(&self, event_loop: LoopHandle) {
+        // An inbox has one host, and a host has one driver.
+        let _ = self.event_loop.set(event_loop);
+    }
+
+    #[cfg(feature = "zookeeper")]
+    pub(crate) fn event_loop(&self) -> Option<&LoopHandle> {
+        self.event_loop.get()
+    }
+
+    /// Forbids blocking waits, because the host shares its thread with its handles.
+    pub(crate) fn simulate(&self) {
+        self.is_simulated.store(true, SeqCst);
+    }
+
+    pub(crate) fn is_simulated(&self) -> bool {
+        self.is_simulated.load(SeqCst)
+    }
+
+    fn is_raised(&self, kinds: u8) -> bool {
+        self.raised.load(SeqCst) & kinds != 0
+    }
+
+    fn wait_until(&self, is_over: impl Fn() -> bool, timeout: Duration) {
+        if !timeout.is_zero() {
+            // Wait in a loop, because a wake-up may be for work that was already taken.
+            self.woken.wait_while_for(&mut self.task.lock(), |_| !is_over(), timeout);
+        }
+        self.clear(Work::Turn);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread;
+
+    use super::*;
+
+    /// A frame is queued under a lock and signalled afterwards, so a host that found it without
+    /// waiting can still receive the signal later. That stale wake-up must not end the next wait:
+    /// it would look like a timeout to the consumer, and cost the host an empty turn.
+    #[test]
+    fn a_late_wakeup_for_a_taken_frame_does_not_end_the_next_wait() {
+        let signal = HostSignal::default();
+        let returned = AtomicBool::new(false);
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                signal.wait_for_input(Duration::from_secs(600));
+                returned.store(true, SeqCst);
+            });
+            for _ in 0..3 {
+                while !signal.woken.notify_one() {
+                    assert!(!returned.load(SeqCst), "it waited for nothing");
+                    thread::yield_now();
+                }
+            }
+            assert!(signal.raise(Work::Frames), "it is the first");
+            signal.wake();
+        });
+        assert!(returned.load(SeqCst));
+    }
+}
