@@ -1,8 +1,11 @@
 //! Generates load: as much as a recipe serves, or at a fixed rate whatever it serves.
 
-use std::time::{Duration, Instant, SystemTime};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant, SystemTime},
+};
 
-use quorate::{Error, Member, service::Schedule};
+use quorate::{CreateMode, Error, Member, Path, service::Schedule};
 use tokio::{sync::mpsc, task::JoinSet, time::sleep_until};
 
 use crate::{
@@ -26,17 +29,27 @@ pub(crate) struct Call {
     pub(crate) latency: Duration,
 }
 
-/// Returns the number of plain writes per second that the cluster commits.
+/// Returns the number of writes per second that the cluster commits without a recipe.
+///
+/// They create and delete ephemeral znodes, which is the least that each write of a lock or a
+/// semaphore does. Replacing one value would cost much less.
 pub(crate) async fn write_rate(members: &[Member], time: Duration) -> Outcome<f64> {
+    let mut sessions = Vec::new();
+    for member in members {
+        let client = member.service().client();
+        sessions.push(Arc::new(client.open_session(Duration::from_secs(10)).await?));
+    }
     let start = Instant::now();
     let mut writers = JoinSet::new();
-    for member in members.iter().cycle().take(WRITES_IN_FLIGHT) {
-        let service = member.service().clone();
+    for (number, session) in sessions.iter().cycle().take(WRITES_IN_FLIGHT).enumerate() {
+        let session = Arc::clone(session);
+        let path: Path = format!("/writer-{number}").parse()?;
         writers.spawn(async move {
             let mut writes = 0;
             while start.elapsed() < time {
-                service.put("/value", "").await?;
-                writes += 1;
+                session.create(&path, "", CreateMode::Ephemeral).await?;
+                session.delete(&path, None).await?;
+                writes += 2;
             }
             Ok::<_, Error>(writes)
         });

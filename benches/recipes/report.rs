@@ -9,7 +9,7 @@ use crate::{
 
 pub(crate) struct Report {
     pub(crate) recipe: Recipe,
-    /// The rate of plain writes on the same cluster.
+    /// The rate of creations and deletions on the same cluster.
     pub(crate) writes_per_second: f64,
     /// The load that the recipe can serve.
     pub(crate) saturated: Load,
@@ -32,7 +32,7 @@ impl Report {
         }
         let recovery = self.recovery().map_or("not normal".to_owned(), |time| format!("{time:?}"));
         println!(
-            "  10x / peak: {:.2}; normal latency after: {recovery}; plain writes/s: {:.0}",
+            "  10x / peak: {:.2}; normal latency after: {recovery}; writes/s without a recipe: {:.0}",
             self.share_of_peak(),
             self.writes_per_second,
         );
