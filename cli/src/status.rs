@@ -95,8 +95,8 @@ pub(crate) fn current(client: &Client, timeout: Duration) -> Result<node::Status
     let left = || timeout.saturating_sub(start.elapsed());
     let timed_out = || {
         Failure::unreachable(format!(
-            "no member with a leader responded within {timeout:?}, or all refused this client's \
-             secret or certificate; `quorate status` shows the cause"
+            "no member with a leader responded within {timeout:?}, or all were full or refused \
+             this client's secret or certificate; `quorate status` shows the cause"
         ))
     };
     loop {
