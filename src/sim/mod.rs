@@ -79,8 +79,26 @@
 //! vote twice in a term. A member that has lost its disk must not participate. No member may stop
 //! or fail to open its store, unless faults have destroyed data that it needs.
 //!
-//! [`check`] has further checks for the histories that clients observe, and [`swarm`] runs all of
-//! them.
+//! [`check`] has further checks for the histories that clients observe.
+//!
+//! # Checking that an application recovers
+//!
+//! Call [`Cluster::heal`], and then wait for the result with [`Cluster::run_until`]. Check
+//! [`Cluster::needs_operator`] before you report a failure. With a longest round trip R and a
+//! commit latency C of up to 300 ms each, base the time limit on these bounds, and add the
+//! session's TTL if a job must move:
+//!
+//! | | on a healthy member |
+//! |---|---|
+//! | a write or a linearizable read | 0.2 s + 3R + 10C |
+//! | the pause after a leader has crashed | 1.45 s + 10R + 10C, and 1 s more if it is silent |
+//! | the shortest TTL under a steady leader | 1 s + 4R + 12C, and at least 2 s |
+//! | the shortest TTL that outlasts the failure of a leader | 2.7 s + 10R + 17C |
+//!
+//! [`Faults::swarm`] and [`Builder::learners`] remove members, which [`Cluster::nodes`] still
+//! lists. Pass [`Cluster::agree`] only the [members](Cluster::members) that are neither
+//! [dead](Cluster::is_dead) nor [leaving](Cluster::is_leaving). Distant members never agree under a
+//! load, so [set it](Cluster::set_load) to 0 first.
 //!
 //! # The simulation model
 //!
@@ -124,6 +142,8 @@ mod remote_client;
 mod rng;
 mod search;
 mod severity;
+// The project's own simulation, which its example `swarm` runs.
+#[doc(hidden)]
 pub mod swarm;
 #[cfg(test)]
 mod tests;
@@ -134,6 +154,7 @@ pub use builder::Builder;
 pub use cluster::Cluster;
 pub use faults::{FaultEvent, FaultId, FaultIdError, FaultKind, Faults};
 #[cfg(feature = "tcp")]
+#[doc(hidden)]
 pub use instances::{InstancesReport, run_instances};
 pub use manual_faults::{Deed, DeedKind};
 pub use program::{Program, sleep};

@@ -7,6 +7,7 @@
 mod benchmarks;
 #[cfg(feature = "tcp")]
 mod embedding;
+mod hidden_paths;
 mod known_bugs;
 #[cfg(all(unix, feature = "zookeeper"))]
 mod options;

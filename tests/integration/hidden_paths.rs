@@ -1,0 +1,69 @@
+//! Uses each path of the API that is hidden from the documentation.
+//!
+//! The semver check does not see these paths, so this file must keep compiling.
+
+use std::any::TypeId;
+
+/// Asserts that each name in the module `$hidden` is the type of that name in `$shown`.
+macro_rules! assert_same {
+    ($hidden:ident, $shown:ident: $($name:ident),+ $(,)?) => {
+        $(assert_eq!(TypeId::of::<$hidden::$name>(), TypeId::of::<$shown::$name>());)+
+    };
+}
+
+#[test]
+fn hidden_paths_at_the_root_name_the_documented_types() {
+    use quorate::{node, options, tree};
+
+    assert_same!(quorate, tree:
+        AccessError, Acl, Check, Child, Children, Content, CreateMode, Detail, Diff, Difference,
+        DifferenceKind, DigestId, Event, EventKind, Field, Filter, Grant, Guard, Identities,
+        Identity, LeaseId, LeaseStat, Lifetime, LimitName, Lineage, List, Op, OpError, Outcome,
+        Owned, Page, Past, PastError, PathError, PathPrefix, Principal, Quota, Relation, Reply,
+        Rights, Secret, SessionId, Stat, Subject, Txn, Usage, View,
+    );
+    assert_same!(quorate, options: ConfigBuilder, ConfigError, Limits, Release);
+    assert_same!(quorate, node:
+        Boot, CommandError, EntryKind, FrameError, HardState, Incarnation, LogEntry, StoreId,
+    );
+    #[cfg(feature = "tracing")]
+    assert_eq!(
+        std::any::type_name_of_val(&quorate::tracing_logger),
+        std::any::type_name_of_val(&options::tracing_logger)
+    );
+}
+
+#[test]
+fn former_names_of_the_gateway_types_remain() {
+    use quorate::client;
+
+    assert_eq!(TypeId::of::<client::Ask>(), TypeId::of::<client::GatewayRequest>());
+    assert_eq!(TypeId::of::<client::GuestAnswer>(), TypeId::of::<client::GatewayAnswer>());
+    assert_eq!(TypeId::of::<client::Told>(), TypeId::of::<client::GatewayEvent>());
+}
+
+#[cfg(feature = "zookeeper")]
+#[test]
+fn hidden_paths_of_the_protocol_name_the_documented_types() {
+    use quorate::zookeeper::{self, proto};
+
+    assert_same!(zookeeper, proto:
+        AclEntry, AuthPacket, ClientIdentity, ConnectRequest, ConnectResponse, Create2Response,
+        CreateRequest, CreateTtlRequest, ErrorCode, EventType, GetAclResponse,
+        GetChildren2Response, GetDataResponse, Id, JuteError, MultiHeader, NamesResponse,
+        NumberResponse, OpCode, PartResponse, PathRecord, ReconfigRequest, ReplyHeader, Request,
+        RequestHeader, Response, SaslRecord, SetAclRequest, SetDataRequest, SetWatches2Request,
+        SetWatchesRequest, StatRecord, VersionRequest, WatchRequest, WatchedRequest, WatcherEvent,
+        WatcherType, WhoAmIResponse,
+    );
+}
+
+/// The fields and methods of these types are used by `examples/swarm` of each release, which
+/// `.ci/programs.sh` compiles.
+#[cfg(feature = "sim")]
+const _: () = {
+    use quorate::sim::{self, swarm};
+
+    let _: Option<(swarm::Swarm, swarm::Report, swarm::Coverage)> = None;
+    let _: fn(u64) -> Result<sim::InstancesReport, String> = sim::run_instances;
+};
