@@ -137,7 +137,7 @@ fn keep_writing(session: &Session, tell: mpsc::Sender<Zxid>) -> (usize, Vec<Zxid
     }
 }
 
-/// Starts three members on an in-memory network. See `examples/quickstart.rs` for TCP.
+/// Starts three members on an in-memory network. See `examples/driver_cluster.rs` for TCP.
 fn start_cluster(data: &std::path::Path) -> Outcome<Vec<Driver>> {
     let (cluster, network) = (ClusterId::named("config"), MemoryNetwork::new());
     let ids = [1, 2, 3].map(|id| NodeId::new(id).expect("ids start at 1"));

@@ -1,128 +1,148 @@
-//! Runs three members in one process, using loopback TCP and temporary directories. They elect a
-//! leader, take a lock and write. Then the leader is stopped, and no acknowledged write is lost.
+//! Starts three instances of a service, kills the one that runs the job, and checks that another
+//! takes over and that no write is lost.
 //!
-//! `cargo run --release --example quickstart`
+//! `cargo run -p quickstart`
+//!
+//! `instance` and `take_orders` are the service. The rest of this file stands in for an operator.
 
-use std::{error::Error, path::Path, process::ExitCode, time::Duration};
-
-use quorate::{
-    ClusterId, Config, CreateMode, NodeId,
-    client::{Client, Session},
-    driver::{Driver, Host, Inbox},
-    node::Consistency,
-    recipes::State,
-    tcp::TcpTransport,
+use std::{
+    env,
+    error::Error as StdError,
+    io::{self, BufRead as _, BufReader},
+    path::Path,
+    process::{self, Child, Command, ExitCode, Stdio},
+    sync::mpsc::{self, Sender},
+    thread,
+    time::Duration,
 };
 
-type Outcome<T> = Result<T, Box<dyn Error>>;
+use quorate::{Client, Error, Member, Service, service::Term};
+
+type BoxError = Box<dyn StdError>;
+
+/// Runs one instance of the service.
+#[tokio::main(flavor = "current_thread")]
+async fn instance(listen: &str, data: &str, founders: &str) -> Result<(), BoxError> {
+    let member = Member::builder("quickstart")
+        .data(data)
+        .listen(listen)
+        .founders(founders.split(','))
+        .session_ttl(Duration::from_secs(3))
+        .start()?;
+    // Every instance makes this call, and one of them at a time runs the job.
+    while let Err(error) = member.lead("/leader", |term| take_orders(&member, term)).await? {
+        eprintln!("the job failed, and is started again: {error}");
+    }
+    Ok(())
+}
+
+/// Saves an order five times a second, and prints the path of each.
+async fn take_orders(service: &Service, term: Term) -> Result<(), Error> {
+    let numbers = service.counter("/order-number");
+    loop {
+        let path = format!("/orders/{}", numbers.add(1).await?);
+        // The cluster refuses this write if another instance has taken over.
+        term.put(&path, "one coffee").await?;
+        println!("{path}");
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
 
 fn main() -> ExitCode {
-    let Err(error) = run() else { return ExitCode::SUCCESS };
+    let result = match &env::args().skip(1).collect::<Vec<_>>()[..] {
+        [listen, data, founders] => exit_with_parent()
+            .map_err(BoxError::from)
+            .and_then(|()| instance(listen, data, founders)),
+        _ => demonstrate(),
+    };
+    let Err(error) = result else { return ExitCode::SUCCESS };
     eprintln!("error: {error}");
     ExitCode::FAILURE
 }
 
-fn run() -> Outcome<()> {
+fn demonstrate() -> Result<(), BoxError> {
     let data = tempfile::tempdir()?;
-    let mut nodes = start_cluster(data.path())?;
-    println!("Three members are up, each with its own log under {:?}.", data.path());
-
-    // Each member has an instance of the application, which holds a session on it.
-    let sessions = open_sessions(&nodes)?;
-    let leader = leader_of(nodes[0].client())?.as_u64() as usize - 1;
-    let (first, second, third) = (leader, (leader + 1) % 3, (leader + 2) % 3);
-
-    // Two instances campaign in an election, and the third observes it.
-    let election = "/app/leader".parse()?;
-    let chief = sessions[first].campaign(&election, "the first").wait()?;
-    let (node, token) = (leader + 1, chief.token());
-    println!(
-        "Member {node} is the Raft leader. Its instance wins the election with token {token}."
-    );
-    let standby = sessions[second].campaign(&election, "the second");
-    let mut leaders = sessions[third].client().observe(&election);
-    println!("The third instance sees leader {:?}.", leaders.next().ok_or("closed")??.proposal);
-
-    // A lock guard needs only the local clock to determine whether the lock is still held.
-    let lock = sessions[third].lock(&"/locks/report".parse()?).wait()?;
-    if let State::Held { token, until } = lock.state() {
-        let left = until.saturating_sub(sessions[third].client().now());
-        println!("It holds a lock, too: token {token}, safe for another {left:.1?}.");
+    let founders = free_addresses()?;
+    let (sender, orders) = mpsc::channel();
+    let mut instances = Vec::new();
+    for index in 0..founders.len() {
+        instances.push(Process::start(index, &founders, data.path(), sender.clone())?);
     }
-    lock.release().wait()?;
+    println!("Started three instances. They form a cluster, and elect one to take orders.");
 
-    let written = write_acknowledged(&sessions[first], 1_000)?;
-    println!("{written} writes were acknowledged: each is on the disks of at least two members.");
+    let mut saved = Vec::new();
+    let mut next_order = || {
+        let (index, path) = orders.recv_timeout(ORDER_TIMEOUT).map_err(|_| "no order arrived")?;
+        println!("  instance {index} saved {path}");
+        saved.push(path);
+        Ok::<_, BoxError>(index)
+    };
+    next_order()?;
+    next_order()?;
+    let leader = next_order()?;
 
-    println!("Stopping member {node}. The session of its instance must expire first.");
-    let stopped = sessions[third].client().now();
-    nodes.remove(leader).stop();
-    println!("  its instance sees: {:?}", chief.state());
+    println!("Killing instance {leader}. Another takes over when its 3 s session has expired.");
+    instances[leader].0.kill()?;
+    while next_order()? == leader {}
+    next_order()?;
+    next_order()?;
 
-    let successor = standby.wait()?;
-    let took = sessions[third].client().now().saturating_sub(stopped);
-    println!("The second instance took over after {took:.1?}.");
-    println!("  its token is {} (before: {token})", successor.token());
-    assert!(successor.token() > token, "each leader has a higher token");
-    println!("The third instance sees leader {:?}.", leaders.next().ok_or("closed")??.proposal);
-
-    let survivor = sessions[third].client();
-    for n in 0..written {
-        let path = format!("/orders/{n}").parse()?;
-        let (order, _) = survivor.get(&path, Consistency::Linearizable).wait()?;
-        assert_eq!(order, format!("order {n}"), "an acknowledged write is never lost");
+    let reader = Service::new(Client::connect(&founders).start()?);
+    for path in &saved {
+        reader.get(path).wait()?.ok_or_else(|| format!("{path} was lost"))?;
     }
-    println!("All {written} acknowledged writes survived; member {} leads.", leader_of(survivor)?);
+    println!("Read all {} orders back. No write was lost.", saved.len());
+    Ok(reader.close().wait()?)
+}
+
+/// A running instance, which is killed when this is dropped.
+struct Process(Child);
+
+impl Process {
+    /// Starts the instance at `founders[index]`, and sends each line that it prints to `lines`.
+    fn start(
+        index: usize,
+        founders: &[String],
+        data: &Path,
+        lines: Sender<(usize, String)>,
+    ) -> io::Result<Self> {
+        let mut child = Command::new(env::current_exe()?)
+            .arg(&founders[index])
+            .arg(data.join(index.to_string()))
+            .arg(founders.join(","))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()?;
+        let output = BufReader::new(child.stdout.take().expect("it is piped"));
+        let process = Self(child);
+        thread::Builder::new().spawn(move || {
+            output.lines().map_while(Result::ok).try_for_each(|line| lines.send((index, line)))
+        })?;
+        Ok(process)
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // It may have exited already.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Exits when standard input closes, so that no instance outlives a demonstration that is killed.
+fn exit_with_parent() -> io::Result<()> {
+    thread::Builder::new().spawn(|| {
+        let _ = io::copy(&mut io::stdin(), &mut io::sink());
+        process::exit(0)
+    })?;
     Ok(())
 }
 
-/// Starts three members that know each other's addresses.
-fn start_cluster(data: &Path) -> Outcome<Vec<Driver>> {
-    let cluster = ClusterId::named("quickstart");
-    let ids = [1, 2, 3].map(|id| NodeId::new(id).expect("ids start at 1"));
-    let mut members = Vec::new();
-    for id in ids {
-        // All input for a member goes through its inbox.
-        let inbox = Inbox::new();
-        let transport = TcpTransport::bind(id, cluster, "127.0.0.1:0", inbox.clone())?;
-        members.push((id, transport, inbox));
-    }
-    let addresses: Vec<_> = members.iter().map(|it| (it.0, it.1.local_addr())).collect();
-    let mut nodes = Vec::new();
-    for (id, transport, inbox) in members {
-        for (peer, address) in addresses.iter().filter(|it| it.0 != id) {
-            transport.connect(*peer, address)?;
-        }
-        let config = Config::founding(cluster, id, ids).build()?;
-        let host = Host::open(config, &data.join(id.to_string()), transport, inbox)?;
-        nodes.push(Driver::spawn(host)?);
-    }
-    Ok(nodes)
+#[expect(clippy::disallowed_types, reason = "asks the system for free ports")]
+fn free_addresses() -> io::Result<Vec<String>> {
+    let listeners = [(); 3].map(|()| std::net::TcpListener::bind("127.0.0.1:0"));
+    listeners.into_iter().map(|listener| Ok(listener?.local_addr()?.to_string())).collect()
 }
 
-/// Opens a session on each member, which waits until the cluster has a leader.
-fn open_sessions(nodes: &[Driver]) -> Outcome<Vec<Session>> {
-    let open = |node: &Driver| node.client().open_session(Duration::from_secs(2));
-    let opening: Vec<_> = nodes.iter().map(open).collect();
-    let opened = opening.into_iter().map(|it| it.wait());
-    Ok(opened.collect::<Result<_, _>>()?)
-}
-
-/// Pipelines `count` writes. A session's writes apply exactly once and in order, even if the leader
-/// changes.
-fn write_acknowledged(session: &Session, count: usize) -> Outcome<usize> {
-    session.create(&"/orders".parse()?, "", CreateMode::Persistent).wait()?;
-    let mut answers = Vec::new();
-    for i in 0..count {
-        let path = format!("/orders/{i}").parse()?;
-        answers.push(session.create(&path, format!("order {i}"), CreateMode::Persistent));
-    }
-    for answer in answers {
-        answer.wait()?;
-    }
-    Ok(count)
-}
-
-fn leader_of(client: &Client) -> Outcome<NodeId> {
-    Ok(client.status().wait()?.leader.ok_or("the cluster has no leader")?)
-}
+const ORDER_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,6 +1,7 @@
 //! The manual. Start with [`concepts`], and then [`service`].
 //!
-//! These pages are the files in the package's `docs` directory.
+//! These pages are the files in the package's `docs` directory. The `quorate` command has its
+//! manual in the package `quorate-cli`.
 // The pages are written for a Markdown viewer as well.
 #![allow(rustdoc::broken_intra_doc_links, rustdoc::invalid_html_tags, rustdoc::bare_urls)]
 
@@ -12,10 +13,11 @@ pub mod readme {}
 #[doc = include_str!("../docs/concepts.md")]
 pub mod concepts {}
 
+// The programs of this page and of `observing` are tested in examples/service.
+#[cfg(not(doctest))]
 #[doc = include_str!("../docs/service.md")]
 pub mod service {}
 
-#[cfg(any(feature = "serde", not(doctest)))]
 #[doc = include_str!("../docs/recipes.md")]
 pub mod recipes {}
 
@@ -58,21 +60,12 @@ pub mod upgrading {}
 #[doc = include_str!("../docs/split-brain.md")]
 pub mod split_brain {}
 
+#[cfg(not(doctest))]
 #[doc = include_str!("../docs/observing.md")]
 pub mod observing {}
 
 #[doc = include_str!("../docs/problems.md")]
 pub mod problems {}
-
-#[doc = include_str!("../docs/command-line.md")]
-pub mod command_line {}
-
-#[cfg(feature = "zookeeper")]
-#[doc = include_str!("../docs/zookeeper.md")]
-pub mod zookeeper {}
-
-#[doc = include_str!("../docs/serving.md")]
-pub mod serving {}
 
 #[doc = include_str!("../docs/building.md")]
 pub mod building {}
@@ -82,3 +75,11 @@ pub mod performance {}
 
 #[doc = include_str!("../docs/comparison.md")]
 pub mod comparison {}
+
+// These pages have moved to the package `quorate-cli`, and their paths remain.
+#[doc(hidden)]
+pub mod command_line {}
+#[doc(hidden)]
+pub mod serving {}
+#[doc(hidden)]
+pub mod zookeeper {}

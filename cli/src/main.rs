@@ -1,4 +1,4 @@
-//! The `quorate` command-line tool. See docs/command-line.md for its manual.
+//! The `quorate` command-line tool. See cli/README.md for its manual.
 
 // These macros panic if their stream is closed. Use `print` or `console` instead.
 #![deny(clippy::print_stdout, clippy::print_stderr)]

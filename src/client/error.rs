@@ -33,10 +33,12 @@ pub enum Error {
     #[error(transparent)]
     Request(#[from] RequestError),
     /// The write was not sent, because an earlier write of the session was refused and its result
-    /// had not been read. This keeps the applied writes a prefix of the submitted ones.
+    /// had not been read. This keeps the applied writes a prefix of the submitted ones. Read that
+    /// result, and then retry.
     #[error("not sent: an earlier write was refused and its result has not been read")]
     Withheld,
-    /// The request was not sent, because the session has ended or is no longer attached here.
+    /// The request was not sent, because the session has ended or is no longer attached here. Open
+    /// a new session, as a `Service` does by itself.
     #[error("session {session} has ended: {cause}")]
     SessionOver {
         /// The session.
@@ -44,18 +46,20 @@ pub enum Error {
         /// The reason why it ended.
         cause: Detach,
     },
-    /// The watch has ended.
+    /// The watch has ended. The [`WatchEnd`] gives the remedy.
     #[error("the watch has ended: {0}")]
     WatchEnded(WatchEnd),
-    /// The contender lost its position in the queue before it acquired the lock or leadership.
+    /// The contender lost its position in the queue before it acquired the lock or leadership. This
+    /// usually means that its session has ended. Request the lock again.
     #[error("the position in the queue of the lock or election was lost")]
     PlaceLost,
     /// The lock was lost, or a shutdown began, before the work under it completed. The effects of
-    /// the work so far remain.
+    /// the work so far remain. Check what it has done, and request the lock again.
     #[error("the lock was lost, or the service shut down, before the work completed")]
     LockLost,
     /// A write through a [`Term`](crate::service::Term) failed because the lock or leadership is no
-    /// longer held. The write is never applied after another holder has taken over.
+    /// longer held. The write is never applied after another holder has taken over. Let the job
+    /// end.
     #[error(
         "the lock or leadership at {path} was lost; the write {}",
         if *outcome_unknown { "may have been applied" } else { "was not applied" }
@@ -76,16 +80,18 @@ pub enum Error {
          automatically: {0}"
     )]
     NotReleased(OpError),
-    /// The [`Service`](crate::service::Service) was closed.
+    /// The [`Service`](crate::service::Service) was closed. This is how long-running calls end at a
+    /// shutdown, so it is usually no failure.
     #[error("the service was closed")]
     ServiceClosed,
-    /// The host is overloaded, and its inbox is full.
+    /// The host is overloaded, and its inbox is full. Retry with backoff.
     #[error("the inbox is full ({max} requests); retry later")]
     Full {
         /// The capacity of the inbox, in requests.
         max: usize,
     },
-    /// The operating system could not provide random bytes for a secret or a recipe's id.
+    /// The operating system could not provide random bytes for a secret or a recipe's id. Retry,
+    /// and check that the process's sandbox allows `getrandom`.
     #[error("cannot get random bytes from the operating system: {why}")]
     NoRandomness {
         /// The error from the operating system.
@@ -99,11 +105,11 @@ pub enum Error {
         /// Whether the request had already been submitted, in which case its outcome is unknown.
         submitted: bool,
     },
-    /// The result of the completion was already taken.
+    /// The result of the completion was already taken. Keep the first result.
     #[error("the result was already taken")]
     Taken,
     /// Others held the lock or the permits for longer than the caller was willing to wait. The job
-    /// did not run.
+    /// did not run. Skip it, or try again later.
     #[error("{path} is held by others, and was not acquired within {timeout:?}")]
     #[non_exhaustive]
     NotAcquired {
@@ -113,7 +119,8 @@ pub enum Error {
         timeout: Duration,
     },
     /// The path is used by another recipe, with other parameters, or for other data. Nothing was
-    /// changed.
+    /// changed. Make all callers agree, use another path, or delete the subtree if it is no longer
+    /// in use. `set_semaphore_limit` and `grow_partitions` change a size.
     #[error(
         "{path} holds {found}, but the call expects {expected}; make all callers agree, use \
          another path, or delete the znode if it is no longer in use"
@@ -128,6 +135,7 @@ pub enum Error {
         expected: String,
     },
     /// An argument of a recipe, or the result of a function that was passed to it, is out of range.
+    /// The message gives the allowed range.
     #[error("invalid {name} {value}: must be {allowed}")]
     #[non_exhaustive]
     InvalidArgument {
@@ -138,7 +146,7 @@ pub enum Error {
         /// A description of the allowed values.
         allowed: String,
     },
-    /// A znode's data is not JSON of the requested type.
+    /// A znode's data is not JSON of the requested type. Correct the value or the type.
     #[error("cannot decode the JSON value at {path}: {why}")]
     #[non_exhaustive]
     Decode {
@@ -147,7 +155,7 @@ pub enum Error {
         /// The decoder's message.
         why: String,
     },
-    /// A value cannot be represented as JSON. Nothing was written.
+    /// A value cannot be represented as JSON. Nothing was written. Correct the value or its type.
     #[error("cannot encode the value for {path} as JSON: {why}")]
     #[non_exhaustive]
     Encode {
@@ -156,7 +164,8 @@ pub enum Error {
         /// The encoder's message.
         why: String,
     },
-    /// The operating system refused to start a thread for a blocking job.
+    /// The operating system refused to start a thread for a blocking job. Raise the thread limit,
+    /// or use an async job.
     #[error("cannot start a thread for a job: {why}; raise the thread limit, or use an async job")]
     #[non_exhaustive]
     NoThread {
@@ -165,6 +174,7 @@ pub enum Error {
     },
     /// Other writes came between the read and the write of every attempt of an
     /// [`update`](crate::service::Service::update), for the request timeout. It was not applied.
+    /// Retry, or make the other writers use `update` so that they take turns.
     #[error(
         "{path} was changed during each of {attempts} attempts to update it, and the update was \
          not applied; retry, or make the other writers use `update` so that they take turns"

@@ -24,8 +24,11 @@ macro_rules! impl_stream {
                 self
             }
 
-            /// Blocks until the next item, as [`Iterator::next`] does. In async code, use
-            /// [`into_stream`](Self::into_stream).
+            /// Blocks until the next item, as [`Iterator::next`] does.
+            ///
+            /// **Do not call this in async code**, even though the compiler suggests removing the
+            /// `.await` after it. Await `next_async` there, or `changed` on a followed value, or
+            /// use [`into_stream`](Self::into_stream).
             #[expect(clippy::should_implement_trait, reason = "it selects one of two traits")]
             pub fn next(&mut self) -> Option<$item> {
                 Iterator::next(self)

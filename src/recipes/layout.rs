@@ -5,6 +5,14 @@ use std::fmt::Write as _;
 /// The znode naming scheme of a recipe, which makes it interoperate with a ZooKeeper client
 /// library.
 ///
+/// Each contender creates one ephemeral sequential znode below the recipe's path, and watches only
+/// its predecessor. The random `<uuid>` lets it find its znode if the response to the creation is
+/// lost.
+///
+/// With either layout, a child counts as a contender if its name ends with `-lock-`, `-latch-`,
+/// `__lock__`, `__rlock__`, `__READ__` or `__WRIT__` and 10 to 20 digits. A negative number, which
+/// ZooKeeper produces after an overflow, sorts first.
+///
 /// ```
 /// use quorate::recipes::{Layout, Lock};
 /// // Contends with Curator's `InterProcessMutex("/locks/a")`:

@@ -9,6 +9,16 @@
 //! # Ok::<(), quorate::tls::TlsError>(())
 //! ```
 //!
+//! | subject | requirement |
+//! |---|---|
+//! | files | PEM, with the certificate first, followed by any intermediates |
+//! | keys | unencrypted; ECDSA with P-256 or P-384, Ed25519, or RSA of 2048 to 4096 bits |
+//! | certificates | X.509 version 3, which OpenSSL before 3.2 creates only with extensions |
+//! | extended key usage of a member | none, or both `serverAuth` and `clientAuth` |
+//!
+//! A member verifies its own certificate at its start. If its peers would refuse it, the member
+//! logs the cause and keeps running, so that you can replace the files.
+//!
 //! Changed certificate files are reloaded within a minute while the member runs. Established
 //! connections are not affected. If the new files cannot be loaded, or peers would refuse the new
 //! certificate, the old one stays in use and the reload is retried.

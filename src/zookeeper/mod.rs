@@ -3,8 +3,52 @@
 //! [`Listener`] serves ZooKeeper clients from a member. [`Connection`] is the sans-IO state machine
 //! for one client, and [`proto`] contains the wire records.
 //!
-//! `docs/zookeeper.md` lists all operations, and says which behave as in ZooKeeper, which differ,
-//! and which are unsupported.
+//! Operations behave as in ZooKeeper 3.9, except as noted in `cli/docs/zookeeper.md` and below.
+//!
+//! # Details of the protocol
+//!
+//! - `deleteContainer` and unknown operations return Unimplemented and close the connection. So
+//!   does an `auth` scheme other than `digest` and `ip`, with AuthFailed. A request that cannot be
+//!   decoded fails with MarshallingError.
+//! - The response to `sasl` has no token, as from a ZooKeeper server without SASL. ZooKeeper's
+//!   mechanism other than Kerberos is DIGEST-MD5, which RFC 6331 made obsolete, and whose server
+//!   side no maintained library implements.
+//! - Children are sorted bytewise, `whoAmI` lists identities in the order of authentication, and an
+//!   `ip` entry of an ACL is returned in its shortest form.
+//! - Deleting `/zookeeper`, `/zookeeper/config` or `/zookeeper/quota` fails with BadArguments.
+//! - Counters such as versions have 64 bits, of which clients see the lower 32. A client's sequence
+//!   number wraps around as in ZooKeeper, while quorate's own handles continue with more digits.
+//! - Clients can distinguish null data from empty data. quorate's own handles read both as empty,
+//!   and never write null.
+//! - A member without a quorum disconnects its active clients a sixth of the session timeout before
+//!   their sessions could expire. If it cannot confirm a `closeSession`, it closes the connection
+//!   without a response.
+//! - The znodes below `/zookeeper/quota` control the same quotas as
+//!   [`Op::SetQuota`](crate::Op::SetQuota), but only if a ZooKeeper client writes them. A quota
+//!   that is set through quorate's own handles has no such znodes. A write that reduces usage is
+//!   never rejected.
+//!
+//! # Membership
+//!
+//! `/zookeeper/config` reflects changes within about a second, with the addresses in
+//! [`ListenerOptions::servers`]. A `reconfig` needs a [`Listener`]. It first adds new members as
+//! observers, then publishes their addresses, then promotes each once it has caught up, and finally
+//! removes departing members, those that are down first. The application must connect its transport
+//! to the members that [`Listener::servers`] reports, or they cannot catch up.
+//!
+//! # Fixed limits
+//!
+//! The other limits are in [`ConnectionOptions`] and [`ListenerOptions`].
+//!
+//! | quantity | limit | beyond it |
+//! |---|---|---|
+//! | requests in flight on one connection | 4 MiB | further requests wait |
+//! | requests in flight on all connections | half of the member's limits | the same |
+//! | unsent responses on one connection | 1 MiB | the same |
+//! | the same, when an event or a large response is added | 64 MiB | the connection is closed |
+//! | one response | 64 MiB | MarshallingError |
+//! | the response to a four-letter word | 4 MiB | it ends with the line `...` |
+//! | all unsent responses to four-letter words | 64 MiB | the connection is closed |
 
 mod acl;
 mod client_socket;

@@ -33,9 +33,9 @@ words! {
     Cons = "cons",
     /// Resets the statistics of all connections.
     Crst = "crst",
-    /// Reports the sizes of the log and the snapshots.
+    /// Reports the sizes of the log, including spare segments, and of the snapshots.
     Dirs = "dirs",
-    /// Lists the sessions and their ephemeral znodes.
+    /// Lists at most 16,384 sessions and leases, with their ephemeral znodes.
     Dump = "dump",
     /// Reports the environment of the server process.
     Envi = "envi",

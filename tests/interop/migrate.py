@@ -1,4 +1,4 @@
-"""Replaces three Apache servers by `quorate serve`, as docs/serving.md describes.
+"""Replaces three Apache servers by `quorate serve`, as cli/docs/zookeeper.md describes.
 
 Prints `ok NAME` or `FAILED NAME: why`. Env: INTEROP_DIR, INTEROP_SERVER, INTEROP_PORT.
 """

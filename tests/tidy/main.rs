@@ -77,6 +77,7 @@ fn documents() -> Vec<Source> {
     let root = fs::read_dir(env!("CARGO_MANIFEST_DIR")).expect("the root can be read");
     let mut found = files("src", &[".md"]);
     found.extend(files("docs", &[".md"]));
+    found.extend(files("benches", &[".md"]));
     found.extend(files(".ci", &[""]));
     found.extend(files("cli", &[".md", ".toml"]));
     for entry in root {
@@ -154,9 +155,8 @@ fn programs_print_the_sentence_of_an_error() {
 }
 
 #[test]
-fn the_manual_documents_every_error_and_wait() {
-    let page = files("docs", &["problems.md"]).pop().expect("it is in the manual");
-    report(core().iter().flat_map(|file| manual::undocumented(file, &page.text)).collect());
+fn every_error_and_wait_documents_its_remedy() {
+    report(core().iter().flat_map(manual::undocumented).collect());
 }
 
 #[test]

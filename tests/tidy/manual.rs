@@ -1,4 +1,4 @@
-//! Checks that the manual documents every error.
+//! Checks that the documentation of every error gives its cause and its remedy.
 
 use crate::{Finding, source::Source};
 
@@ -25,9 +25,8 @@ const DOCUMENTED_ENUMS: [&str; 19] = [
     "WatchEnd",
 ];
 
-/// Finds variants that `page` does not mention. The enum's name can be in the row or in the table
-/// header.
-pub(super) fn undocumented(file: &Source, page: &str) -> Vec<Finding> {
+/// Finds variants whose documentation has fewer than two sentences.
+pub(super) fn undocumented(file: &Source) -> Vec<Finding> {
     let mut found = Vec::new();
     for at in 0..file.tokens.len() {
         let name = file.word(at + 2);
@@ -36,19 +35,18 @@ pub(super) fn undocumented(file: &Source, page: &str) -> Vec<Finding> {
         {
             continue;
         }
-        for variant in
-            variants(file, at + 3).into_iter().filter(|it| !documents_variant(page, name, it.1))
-        {
-            let (line, variant) = variant;
-            let what = format!("docs/problems.md has no row for `{name}::{variant}`");
-            found.push(Finding { file: file.path.clone(), line, what });
+        for (line, variant) in variants(file, at + 3) {
+            if !documentation(file, line).contains(". ") {
+                let what = format!("document `{name}::{variant}` with a cause, and then a remedy");
+                found.push(Finding { file: file.path.clone(), line, what });
+            }
         }
     }
     found
 }
 
 /// Returns the variants of the enum whose body starts at `open`, with their lines. Omits
-/// transparent variants, because the wrapped error has its own rows.
+/// transparent variants, because the wrapped error has its own documentation.
 fn variants(file: &Source, open: usize) -> Vec<(usize, &str)> {
     let (mut depth, mut passes_on) = (0, false);
     let mut found = Vec::new();
@@ -67,25 +65,21 @@ fn variants(file: &Source, open: usize) -> Vec<(usize, &str)> {
     found
 }
 
-fn documents_variant(page: &str, name: &str, variant: &str) -> bool {
-    let shown = [format!("`{variant}`"), format!("::{variant}`")];
-    let has_name = |text: &str| {
-        let (opens, leads) = (format!("`{name}`"), format!("`{name}::"));
-        text.contains(&opens) || text.contains(&leads)
-    };
-    page.split("\n\n").any(|block| {
-        let head = block.lines().next().unwrap_or_default();
-        let names = |line: &str| has_name(line) || has_name(head);
-        block.lines().any(|line| names(line) && shown.iter().any(|it| line.contains(it)))
-    })
+/// Returns the nearest doc comment above `line`, as one line of text.
+fn documentation(file: &Source, line: usize) -> String {
+    let above: Vec<&str> = file.text.lines().take(line - 1).collect();
+    let comments = above.iter().rev().map(|text| text.trim().strip_prefix("///"));
+    let mut comment: Vec<&str> =
+        comments.skip_while(Option::is_none).map_while(|text| text).collect();
+    comment.reverse();
+    comment.concat()
 }
 
 #[test]
-fn an_end_without_a_row_is_found() {
-    let file = Source::new("x.rs", "pub enum Ended { #[error(\"Gone\")] Gone, Lost { Id: u8 } }");
-    let page = "| `Other` |\n| `Lost` |\n\n| `Ended` |\n| `Gone` |\n";
-    let found = undocumented(&file, page);
+fn an_error_without_a_remedy_is_found() {
+    let text = "pub enum Ended {\n/// It is gone.\n/// Restart it.\n#[error(\"gone\")]\nGone,\n\
+        /// It is lost.\nLost { id: u8 },\n/// Wraps one.\n#[error(transparent)]\nOther(u8),\n}";
+    let found = undocumented(&Source::new("x.rs", text));
     assert_eq!(found.len(), 1, "{found:?}");
     assert!(found[0].what.contains("`Ended::Lost`"));
-    assert!(undocumented(&file, "`Ended::Gone`, `Lost`").is_empty());
 }

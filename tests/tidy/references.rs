@@ -33,6 +33,11 @@ pub(super) fn pages(file: &Source, read: impl Fn(&str) -> Option<String>) -> Vec
             let Some(end) = line[start..].find(".md").map(|it| start + it + 3) else {
                 continue;
             };
+            // A link is relative to its page, and `links` checks it.
+            if line[..start].ends_with("](") {
+                continue;
+            }
+            let start = line[..start].strip_suffix("cli/").map_or(start, str::len);
             let path = &line[start..end];
             if !path.chars().all(|it| it.is_ascii_alphanumeric() || "/-_.".contains(it)) {
                 continue;

@@ -132,7 +132,7 @@ fn invalid_permits_are_usage_errors() {
 
 #[test]
 fn the_manuals_script_for_cron_runs_its_job_once_a_day() {
-    let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/command-line.md");
+    let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/README.md");
     let manual = std::fs::read_to_string(manual).expect("it exists");
     let script = manual.split("```").find_map(|block| block.strip_prefix("sh\n#!/bin/sh\n"));
     let script = script.expect("the script").replace("./nightly-report.sh", "echo ran");

@@ -70,7 +70,7 @@ fn a_watermark_from_another_store_is_ignored() {
     }
 }
 
-/// Pins the limit that docs/storage.md states.
+/// Pins the limit that docs/design/storage.md states.
 #[test]
 fn a_zeroed_last_block_is_not_detected_if_the_watermark_is_lost_too() {
     let store = Store::new();

@@ -1,7 +1,7 @@
 //! Copies a ZooKeeper tree to a server through the client protocol, and verifies the copy.
 //!
 //! Only znodes that are missing or differ are written, so a second run resumes an interrupted
-//! import and picks up later changes. `docs/zookeeper.md` lists the preserved properties.
+//! import and picks up later changes. `cli/docs/zookeeper.md` lists what is preserved.
 //!
 //! `examples/import` includes this module, so it uses only `console` of the command line.
 

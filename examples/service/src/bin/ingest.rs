@@ -1,46 +1,57 @@
-//! An ingest service. Its instances share the partitions of a source, limit their concurrent
-//! uploads, follow a setting, number their batches, and take turns to report their progress.
+//! The service of docs/service.md, which explains it. Its instances share the partitions of a
+//! source, limit their uploads, follow a setting, number their batches, and take turns to report.
 //!
 //! Start each instance with the same list, in a terminal of its own:
 //!
 //! ```console
 //! founders=127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003
-//! cargo run -p service --bin ingest -- 127.0.0.1:7001 data-1 $founders
-//! cargo run -p service --bin ingest -- 127.0.0.1:7002 data-2 $founders
-//! cargo run -p service --bin ingest -- 127.0.0.1:7003 data-3 $founders
-//! quorate --connect 127.0.0.1:7001 set /ingest/settings '{"batch_size": 500}'
+//! HTTP=127.0.0.1:8001 cargo run -p service --bin ingest -- 127.0.0.1:7001 data-1 $founders
+//! HTTP=127.0.0.1:8002 cargo run -p service --bin ingest -- 127.0.0.1:7002 data-2 $founders
+//! HTTP=127.0.0.1:8003 cargo run -p service --bin ingest -- 127.0.0.1:7003 data-3 $founders
 //! ```
 //!
 //! Without arguments, it runs alone and in memory.
 
 use std::{
     env,
-    error::Error as StdError,
-    ops::Range,
     process::ExitCode,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::{Duration, SystemTime},
 };
 
-use quorate::{
-    Error, Member, Service,
-    service::{FollowedJson, Ids, Schedule, Term},
+use axum::{
+    Router,
+    extract::{Path, State},
+    http::StatusCode,
+    response::{IntoResponse, Redirect, Response},
+    routing::get,
 };
-use serde::Deserialize;
+use quorate::{
+    Error, Member,
+    service::{Assignment, Followed, FollowedJson, Ids, Partitioning, Schedule, Term},
+};
 use tokio::{
+    net::TcpListener,
     select,
     signal::unix::{SignalKind, signal},
     spawn,
     time::sleep,
 };
 
-const PARTITIONS: u32 = 6;
-const UPLOADS_MAX: u32 = 2;
-const PAUSE: Duration = Duration::from_millis(200);
+type BoxError = Box<dyn std::error::Error>;
 
-#[derive(Clone, Deserialize)]
+const GROUP: &str = "/ingest/partitions";
+
+#[derive(Clone, serde::Deserialize)]
 struct Settings {
     batch_size: u64,
+}
+
+struct App {
+    member: Member,
+    ids: Ids,
+    /// Set once the instance has joined its cluster.
+    routes: OnceLock<Followed<Assignment>>,
 }
 
 #[tokio::main]
@@ -50,7 +61,7 @@ async fn main() -> ExitCode {
     ExitCode::FAILURE
 }
 
-async fn run() -> Result<(), Box<dyn StdError>> {
+async fn run() -> Result<(), BoxError> {
     let mut terminated = signal(SignalKind::terminate())?;
     let builder = match &env::args().skip(1).collect::<Vec<_>>()[..] {
         [] => Member::standalone(),
@@ -59,82 +70,94 @@ async fn run() -> Result<(), Box<dyn StdError>> {
         }
         _ => return Err("usage: ingest [HOST:PORT DIRECTORY FOUNDER,FOUNDER,..]".into()),
     };
-    let member = builder.session_ttl(Duration::from_secs(4)).start()?;
-    let ingest = select! {
-        ingest = Ingest::new(member.service().clone()) => Arc::new(ingest?),
-        _ = terminated.recv() => return Ok(member.shutdown().await?),
-    };
+    let member = builder.session_ttl(Duration::from_secs(5)).start()?;
+    let ids = member.ids("/ingest/batch-ids", 100);
+    let app = Arc::new(App { member, ids, routes: OnceLock::new() });
 
-    let (consumer, reporter) = (Arc::clone(&ingest), ingest);
-    let consume = move |partition, term| async move { consumer.consume(partition, term).await };
-    let report = move |due, _| async move { reporter.report(due).await };
-    let every_second = Schedule::every(Duration::from_secs(1)).at_most_once();
-    // As tasks, the jobs keep running during the shutdown, and so can end in order.
+    let listener = TcpListener::bind(env::var("HTTP").unwrap_or("127.0.0.1:0".into())).await?;
+    let address = listener.local_addr()?.to_string();
+    let router = Router::new()
+        .route("/partitions/{partition}", get(route))
+        .route("/{probe}", get(probe))
+        .with_state(Arc::clone(&app));
+    let server = axum::serve(listener, router).with_graceful_shutdown(async move {
+        terminated.recv().await;
+    });
     select! {
-        ended = spawn(member.partitions("/ingest/partitions", PARTITIONS, consume)) => ended??,
-        ended = spawn(member.schedule("/ingest/report", every_second, report)) => ended??,
-        _ = terminated.recv() => {}
+        served = server => served?,
+        failed = work(Arc::clone(&app), address) => failed?,
     }
-    Ok(member.shutdown().await?)
+    Ok(app.member.shutdown().await?)
 }
 
-struct Ingest {
-    service: Service,
-    settings: FollowedJson<Settings>,
-    ids: Ids,
-}
+async fn work(app: Arc<App>, address: String) -> Result<(), BoxError> {
+    let service = app.member.service().clone();
+    service.ready().await?;
+    let _ = app.routes.set(service.follow_partitions(GROUP).await?);
+    let settings = service.follow_json_or("/ingest/settings", Settings { batch_size: 100 }).await?;
 
-impl Ingest {
-    async fn new(service: Service) -> Result<Self, Error> {
-        service.ready().await?;
-        let settings = service.follow_json("/ingest/settings").await?;
-        let ids = service.ids("/ingest/batch-ids", 100);
-        Ok(Self { service, settings, ids })
-    }
-
-    /// Runs while this instance owns the partition. Before a move, it finishes its batch.
-    async fn consume(&self, partition: u32, term: Term) {
+    let consume = move |partition, term: Term| async move {
         while !term.is_stopping() {
-            if let Err(error) = self.ingest_batch(partition, &term).await {
+            if let Err(error) = ingest_batch(&app, &settings, partition, &term).await {
                 eprintln!("partition {partition}: {error}");
             }
-            sleep(PAUSE).await;
+            sleep(Duration::from_millis(200)).await;
         }
-    }
-
-    async fn ingest_batch(&self, partition: u32, term: &Term) -> Result<(), Error> {
-        let start = self.offset(partition).await?;
-        let end = start + self.settings.latest().map_or(100, |it| it.batch_size);
-        let id = self.ids.next().await?;
-        let permit = self.service.semaphore("/ingest/uploads", UPLOADS_MAX);
-        permit.run(|_| upload(id, partition, start..end)).await?;
-        // Fenced: this fails once another instance owns the partition.
-        term.put(format!("/ingest/offsets/{partition}"), end.to_string()).await?;
-        let token = term.token().as_u64();
-        println!("batch id={id} partition={partition} start={start} end={end} token={token}");
-        Ok(())
-    }
-
-    async fn offset(&self, partition: u32) -> Result<u64, Error> {
-        Ok(self.service.get_json(format!("/ingest/offsets/{partition}")).await?.unwrap_or(0))
-    }
-
-    /// Runs on one instance for each due time.
-    async fn report(&self, due: SystemTime) {
-        let mut records = 0;
-        for partition in 0..PARTITIONS {
-            match self.offset(partition).await {
-                Ok(offset) => records += offset,
-                Err(error) => return eprintln!("no report: {error}"),
-            }
-        }
-        let due = due.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
-        println!("report due={due} records={records}");
+    };
+    let partitioning =
+        Partitioning::new(6).address(address).restart_on_failure(|failure| eprintln!("{failure}"));
+    let every_second = Schedule::every(Duration::from_secs(1)).at_most_once();
+    // As tasks, the jobs keep running during the shutdown, and so can finish their batches.
+    select! {
+        ended = spawn(service.partitions(GROUP, partitioning, consume)) => Ok(ended??),
+        ended = spawn(service.schedule("/ingest/report", every_second, report)) => Ok(ended??),
     }
 }
 
-/// Stands for the real work. An instance can fail between an upload and its checkpoint, so the
-/// destination must tolerate records that are uploaded twice.
-async fn upload(_id: u64, _partition: u32, _records: Range<u64>) {
-    sleep(Duration::from_millis(20)).await;
+async fn ingest_batch(
+    app: &App,
+    settings: &FollowedJson<Settings>,
+    partition: u32,
+    term: &Term,
+) -> Result<(), Error> {
+    let checkpoint = format!("/ingest/offsets/{partition}");
+    let start: u64 = app.member.get_json(&checkpoint).await?.unwrap_or(0);
+    let end = start + settings.latest().map_or(0, |settings| settings.batch_size);
+    let id = app.ids.next().await?;
+    let upload = |_permit| sleep(Duration::from_millis(20)); // stands for the real work
+    app.member.semaphore("/ingest/uploads", 2).run(upload).await?;
+    term.put_json(&checkpoint, &end).await?; // refused once another instance owns the partition
+    let token = term.token().as_u64();
+    println!("batch id={id} partition={partition} start={start} end={end} token={token}");
+    Ok(())
+}
+
+async fn report(due: SystemTime, _term: Term) {
+    println!(
+        "report due={}",
+        due.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs()
+    );
+}
+
+async fn route(State(app): State<Arc<App>>, Path(partition): Path<u32>) -> Response {
+    if app.member.partition_term(GROUP, partition).is_some() {
+        return format!("partition {partition} is here\n").into_response();
+    }
+    let owner = app.routes.get().and_then(|routes| routes.latest().owner(partition).cloned());
+    let Some(owner) = owner else { return StatusCode::SERVICE_UNAVAILABLE.into_response() };
+    let owner = String::from_utf8_lossy(&owner);
+    Redirect::temporary(&format!("http://{owner}/partitions/{partition}")).into_response()
+}
+
+async fn probe(State(app): State<Arc<App>>, Path(probe): Path<String>) -> (StatusCode, String) {
+    let result = match probe.as_str() {
+        "alive" => app.member.health_async().await.alive,
+        "ready" => app.member.health_async().await.ready,
+        "may_stop" => app.member.may_stop_async().await,
+        _ => return (StatusCode::NOT_FOUND, "there is no such probe\n".into()),
+    };
+    match result {
+        Ok(()) => (StatusCode::OK, "yes\n".into()),
+        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason + "\n"),
+    }
 }

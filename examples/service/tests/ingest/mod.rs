@@ -2,6 +2,8 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io::{Read as _, Write as _},
+    net::TcpStream,
     time::Instant,
 };
 
@@ -58,13 +60,50 @@ fn until_balanced(world: &World, size: u64) -> Vec<Event> {
     }
 }
 
+fn get(address: &str, path: &str) -> String {
+    let mut connection = TcpStream::connect(address).expect("the instance listens");
+    write!(connection, "GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+        .expect("open");
+    let mut response = String::new();
+    connection.read_to_string(&mut response).expect("the instance responds");
+    response
+}
+
+/// Waits until all instances are ready, one serves partition 0, and the others redirect to it.
+fn check_routes_and_probes(http: &[String]) {
+    testkit::wait::until("the routes agree", || {
+        let responses: Vec<_> = http.iter().map(|address| get(address, "/partitions/0")).collect();
+        let owner = responses.iter().position(|response| response.contains("is here"));
+        owner.is_some_and(|owner| {
+            let location = format!("location: http://{}/partitions/0", http[owner]);
+            responses.iter().filter(|response| response.contains(&location)).count() == 2
+        })
+    });
+    for address in http {
+        for path in ["/alive", "/ready"] {
+            testkit::wait::until(path, || get(address, path).starts_with("HTTP/1.1 200"));
+        }
+    }
+}
+
+#[test]
+fn the_guide_shows_this_program() {
+    let (_, program) = include_str!("../../src/bin/ingest.rs").split_once("\n\n").unwrap();
+    assert!(include_str!("../../../../docs/service.md").contains(program));
+}
+
 #[test]
 fn the_survivors_take_over_the_partitions_and_the_schedule() {
     let at = testkit::ports::addresses::<3>();
     let mut world = World::new(&at);
     world.program = env!("CARGO_BIN_EXE_ingest");
-    (0..3).for_each(|it| world.start(it, &it.to_string(), &at[it], false));
+    let http = testkit::ports::addresses::<3>();
+    for instance in 0..3 {
+        world.environment = vec![("HTTP", http[instance].clone().into())];
+        world.start(instance, &instance.to_string(), &at[instance], false);
+    }
     let mut events = until_balanced(&world, 100);
+    check_routes_and_probes(&http);
 
     let operator = Service::new(Client::connect(&at).start().unwrap());
     operator.put("/ingest/settings", r#"{"batch_size": 7}"#).wait().unwrap();

@@ -189,7 +189,7 @@ fn a_panic_gives_the_other_jobs_notice_before_it_reaches_the_caller() {
     }
 }
 
-/// The form that docs/recipes.md teaches.
+/// The form that docs/service.md teaches.
 #[tokio::test]
 async fn a_spawned_call_saves_its_checkpoints_when_a_signal_shuts_the_member_down() {
     let member = Member::standalone().start().unwrap();

@@ -1,0 +1,28 @@
+# examples/service with Docker Compose. To avoid an outage, update one service at a time:
+#
+#   docker compose up -d --no-deps --wait orders-0
+x-orders: &orders
+  image: orders:1
+  command: ["0.0.0.0:7001", /data, "orders-0:7001,orders-1:7001,orders-2:7001"]
+  environment:
+    PROBES: "127.0.0.1:8080"
+    SECRET_FILE: /run/secrets/orders
+    CLIENT_SECRET_FILE: /run/secrets/clients
+    ADMIN_PASSWORD_FILE: /run/secrets/admin
+  secrets: [orders, clients, admin]
+  restart: unless-stopped
+  stop_grace_period: 30s
+  healthcheck:
+    test: [CMD, curl, -sf, "http://127.0.0.1:8080/ready"]
+
+services:
+  orders-0: { <<: *orders, volumes: ["orders-0:/data"] }
+  orders-1: { <<: *orders, volumes: ["orders-1:/data"] }
+  orders-2: { <<: *orders, volumes: ["orders-2:/data"] }
+
+volumes: { orders-0: {}, orders-1: {}, orders-2: {} }
+
+secrets:
+  orders: { file: ./orders.secret }
+  clients: { file: ./client-secret }
+  admin: { file: ./admin.password }

@@ -1,0 +1,101 @@
+# The founders of examples/service on Kubernetes. Create its secret first:
+#
+#   (umask 077; for name in secret client-secret admin.password; do openssl rand -hex 32 > $name; done)
+#   kubectl create secret generic orders --from-file=secret --from-file=client-secret --from-file=admin.password
+apiVersion: v1
+kind: Service
+metadata:
+  name: orders
+spec:
+  clusterIP: None # gives each pod a DNS name, such as orders-0.orders
+  # Pods must resolve each other before any of them is ready, or the bootstrap deadlocks.
+  publishNotReadyAddresses: true
+  selector: { app: orders }
+  ports: [{ name: members, port: 7001 }]
+---
+apiVersion: v1
+kind: Service
+metadata:
+  # The Service above includes pods that are not ready, so application traffic uses this one.
+  name: orders-http
+spec:
+  selector: { service: orders }
+  ports: [{ name: http, port: 80, targetPort: 8000 }] # your application's port
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: orders
+spec:
+  # Draining nodes evicts one pod at a time. With five founders, this can be 2.
+  maxUnavailable: 1
+  selector:
+    matchLabels: { app: orders }
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: orders
+spec:
+  serviceName: orders
+  replicas: 3
+  # OrderedReady would wait for the first pod, which needs the others to bootstrap. Updates still
+  # replace one pod at a time. The preStop hook paces them, and not minReadySeconds, which many
+  # versions of Kubernetes ignore with this policy.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: { app: orders }
+  template:
+    metadata:
+      labels: { app: orders, service: orders }
+    spec:
+      # Permission from may_stop can take a minute, and the service then needs time to shut down.
+      terminationGracePeriodSeconds: 120
+      affinity:
+        # Two voters on one machine would fail together. A topology spread constraint would allow
+        # that when machines are scarce, whereas this leaves the extra pod pending.
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: { app: orders }
+      # A new volume belongs to root, and fsGroup makes it writable.
+      securityContext: { runAsNonRoot: true, runAsUser: 10001, fsGroup: 10001 }
+      containers:
+        - name: orders
+          image: orders:1
+          args: ["0.0.0.0:7001", /data, "orders-0.orders:7001,orders-1.orders:7001,orders-2.orders:7001"]
+          env:
+            - { name: SECRET_FILE, value: /secret/secret }
+            - { name: CLIENT_SECRET_FILE, value: /secret/client-secret }
+            - { name: ADMIN_PASSWORD_FILE, value: /secret/admin.password }
+            - { name: PROBES, value: "0.0.0.0:8080" }
+          ports: [{ containerPort: 7001 }, { containerPort: 8080 }]
+          readinessProbe:
+            httpGet: { path: /ready, port: 8080 }
+            periodSeconds: 2
+            timeoutSeconds: 3
+          # Six failures are allowed, so that a short disk stall causes no restart.
+          livenessProbe:
+            httpGet: { path: /alive, port: 8080 }
+            timeoutSeconds: 3
+            failureThreshold: 6
+          lifecycle:
+            # Waits until the cluster has a quorum without this pod. If the image lacks curl, call
+            # may_stop in the SIGTERM handler. If all pods are deleted, the last ones stop after 75 s.
+            preStop:
+              exec:
+                command: [curl, -sf, --retry, "75", --retry-delay, "1", --retry-max-time, "75", "http://127.0.0.1:8080/may_stop"]
+          volumeMounts:
+            - { name: data, mountPath: /data }
+            - { name: secret, mountPath: /secret, readOnly: true }
+      volumes:
+        - name: secret
+          secret: { secretName: orders }
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: { storage: 2Gi }

@@ -1,0 +1,43 @@
+# Further instances beside those of founders.yaml. They need neither stable names nor disks.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: orders-web
+spec:
+  replicas: 4
+  selector:
+    matchLabels: { app: orders-web }
+  template:
+    metadata:
+      labels: { app: orders-web, service: orders }
+    spec:
+      terminationGracePeriodSeconds: 60 # longer than the timeout of `leave`
+      securityContext: { runAsNonRoot: true, runAsUser: 10001, fsGroup: 10001 }
+      containers:
+        - name: orders
+          image: orders:1
+          # With `leave`, the example calls Builder::leave_on_stop.
+          args: ["0.0.0.0:7001", /data, "orders-0.orders:7001,orders-1.orders:7001,orders-2.orders:7001", leave]
+          env:
+            # For Builder::advertise. The source address is wrong behind a sidecar proxy or NAT.
+            - { name: POD_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
+            - { name: ADVERTISE, value: "$(POD_IP):7001" } # with IPv6: "[$(POD_IP)]:7001"
+            - { name: SECRET_FILE, value: /secret/secret }
+            - { name: CLIENT_SECRET_FILE, value: /secret/client-secret }
+            - { name: ADMIN_PASSWORD_FILE, value: /secret/admin.password }
+            - { name: PROBES, value: "0.0.0.0:8080" }
+          readinessProbe:
+            httpGet: { path: /ready, port: 8080 }
+            timeoutSeconds: 3
+          livenessProbe:
+            httpGet: { path: /alive, port: 8080 }
+            timeoutSeconds: 3
+            failureThreshold: 6
+          volumeMounts:
+            - { name: data, mountPath: /data }
+            - { name: secret, mountPath: /secret, readOnly: true }
+      volumes:
+        - name: data
+          emptyDir: {}
+        - name: secret
+          secret: { secretName: orders }
