@@ -1100,6 +1100,9 @@ pub struct RaftRecord {
     /// Sent by a leader: the index up to which its log is durable.
     #[prost(uint64, tag = "14")]
     pub durable: u64,
+    /// Sent by a leader: the index after which some member lacks entries, or 0 if it is unknown.
+    #[prost(uint64, tag = "15")]
+    pub needed_after: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogRecord {

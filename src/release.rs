@@ -25,6 +25,9 @@ impl Release {
     /// the ancestry of a restored cluster.
     pub(crate) const V0_3: Self = Self { major: 0, minor: 3 };
 
+    /// Gives a new cluster a shorter history. It has no rules of its own.
+    pub(crate) const V0_4: Self = Self { major: 0, minor: 4 };
+
     /// The last release that changed the replicated state. Later ones have the same rules.
     pub(crate) const NEWEST_RULES: Self = Self::V0_3;
 

@@ -212,6 +212,9 @@ settings! {
     /// Maximum number of changes retained for resuming watches (*replicated*). Default: 100,000.
     history_count_max: usize = 100_000, "history count", 1..=1 << 32 => 9 history_count_max;
     /// Maximum size of the retained changes, in bytes (*replicated*). Default: 16 MiB.
+    ///
+    /// If no limits are configured, a new cluster lowers this to 4 MiB, which holds about 7,000
+    /// changes of 256 bytes. A watch or a scan that falls further behind must start over.
     history_bytes_max: usize = 16 << 20, "history bytes", 1 << 10..=1 << 40 => 10 history_bytes_max;
     /// Maximum number of operations in both branches of a transaction together (*replicated*).
     /// Default: 65,536, which is the highest allowed value. The size limits of a transaction and
@@ -267,11 +270,15 @@ settings! {
     /// Maximum number of unacknowledged messages per follower. Writes take an additional round
     /// trip if the leader proposes more entries than this in one. Default: 1,024.
     inflight_max: usize = 1_024, "in-flight messages", 1..=1 << 16;
-    /// Maximum size of the in-memory log tail from which followers are served, in bytes. Default:
-    /// 64 MiB.
+    /// Maximum size of the in-memory log from which lagging members are served, in bytes. While no
+    /// member lags, 2 MiB are kept. Default: 64 MiB.
     log_tail_bytes_max: usize = 64 << 20, "log tail bytes", 1 << 10..=1 << 40;
-    /// Log growth, in bytes, that triggers a snapshot. If the last snapshot was larger, its size is
-    /// used instead. A restarting member replays up to about this much. Default: 128 MiB.
+    /// Size of the new log entries that triggers a snapshot, in bytes. If the last snapshot was
+    /// larger, its size is used instead. Default: 128 MiB.
+    ///
+    /// With the default, a snapshot is also taken when the log on disk has grown by 8 MiB and by
+    /// twice the last snapshot, at most every 10 s. With another value, that happens only once it
+    /// has also grown by that value, and at most every 10 minutes.
     snapshot_log_bytes: usize = 128 << 20, "snapshot log bytes", 1 << 10..=1 << 40;
     /// Size of a snapshot chunk, in bytes. Default: 64 KiB.
     snapshot_chunk_bytes: usize = 64 << 10, "snapshot chunk bytes", 1 << 9..=4 << 20;

@@ -4,6 +4,7 @@
 mod events;
 mod limits;
 mod parameters;
+mod retention;
 
 use std::{
     collections::BTreeSet, fmt, num::NonZeroU64, ops::RangeInclusive, sync::Arc, time::Duration,
@@ -22,8 +23,11 @@ use crate::{
 pub use self::events::tracing_logger;
 #[cfg(feature = "tracing")]
 pub(crate) use self::events::tracing_logger as default_logger;
-pub(crate) use self::limits::Parameters;
 pub use self::{limits::Limits, parameters::OtherParameters};
+pub(crate) use self::{
+    limits::Parameters,
+    retention::{NEW_HISTORY_BYTES, Retention},
+};
 
 /// The validated configuration of a member.
 ///
@@ -60,6 +64,9 @@ pub struct Config {
     pub(crate) seed: u64,
     pub(crate) max_drift_ppm: u32,
     pub(crate) limits: Limits,
+    pub(crate) retention: Retention,
+    /// Whether a new cluster keeps the `history_bytes_max` of `limits`.
+    pub(crate) is_history_configured: bool,
     pub(crate) session_rate: Option<SessionRate>,
     /// The size limit of the transport.
     pub(crate) frame_bytes_max: Option<usize>,
@@ -270,6 +277,8 @@ impl ConfigBuilder {
                 seed: 0,
                 max_drift_ppm: 10_000,
                 limits: Limits::default(),
+                retention: Retention::new(&Limits::default()),
+                is_history_configured: false,
                 session_rate: None,
                 frame_bytes_max: None,
                 accept_cut_tail: false,
@@ -330,9 +339,27 @@ impl ConfigBuilder {
         self
     }
 
-    /// Sets the resource limits. Default: [`Limits::default`].
+    /// Sets the resource limits. Default: [`Limits::default`], except that a new cluster keeps only
+    /// 4 MiB of [history](Limits::history_bytes_max).
     pub fn limits(mut self, limits: Limits) -> Self {
+        self.config.retention = Retention::new(&limits);
+        self.config.is_history_configured = true;
         self.config.limits = limits;
+        self
+    }
+
+    /// Lets a new cluster choose the size of its history, although [`limits`](Self::limits) was
+    /// called.
+    #[doc(hidden)]
+    pub fn default_history(mut self) -> Self {
+        self.config.is_history_configured = false;
+        self
+    }
+
+    /// Replaces the lower bounds that [`limits`](Self::limits) has derived.
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn retention(mut self, retention: Retention) -> Self {
+        self.config.retention = retention;
         self
     }
 

@@ -71,6 +71,7 @@ pub(super) fn outgoing(
         priority: message.priority,
         request_snapshot: message.request_snapshot,
         durable: 0,
+        needed_after: 0,
     };
     if entries.is_empty() {
         out.push((to, head));

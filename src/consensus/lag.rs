@@ -6,7 +6,9 @@
 
 use std::collections::VecDeque;
 
-use crate::id::NodeId;
+use raft::eraftpb::MessageType;
+
+use crate::{id::NodeId, wire::RaftMessage};
 
 use super::{Consensus, Replication};
 
@@ -19,6 +21,25 @@ impl Consensus {
         let last_index = self.last_index();
         self.log_ends.0.push_front(last_index);
         self.log_ends.0.truncate(self.lag_ticks_max() as usize);
+    }
+
+    /// Takes the position of the slowest member from a leader's message.
+    pub(super) fn note_needed(&mut self, kind: MessageType, message: &RaftMessage) {
+        let is_leaders = matches!(kind, MessageType::MsgAppend | MessageType::MsgHeartbeat);
+        if is_leaders && message.term >= self.term() {
+            self.needed_after = message.needed_after;
+        }
+    }
+
+    /// Sets the position of the slowest member, which a leader sends to its followers.
+    pub(crate) fn set_needed_after(&mut self, index: u64) {
+        self.needed_after = index;
+    }
+
+    /// Returns the index after which some member lacks entries. It is 0 if no leader has told it,
+    /// as leaders before release 0.4 do not.
+    pub(crate) fn needed_after(&self) -> u64 {
+        self.needed_after
     }
 
     /// Returns `true` if this leader is replicating to `peer`, and `peer` lacks only entries that

@@ -99,6 +99,8 @@ pub(crate) struct Consensus {
     grace: Grace,
     rivals: Rivals,
     log_ends: LogEnds,
+    /// The index after which some member lacks entries, according to the leader, or 0 if unknown.
+    needed_after: u64,
     suspicion: Option<Suspicion>,
     /// The last pre-vote request of this tick that was ignored because a leader was known.
     early_pre_vote: Option<(NodeId, RaftMessage)>,
@@ -202,6 +204,7 @@ impl Consensus {
             grace: Grace::default(),
             rivals: Rivals::default(),
             log_ends: LogEnds::default(),
+            needed_after: 0,
             suspicion: None,
             early_pre_vote: None,
             may_vote,
@@ -374,6 +377,7 @@ impl Consensus {
             }
             _ => {}
         }
+        self.note_needed(kind, &message);
         self.note_pre_vote(kind, from, &message);
         self.note_late_vote(kind, &message);
         let only_commits = message.entries.is_empty();
@@ -532,12 +536,14 @@ impl Consensus {
         self.out.push_back(Out { number, hard_state, held, barrier });
     }
 
-    /// Adds the leader's durable index to its appends and heartbeats.
+    /// Adds the leader's durable index, and the position of its slowest member, to
+    /// its appends and heartbeats.
     fn tell_durable<'a>(&self, messages: impl Iterator<Item = &'a mut (NodeId, RaftMessage)>) {
         let (append, heartbeat) = (MessageType::MsgAppend, MessageType::MsgHeartbeat);
         for (_, message) in messages.filter(|it| it.1.term == self.term()) {
             if [append as u32, heartbeat as u32].contains(&message.kind) {
                 message.durable = self.durable_index();
+                message.needed_after = self.needed_after;
             }
         }
     }

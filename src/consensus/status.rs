@@ -146,6 +146,11 @@ impl Consensus {
         entries.filter(|it| it.kind == crate::wire::EntryKind::Normal).map(|it| it.data).collect()
     }
 
+    /// Returns `true` if the entry at `index` is in the tail and is not a leader's empty entry.
+    pub(crate) fn has_data(&self, index: u64) -> bool {
+        self.raw.store().has_data(index)
+    }
+
     /// Returns the term of an entry in memory, or of the entry just before the first.
     pub(crate) fn term_at(&self, index: u64) -> Option<u64> {
         let log = &self.raw.raft.raft_log;

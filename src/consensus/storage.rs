@@ -74,7 +74,7 @@ impl TailStore {
 
     /// Resets the store to a snapshot that has become durable.
     pub(super) fn install(&mut self, meta: &SnapshotMeta, members: Members) {
-        self.entries.clear();
+        self.entries = VecDeque::new();
         self.bytes = 0;
         self.base = Position { index: meta.index, term: meta.term };
         self.applied = meta.index;
@@ -111,6 +111,9 @@ impl TailStore {
             self.bytes -= bytes_of(&entry);
             self.base = Position { index: entry.index, term: entry.term };
         }
+        if self.entries.capacity() > 4 * self.entries.len().max(CAPACITY_KEPT) {
+            self.entries.shrink_to(2 * self.entries.len());
+        }
         while self.members.get(1).is_some_and(|next| next.0 <= self.base.index) {
             self.members.pop_front();
         }
@@ -139,6 +142,11 @@ impl TailStore {
             return Some(self.base.term);
         }
         Some(self.entries.get(self.place(index)?)?.term)
+    }
+
+    pub(super) fn has_data(&self, index: u64) -> bool {
+        let entry = self.place(index).and_then(|place| self.entries.get(place));
+        entry.is_some_and(|entry| !entry.data.is_empty())
     }
 
     /// Returns the term and checksum of an entry.
@@ -246,6 +254,8 @@ fn bytes_of(entry: &Entry) -> usize {
 
 /// The maximum number of memberships that are kept in the history.
 const MEMBERSHIPS_MAX: usize = 1024;
+/// The number of entries below which a shrinking tail keeps its allocation.
+const CAPACITY_KEPT: usize = 2_048;
 
 #[cfg(test)]
 mod tests {

@@ -12,7 +12,7 @@ use crate::{
     id::{ClusterId, NodeId},
     node::{DiskError, DiskUse, Restored, Write},
     store::{Store, StoreLog},
-    wal::{Chore, ChoreDone, Fs, OsFs, Wal, WalError},
+    wal::{Chore, ChoreDone, Fs, OsFs, Wal, WalError, WalOptions},
 };
 
 /// The place where a host keeps its state.
@@ -33,7 +33,11 @@ enum Source {
 impl Storage {
     pub(super) fn open(self, cluster: ClusterId, id: NodeId) -> Result<(Log, Restored), HostError> {
         Ok(match self.0 {
-            Source::Directory(dir) => Log::open(Arc::new(OsFs), &dir, cluster, id)?,
+            Source::Directory(dir) => {
+                let options = WalOptions { stream_entries: true, ..WalOptions::default() };
+                let (wal, restored) = Wal::open_with(Arc::new(OsFs), &dir, cluster, id, options)?;
+                (Log::Wal(Box::new(wal)), restored)
+            }
             Source::Opened(opened) => (Log::Wal(Box::new(opened.0)), opened.1),
             Source::Store(store) => {
                 let (log, restored) = StoreLog::open(store, cluster, id)?;

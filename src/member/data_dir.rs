@@ -153,7 +153,7 @@ impl DataDir {
 
     fn open_or_create(&mut self, id: NodeId) -> Result<Store, WalError> {
         let entropy = [self.random_bytes()?, self.random_bytes()?].concat().first_chunk().copied();
-        let options = WalOptions { entropy, ..WalOptions::default() };
+        let options = WalOptions { entropy, stream_entries: true, ..WalOptions::default() };
         let fs = Arc::clone(&self.fs);
         let (wal, restored) = Wal::open_with(fs, &self.path, self.cluster, id, options)?;
         Ok(Store { id, log: Log::Wal(Box::new(wal)), restored })

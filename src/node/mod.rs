@@ -77,6 +77,7 @@ pub use run_loop::open::OpenError;
 pub use run_loop::ready::{
     Garbage, Message, Ready, Restored, RestoredSnapshot, SnapshotWrite, Token, Write,
 };
+pub(crate) use run_loop::replay::Backlog;
 pub use snapshot::transfer::Image;
 
 /// The old name of [`MemberEntry`].

@@ -134,6 +134,7 @@ impl Member {
         entropy[..16].copy_from_slice(&rng.bytes());
         options.entropy = Some(entropy);
         options.segment_bytes = SEGMENT_BYTES;
+        options.stream_entries = true;
         let fs = Arc::new(self.disk.clone());
         let (cluster, id) = (self.config.cluster(), self.id);
         let (wal, restored) = Wal::open_with(fs, Path::new(DIR), cluster, id, options)?;

@@ -90,6 +90,8 @@ pub struct Wal {
     interrupted: Option<Interrupted>,
     poisoned: Option<String>,
     buffer: Sectors,
+    /// A moving average of the size of a batch.
+    usual_batch_bytes: u64,
     syncs: u64,
 }
 
@@ -193,6 +195,7 @@ impl Wal {
             interrupted: None,
             poisoned: None,
             buffer,
+            usual_batch_bytes: 0,
             syncs: 0,
             manifest,
         };
@@ -471,6 +474,7 @@ impl Wal {
             .map_err(|error| WalError::io("write", &path(), error))?;
         active.file.sync_data().map_err(|error| WalError::io("sync", &path(), error))?;
         active.offset += bytes.len() as u64;
+        self.usual_batch_bytes = (7 * self.usual_batch_bytes + bytes.len() as u64) / 8;
         self.syncs += 1;
         self.chain = chain;
         self.next_lsn += 1;

@@ -8,6 +8,7 @@
 //! After an error that is not transient, the state of the disk is unknown: the log is poisoned, and
 //! all later writes fail.
 
+mod backlog;
 mod chore;
 mod error;
 mod fs;
@@ -20,6 +21,7 @@ mod options;
 mod recover;
 mod sector;
 mod segment;
+mod sizing;
 mod snapshot;
 #[cfg(test)]
 mod tests;

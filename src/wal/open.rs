@@ -9,15 +9,19 @@ use crate::{
     mutant::Mutant,
     node::{Restored, RestoredSnapshot},
     wal::{
-        Wal, WalError, WalOptions, chore,
+        Wal, WalError, WalOptions,
+        backlog::{Window, backlog},
+        chore,
         fs::{Fs, FsFile},
         log::{Active, KEPT_FREE_BYTES, Spare},
         manifest::{MANIFEST, Manifest, SnapshotFile, open_listed},
         names::FileKind,
         recover::{self, Recovered, Segment, segment_name},
         sector::{SECTOR, Sectors, Stamps},
+        sizing::Sizing,
         snapshot, watermark,
     },
+    wire::LogEntry,
 };
 
 /// Opens the store in `dir`. See [`Wal::open`].
@@ -39,11 +43,15 @@ pub(super) fn open(
     check_owner(dir, &manifest, cluster, node)?;
     let snapshot = read_snapshot(&*fs, dir, &manifest)?;
     let watermark = watermark::read(&*lock, dir, &manifest)?;
-    let mut recovered = recover::recover(&*fs, dir, &manifest, watermark)?;
-    check_state(dir, &manifest, &recovered)?;
+    let window = Window::new(options.loaded_bytes());
+    let mut first = None;
+    let mut released = |entry: LogEntry| first = first.or(Some(entry.index));
+    let mut recovered = recover::recover(&*fs, dir, &manifest, watermark, window, &mut released)?;
+    let first = first.or(recovered.window.entries.front().map(|entry| entry.index));
+    check_state(dir, &manifest, &recovered, first)?;
     check_leftovers(&*fs, dir, &manifest, &recovered, &names)?;
     if Mutant::TailCutTooFar.active() && !recovered.cut.is_empty() {
-        recovered.entries.pop();
+        recovered.window.entries.pop_back();
     }
 
     // The store has passed all checks. Only the code below modifies it.
@@ -60,15 +68,19 @@ pub(super) fn open(
     manifest.boot.counter += 1;
     manifest.boot.nonce = u64::from_le_bytes(draw(&options, "nonce", manifest.boot.counter)?);
     manifest.write(&*fs, dir)?;
-    let log_bytes = recovered.segments.iter().map(|segment| segment.length).sum();
-    let (staged, spares) = clean(&*fs, dir, &manifest, &names, (&options, log_bytes))?;
+    let sizing = Sizing::new(&options, &manifest, recovered.segments.iter(), 0);
+    let (staged, spares) = clean(&*fs, dir, &manifest, &names, sizing)?;
 
     let mut restored = Restored::new(manifest.store, manifest.boot);
     restored.hard_state = recovered.carried.hard_state;
     restored.local = recovered.carried.local.clone();
     restored.snapshot = snapshot;
     restored.tail_cut = manifest.tail_cut_lsn != 0;
-    restored.entries = std::mem::take(&mut recovered.entries);
+    restored.entries = std::mem::take(&mut recovered.window.entries).into();
+    let piece_bytes = options.loaded_bytes() / 4;
+    let released = recovered.window.released;
+    restored.backlog =
+        backlog(Arc::clone(&fs), dir.to_path_buf(), manifest.clone(), released, piece_bytes);
     let active = match recovered.segments.last() {
         Some(segment) => {
             let file = reopen(&*fs, &dir.join(segment_name(segment.sequence)))?;
@@ -188,17 +200,22 @@ fn read_snapshot(
 }
 
 /// Checks that the log, snapshot and manifest are consistent: nothing below a watermark is missing.
-fn check_state(dir: &Path, manifest: &Manifest, log: &Recovered) -> Result<(), WalError> {
+/// `first` is the index of the log's first entry.
+fn check_state(
+    dir: &Path,
+    manifest: &Manifest,
+    log: &Recovered,
+    first: Option<u64>,
+) -> Result<(), WalError> {
     let path = dir.join(segment_name(manifest.active_segment));
     let corrupt = |reason: String| Err(WalError::corrupt(&path, log.offset, reason));
     let snapshot = manifest.snapshots.first().map_or(0, |file| file.index);
-    let first = log.entries.first().map(|entry| entry.index);
     if first.is_some_and(|first| first > snapshot + 1) {
         return corrupt(format!(
             "the log begins at {first:?}, but the snapshot ends at {snapshot}"
         ));
     }
-    let last = log.entries.last().map_or(snapshot, |entry| entry.index);
+    let last = log.window.last_index().unwrap_or(snapshot);
     if last < snapshot {
         return corrupt(format!("the log ends at {last}, before snapshot index {snapshot}"));
     }
@@ -299,7 +316,7 @@ fn clean(
     dir: &Path,
     manifest: &Manifest,
     names: &[String],
-    (options, log_bytes): (&WalOptions, u64),
+    sizing: Sizing,
 ) -> Result<(Option<SnapshotFile>, Vec<Spare>), WalError> {
     let mut staged = None;
     let mut spares = Vec::new();
@@ -318,7 +335,7 @@ fn clean(
                     opened => opened.map_err(|error| WalError::io("open", &path, error))?,
                 };
                 let length = file.len().map_err(|error| WalError::io("measure", &path, error))?;
-                let keep = options.is_spare(length, log_bytes) && spares.len() < options.spares_max;
+                let keep = sizing.wants_spare(length, spares.len());
                 if keep {
                     spares.push(Spare { name: name.clone(), length });
                 }

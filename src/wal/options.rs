@@ -13,10 +13,17 @@ pub struct WalOptions {
     /// 512, from 4096 to 2^40.
     ///
     /// Up to this maximum, the first segment is 1 MiB, and each later one is as large as the
-    /// existing log.
+    /// existing log. With the default, segments exceed 4 MiB only if snapshots or writes are large.
     pub segment_bytes: u64,
     /// The maximum number of obsolete segments that are kept for reuse.
     pub spares_max: usize,
+    /// Whether [`Restored::entries`](crate::node::Restored::entries) holds only the last 2 MiB of
+    /// the committed entries. [`Node::open`](crate::node::Node::open) then reads and applies the
+    /// earlier ones in pieces, so that a restart needs no more memory than the running member.
+    ///
+    /// Open the node before writing to the log. Default: false, but a `Member`, and a `Host` that
+    /// is given a directory, set it.
+    pub stream_entries: bool,
 }
 
 /// The status of a log.
@@ -52,14 +59,9 @@ pub struct WalStatus {
 }
 
 impl WalOptions {
-    /// Returns the length of the next segment for a log of `log_bytes`.
-    pub(super) fn next_length(&self, log_bytes: u64) -> u64 {
-        log_bytes.max(SEGMENT_BYTES_FIRST).min(self.segment_bytes)
-    }
-
-    /// Returns `true` if an obsolete segment of `length` is worth reusing in a log of `log_bytes`.
-    pub(super) fn is_spare(&self, length: u64, log_bytes: u64) -> bool {
-        (self.next_length(log_bytes)..=self.segment_bytes).contains(&length)
+    /// Returns the size above which recovery does not keep committed entries.
+    pub(super) fn loaded_bytes(&self) -> usize {
+        if self.stream_entries { self.segment_bytes.min(LOADED_BYTES) as usize } else { usize::MAX }
     }
 
     pub(super) fn check(&self) -> Result<(), WalError> {
@@ -77,10 +79,16 @@ impl WalOptions {
 impl Default for WalOptions {
     /// Uses the operating system's random source, segments of up to 32 MiB, and four spares.
     fn default() -> Self {
-        Self { entropy: None, segment_bytes: 32 << 20, spares_max: 4 }
+        Self {
+            entropy: None,
+            segment_bytes: SEGMENT_BYTES_DEFAULT,
+            spares_max: 4,
+            stream_entries: false,
+        }
     }
 }
 
-const SEGMENT_BYTES_FIRST: u64 = 1 << 20;
+pub(super) const SEGMENT_BYTES_DEFAULT: u64 = 32 << 20;
+const LOADED_BYTES: u64 = 2 << 20;
 const SEGMENT_BYTES_MIN: u64 = 4096;
 const SEGMENT_BYTES_MAX: u64 = 1 << 40;

@@ -15,6 +15,7 @@ use std::path::PathBuf;
 use crate::{
     wal::{
         WalError,
+        backlog::Window,
         fs::{Fs, FsFile},
         manifest::{Manifest, open_listed},
         sector::{SECTOR, STAMP, Stamps, Written},
@@ -46,7 +47,7 @@ pub(super) struct Recovered {
     pub(super) offset: u64,
     pub(super) next_lsn: u64,
     pub(super) chain: u32,
-    pub(super) entries: Vec<LogEntry>,
+    pub(super) window: Window,
     /// The index of the last entry, or 0 if there is none.
     pub(super) last_index: u64,
     pub(super) carried: Carried,
@@ -61,19 +62,21 @@ pub(super) struct Recovered {
 }
 
 /// Reads all segments listed in the manifest. `watermark` is the LSN of a batch that is known to
-/// have been durable, or 0.
+/// have been durable, or 0. The entries that leave `window` are passed to `released`.
 pub(super) fn recover(
     fs: &dyn Fs,
     dir: &std::path::Path,
     manifest: &Manifest,
     watermark: u64,
+    window: Window,
+    released: &mut dyn FnMut(LogEntry),
 ) -> Result<Recovered, WalError> {
     let mut log = Recovered {
         segments: Vec::new(),
         offset: 0,
         next_lsn: manifest.first_lsn,
         chain: 0,
-        entries: Vec::new(),
+        window,
         last_index: 0,
         carried: Carried::default(),
         last: None,
@@ -82,13 +85,15 @@ pub(super) fn recover(
         local_after_cut: false,
     };
     let sequences = manifest.first_segment..=manifest.active_segment;
-    // Count the records to allocate once: growing the vector would need up to three times its size.
-    let mut records = 0;
-    for sequence in sequences.clone() {
-        let reader = Reader::open(fs, dir.join(segment_name(sequence)))?;
-        records += reader.records(sequence)?;
+    if log.window.keeps_all() {
+        // Allocate once, because growing the window would need up to three times its size.
+        let mut records = 0;
+        for sequence in sequences.clone() {
+            let reader = Reader::open(fs, dir.join(segment_name(sequence)))?;
+            records += reader.records(sequence)?;
+        }
+        log.window.entries.reserve_exact(records);
     }
-    log.entries.reserve_exact(records);
     let mut ended: Option<(PathBuf, u64)> = None;
     for sequence in sequences {
         let reader = Reader::open(fs, dir.join(segment_name(sequence)))?;
@@ -109,7 +114,12 @@ pub(super) fn recover(
             );
             return Err(WalError::corrupt(&path, offset, reason));
         }
-        while begun && log.batch(&reader, manifest, sequence)? {}
+        while begun && log.batch(&reader, manifest, sequence)? {
+            let commit = log.carried.hard_state.map_or(0, |state| state.commit);
+            while let Some(entry) = log.window.release(commit) {
+                released(entry);
+            }
+        }
         if active {
             log.end(&reader, manifest, watermark)?;
         }
@@ -195,7 +205,7 @@ impl Recovered {
 
     /// Checks that a batch with a valid checksum is consistent with the preceding batches.
     fn check(&self, batch: &Batch, header: &BatchHeader) -> Result<(), String> {
-        let last = self.entries.last().map(|entry| entry.index);
+        let last = self.window.last_index();
         if last.is_some_and(|last| last != header.synced_index) {
             return Err(format!(
                 "batch {} follows entry {}, but the last entry is {last:?}",
@@ -208,20 +218,19 @@ impl Recovered {
         if gap || first == Some(0) || pairs.clone().any(|pair| !follows(&pair[0], &pair[1])) {
             return Err(format!("batch {} leaves a gap after entry {last:?}", header.lsn));
         }
+        if let Some(first) = first.filter(|first| *first <= self.window.released) {
+            return Err(format!("batch {} replaces the committed entry {first}", header.lsn));
+        }
         Ok(())
     }
 
     fn take(&mut self, batch: Batch, header: &BatchHeader, manifest: &Manifest) {
-        if let Some(first) = batch.entries.first() {
-            let kept = self.entries.partition_point(|entry| entry.index < first.index);
-            self.entries.truncate(kept);
-        }
         let index_max = batch.entries.last().map_or(0, |entry| entry.index);
         if let Some(segment) = self.segments.last_mut() {
             segment.index_max = segment.index_max.max(index_max);
         }
-        self.entries.extend(batch.entries);
-        self.last_index = self.entries.last().map_or(0, |entry| entry.index);
+        self.window.append(batch.entries);
+        self.last_index = self.window.last_index().unwrap_or(0);
         self.carried.hard_state = batch.hard_state.or(self.carried.hard_state);
         if batch.local_is_new && header.lsn >= manifest.tail_cut_lsn {
             self.local_after_cut = true;

@@ -28,6 +28,8 @@ pub(crate) struct RaftMessage {
     pub(crate) request_snapshot: u64,
     /// In a leader's message, the index up to which its log is durable.
     pub(crate) durable: u64,
+    /// In a leader's message, the index after which some member lacks entries, or 0 if unknown.
+    pub(crate) needed_after: u64,
 }
 
 /// The index and term of a snapshot, and the voters and learners at that index.
@@ -63,6 +65,7 @@ impl RaftMessage {
             priority: self.priority,
             request_snapshot: self.request_snapshot,
             durable: self.durable,
+            needed_after: self.needed_after,
         };
         record.encode_raw(out);
         if self.entries.is_empty() {
@@ -94,6 +97,7 @@ impl RaftMessage {
             priority: record.priority,
             request_snapshot: record.request_snapshot,
             durable: record.durable,
+            needed_after: record.needed_after,
         })
     }
 }

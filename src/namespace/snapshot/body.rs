@@ -49,11 +49,14 @@ pub(super) struct Body {
     open: Vec<Open>,
     /// The tree with all changes read so far undone.
     past: Option<Tree>,
+    /// A tree whose values are shared where they are equal.
+    earlier: Option<Tree>,
 }
 
 impl Body {
     pub(super) fn new(
         head: proto::SnapshotHead,
+        earlier: Option<Tree>,
     ) -> Result<(Self, proto::SnapshotHead), &'static str> {
         let parameters = head.parameters.ok_or("the head has no parameters")?;
         let parameters = Parameters::from_record(parameters);
@@ -115,6 +118,7 @@ impl Body {
             session_last: 0,
             open: Vec::new(),
             past: None,
+            earlier,
         };
         let again = proto::SnapshotHead {
             parameters: Some(parameters.to_record()),
@@ -337,6 +341,11 @@ impl Body {
             None => Arc::new(special),
         });
         let value = value_of(&path, &stat, &record.data, special);
+        let earlier = self.earlier.as_ref().and_then(|tree| tree.get(path.as_str()));
+        let value = match earlier {
+            Some(earlier) if earlier.value == value => earlier.value.clone(),
+            _ => value,
+        };
         let znode = Znode::new(value, listing_of(&stat, record.next_sequence));
         let quota = record.quota.as_ref().map(quota_from_record);
         let (nodes, bytes) = (record.usage_nodes, record.usage_bytes);

@@ -17,6 +17,7 @@ use crate::{
             body::{Body, Part},
             record_bytes_max,
         },
+        tree::Tree,
     },
     proto::{self, snapshot_record::Kind},
     record::put_delimited,
@@ -33,6 +34,8 @@ pub(crate) struct Decoder {
     record: u64,
     body: Option<Box<Body>>,
     failed: Option<SnapshotError>,
+    /// An earlier tree, until the body takes it.
+    earlier: Option<Tree>,
 }
 
 impl Decoder {
@@ -54,7 +57,13 @@ impl Decoder {
             record: 0,
             body: None,
             failed: None,
+            earlier: None,
         }
+    }
+
+    /// Makes the decoded tree share the memory of the znodes that are the same in `earlier`.
+    pub(crate) fn sharing(self, earlier: &Namespace) -> Self {
+        Self { earlier: Some(earlier.state.tree.clone()), ..self }
     }
 
     /// Decodes the next bytes. The input may be split at any position.
@@ -166,7 +175,7 @@ impl Decoder {
                 if let Some(expected) = self.cluster.filter(|&it| it != cluster) {
                     return Err(SnapshotError::Cluster { expected, actual: cluster });
                 }
-                let (body, again) = Body::new(head).map_err(at_record)?;
+                let (body, again) = Body::new(head, self.earlier.take()).map_err(at_record)?;
                 self.body = Some(Box::new(body));
                 Kind::Head(again)
             }

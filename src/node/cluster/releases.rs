@@ -11,6 +11,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
+    command::Command,
+    config::{NEW_HISTORY_BYTES, Parameters},
     id::{Lineage, NodeId},
     node::{Node, SubmitError},
     release::Release,
@@ -110,6 +112,7 @@ impl Node {
     pub(in crate::node) fn tick_releases(&mut self) {
         let target = self.common_release();
         let can_raise = target > self.namespace.release();
+        let limits = if can_raise { self.founding_limits() } else { None };
         let Some(leadership) = self.leadership.as_mut().filter(|_| can_raise) else {
             self.releases.ready = None;
             return;
@@ -120,8 +123,35 @@ impl Node {
         let ready = ready.unwrap_or(Ready { release: target, since_tick: tick });
         self.releases.ready = Some(ready);
         let is_new = self.namespace.lineage() == Lineage::NONE;
-        if is_new || tick - ready.since_tick >= self.config.upgrade_delay_ticks() {
+        if let Some(limits) = limits {
+            leadership.found(target, &limits);
+        } else if is_new || tick - ready.since_tick >= self.config.upgrade_delay_ticks() {
             leadership.raise(target);
         }
+    }
+
+    /// On the first leader of a new cluster, returns the command that shortens its history
+    /// (docs/design/releases.md, "Limits").
+    fn founding_limits(&mut self) -> Option<Command> {
+        let is_new = self.is_leader()
+            && self.namespace.lineage() == Lineage::NONE
+            && self.namespace.release() == Release::FIRST;
+        if !is_new
+            || self.config.is_history_configured
+            || !self.members_before(Release::V0_4).is_empty()
+        {
+            return None;
+        }
+        // The entries of an earlier leader may have set other limits.
+        let term = Some(self.consensus.term());
+        let inherits = |index| self.consensus.term_at(index) != term;
+        let mut unapplied = self.log.applied + 1..=self.consensus.last_index();
+        if unapplied.any(|index| inherits(index) && self.consensus.has_data(index)) {
+            return None;
+        }
+        let limits =
+            Parameters { history_bytes_max: NEW_HISTORY_BYTES, ..*self.namespace.parameters() };
+        let ticket = self.pending.take_ticket();
+        Some(Command::SetLimits { origin: self.origin_id(ticket), limits })
     }
 }

@@ -31,6 +31,7 @@ impl Node {
         };
         // Most pending commands are about to be answered, so avoid repeated reallocation.
         self.drain.outputs.reserve(self.pending.len().min(ANSWERS_MAX));
+        let count = entries.len();
         for entry in entries {
             let (index, bytes) = (entry.index, entry.data.len());
             let covered = self.integrity.covers(index);
@@ -56,10 +57,10 @@ impl Node {
                 let at = EntryDigest::new(index, &self.namespace);
                 self.integrity.digests.push_entry(at, changes, self.clock.tick);
             }
-            self.log.push(index, bytes);
+            self.log.tail.push(index, bytes);
         }
         self.consensus.applied(last);
-        self.compact_tail();
+        self.compact_tail(count);
         self.compare_digests();
     }
 

@@ -39,6 +39,8 @@ pub(crate) struct Leadership {
     /// Whether a whole tick has passed since the held keep-alives were last queued.
     has_ticked_since_queueing: bool,
     pub(in crate::node) reaper: Reaper,
+    /// The index after which a member that has not answered this leader yet may lack entries.
+    pub(in crate::node) inherited: Option<u64>,
     /// The release to which this leader has proposed to upgrade the cluster.
     raised: Option<Release>,
     /// The last count that it has proposed in `Command::AwaitVoters`.
@@ -115,6 +117,14 @@ impl Leadership {
             self.raised = Some(release);
             self.put_first(Command::RaiseRelease { origin: None, release }.encode());
         }
+    }
+
+    /// Proposes `limits` as the first command of a new cluster, after the rules that it needs.
+    pub(in crate::node) fn found(&mut self, release: Release, limits: &Command) {
+        if self.raised.is_none() {
+            self.put_first(limits.encode());
+        }
+        self.raise(release);
     }
 
     /// Proposes, once, the number of voters that a restored cluster waits for.

@@ -1,6 +1,12 @@
-//! Accounting for the applied log: the size of its in-memory tail, and the snapshot trigger.
+//! The applied log, and the part of it that stays in memory (docs/design/snapshots.md, "The log in
+//! memory").
 
 use std::collections::VecDeque;
+
+use crate::node::{
+    Node,
+    snapshot::{schedule::Schedule, transfer::take_if},
+};
 
 #[derive(Debug, Default)]
 pub(in crate::node) struct AppliedLog {
@@ -10,73 +16,125 @@ pub(in crate::node) struct AppliedLog {
     pub(in crate::node) term: u64,
     /// The last entry that this member's snapshot covers.
     pub(in crate::node) snapshot_index: u64,
-    pub(in crate::node) snapshot_bytes: usize,
-    /// The bytes appended since the last snapshot was started.
-    pub(in crate::node) grown_bytes: usize,
-    /// The applied entries in memory, with consecutive indexes.
-    tail: VecDeque<InMemory>,
-    /// Invariant: the total size of `tail`.
-    pub(in crate::node) tail_bytes: usize,
+    pub(in crate::node) schedule: Schedule,
+    pub(in crate::node) tail: Tail,
 }
 
-#[derive(Debug)]
+/// The sizes of the applied entries in memory.
+#[derive(Debug, Default)]
+pub(in crate::node) struct Tail {
+    /// Invariant: the indexes are consecutive.
+    entries: VecDeque<InMemory>,
+    /// Invariant: the total size of `entries`.
+    pub(in crate::node) bytes: usize,
+}
+
+#[derive(Clone, Copy, Debug)]
 struct InMemory {
     index: u64,
     bytes: usize,
 }
 
 impl AppliedLog {
-    /// Starts from a snapshot that is followed by `grown_bytes` of entries.
-    pub(in crate::node) fn new(
-        snapshot_index: u64,
-        snapshot_bytes: usize,
-        grown_bytes: usize,
-    ) -> Self {
-        let applied = snapshot_index;
-        Self { applied, snapshot_index, snapshot_bytes, grown_bytes, ..Self::default() }
-    }
-
-    pub(in crate::node) fn push(&mut self, index: u64, data_bytes: usize) {
-        let bytes = data_bytes + ENTRY_OVERHEAD;
-        self.tail.push_back(InMemory { index, bytes });
-        self.tail_bytes += bytes;
-    }
-
-    /// Drops the oldest in-memory entries until the rest fit into `bytes_max`, but none after
-    /// `pinned`. Returns the index of the last one dropped.
-    pub(in crate::node) fn compact(&mut self, bytes_max: usize, pinned: u64) -> Option<u64> {
-        let mut last = None;
-        while let Some(&InMemory { index, bytes }) = self.tail.front() {
-            if self.tail_bytes <= bytes_max || index > pinned {
-                break;
-            }
-            self.tail.pop_front();
-            self.tail_bytes -= bytes;
-            last = Some(index);
-        }
-        debug_assert_eq!(self.tail.is_empty(), self.tail_bytes == 0, "tail_bytes must match tail");
-        last
-    }
-
-    /// Returns whether the log has grown enough for a snapshot. It must grow by at least the size
-    /// of the previous snapshot, or a large state would be rewritten after only a few changes.
-    pub(in crate::node) fn is_snapshot_due(&self, log_bytes_min: usize) -> bool {
-        let due_bytes = log_bytes_min.max(self.snapshot_bytes);
-        self.grown_bytes >= due_bytes && self.applied > self.snapshot_index
+    /// Starts from a snapshot.
+    pub(in crate::node) fn new(snapshot_index: u64, schedule: Schedule) -> Self {
+        Self { applied: snapshot_index, snapshot_index, schedule, ..Self::default() }
     }
 
     /// Makes a snapshot due as soon as an entry has been applied.
-    pub(in crate::node) fn demand_snapshot(&mut self, log_bytes_min: usize) {
+    pub(in crate::node) fn demand_snapshot(&mut self) {
         self.snapshot_index = 0;
-        self.grown_bytes = log_bytes_min.max(self.snapshot_bytes);
+        self.schedule.demand();
     }
 
     /// Records that a snapshot from the leader has replaced the log.
-    pub(in crate::node) fn snapshot_installed(&mut self, index: u64, bytes: usize) {
-        let (applied, term) = (self.applied, self.term);
-        *self = Self { applied, term, ..Self::new(index, bytes, 0) };
+    pub(in crate::node) fn snapshot_installed(&mut self, index: u64, bytes: usize, tick: u64) {
+        self.snapshot_index = index;
+        self.schedule = Schedule::new(bytes, tick);
+        self.tail = Tail::default();
+    }
+}
+
+impl Tail {
+    pub(in crate::node) fn push(&mut self, index: u64, data_bytes: usize) {
+        let bytes = data_bytes + ENTRY_OVERHEAD;
+        self.entries.push_back(InMemory { index, bytes });
+        self.bytes += bytes;
+    }
+
+    /// Drops the oldest entries until the rest fit into `bytes_max`, but none after `index_max`.
+    /// Returns the index of the last one dropped.
+    fn compact(&mut self, bytes_max: usize, index_max: u64) -> Option<u64> {
+        let mut last = None;
+        while let Some(&InMemory { index, bytes }) = self.entries.front() {
+            if self.bytes <= bytes_max || index > index_max {
+                break;
+            }
+            self.entries.pop_front();
+            self.bytes -= bytes;
+            last = Some(index);
+        }
+        if self.entries.capacity() > 4 * self.entries.len().max(RELEASED_ENTRIES_MAX) {
+            self.entries.shrink_to(2 * self.entries.len());
+        }
+        debug_assert_eq!(self.entries.is_empty(), self.bytes == 0, "bytes must match entries");
+        last
+    }
+}
+
+impl Node {
+    /// Drops the in-memory entries that no member needs, and those beyond the size limit that no
+    /// transfer needs. `added` is the number of entries that were just applied.
+    pub(in crate::node) fn compact_tail(&mut self, added: usize) {
+        let bytes_max = self.config.limits.log_tail_bytes_max;
+        if self.log.tail.bytes > bytes_max.saturating_mul(2) {
+            // A transfer that lags this far behind must start over.
+            for (&to, outgoing) in &mut self.transfers.outgoing {
+                if std::mem::take(&mut outgoing.awaited) {
+                    self.consensus.report_snapshot(to, false);
+                }
+            }
+        }
+        self.update_needed();
+        // A long tail is released in steps, because freeing it would delay requests.
+        let step_end = self.consensus.first_index() + (added + RELEASED_ENTRIES_MAX) as u64;
+        let sent = self.transfers.outgoing.values().map(|outgoing| outgoing.id.index);
+        let needed = sent.fold(self.consensus.needed_after().min(step_end), u64::min);
+        let unneeded = self.log.tail.compact(self.config.retention.tail_bytes, needed);
+        let excess = self.log.tail.compact(bytes_max, self.transfers.pinned().unwrap_or(u64::MAX));
+        if let Some(to) = excess.or(unneeded) {
+            self.consensus.compact(to);
+            // The log no longer continues from these snapshots.
+            let outdated = take_if(&mut self.transfers.outgoing, |sent| sent.id.index < to);
+            self.drain.garbage.add(outdated);
+        }
+    }
+
+    /// On the leader, finds the oldest entry with which a member could catch up. The followers learn
+    /// of it, so that the next leader has it too.
+    fn update_needed(&mut self) {
+        let Some(leadership) = &mut self.leadership else {
+            return;
+        };
+        let base = self.consensus.first_index() - 1;
+        let inherited =
+            *leadership.inherited.get_or_insert(self.consensus.needed_after().max(base));
+        let position = |member| match self.consensus.progress(member)?.matched {
+            // It has not answered this leader yet.
+            0 => Some(inherited),
+            matched => Some(matched),
+        };
+        let members = self.membership.members.keys().copied();
+        let positions = members.filter(|member| *member != self.config.id).filter_map(position);
+        let sent = self.transfers.outgoing.values().map(|outgoing| outgoing.id.index);
+        // A member that is further behind needs a snapshot anyway.
+        let reachable = positions.chain(sent).filter(|index| *index >= base);
+        let needed = reachable.fold(self.consensus.applied_index(), u64::min);
+        self.consensus.set_needed_after(needed);
     }
 }
 
 /// The memory used by an entry in addition to its data.
 const ENTRY_OVERHEAD: usize = 64;
+/// The most entries by which the tail shrinks at once.
+const RELEASED_ENTRIES_MAX: usize = 2_048;

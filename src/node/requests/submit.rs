@@ -221,7 +221,7 @@ impl Node {
         }
     }
 
-    fn origin_id(&self, ticket: Ticket) -> OriginId {
+    pub(in crate::node) fn origin_id(&self, ticket: Ticket) -> OriginId {
         let boot_nonce = self.identity.own.boot.nonce;
         OriginId { node: self.config.id, boot_nonce, counter: ticket.0 }
     }

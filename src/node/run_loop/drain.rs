@@ -289,8 +289,7 @@ impl Node {
             Effects { barrier, own_snapshot, raft: raft_waits, local_record, staged, install };
         if let Some(raft) = raft {
             effects.barrier |= raft.barrier || raft.install.is_some();
-            let bytes = raft.entries.iter().map(|entry| entry.data.len());
-            self.log.grown_bytes = self.log.grown_bytes.saturating_add(bytes.sum());
+            self.log.schedule.growth.add(&raft.entries);
             write.entries = raft.entries;
             write.hard_state = raft.hard_state.or(write.hard_state);
             if let Some(&SnapshotMeta { index, term, .. }) = raft.install.as_ref() {

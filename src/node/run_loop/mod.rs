@@ -7,3 +7,4 @@ pub(super) mod drain;
 pub(super) mod idle;
 pub(super) mod open;
 pub(super) mod ready;
+pub(super) mod replay;

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    mem,
     time::Duration,
 };
 
@@ -39,6 +40,7 @@ use crate::{
             drain::Drain,
             ready::{Restored, RestoredSnapshot, SnapshotWrite, Write},
         },
+        snapshot::schedule::Schedule,
         snapshot::transfer::{Local, SnapshotId, Source, Transfers, decode},
         verification::{
             digests::{Digests, EntryDigest},
@@ -105,6 +107,12 @@ pub enum OpenError {
         /// A description of the problem.
         why: String,
     },
+    /// The log has passed verification, but reading it again for the replay has failed.
+    #[error("failed to replay the log: {why}; open the store again")]
+    Read {
+        /// A description of the problem.
+        why: String,
+    },
 }
 
 impl Node {
@@ -150,8 +158,9 @@ impl Node {
         if is_new && (!restored.entries.is_empty() || (was_used && founding.is_some())) {
             return Err(OpenError::NoSnapshot);
         }
+        let snapshot_bytes = restored.snapshot.as_ref().map_or(0, RestoredSnapshot::bytes);
         let (namespace, membership, next_write) =
-            initial_state(&config, &restored, founding, &mut identity)?;
+            initial_state(&config, &mut restored, founding, &mut identity)?;
         let hard_state = raised.flatten().or(next_write.hard_state);
         let next_write = Write { hard_state, ..next_write };
         identity.forget(&membership.removed);
@@ -160,38 +169,53 @@ impl Node {
             (None, Some(_)) => FOUNDING,
             (None, None) => SnapshotId { index: 0, term: 0 },
         };
-        let state = (namespace, membership, snapshot);
-        Self::assemble(config, restored, identity, state, next_write)
+        let mut schedule = Schedule::new(snapshot_bytes, 0);
+        schedule.growth.add(restored.entries.iter().filter(|entry| entry.index > snapshot.index));
+        let log = RestoredLog {
+            hard_state: restored.hard_state.or(next_write.hard_state).unwrap_or_default(),
+            snapshot: match snapshot.index {
+                0 => SnapshotMeta::default(),
+                index => membership.meta(index, snapshot.term),
+            },
+            entries: restored.entries,
+            may_vote: !identity.is_recovering(),
+        };
+        let state = (namespace, membership, AppliedLog::new(snapshot.index, schedule));
+        let mut node = match restored.backlog {
+            None => {
+                let consensus = open_consensus(&config, log)?;
+                Self::assemble(config, consensus, identity, state, next_write)
+            }
+            Some(backlog) => {
+                let at_snapshot = RestoredLog {
+                    hard_state: HardState::default(),
+                    snapshot: log.snapshot.clone(),
+                    entries: Vec::new(),
+                    may_vote: false,
+                };
+                let consensus = open_consensus(&config, at_snapshot)?;
+                let mut node = Self::assemble(config, consensus, identity, state, next_write);
+                node.consensus = node.replay(&backlog, log)?;
+                node
+            }
+        };
+        let consensus = &node.consensus;
+        node.identity.set_start(consensus.term(), consensus.vote(), consensus.last_index());
+        node.log.schedule.recovered(&node.config);
+        Ok(node)
     }
 
     fn assemble(
         config: Config,
-        restored: Restored,
-        mut identity: Identity,
-        (namespace, membership, snapshot): (Namespace, Membership, SnapshotId),
+        consensus: Consensus,
+        identity: Identity,
+        (namespace, membership, log): (Namespace, Membership, AppliedLog),
         next_write: Write,
-    ) -> Result<Self, OpenError> {
-        let hard_state = restored.hard_state.or(next_write.hard_state).unwrap_or_default();
-        let after = restored.entries.iter().filter(|entry| entry.index > snapshot.index);
-        let log_bytes = after.map(|entry| entry.data.len()).sum();
-        let meta = match snapshot.index {
-            0 => SnapshotMeta::default(),
-            index => membership.meta(index, snapshot.term),
-        };
-        let log = RestoredLog {
-            hard_state,
-            snapshot: meta,
-            entries: restored.entries,
-            may_vote: !identity.is_recovering(),
-        };
-        let consensus = Consensus::open(options(&config), log)
-            .map_err(|error| OpenError::Log { why: error.to_string() })?;
-        identity.set_start(consensus.term(), consensus.vote(), consensus.last_index());
+    ) -> Self {
         let mut digests = Digests::default();
-        digests.restart(EntryDigest::new(snapshot.index, &namespace));
-        let snapshot_bytes = restored.snapshot.as_ref().map_or(0, RestoredSnapshot::bytes);
+        digests.restart(EntryDigest::new(log.snapshot_index, &namespace));
         let owner = (config.id, identity.own.boot);
-        Ok(Self {
+        Self {
             clock: Clock { now: Now { mono: Duration::ZERO, wall_ms: 0 }, tick: 0, last_index: 0 },
             disk: Disk::new(owner, config.election_ticks, next_write),
             drain: Drain { is_due: true, ..Drain::default() },
@@ -209,7 +233,7 @@ impl Node {
             leadership: None,
             membership,
             namespace,
-            log: AppliedLog::new(snapshot.index, snapshot_bytes, log_bytes),
+            log,
             transfers: Transfers::default(),
             integrity: Integrity::new(digests, identity.diverged_at()),
             early: EarlyRequests::default(),
@@ -224,25 +248,26 @@ impl Node {
             forced_refusal: None,
             identity,
             config,
-        })
+        }
     }
 }
 
 /// Returns a member's initial state, from its snapshot or from the bootstrap of a new cluster.
 fn initial_state(
     config: &Config,
-    restored: &Restored,
+    restored: &mut Restored,
     founding: Option<Founding>,
     identity: &mut Identity,
 ) -> Result<(Namespace, Membership, Write), OpenError> {
-    let Some(snapshot) = &restored.snapshot else {
+    let Some(snapshot) = &mut restored.snapshot else {
         let Some(Founding { namespace, membership, write, .. }) = founding else {
             let namespace = Namespace::new(config.parameters());
             return Ok((namespace, Membership::default(), Write::default()));
         };
         return Ok((namespace, membership, write));
     };
-    let state = restore(Decoder::new(config.cluster), snapshot.chunks.iter().cloned());
+    // Each chunk is freed once it is decoded, so that the tree can reuse its memory.
+    let state = restore(Decoder::new(config.cluster), mem::take(&mut snapshot.chunks).into_iter());
     let index = snapshot.index;
     let (namespace, membership) = state.map_err(|why| OpenError::Snapshot { index, why })?;
     if let Some(other) = namespace.parameters().other_interval(&config.parameters()) {
@@ -323,7 +348,7 @@ impl Founding {
         let (frozen, cluster) = (namespace.freeze(), config.cluster);
         let source = Source { frozen, cluster, membership: membership.clone() };
         let SnapshotId { index, term } = FOUNDING;
-        let mut local = Local::new(FOUNDING, 0, &source, 1 << 20);
+        let mut local = Local::new(FOUNDING, &source, 1 << 20);
         let mut snapshot = Vec::new();
         while !local.write(1, 1 << 20, &mut snapshot) {}
         let crc = match snapshot.last() {
@@ -357,6 +382,10 @@ fn restore(
         decoder.feed(chunk).map_err(|error| error.to_string())?;
     }
     decode(decoder)
+}
+
+pub(super) fn open_consensus(config: &Config, log: RestoredLog) -> Result<Consensus, OpenError> {
+    Consensus::open(options(config), log).map_err(|error| OpenError::Log { why: error.to_string() })
 }
 
 fn options(config: &Config) -> Options {

@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use crate::{
     id::{Boot, NodeId, StoreId},
+    node::Backlog,
     record::put_delimited,
     request::Output,
     wire::{HardState, LogEntry, Pin},
@@ -217,8 +218,11 @@ pub struct Restored {
     /// The current snapshot, or `None` in a new store.
     pub snapshot: Option<RestoredSnapshot>,
     /// The consecutive log entries, up to the first gap. Entries at or below the snapshot's index
-    /// may be missing.
+    /// may be missing, and so may committed ones with
+    /// [`WalOptions::stream_entries`](crate::wal::WalOptions::stream_entries).
     pub entries: Vec<LogEntry>,
+    /// The entries between the snapshot and `entries`, if they were not loaded.
+    pub(crate) backlog: Option<Backlog>,
     /// Whether a damaged last record, which may have been acknowledged, was truncated. If so, the
     /// node must not vote until it has caught up.
     pub tail_cut: bool,
@@ -234,6 +238,7 @@ impl Restored {
             local: None,
             snapshot: None,
             entries: Vec::new(),
+            backlog: None,
             tail_cut: false,
         }
     }

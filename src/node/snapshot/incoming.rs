@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::{
-    id::{ClusterId, NodeId},
+    id::NodeId,
     namespace::{Decoder, Namespace},
     node::{
         cluster::membership::Membership,
@@ -55,13 +55,13 @@ pub(crate) enum Received {
 }
 
 impl Incoming {
-    pub(crate) fn new(from: NodeId, id: SnapshotId, cluster: ClusterId, tick: u64) -> Self {
+    pub(crate) fn new(from: NodeId, id: SnapshotId, decoder: Decoder, tick: u64) -> Self {
         Self {
             from,
             id,
             offset: 0,
             crc: 0,
-            decoder: Some(Decoder::new(cluster)),
+            decoder: Some(decoder),
             early: BTreeMap::new(),
             staged: None,
             durable: false,

@@ -35,7 +35,7 @@ impl Node {
         // The state on disk is valid again.
         self.integrity.quarantine = None;
         self.identity.set_diverged_at(0);
-        self.log.snapshot_installed(meta.index, bytes);
+        self.log.snapshot_installed(meta.index, bytes, self.clock.tick);
         self.consensus.expect_snapshot(None);
         self.consensus.applied(meta.index);
         self.resume_after_switch(before);

@@ -4,5 +4,6 @@ pub(super) mod incoming;
 pub(super) mod install;
 pub(super) mod outgoing;
 mod pace;
+pub(super) mod schedule;
 pub(super) mod snapshots;
 pub(super) mod transfer;

@@ -10,6 +10,7 @@ pub(crate) struct Pace {
     chunks_due: usize,
     chunks_per_write: usize,
     writes_at_tick: u64,
+    log_chunks_at_tick: usize,
     /// The number of writes from one that has chunks to the next.
     stride: u64,
     next_write: u64,
@@ -20,8 +21,13 @@ impl Pace {
         Self { chunks_per_tick, writes_at_tick: writes, ..Self::default() }
     }
 
-    pub(super) fn tick(&mut self, writes: u64) {
-        let chunks = self.chunks_per_tick;
+    /// Releases the chunks of one tick. `log_chunks` is the growth of the log since the snapshot
+    /// began, in chunks.
+    pub(super) fn tick(&mut self, writes: u64, log_chunks: usize) {
+        let grown = log_chunks.saturating_sub(self.log_chunks_at_tick);
+        self.log_chunks_at_tick = log_chunks;
+        let ahead = grown.saturating_mul(LOG_FACTOR).min(AHEAD_CHUNKS_MAX);
+        let chunks = self.chunks_per_tick.max(ahead).max(grown);
         self.stride = (writes - self.writes_at_tick) / (chunks as u64 + 1);
         self.writes_at_tick = writes;
         self.next_write = self.next_write.min(writes + self.stride);
@@ -42,6 +48,12 @@ impl Pace {
     }
 }
 
+/// The factor by which a snapshot outpaces the log. The frozen state keeps every value that is
+/// replaced meanwhile, so this bounds the additional memory to about a quarter of the tree.
+const LOG_FACTOR: usize = 4;
+/// The most chunks per tick, unless the log itself grows faster.
+const AHEAD_CHUNKS_MAX: usize = 128;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -51,7 +63,7 @@ mod tests {
         let mut pace = Pace::new(8, 0);
         let mut all = Vec::new();
         for first in (0..10).map(|tick| tick * writes_per_tick) {
-            pace.tick(first);
+            pace.tick(first, 0);
             all.extend((first..first + writes_per_tick).map(|writes| pace.take(writes)));
         }
         all.split_off(8 * writes_per_tick as usize)
@@ -62,6 +74,16 @@ mod tests {
         let chunks = chunks(90);
         assert_eq!(chunks.iter().sum::<usize>(), 16);
         assert!(chunks.windows(10).all(|it| it.iter().sum::<usize>() <= 1), "{chunks:?}");
+    }
+
+    #[test]
+    fn a_snapshot_outpaces_a_fast_log() {
+        for (log_chunks, expected) in [(1, 8), (10, 40), (100, 128), (500, 500)] {
+            let mut pace = Pace::new(8, 0);
+            pace.tick(0, log_chunks);
+            let written: usize = (0..1_000).map(|writes| pace.take(writes)).sum();
+            assert_eq!(written, expected);
+        }
     }
 
     #[test]

@@ -1,12 +1,11 @@
 //! Scheduling of local snapshots, and of snapshot transfers between members
 //! (docs/design/snapshots.md).
 
-use std::mem;
-
 use crate::{
     consensus::Replication,
     id::NodeId,
     mutant::Mutant,
+    namespace::Decoder,
     node::{
         Ended, Node, StepError,
         run_loop::ready::SnapshotWrite,
@@ -14,7 +13,8 @@ use crate::{
             incoming::{Incoming, Received},
             outgoing::Outgoing,
             pace::Pace,
-            transfer::{Local, SnapshotId, Source, take_if},
+            schedule::{CHUNKS_PER_TICK, Rank},
+            transfer::{Local, SnapshotId, Source},
         },
     },
     wire::{Body, Chunk, SnapshotMeta},
@@ -46,9 +46,12 @@ impl Node {
             }
             _ => {}
         }
+        self.compact_tail(0);
         self.start_snapshot();
         if let Some(local) = &mut self.transfers.local {
-            local.pace.tick(self.disk.writes_issued());
+            let grown_bytes = self.log.schedule.growth.data_bytes;
+            let log_chunks = grown_bytes / self.config.limits.snapshot_chunk_bytes;
+            local.pace.tick(self.disk.writes_issued(), log_chunks);
         }
     }
 
@@ -100,30 +103,38 @@ impl Node {
 
     /// Starts a local snapshot, if one is due.
     fn start_snapshot(&mut self) {
-        let limits = &self.config.limits;
-        let (index, chunk_bytes) = (self.log.applied, limits.snapshot_chunk_bytes);
-        // On a full disk, a snapshot frees space as soon as it is smaller than the log it replaces.
-        let log_bytes_min = match self.disk.usage.is_full {
-            true => limits.snapshot_log_bytes.min(FULL_DISK_LOG_BYTES),
-            false => limits.snapshot_log_bytes,
+        let index = self.log.applied;
+        let tick = self.clock.tick;
+        let is_possible = self.transfers.local.is_none()
+            && self.transfers.incoming.is_none()
+            && index > self.log.snapshot_index
+            && self.consensus.applied_index() >= index
+            && self.disk.may_stage(self.log.schedule.snapshot_bytes, tick);
+        let Some(term) = self.consensus.term_at(index).filter(|_| is_possible) else {
+            return;
         };
-        let due = self.log.is_snapshot_due(log_bytes_min)
-            && self.disk.may_stage(self.log.snapshot_bytes, self.clock.tick);
-        let idle = self.transfers.local.is_none() && self.transfers.incoming.is_none();
-        if due && idle && self.consensus.applied_index() >= index {
-            let Some(term) = self.consensus.term_at(index) else {
-                return;
-            };
-            let (id, source) = (SnapshotId { index, term }, self.source());
-            let log_bytes = mem::take(&mut self.log.grown_bytes);
-            let mut local = Local::new(id, log_bytes, &source, chunk_bytes);
-            let election = u64::from(self.config.election_ticks);
-            // At the normal rate, a member that restarts often would never finish a snapshot.
-            let is_starting = self.clock.tick < STARTUP_ELECTIONS * election;
-            let chunks_per_tick = CHUNKS_PER_TICK * if is_starting { STARTUP_SPEEDUP } else { 1 };
-            local.pace = Pace::new(chunks_per_tick, self.disk.writes_issued());
-            self.transfers.local = Some(local);
+        let rank = self.rank();
+        let schedule = &mut self.log.schedule;
+        if !schedule.is_urgent(&self.config, rank, self.disk.usage.is_full)
+            && !schedule.poll_turn(&self.config, rank, tick, self.clock.now.wall_ms)
+        {
+            return;
         }
+        schedule.started(tick);
+        let chunk_bytes = self.config.limits.snapshot_chunk_bytes;
+        let mut local = Local::new(SnapshotId { index, term }, &self.source(), chunk_bytes);
+        // At the normal rate, a member that restarts often would never finish a snapshot.
+        let is_starting = tick < STARTUP_ELECTIONS * u64::from(self.config.election_ticks);
+        let chunks_per_tick = CHUNKS_PER_TICK * if is_starting { STARTUP_SPEEDUP } else { 1 };
+        local.pace = Pace::new(chunks_per_tick, self.disk.writes_issued());
+        self.transfers.local = Some(local);
+    }
+
+    /// Returns this member's position among the voters, if it is one.
+    fn rank(&self) -> Option<Rank> {
+        let voters = || self.membership.members.iter().filter(|(_, member)| member.voter);
+        let position = voters().position(|(id, _)| *id == self.config.id)?;
+        Some(Rank { position: position as u64, voters: voters().count() as u64 })
     }
 
     /// Writes the chunks of the local snapshot that are due, once the previous ones are written.
@@ -136,31 +147,14 @@ impl Node {
         let chunk_bytes = self.config.limits.snapshot_chunk_bytes;
         if local.write(chunks, chunk_bytes, &mut self.disk.next.snapshot) {
             let SnapshotId { index, term } = local.id;
-            (self.log.snapshot_index, self.log.snapshot_bytes) = (index, local.bytes());
+            self.log.snapshot_index = index;
+            self.log.schedule.snapshot_bytes = local.bytes();
             let install = SnapshotWrite::Install { index, term, reset_log: false };
             self.disk.next.snapshot.push(install);
             self.disk.next.compact_to = Some(index);
             // The snapshot contains the current state, and becomes durable before any later write.
             self.identity.set_diverged_at(0);
             self.drain.garbage.add(self.transfers.local.take());
-        }
-    }
-
-    /// Compacts the in-memory log to its size limit, except for entries that a transfer needs.
-    pub(in crate::node) fn compact_tail(&mut self) {
-        let bytes_max = self.config.limits.log_tail_bytes_max;
-        if self.log.tail_bytes > bytes_max.saturating_mul(2) {
-            // A transfer that lags this far behind must start over.
-            for (&to, outgoing) in self.transfers.outgoing.iter_mut().filter(|it| it.1.awaited) {
-                outgoing.awaited = false;
-                self.consensus.report_snapshot(to, false);
-            }
-        }
-        let pinned = self.transfers.pinned().unwrap_or(u64::MAX);
-        if let Some(to) = self.log.compact(bytes_max, pinned) {
-            self.consensus.compact(to);
-            // The log no longer continues from these snapshots.
-            self.drain.garbage.add(take_if(&mut self.transfers.outgoing, |it| it.id.index < to));
         }
     }
 
@@ -237,13 +231,15 @@ impl Node {
         }
         self.drop_incoming();
         let local = self.transfers.local.take();
-        // Keep the local snapshot due, in case the offered one never arrives.
-        let log_bytes = local.as_ref().map_or(0, |local| local.log_bytes);
-        self.log.grown_bytes = self.log.grown_bytes.saturating_add(log_bytes);
+        if local.is_some() {
+            // Keep the local snapshot due, in case the offered one never arrives.
+            self.log.schedule.demand();
+        }
         self.drain.garbage.add(local);
         let SnapshotId { index, term } = id;
         self.disk.next.snapshot.push(SnapshotWrite::Begin { index, term });
-        let mut incoming = Incoming::new(from, id, self.config.cluster, tick);
+        let decoder = Decoder::new(self.config.cluster).sharing(&self.namespace);
+        let mut incoming = Incoming::new(from, id, decoder, tick);
         self.send(from, incoming.ask(from, tick));
         self.transfers.incoming = Some(incoming);
     }
@@ -278,7 +274,7 @@ impl Node {
     /// when there is enough space.
     pub fn snapshot_dropped(&mut self) {
         self.drop_staging();
-        self.log.demand_snapshot(self.config.limits.snapshot_log_bytes);
+        self.log.demand_snapshot();
         let election = u64::from(self.config.election_ticks);
         self.disk.stages_at = self.clock.tick + election * RETRY_ELECTIONS;
         self.drain.is_due = true;
@@ -327,16 +323,11 @@ impl Node {
     }
 }
 
-/// The chunks of a local snapshot written per tick: 10 MiB/s by default. Twice that rate has a
-/// noticeable effect on clients.
-const CHUNKS_PER_TICK: usize = 8;
 /// The factor by which a snapshot is written faster if it was due soon after startup.
 const STARTUP_SPEEDUP: usize = 16;
 /// The length of that startup period, in election timeouts.
 const STARTUP_ELECTIONS: u64 = 10;
 /// The delay before retrying a snapshot that failed for lack of space, in election timeouts.
 const RETRY_ELECTIONS: u64 = 10;
-/// The log growth that triggers a snapshot on a full disk.
-const FULL_DISK_LOG_BYTES: usize = 1 << 20;
 /// The election timeouts without progress after which an incoming snapshot may be replaced.
 const STALL_ELECTIONS: u64 = 3;

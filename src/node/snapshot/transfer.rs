@@ -35,8 +35,6 @@ pub(crate) struct SnapshotId {
 #[derive(Debug)]
 pub(crate) struct Local {
     pub(crate) id: SnapshotId,
-    /// The log growth, in bytes, that triggered this snapshot.
-    pub(crate) log_bytes: usize,
     pub(crate) pace: Pace,
     stream: Stream,
     begun: bool,
@@ -223,14 +221,9 @@ impl Stream {
 }
 
 impl Local {
-    pub(crate) fn new(
-        id: SnapshotId,
-        log_bytes: usize,
-        source: &Source,
-        chunk_bytes: usize,
-    ) -> Self {
+    pub(crate) fn new(id: SnapshotId, source: &Source, chunk_bytes: usize) -> Self {
         let stream = source.stream(chunk_bytes);
-        Self { id, log_bytes, pace: Pace::default(), stream, begun: false }
+        Self { id, pace: Pace::default(), stream, begun: false }
     }
 
     /// Returns the number of bytes written so far.

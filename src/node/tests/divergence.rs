@@ -419,9 +419,8 @@ fn rule_2_a_restart_does_not_end_a_quarantine() {
     // The snapshot on its disk contains the corrupt state.
     flip(&mut cluster, bad, b"y");
     cluster.write(leader, set("/a")).expect("written");
-    cluster.node(bad).log.grown_bytes = 1 << 40;
+    cluster.node(bad).log.schedule.demand();
     cluster.run(1);
-    cluster.node(bad).log.grown_bytes = 0;
     write_some(&mut cluster, leader);
     assert_eq!(quarantined(&cluster), [bad]);
     cluster.restart(bad);

@@ -316,13 +316,16 @@ fn the_log_grows_by_as_much_as_the_last_snapshot_had_before_the_next() {
     let write = |cluster: &mut Cluster, path: String| {
         cluster.write(only, create(&path)).expect("written");
         cluster.run(60);
-        cluster.nodes[&only].log.snapshot_bytes
+        cluster.nodes[&only].log.schedule.snapshot_bytes
     };
     let large = (0..1_000).find(|n| write(&mut cluster, format!("/{n:0>200}")) > 20_000);
-    let bytes = cluster.nodes[&only].log.snapshot_bytes;
+    let bytes = cluster.nodes[&only].log.schedule.snapshot_bytes;
     cluster.restart(only);
     cluster.elect();
-    assert_eq!(cluster.nodes[&only].log.snapshot_bytes, bytes, "it knows it from its disk");
+    assert_eq!(
+        cluster.nodes[&only].log.schedule.snapshot_bytes, bytes,
+        "it knows it from its disk"
+    );
     let before = cluster.nodes[&only].log.snapshot_index;
     for n in 0..50 {
         write(&mut cluster, format!("/n{n:0>50}"));

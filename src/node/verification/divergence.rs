@@ -15,7 +15,7 @@ use std::{collections::BTreeSet, mem};
 use crate::{
     id::NodeId,
     mutant::Mutant,
-    namespace::Digest,
+    namespace::{Decoder, Digest},
     node::{
         Ended, Node, StepError,
         snapshot::{
@@ -166,7 +166,7 @@ impl Node {
                 if asked && index >= self.log.applied =>
             {
                 let (id, cluster) = (SnapshotId { index, term }, self.config.cluster);
-                let incoming = Incoming::new(from, id, cluster, self.clock.tick);
+                let incoming = Incoming::new(from, id, Decoder::new(cluster), self.clock.tick);
                 quarantine.phase = Phase::Fetch(Box::new(incoming));
                 quarantine.votes.clear();
                 self.ask_digests(index);
@@ -328,7 +328,7 @@ impl Node {
         self.integrity.replaced = Some(Replaced { mismatch, index });
         self.switch_state(index, namespace);
         // Take a snapshot as soon as the log has reached this index.
-        self.log.demand_snapshot(self.config.limits.snapshot_log_bytes);
+        self.log.demand_snapshot();
         self.resume_after_switch(before);
         // If this member is still the Raft leader, it reinitializes its leader state.
         (self.following.leader, self.following.term) = (None, 0);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::progress::Bounds;
 use crate::{
-    config::{ConfigBuilder, Limits},
+    config::{ConfigBuilder, Limits, Retention},
     sim::world::World,
 };
 
@@ -24,7 +24,12 @@ pub(super) fn small(config: ConfigBuilder, world: &World) -> ConfigBuilder {
         session_pending_bytes_max: SESSION_BYTES_MAX,
         ..Limits::default()
     };
-    config.limits(limits)
+    let retention = Retention {
+        tail_bytes: limits.log_tail_bytes_max / 8,
+        snapshot_bytes: 2 * limits.snapshot_log_bytes,
+        snapshot_gap: Duration::from_secs(2),
+    };
+    config.limits(limits).retention(retention)
 }
 
 /// Returns the lifetime of an empty container. A recipe must be able to create one, and then a

@@ -193,8 +193,7 @@ impl Wal {
             }
             self.segments.pop_front();
             let name = segment_name(segment.sequence);
-            let wanted = self.options.is_spare(segment.length, self.log_bytes())
-                && self.spares.len() < self.options.spares_max;
+            let wanted = self.sizing().wants_spare(segment.length, self.spares.len());
             let spare = self.spare_name();
             let (from, to) = (self.dir.join(&name), self.dir.join(&spare));
             // The rename need not be durable: recovery ignores segments before the first one.

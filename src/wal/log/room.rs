@@ -5,7 +5,7 @@
 
 use crate::{
     node::{SnapshotWrite, Write},
-    wal::{Chore, WalError, log::Wal},
+    wal::{Chore, WalError, log::Wal, sizing::Sizing},
 };
 
 /// A write that failed with a transient error and must be retried.
@@ -141,14 +141,12 @@ impl Wal {
         Err(WalError::no_space("write", staging.path()))
     }
 
-    /// Returns the length of the next segment. It grows with the log, so that a small log uses
-    /// little space.
     pub(super) fn next_length(&self) -> u64 {
-        self.options.next_length(self.log_bytes())
+        self.sizing().next_length
     }
 
-    pub(super) fn log_bytes(&self) -> u64 {
-        self.segments.iter().map(|segment| segment.length).sum()
+    pub(super) fn sizing(&self) -> Sizing {
+        Sizing::new(&self.options, &self.manifest, self.segments.iter(), self.usual_batch_bytes)
     }
 }
 

@@ -163,5 +163,5 @@ fn configure(
     let configured: Vec<NodeId> = options.peers.iter().flat_map(|it| it.keys().copied()).collect();
     let config = config.configured_voters(configured.len()).configured_members(configured);
     let config = config.id_modulus(ids::MODULUS).logger(logger.clone());
-    Ok(config.limits(options.limits()).found_at_once(at_once).build()?)
+    Ok(config.limits(options.limits()).default_history().found_at_once(at_once).build()?)
 }

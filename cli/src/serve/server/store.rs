@@ -11,7 +11,7 @@ use quorate::{
     ClusterId, NodeId,
     driver::Log,
     node::Restored,
-    wal::{OsFs, WalError, is_store_file},
+    wal::{OsFs, Wal, WalError, WalOptions, is_store_file},
 };
 use rustix::{
     fs::{FlockOperation, flock},
@@ -37,8 +37,11 @@ impl Store {
             removed.map_err(|error| format!("{}: {error}", dir.display()))?;
         }
         let open = |id| {
-            let (log, restored) = Log::open(Arc::new(OsFs), dir, ClusterId::named(CLUSTER), id)?;
-            Ok(Self { id, log, restored })
+            let mut options = WalOptions::default();
+            options.stream_entries = true;
+            let cluster = ClusterId::named(CLUSTER);
+            let (wal, restored) = Wal::open_with(Arc::new(OsFs), dir, cluster, id, options)?;
+            Ok(Self { id, log: Log::Wal(Box::new(wal)), restored })
         };
         Ok(match open(id) {
             Err(WalError::OtherNode { found, .. }) if ids::is_same_server(found, id) => {

@@ -1,0 +1,37 @@
+//! The amount of log that a member keeps while it is far from its limits (docs/design/snapshots.md,
+//! "Schedule" and "The log in memory").
+
+use std::time::Duration;
+
+use super::Limits;
+
+/// The lower bounds that correspond to the upper bounds in [`Limits`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Retention {
+    /// The size of the in-memory log while no member lags.
+    pub(crate) tail_bytes: usize,
+    /// The least growth of the log on disk that triggers a snapshot.
+    pub(crate) snapshot_bytes: usize,
+    /// The least time between snapshots, unless the log reaches `Limits::snapshot_log_bytes`.
+    pub(crate) snapshot_gap: Duration,
+}
+
+impl Retention {
+    pub(super) fn new(limits: &Limits) -> Self {
+        let tail_bytes = TAIL_BYTES.min(limits.log_tail_bytes_max);
+        if limits.snapshot_log_bytes == Limits::default().snapshot_log_bytes {
+            return Self { tail_bytes, snapshot_bytes: SNAPSHOT_BYTES, snapshot_gap: SNAPSHOT_GAP };
+        }
+        // The configured growth decides, except in a log that is mostly overhead for a long time.
+        let snapshot_bytes = SNAPSHOT_BYTES.max(limits.snapshot_log_bytes);
+        Self { tail_bytes, snapshot_bytes, snapshot_gap: CONFIGURED_SNAPSHOT_GAP }
+    }
+}
+
+const TAIL_BYTES: usize = 2 << 20;
+const SNAPSHOT_BYTES: usize = 8 << 20;
+/// Without a gap, snapshots would take a fifth of a saturated member's time.
+const SNAPSHOT_GAP: Duration = Duration::from_secs(10);
+const CONFIGURED_SNAPSHOT_GAP: Duration = Duration::from_secs(600);
+/// The `history_bytes_max` of a new cluster whose limits are not configured.
+pub(crate) const NEW_HISTORY_BYTES: u64 = 4 << 20;

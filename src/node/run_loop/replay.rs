@@ -1,0 +1,94 @@
+//! The replay of a log that is too long to be loaded at once (docs/design/storage.md, "Opening").
+//!
+//! The backlog consists of committed entries. Applying a piece of it gives the state that a
+//! snapshot at its last entry would have, so Raft then starts as if from that snapshot.
+
+use std::{fmt, panic::AssertUnwindSafe, sync::Arc};
+
+use crate::{
+    consensus::{Consensus, RestoredLog},
+    node::{Node, OpenError, replication::log::Tail, run_loop::open::open_consensus},
+    wire::{HardState, LogEntry},
+};
+
+/// A reader for the committed entries between a snapshot and the entries that were loaded.
+pub(crate) struct Backlog(AssertUnwindSafe<Arc<ReadPieces>>);
+
+/// A function that passes consecutive, non-empty pieces of the log to its argument.
+type ReadPieces = dyn Fn(&mut dyn FnMut(Vec<LogEntry>)) -> Result<(), String> + Send + Sync;
+
+impl Backlog {
+    pub(crate) fn new(
+        read: impl Fn(&mut dyn FnMut(Vec<LogEntry>)) -> Result<(), String> + Send + Sync + 'static,
+    ) -> Self {
+        Self(AssertUnwindSafe(Arc::new(read)))
+    }
+
+    pub(crate) fn read(&self, take: &mut dyn FnMut(Vec<LogEntry>)) -> Result<(), OpenError> {
+        (*self.0)(take).map_err(|why| OpenError::Read { why })
+    }
+}
+
+impl Clone for Backlog {
+    fn clone(&self) -> Self {
+        Self(AssertUnwindSafe(Arc::clone(&self.0)))
+    }
+}
+
+impl PartialEq for Backlog {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl Eq for Backlog {}
+
+impl fmt::Debug for Backlog {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Backlog").finish_non_exhaustive()
+    }
+}
+
+impl Node {
+    /// Applies the backlog that follows the snapshot of `log`, and returns the Raft state machine
+    /// for the rest. A node that may not apply entries loads them instead.
+    pub(super) fn replay(
+        &mut self,
+        backlog: &Backlog,
+        mut log: RestoredLog,
+    ) -> Result<Consensus, OpenError> {
+        let mut loaded = Vec::new();
+        let mut result = Ok(());
+        backlog.read(&mut |entries| {
+            self.log.schedule.growth.add(&entries);
+            if self.is_out() || !self.identity.takes_part() {
+                loaded.extend(entries);
+            } else if result.is_ok() {
+                result = self.replay_piece(entries, &mut log);
+            }
+        })?;
+        result?;
+        log.entries.splice(..0, loaded);
+        open_consensus(&self.config, log)
+    }
+
+    /// Applies committed entries, and advances the snapshot position of `log` past them.
+    fn replay_piece(
+        &mut self,
+        entries: Vec<LogEntry>,
+        log: &mut RestoredLog,
+    ) -> Result<(), OpenError> {
+        let &LogEntry { index, term, .. } = entries.last().expect("a piece is not empty");
+        let piece = RestoredLog {
+            hard_state: HardState::new(log.hard_state.term, log.hard_state.vote, index),
+            snapshot: log.snapshot.clone(),
+            entries: entries.clone(),
+            may_vote: false,
+        };
+        self.consensus = open_consensus(&self.config, piece)?;
+        self.apply_all(entries);
+        self.log.tail = Tail::default();
+        log.snapshot = self.membership.meta(index, term);
+        Ok(())
+    }
+}

@@ -1,0 +1,135 @@
+//! The rule for starting a local snapshot (docs/design/snapshots.md, "Schedule").
+//!
+//! Normally, a snapshot is taken once the log on disk has outgrown the state, and each voter waits
+//! for its turn. If the log reaches the configured limit first, the snapshot starts at once.
+
+use crate::{config::Config, time::as_micros, wire::LogEntry};
+
+/// The growth of the log since a snapshot.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::node) struct Growth {
+    /// The size of the entries' data.
+    pub(in crate::node) data_bytes: usize,
+    /// An upper bound for the space that the entries take on disk.
+    stored_bytes: usize,
+}
+
+impl Growth {
+    pub(in crate::node) fn add<'a>(&mut self, entries: impl IntoIterator<Item = &'a LogEntry>) {
+        for entry in entries {
+            // An entry often has a batch to itself. In a `Store`, this also bounds the rows.
+            let stored = (entry.data.len() + BATCH_OVERHEAD_BYTES).next_multiple_of(SECTOR_BYTES);
+            self.data_bytes = self.data_bytes.saturating_add(entry.data.len());
+            self.stored_bytes = self.stored_bytes.saturating_add(stored);
+        }
+    }
+}
+
+/// The facts that determine when the next snapshot starts.
+#[derive(Debug, Default)]
+pub(in crate::node) struct Schedule {
+    pub(in crate::node) growth: Growth,
+    /// The size of the last snapshot.
+    pub(in crate::node) snapshot_bytes: usize,
+    /// Whether the next snapshot is due whatever the growth.
+    is_demanded: bool,
+    /// The tick at which the last snapshot was started or received.
+    started_tick: u64,
+    /// The ticks for which a due snapshot has waited for this member's turn.
+    waited_ticks: u64,
+}
+
+/// A voter's position among the voters, in the order of their ids.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Rank {
+    pub(super) position: u64,
+    pub(super) voters: u64,
+}
+
+impl Schedule {
+    /// Starts from a snapshot of `snapshot_bytes` that was loaded or received at `tick`.
+    pub(in crate::node) fn new(snapshot_bytes: usize, tick: u64) -> Self {
+        Self { snapshot_bytes, started_tick: tick, ..Self::default() }
+    }
+
+    /// Skips the gap and the turn if the recovered log is long enough for a snapshot. A member that
+    /// restarts often would otherwise never get to them.
+    pub(in crate::node) fn recovered(&mut self, config: &Config) {
+        self.is_demanded |= self.has_outgrown_state(config);
+    }
+
+    /// Makes the next snapshot due.
+    pub(in crate::node) fn demand(&mut self) {
+        self.is_demanded = true;
+    }
+
+    pub(super) fn started(&mut self, tick: u64) {
+        *self = Self::new(self.snapshot_bytes, tick);
+    }
+
+    /// Returns whether a snapshot must start now. `rank` is `None` on a learner, which delays no
+    /// commit.
+    pub(super) fn is_urgent(&self, config: &Config, rank: Option<Rank>, is_full: bool) -> bool {
+        // On a full disk, a snapshot frees space as soon as it is smaller than the log it replaces.
+        let frees_space = self.growth.stored_bytes >= FULL_DISK_BYTES.max(self.snapshot_bytes);
+        // All members have the same log, so they would reach an equal limit at the same moment.
+        let limit = self.limit_bytes(config) as u64;
+        let early = rank.map_or(0, |rank| limit / LIMIT_SPREAD * rank.position / rank.voters);
+        self.is_demanded
+            || (is_full && frees_space)
+            || self.growth.data_bytes as u64 >= limit - early
+    }
+
+    /// Returns whether a snapshot is due, and it is this member's turn. Call this once per tick.
+    pub(super) fn poll_turn(
+        &mut self,
+        config: &Config,
+        rank: Option<Rank>,
+        tick: u64,
+        wall_ms: u64,
+    ) -> bool {
+        let tick_us = as_micros(config.tick_interval);
+        let gap_ticks = as_micros(config.retention.snapshot_gap) / tick_us;
+        if tick - self.started_tick < gap_ticks || !self.has_outgrown_state(config) {
+            return false;
+        }
+        let Some(Rank { position, voters }) = rank.filter(|rank| rank.voters > 1) else {
+            return true;
+        };
+        // Rounded, so that members whose last snapshots differ somewhat agree on the turns.
+        let tick_bytes = CHUNKS_PER_TICK * config.limits.snapshot_chunk_bytes;
+        let write_ticks = (self.snapshot_bytes / tick_bytes) as u64;
+        let turn_ticks = (write_ticks + write_ticks / 3).next_power_of_two().max(TURN_TICKS_MIN);
+        let round_ticks = turn_ticks * voters;
+        let phase = wall_ms.saturating_mul(1_000) / tick_us % round_ticks;
+        // A snapshot that starts in the first quarter of a turn ends within that turn.
+        let start = position * turn_ticks;
+        self.waited_ticks += 1;
+        // The wall clock may stand still or jump.
+        (start..start + turn_ticks / 4).contains(&phase) || self.waited_ticks > round_ticks
+    }
+
+    fn has_outgrown_state(&self, config: &Config) -> bool {
+        // This stays below the limit, so that there is time to wait for a turn.
+        let by_state = self.snapshot_bytes.saturating_mul(2).min(self.limit_bytes(config) / 4 * 3);
+        self.growth.stored_bytes >= by_state.max(config.retention.snapshot_bytes)
+    }
+
+    /// Returns the most data that the log may gain. It is at least the size of the last snapshot,
+    /// or a large state would be rewritten after only a few changes.
+    fn limit_bytes(&self, config: &Config) -> usize {
+        config.limits.snapshot_log_bytes.max(self.snapshot_bytes)
+    }
+}
+
+/// The chunks of a local snapshot written per tick: 10 MiB/s by default. Twice that rate has a
+/// noticeable effect on clients.
+pub(super) const CHUNKS_PER_TICK: usize = 8;
+/// The headers of a batch, an entry and a hard state in the write-ahead log.
+const BATCH_OVERHEAD_BYTES: usize = 120;
+const SECTOR_BYTES: usize = 512;
+/// The log growth that triggers a snapshot on a full disk.
+const FULL_DISK_BYTES: usize = 1 << 20;
+/// The voters' limits are spread over this fraction of the configured one.
+const LIMIT_SPREAD: u64 = 8;
+const TURN_TICKS_MIN: u64 = 16;

@@ -1,0 +1,105 @@
+//! Reading a long log in pieces (docs/design/storage.md, "Opening").
+//!
+//! Recovery verifies the whole log, but keeps only its end. The committed entries before that are
+//! read a second time while the node applies them.
+
+use std::{collections::VecDeque, mem, path::PathBuf, sync::Arc};
+
+use crate::{
+    node::Backlog,
+    wal::{Fs, manifest::Manifest, recover},
+    wire::LogEntry,
+};
+
+/// The end of the log during recovery.
+#[derive(Debug)]
+pub(super) struct Window {
+    pub(super) entries: VecDeque<LogEntry>,
+    /// Invariant: the total size of `entries`.
+    bytes: usize,
+    /// The size above which committed entries leave the window.
+    bytes_max: usize,
+    /// The index of the last entry that has left, or 0.
+    pub(super) released: u64,
+}
+
+impl Window {
+    pub(super) fn new(bytes_max: usize) -> Self {
+        Self { entries: VecDeque::new(), bytes: 0, bytes_max, released: 0 }
+    }
+
+    pub(super) fn keeps_all(&self) -> bool {
+        self.bytes_max == usize::MAX
+    }
+
+    pub(super) fn last_index(&self) -> Option<u64> {
+        self.entries.back().map(|entry| entry.index)
+    }
+
+    /// Appends entries, which replace those from the first one's index onwards.
+    pub(super) fn append(&mut self, entries: Vec<LogEntry>) {
+        let Some(first) = entries.first() else {
+            return;
+        };
+        let kept = self.entries.partition_point(|entry| entry.index < first.index);
+        self.bytes -= self.entries.drain(kept..).map(|entry| weight(&entry)).sum::<usize>();
+        self.bytes += entries.iter().map(weight).sum::<usize>();
+        self.entries.extend(entries);
+    }
+
+    /// Removes the oldest entry if the window is too large, and the entry is committed and not the
+    /// last one.
+    pub(super) fn release(&mut self, commit: u64) -> Option<LogEntry> {
+        let is_final = self.entries.len() > 1 && self.entries[0].index <= commit;
+        if self.bytes <= self.bytes_max || !is_final {
+            return None;
+        }
+        let entry = self.entries.pop_front()?;
+        self.bytes -= weight(&entry);
+        self.released = entry.index;
+        Some(entry)
+    }
+}
+
+/// Returns a reader for the entries after the current snapshot and up to `last`, if there are any.
+pub(super) fn backlog(
+    fs: Arc<dyn Fs>,
+    dir: PathBuf,
+    manifest: Manifest,
+    last: u64,
+    piece_bytes: usize,
+) -> Option<Backlog> {
+    let covered = manifest.snapshots.first().map_or(0, |file| file.index);
+    let read = move |take: &mut dyn FnMut(Vec<LogEntry>)| {
+        let mut piece = Vec::new();
+        let mut bytes = 0;
+        let mut next = covered + 1;
+        let mut add = |entry: LogEntry| {
+            if entry.index != next || entry.index > last {
+                return;
+            }
+            next += 1;
+            bytes += weight(&entry);
+            piece.push(entry);
+            if bytes >= piece_bytes || next > last {
+                bytes = 0;
+                take(mem::take(&mut piece));
+            }
+        };
+        let rest = recover::recover(&*fs, &dir, &manifest, 0, Window::new(0), &mut add);
+        rest.map_err(|error| error.to_string())?.window.entries.into_iter().for_each(add);
+        if next <= last {
+            return Err(format!("entry {next} has disappeared from {}", dir.display()));
+        }
+        Ok(())
+    };
+    (last > covered).then(|| Backlog::new(read))
+}
+
+/// Returns the memory that an entry keeps alive.
+fn weight(entry: &LogEntry) -> usize {
+    entry.data.len() + ENTRY_OVERHEAD_BYTES
+}
+
+/// The entry itself, and the headers in the buffer of its batch.
+const ENTRY_OVERHEAD_BYTES: usize = 192;
