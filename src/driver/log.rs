@@ -145,12 +145,17 @@ impl Log {
     }
 
     /// Retries the work that failed transiently. Otherwise verifies part of a file if `reads` is
-    /// set.
+    /// set. A store removes obsolete records instead.
     pub(super) fn scrub(&mut self, reads: bool) -> Option<Chore> {
         match self {
             Self::Wal(wal) if reads => wal.scrub(),
             Self::Wal(wal) => wal.try_again(),
-            Self::Store(_) | Self::Memory => None,
+            Self::Store(log) => {
+                // A panic leaves the log poisoned, so the next write stops the member.
+                let _ = catch_unwind(AssertUnwindSafe(|| log.remove_obsolete()));
+                None
+            }
+            Self::Memory => None,
         }
     }
 

@@ -6,29 +6,41 @@
 use std::{
     ops::RangeInclusive,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    sync::mpsc,
+    thread,
+    time::Duration,
 };
 
 use bytes::Bytes;
 use thiserror::Error;
 
-use super::{BoxError, MemoryStore, Store, StoreError, StoreLog};
+use super::{
+    BoxError, MemoryStore, Store, StoreError, StoreLog,
+    commits::Commits,
+    records::{ENTRY_PREFIX_BYTES, seal_entry},
+};
 use crate::{
+    config::Limits,
     id::{ClusterId, NodeId},
     node::{Restored, SnapshotWrite, Write},
-    wire::{EntryKind, HardState, LogEntry},
+    wire::{EntryKind, HardState, LogEntry, record_bytes_max},
 };
 
 /// Checks that a [`Store`] fulfils its contract. Call this from a test.
 ///
 /// The first call of `open` must return an empty store, and each later call must reopen the same
-/// one. The check drops the store before it reopens it. It covers reopening, appending, truncation,
-/// 5,000 records, a record of 4 MiB, snapshots, compaction, and interrupted commits.
+/// one. The check covers reopening, appending, truncation, 5,000 records, snapshots, compaction,
+/// interrupted commits, and the largest record and commit: those that the store
+/// [declares](Store::record_bytes_max), or else those of the default limits.
+///
+/// It drops the store before it reopens it, except once, to find commits that stay in a buffer until
+/// the drop. That opening may fail, panic or wait because of a lock; the store is dropped after 3 s.
 ///
 /// A commit is interrupted by unwinding out of [`Batch::next`](super::Batch), so the test must not
 /// abort on panics, and the store must tolerate a poisoned lock.
 ///
-/// **The check does not detect a missing fsync**, nor a lack of atomicity in a
-/// store that collects the whole batch before it writes.
+/// **The check does not detect a missing fsync**, a missing flush in a store that has a lock, nor a
+/// lack of atomicity in a store that collects the whole batch before it writes.
 ///
 /// ```
 /// use quorate::store::{self, MemoryStore};
@@ -43,11 +55,16 @@ use crate::{
 pub fn check<S: Store>(mut open: impl FnMut() -> Result<S, BoxError>) -> Result<(), CheckError> {
     let failed = |step| move |problem| CheckError { step, problem };
     let mut run = Run { open: &mut open, model: MemoryStore::new(), store_id: None, boots: 0 };
-    run.check_empty().map_err(failed("opening an empty store"))?;
-    for (step, writes) in steps() {
+    let record_bytes = run.check_empty().map_err(failed("opening an empty store"))?;
+    for (step, writes) in steps(record_bytes.min(4 << 20)) {
         run.write(&writes).map_err(failed(step))?;
     }
-    run.interrupt_commit().map_err(failed("an interrupted commit"))
+    run.interrupt_commit().map_err(failed("an interrupted commit"))?;
+    run.reopen_without_drop().map_err(failed("reopening without a drop"))?;
+    // The first write fills at least one commit.
+    let many = entries(45..=204, 9, 60 << 10);
+    let largest = entries(205..=205, 9, record_bytes - ENTRY_PREFIX_BYTES);
+    run.write(&[many, largest]).map_err(failed("the largest record and commit"))
 }
 
 /// A violation of the contract of [`Store`], found by [`check`].
@@ -78,11 +95,45 @@ pub(super) fn interrupt() -> ! {
 }
 
 impl<S: Store> Run<'_, S> {
-    fn check_empty(&mut self) -> Result<(), BoxError> {
-        match (self.open)()?.load()?.len() {
-            0 => Ok(()),
+    /// Returns the size of the largest record that the store must hold.
+    fn check_empty(&mut self) -> Result<usize, BoxError> {
+        let mut store = (self.open)()?;
+        let declared = Commits::new(&store)?.record_bytes_max;
+        match store.load()?.len() {
+            0 => Ok(declared.min(record_bytes_max(&Limits::default()))),
             count => Err(format!("it must be empty, but has {count} records").into()),
         }
+    }
+
+    /// Reads a commit through a second instance, as a process would after its predecessor was
+    /// killed. If that instance cannot be used, the store has a lock.
+    #[expect(clippy::disallowed_methods, reason = "the opening may wait for the lock")]
+    fn reopen_without_drop(&mut self) -> Result<(), BoxError> {
+        let (mut log, mut model) = self.reopen()?;
+        // It is small, so that a buffer holds all of it.
+        let write = entries(44..=44, 9, 10);
+        log.persist(&write)?;
+        model.persist(&write)?;
+        let loaded = thread::scope(|scope| {
+            let (_loading, has_loaded) = mpsc::channel::<()>();
+            let hold = move || {
+                let _ = has_loaded.recv_timeout(LOCK_TIMEOUT);
+                drop(log);
+            };
+            // Without threads, the store is dropped at once.
+            let _ = thread::Builder::new().spawn_scoped(scope, hold);
+            catch_unwind(AssertUnwindSafe(|| (self.open)()?.load()))
+        });
+        let Ok(Ok(records)) = loaded else {
+            return Ok(());
+        };
+        let (key, record) = seal_entry(&write.entries[0]);
+        if records.get(&key) != Some(&record) {
+            return Err("a commit has returned, but is missing until the store is dropped: flush \
+                        all buffers before the fsync"
+                .into());
+        }
+        Ok(())
     }
 
     fn write(&mut self, writes: &[Write]) -> Result<(), BoxError> {
@@ -156,11 +207,12 @@ fn difference(found: &Restored, expected: &Restored) -> Option<&'static str> {
 }
 
 /// Returns the name and the writes of each step. The store is reopened between steps.
-pub(super) fn steps() -> Vec<(&'static str, Vec<Write>)> {
+pub(super) fn steps(record_bytes: usize) -> Vec<(&'static str, Vec<Write>)> {
     let snapshot = |snapshot| Write { snapshot, ..Write::default() };
     let local = |text: &'static str| Write { local: Some(text.into()), ..Write::default() };
     let vote = |term| Write { hard_state: Some(HardState::new(term, 1, 1)), ..Write::default() };
     let compact = |index| Write { compact_to: Some(index), ..Write::default() };
+    let large = entries(27..=27, 2, record_bytes - ENTRY_PREFIX_BYTES);
     let own_snapshot = [stage(20, 3), vec![install(20, false)]].concat();
     let received_snapshot = [stage(30, 300), vec![install(30, true)]].concat();
     vec![
@@ -168,7 +220,7 @@ pub(super) fn steps() -> Vec<(&'static str, Vec<Write>)> {
         ("appending", vec![entries(1..=1, 1, 0), entries(2..=5_000, 1, 20), vote(1)]),
         ("overwriting records", vec![local("a long first value"), local("short"), vote(2)]),
         ("truncating the log", vec![entries(25..=26, 2, 10)]),
-        ("large records", vec![entries(27..=27, 2, 4 << 20), entries(28..=28, 2, 10)]),
+        ("large records", vec![large, entries(28..=28, 2, 10)]),
         ("a snapshot that is not installed", vec![snapshot(stage(10, 5))]),
         ("installing a snapshot", own_snapshot.into_iter().map(|it| snapshot(vec![it])).collect()),
         ("compaction", vec![compact(10), entries(29..=29, 2, 10), compact(20)]),
@@ -211,3 +263,5 @@ const SNAPSHOT_TERM: u64 = 1;
 const CHUNK_BYTES: usize = 300;
 /// More than the number of changes in the interrupted commit.
 const INTERRUPTIONS_MAX: usize = 20;
+/// The time after which an opening is assumed to wait for the lock.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(3);

@@ -71,6 +71,18 @@ pub enum StoreError {
         /// The underlying error message.
         reason: String,
     },
+    /// A record exceeds the [limit](super::Store::record_bytes_max) that the store declares.
+    #[error(
+        "a record of {bytes} bytes is needed, but the store accepts only {max}: raise its limits \
+         on records and commits, or lower `Limits::pending_bytes_max` on all members"
+    )]
+    #[non_exhaustive]
+    TooLarge {
+        /// The size of the record.
+        bytes: usize,
+        /// The size that the store's limits allow.
+        max: usize,
+    },
     /// A write is invalid, or follows one that failed. Pass each write of the node once, in order.
     #[error("invalid write: {reason}")]
     Misuse {

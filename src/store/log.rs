@@ -1,6 +1,8 @@
 //! The translation of a node's writes into records, and their replay.
 //!
-//! Invariant: each write is one commit, which also rewrites the header.
+//! Invariants:
+//! - Every commit rewrites the header, and leaves a prefix of its write's parts.
+//! - The stored entries are consecutive, so obsolete ones are removed oldest first.
 
 use std::{
     collections::BTreeMap,
@@ -13,6 +15,7 @@ use bytes::Bytes;
 
 use super::{
     Batch, Change, Store, StoreError,
+    commits::{Amount, Commits},
     records::{
         self, ENTRIES, HEADER_KEY, Header, INDEX_END, LOCAL_KEY, SnapshotPosition, seal, unseal,
     },
@@ -26,7 +29,8 @@ use crate::{
 /// A member's log and snapshot in a [`Store`].
 ///
 /// This is the counterpart of [`Wal`](crate::wal::Wal) for a loop around a bare
-/// [`Node`](crate::node::Node). It needs no maintenance tasks.
+/// [`Node`](crate::node::Node). It needs no maintenance tasks: each write also removes a few
+/// obsolete records.
 ///
 /// ```
 /// use quorate::{ClusterId, Config, NodeId, node::Node};
@@ -52,8 +56,14 @@ pub struct StoreLog {
     index: BTreeMap<u64, Summary>,
     staged: Option<Staged>,
     usage: DiskUse,
-    /// The changes of the next commit, which `header`, `index` and `usage` already reflect.
-    changes: Vec<Change>,
+    /// The next commits, which `header`, `index` and `usage` already reflect.
+    commits: Commits,
+    /// The index up to which entries are obsolete.
+    compacted: u64,
+    /// The number of writes since the last call of `remove_obsolete`.
+    recent_writes: usize,
+    /// The error of `remove_obsolete`, which the next write returns.
+    failure: Option<String>,
     /// Whether a write has failed, so that the fields above may differ from the store.
     is_poisoned: bool,
 }
@@ -81,13 +91,14 @@ impl StoreLog {
     ///
     /// # Errors
     ///
-    /// Fails if the store fails, is corrupt, or belongs to another cluster or member. Unless the
-    /// commit has failed, the store is unchanged.
+    /// Fails if the store fails, is corrupt, belongs to another cluster or member, or accepts less
+    /// than 64 KiB in a record. Unless the commit has failed, the store is unchanged.
     pub fn open(
         mut store: impl Store,
         cluster: ClusterId,
         node: NodeId,
     ) -> Result<(Self, Restored), StoreError> {
+        let commits = Commits::new(&store)?;
         let mut records = store.load().map_err(StoreError::Load)?;
         let mut header = read_header(&mut records, cluster, node)?;
         header.boots += 1;
@@ -98,7 +109,10 @@ impl StoreLog {
             index: BTreeMap::new(),
             staged: None,
             usage: DiskUse::default(),
-            changes: Vec::new(),
+            commits,
+            compacted: header.snapshot_index(),
+            recent_writes: 0,
+            failure: None,
             is_poisoned: false,
         };
         let restored = log.replay(records, boot)?;
@@ -107,12 +121,11 @@ impl StoreLog {
                 "records are missing, outdated or left over, so a commit was not applied in full",
             ));
         }
-        log.discard_staged();
         log.commit(None)?;
         Ok((log, restored))
     }
 
-    /// Makes a write durable, in a single commit.
+    /// Makes a write durable. A large one takes [several commits](Store::commit_bytes_max).
     ///
     /// # Errors
     ///
@@ -127,6 +140,21 @@ impl StoreLog {
         self.usage
     }
 
+    /// Removes some obsolete records, unless there are enough writes to do so. Call this about once
+    /// per second. After an error, the next write fails.
+    #[cfg(any(test, feature = "driver"))]
+    pub(crate) fn remove_obsolete(&mut self) {
+        if mem::take(&mut self.recent_writes) > IDLE_WRITES_MAX || self.is_poisoned {
+            return;
+        }
+        self.remove_up_to(IDLE_REMOVAL);
+        if !self.commits.is_empty() {
+            self.is_poisoned = true;
+            self.failure = self.commit(None).err().map(|error| error.to_string());
+            self.is_poisoned = self.failure.is_some();
+        }
+    }
+
     /// Persists a write, but unwinds once the store has taken `interrupt_after` changes.
     pub(super) fn persist_until(
         &mut self,
@@ -134,19 +162,29 @@ impl StoreLog {
         interrupt_after: Option<usize>,
     ) -> Result<(), StoreError> {
         if mem::replace(&mut self.is_poisoned, true) {
-            return Err(StoreError::misuse("an earlier write has failed: reopen the store"));
+            return Err(match self.failure.take() {
+                Some(why) => StoreError::Commit(why.into()),
+                None => StoreError::misuse("an earlier write has failed: reopen the store"),
+            });
         }
+        self.recent_writes = self.recent_writes.saturating_add(1);
         // Destructured, so that a new field cannot be forgotten.
         let Write { snapshot, local, entries, hard_state, compact_to } = write;
         let before = self.header;
         snapshot.iter().try_for_each(|step| self.snapshot_step(step))?;
         if let Some(local) = local {
-            self.put(LOCAL_KEY, seal(LOCAL_KEY, &[local]));
+            self.put(LOCAL_KEY, seal(LOCAL_KEY, &[local]))?;
         }
         self.append(entries)?;
         self.header.hard_state = hard_state.or(self.header.hard_state);
         compact_to.map_or(Ok(()), |index| self.compact(index))?;
-        if !self.changes.is_empty() || self.header != before {
+        if !self.commits.is_empty() || self.header != before || compact_to.is_some() {
+            // Twice what is written, so that obsolete records never accumulate.
+            let Amount { records, bytes } = self.commits.written;
+            self.remove_up_to(Amount {
+                records: WRITE_REMOVAL.records + 2 * records,
+                bytes: WRITE_REMOVAL.bytes + 2 * bytes,
+            });
             self.commit(interrupt_after)?;
         }
         self.is_poisoned = false;
@@ -160,6 +198,7 @@ impl StoreLog {
     ) -> Result<Restored, StoreError> {
         let mut restored = Restored::new(self.header.store, boot);
         restored.hard_state = self.header.hard_state;
+        restored.record_bytes_max = self.commits.record_bytes_max;
         let mut chunks = Vec::new();
         for (key, record) in records {
             let body = unseal(key, &record)?;
@@ -182,17 +221,19 @@ impl StoreLog {
         let unfinished = self.staged.as_mut().filter(|it| !it.is_finished);
         match (step, unfinished) {
             (&SnapshotWrite::Begin { index, term }, _) if index < INDEX_END => {
-                self.discard_staged();
                 let position = SnapshotPosition { index, term, slot: self.header.staging_slot() };
                 self.staged =
                     Some(Staged { position, chunks: 0, length: 0, crc: 0, is_finished: false });
             }
             (SnapshotWrite::Chunk { offset, bytes }, Some(staged)) if *offset == staged.length => {
-                let key = staged.position.slot.keys().start + staged.chunks;
-                staged.chunks += 1;
+                let pieces = bytes.chunks(self.commits.record_bytes_max - records::PREFIX_BYTES);
+                let first_key = staged.position.slot.keys().start + staged.chunks;
+                staged.chunks += pieces.len() as u64;
                 staged.length += bytes.len() as u64;
                 staged.crc = crc32c::crc32c_append(staged.crc, bytes);
-                self.put(key, seal(key, &[bytes]));
+                for (piece, key) in pieces.zip(first_key..) {
+                    self.put(key, seal(key, &[piece]))?;
+                }
             }
             (&SnapshotWrite::Finish { length, crc }, Some(staged))
                 if (length, crc) == (staged.length, staged.crc) =>
@@ -202,13 +243,14 @@ impl StoreLog {
             (&SnapshotWrite::Install { index, term, reset_log }, None) => {
                 self.install(index, term, reset_log)?;
             }
-            (SnapshotWrite::Discard, _) => self.discard_staged(),
+            (SnapshotWrite::Discard, _) => self.staged = None,
             _ => return Err(StoreError::misuse(format!("{step:?} does not continue a snapshot"))),
         }
         Ok(())
     }
 
     fn install(&mut self, index: u64, term: u64, reset_log: bool) -> Result<(), StoreError> {
+        self.remove(self.obsolete_chunks());
         let staged = self.staged.take().map(|it| it.position);
         let Some(position) = staged.filter(|it| (it.index, it.term) == (index, term)) else {
             return Err(StoreError::misuse(format!("snapshot {index} was not staged")));
@@ -217,16 +259,33 @@ impl StoreLog {
             return Err(StoreError::misuse(format!("snapshot {index} is outside the log")));
         }
         self.header.snapshot = Some(position);
-        self.remove(self.header.staging_slot().keys());
         if reset_log {
+            // In one commit, because the next entry would leave a gap after any that remain.
             self.remove(ENTRIES);
         }
         Ok(())
     }
 
-    fn discard_staged(&mut self) {
-        self.staged = None;
-        self.remove(self.header.staging_slot().keys());
+    /// Returns the keys of the chunks that belong neither to the current nor to the staged snapshot.
+    fn obsolete_chunks(&self) -> Range<u64> {
+        let slot = self.header.staging_slot().keys();
+        slot.start + self.staged.as_ref().map_or(0, |staged| staged.chunks)..slot.end
+    }
+
+    /// Removes obsolete records until either part of `amount` is used up.
+    fn remove_up_to(&mut self, mut amount: Amount) {
+        for keys in [self.obsolete_chunks(), ENTRIES.start..ENTRIES.start + self.compacted + 1] {
+            let mut end = keys.start;
+            for (key, summary) in self.index.range(keys.clone()) {
+                if amount.records == 0 || amount.bytes == 0 {
+                    break;
+                }
+                amount.records -= 1;
+                amount.bytes = amount.bytes.saturating_sub(summary.bytes as usize);
+                end = key + 1;
+            }
+            self.remove(keys.start..end);
+        }
     }
 
     fn append(&mut self, entries: &[LogEntry]) -> Result<(), StoreError> {
@@ -241,9 +300,11 @@ impl StoreLog {
                 first.index, last.index
             )));
         }
+        // A truncation shares its commit with the first entry.
+        self.make_room(records::ENTRY_PREFIX_BYTES + first.data.len());
         self.remove(ENTRIES.start + first.index..ENTRIES.end);
         for (key, record) in entries.iter().map(records::seal_entry) {
-            self.put(key, record);
+            self.put(key, record)?;
         }
         Ok(())
     }
@@ -255,7 +316,7 @@ impl StoreLog {
                 "cannot compact the log to index {index}: the snapshot ends at {covered}"
             )));
         }
-        self.remove(ENTRIES.start..ENTRIES.start + index + 1);
+        self.compacted = self.compacted.max(index);
         Ok(())
     }
 
@@ -264,17 +325,35 @@ impl StoreLog {
         last.unwrap_or(0).max(self.header.snapshot_index())
     }
 
-    fn put(&mut self, key: u64, record: Bytes) {
+    fn put(&mut self, key: u64, record: Bytes) -> Result<(), StoreError> {
+        let max = self.commits.record_bytes_max;
+        if record.len() > max {
+            return Err(StoreError::TooLarge { bytes: record.len(), max });
+        }
+        self.make_room(record.len());
         self.uncount(key);
         self.count(key, &record);
-        self.changes.push(Change::Put { key, record });
+        self.commits.push(Change::Put { key, record });
+        Ok(())
+    }
+
+    /// Starts another commit unless a record of `bytes` fits into the current one.
+    fn make_room(&mut self, bytes: usize) {
+        if !self.commits.has_room(bytes) {
+            self.complete_commit();
+        }
+    }
+
+    fn complete_commit(&mut self) {
+        let record = seal(HEADER_KEY, &[&self.header.encode()]);
+        self.commits.complete(Change::Put { key: HEADER_KEY, record });
     }
 
     fn remove(&mut self, keys: Range<u64>) {
         let present: Vec<u64> = self.index.range(keys).map(|(&key, _)| key).collect();
         if let (Some(&first), Some(&last)) = (present.first(), present.last()) {
             present.iter().for_each(|&key| self.uncount(key));
-            self.changes.push(Change::Remove { keys: first..last + 1 });
+            self.commits.push(Change::Remove { keys: first..last + 1 });
         }
     }
 
@@ -301,14 +380,12 @@ impl StoreLog {
     }
 
     fn commit(&mut self, interrupt_after: Option<usize>) -> Result<(), StoreError> {
-        let record = seal(HEADER_KEY, &[&self.header.encode()]);
-        self.changes.push(Change::Put { key: HEADER_KEY, record });
-        let batch = Batch { interrupt_after, ..Batch::new(mem::take(&mut self.changes)) };
-        self.store
-            .get_mut()
-            .unwrap_or_else(PoisonError::into_inner)
-            .commit(batch)
-            .map_err(StoreError::Commit)
+        self.complete_commit();
+        let store = self.store.get_mut().unwrap_or_else(PoisonError::into_inner);
+        self.commits.take().try_for_each(|changes| {
+            let batch = Batch { interrupt_after, ..Batch::new(changes) };
+            store.commit(batch).map_err(StoreError::Commit)
+        })
     }
 }
 
@@ -344,3 +421,12 @@ fn read_header(
 fn random<const N: usize>() -> Result<[u8; N], StoreError> {
     crate::random::bytes().map_err(|reason| StoreError::Entropy { reason })
 }
+
+/// The obsolete records that any write removes. They must cost little beside its own fsync.
+const WRITE_REMOVAL: Amount = Amount { records: 6, bytes: 256 << 10 };
+/// The obsolete records that a nearly idle log removes at once.
+#[cfg(any(test, feature = "driver"))]
+const IDLE_REMOVAL: Amount = Amount { records: 256, bytes: 16 << 20 };
+/// The most writes per second of a nearly idle log.
+#[cfg(any(test, feature = "driver"))]
+const IDLE_WRITES_MAX: usize = 20;

@@ -6,6 +6,7 @@
 //! [`Node`](crate::node::Node) wraps it in a [`StoreLog`]. To keep the data in a directory instead,
 //! use the [write-ahead log](crate::wal).
 
+mod commits;
 mod conformance;
 mod error;
 mod log;
@@ -31,8 +32,10 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// A durable map from integer keys to opaque records, which holds the state of one member.
 ///
 /// The library chooses the keys, which are below 2^63. It versions and checksums the records, and
-/// replays them when the member starts. A record holds one log entry or one chunk of a snapshot, so
-/// it can be somewhat larger than the largest transaction.
+/// replays them when the member starts. A record holds one log entry or one chunk of a snapshot.
+/// Most are below 65 KiB, but a transaction is never split, so **a record can have 64 MiB and 1 KiB
+/// with the default limits**. A store that cannot hold that must declare its
+/// [limit](Self::record_bytes_max).
 ///
 /// Only one process may use a store at a time, and the implementation must enforce that, for
 /// example with a file lock. Never restore a store from a copy.
@@ -57,6 +60,28 @@ pub trait Store: Send + 'static {
     ///
     /// An error stops the member. It can be restarted on the same store.
     fn commit(&mut self, batch: Batch) -> Result<(), BoxError>;
+
+    /// Returns the size of the largest record that the store accepts. Default: no limit.
+    ///
+    /// It must exceed [`Limits::pending_bytes_max`], [`Limits::entry_bytes_max`] and
+    /// [`Limits::message_bytes_max`] by 1 KiB, or the member does not start. Lower those limits on
+    /// **all** members, because each stores the transactions that the others accept. With the
+    /// default size of a znode, the lowest `pending_bytes_max` is 1,114,111.
+    ///
+    /// [`Limits::pending_bytes_max`]: crate::Limits::pending_bytes_max
+    /// [`Limits::entry_bytes_max`]: crate::Limits::entry_bytes_max
+    /// [`Limits::message_bytes_max`]: crate::Limits::message_bytes_max
+    fn record_bytes_max(&self) -> usize {
+        usize::MAX
+    }
+
+    /// Returns the most bytes of keys and records that one commit may put. Default: no limit.
+    ///
+    /// Larger writes are split, and so are those above 8 MiB. A record is never split, so this value
+    /// less 256 bytes also limits [records](Self::record_bytes_max).
+    fn commit_bytes_max(&self) -> usize {
+        usize::MAX
+    }
 }
 
 impl Store for Box<dyn Store> {
@@ -66,6 +91,14 @@ impl Store for Box<dyn Store> {
 
     fn commit(&mut self, batch: Batch) -> Result<(), BoxError> {
         (**self).commit(batch)
+    }
+
+    fn record_bytes_max(&self) -> usize {
+        (**self).record_bytes_max()
+    }
+
+    fn commit_bytes_max(&self) -> usize {
+        (**self).commit_bytes_max()
     }
 }
 

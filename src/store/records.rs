@@ -169,5 +169,7 @@ pub(super) const LOCAL_KEY: u64 = 1;
 pub(super) const ENTRIES: Range<u64> = 1 << 62..(1 << 62) + INDEX_END;
 pub(super) const INDEX_END: u64 = (1 << 62) - 1;
 const FORMAT: u8 = 1;
-const PREFIX_BYTES: usize = 5;
+pub(super) const PREFIX_BYTES: usize = 5;
+/// The size of the record of an entry without data.
+pub(super) const ENTRY_PREFIX_BYTES: usize = PREFIX_BYTES + 9;
 const HEADER_BYTES: usize = 98;

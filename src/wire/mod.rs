@@ -156,6 +156,13 @@ fn checksum(frame: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&frame[..HEADER_BYTES - 4]), &frame[HEADER_BYTES..])
 }
 
+/// Returns an upper bound for the size of a log entry with its headers, if all members have these
+/// limits. An entry has one command, one forwarded message, or commands up to its own limit.
+pub(crate) fn record_bytes_max(limits: &crate::config::Limits) -> usize {
+    let command_bytes = limits.pending_bytes_max.min(COMMAND_BYTES_MAX);
+    command_bytes.max(limits.message_bytes_max).max(limits.entry_bytes_max) + 8 * RECORD_BYTES
+}
+
 /// The size of the frame header.
 pub(crate) const HEADER_BYTES: usize = 80;
 /// The maximum frame size under any configuration, since sender and receiver may have different

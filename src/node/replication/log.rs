@@ -3,9 +3,12 @@
 
 use std::collections::VecDeque;
 
-use crate::node::{
-    Node,
-    snapshot::{schedule::Schedule, transfer::take_if},
+use crate::{
+    id::NodeId,
+    node::{
+        Node,
+        snapshot::{schedule::Schedule, transfer::take_if},
+    },
 };
 
 #[derive(Debug, Default)]
@@ -83,31 +86,41 @@ impl Tail {
 }
 
 impl Node {
-    /// Drops the in-memory entries that no member needs, and those beyond the size limit that no
-    /// transfer needs. `added` is the number of entries that were just applied.
+    /// Drops the in-memory entries that no member needs, and those beyond the size limit. `added` is
+    /// the number of entries that were just applied.
     pub(in crate::node) fn compact_tail(&mut self, added: usize) {
-        let bytes_max = self.config.limits.log_tail_bytes_max;
-        if self.log.tail.bytes > bytes_max.saturating_mul(2) {
-            // A transfer that lags this far behind must start over.
-            for (&to, outgoing) in &mut self.transfers.outgoing {
-                if std::mem::take(&mut outgoing.awaited) {
-                    self.consensus.report_snapshot(to, false);
-                }
-            }
-        }
         self.update_needed();
         // A long tail is released in steps, because freeing it would delay requests.
         let step_end = self.consensus.first_index() + (added + RELEASED_ENTRIES_MAX) as u64;
         let sent = self.transfers.outgoing.values().map(|outgoing| outgoing.id.index);
         let needed = sent.fold(self.consensus.needed_after().min(step_end), u64::min);
         let unneeded = self.log.tail.compact(self.config.retention.tail_bytes, needed);
-        let excess = self.log.tail.compact(bytes_max, self.transfers.pinned().unwrap_or(u64::MAX));
-        if let Some(to) = excess.or(unneeded) {
+        if let Some(to) = self.compact_excess().or(unneeded) {
             self.consensus.compact(to);
             // The log no longer continues from these snapshots.
             let outdated = take_if(&mut self.transfers.outgoing, |sent| sent.id.index < to);
             self.drain.garbage.add(outdated);
         }
+    }
+
+    /// Drops the entries beyond the size limit, and returns the index of the last one. A member
+    /// that is catching up gets twice the limit, or it could lose the race with new entries forever.
+    fn compact_excess(&mut self) -> Option<u64> {
+        let bytes_max = self.config.limits.log_tail_bytes_max;
+        if self.log.tail.bytes <= bytes_max {
+            return None;
+        }
+        if self.log.tail.bytes > bytes_max.saturating_mul(2) {
+            for (&to, outgoing) in &mut self.transfers.outgoing {
+                if std::mem::take(&mut outgoing.awaited) {
+                    self.consensus.report_snapshot(to, false);
+                }
+            }
+            return self.log.tail.compact(bytes_max, u64::MAX);
+        }
+        let responsive = self.positions().filter(|(member, _)| self.hears(*member));
+        let pinned = responsive.map(|(_, index)| index).chain(self.transfers.pinned()).min();
+        self.log.tail.compact(bytes_max, pinned.unwrap_or(u64::MAX))
     }
 
     /// On the leader, finds the oldest entry with which a member could catch up. The followers learn
@@ -117,20 +130,28 @@ impl Node {
             return;
         };
         let base = self.consensus.first_index() - 1;
-        let inherited =
-            *leadership.inherited.get_or_insert(self.consensus.needed_after().max(base));
-        let position = |member| match self.consensus.progress(member)?.matched {
-            // It has not answered this leader yet.
-            0 => Some(inherited),
-            matched => Some(matched),
-        };
-        let members = self.membership.members.keys().copied();
-        let positions = members.filter(|member| *member != self.config.id).filter_map(position);
+        leadership.inherited.get_or_insert(self.consensus.needed_after().max(base));
         let sent = self.transfers.outgoing.values().map(|outgoing| outgoing.id.index);
-        // A member that is further behind needs a snapshot anyway.
-        let reachable = positions.chain(sent).filter(|index| *index >= base);
-        let needed = reachable.fold(self.consensus.applied_index(), u64::min);
+        let positions = self.positions().map(|(_, index)| index).chain(sent);
+        let needed = positions.fold(self.consensus.applied_index(), u64::min);
         self.consensus.set_needed_after(needed);
+    }
+
+    /// On the leader, returns the index after which each other member lacks entries, unless it needs
+    /// a snapshot anyway.
+    fn positions(&self) -> impl Iterator<Item = (NodeId, u64)> {
+        let inherited = self.leadership.as_ref().and_then(|leadership| leadership.inherited);
+        let base = self.consensus.first_index() - 1;
+        let others = self.membership.members.keys().filter(|member| **member != self.config.id);
+        others.filter_map(move |&member| {
+            let inherited = inherited?;
+            let index = match self.consensus.progress(member)?.matched {
+                // It has not answered this leader yet.
+                0 => inherited,
+                matched => matched,
+            };
+            (index >= base).then_some((member, index))
+        })
     }
 }
 

@@ -48,7 +48,7 @@ use crate::{
         },
     },
     time::Now,
-    wire::{HardState, SnapshotMeta},
+    wire::{HardState, SnapshotMeta, record_bytes_max},
 };
 
 /// An error returned by [`Node::open`]. The log has not been modified.
@@ -107,6 +107,20 @@ pub enum OpenError {
         /// A description of the problem.
         why: String,
     },
+    /// The [limits of the store](crate::store::Store::record_bytes_max) are too small for those of
+    /// the member.
+    #[error(
+        "the store accepts records of {max} bytes, but the limits allow records of {needed}: raise \
+         its limits, or lower `pending_bytes_max`, `entry_bytes_max` and `message_bytes_max` on all \
+         members to 1,024 bytes less than the store accepts"
+    )]
+    #[non_exhaustive]
+    StoreLimit {
+        /// The size of the largest record that the store accepts.
+        max: usize,
+        /// The size of the largest record that the member may write.
+        needed: usize,
+    },
     /// The log has passed verification, but reading it again for the replay has failed.
     #[error("failed to replay the log: {why}; open the store again")]
     Read {
@@ -125,6 +139,10 @@ impl Node {
     ///
     /// Returns an [`OpenError`] if the store or the backup is unusable or does not match `config`.
     pub fn open(mut config: Config, mut restored: Restored) -> Result<Self, OpenError> {
+        let needed = record_bytes_max(&config.limits);
+        if restored.record_bytes_max < needed {
+            return Err(OpenError::StoreLimit { max: restored.record_bytes_max, needed });
+        }
         let own = Incarnation { store: restored.store, boot: restored.boot };
         let (backup, was_used) = (config.backup.take(), restored.local.is_some());
         let of_backup = backup.as_ref().map(|backup| backup.crc);

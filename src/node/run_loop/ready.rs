@@ -223,6 +223,8 @@ pub struct Restored {
     pub entries: Vec<LogEntry>,
     /// The entries between the snapshot and `entries`, if they were not loaded.
     pub(crate) backlog: Option<Backlog>,
+    /// The size of the largest record that the store accepts.
+    pub(crate) record_bytes_max: usize,
     /// Whether a damaged last record, which may have been acknowledged, was truncated. If so, the
     /// node must not vote until it has caught up.
     pub tail_cut: bool,
@@ -239,6 +241,7 @@ impl Restored {
             snapshot: None,
             entries: Vec::new(),
             backlog: None,
+            record_bytes_max: usize::MAX,
             tail_cut: false,
         }
     }

@@ -11,6 +11,7 @@ mod divergence;
 mod early;
 mod elections;
 mod entries;
+mod footprint;
 mod founding;
 mod full_disks;
 mod identity;

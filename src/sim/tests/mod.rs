@@ -3,6 +3,7 @@
 mod distance;
 mod failover;
 mod faults;
+mod footprint;
 #[cfg(feature = "tcp")]
 mod instances;
 mod intervention;

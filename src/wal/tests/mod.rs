@@ -3,6 +3,7 @@
 mod crash;
 mod damage;
 mod disk_space;
+mod footprint;
 mod model;
 mod rules;
 mod shared;

@@ -1,5 +1,7 @@
 //! Tests of the replay, and of the conformance check against broken stores.
 
+mod commits;
+
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
@@ -37,7 +39,7 @@ fn filled() -> MemoryStore {
 fn recovers_the_same_state_as_the_write_ahead_log() {
     let (store, fs) = (MemoryStore::new(), Arc::new(MemoryFs::new()));
     let open_wal = || Wal::open(fs.clone(), "data".as_ref(), owner().0, owner().1).unwrap();
-    for (step, writes) in steps() {
+    for (step, writes) in steps(4 << 20) {
         let (mut log, mut wal) = (open(&store).unwrap().0, open_wal().0);
         for write in &writes {
             log.persist(write).unwrap();
@@ -64,6 +66,7 @@ fn compaction_and_snapshots_free_their_records() {
         let snapshot = [stage(last, 3), vec![install(last, false)]].concat();
         log.persist(&Write { snapshot, compact_to: Some(last - 1), ..Write::default() }).unwrap();
     }
+    (0..2).for_each(|_| log.remove_obsolete());
     let records = store.records();
     assert_eq!(records.len(), 6, "the header, the local record, three chunks and one entry");
     let stored: usize = records.values().skip(1).map(Bytes::len).sum();
@@ -148,12 +151,14 @@ enum Bug {
     RemovesOnePage,
     LosesLastCommit,
     ForgetsEverything,
+    FlushesOnDrop,
+    RefusesLargestRecord,
 }
 
 struct Broken {
     bug: Bug,
     store: MemoryStore,
-    /// The last batch, for [`Bug::LosesLastCommit`].
+    /// The changes that have not reached `store`.
     buffered: Vec<Change>,
 }
 
@@ -174,9 +179,28 @@ impl Store for Broken {
         match self.bug {
             Bug::RemovesAfterPuts => changes.sort_by_key(|it| matches!(it, Change::Remove { .. })),
             Bug::LosesLastCommit => std::mem::swap(&mut changes, &mut self.buffered),
+            Bug::FlushesOnDrop => self.buffered.append(&mut changes),
+            Bug::RefusesLargestRecord if changes.iter().any(|change| size(change) > 64 << 20) => {
+                return Err("the record is too large".into());
+            }
             _ => {}
         }
         self.store.commit(Batch::new(changes))
+    }
+}
+
+impl Drop for Broken {
+    fn drop(&mut self) {
+        if self.bug == Bug::FlushesOnDrop {
+            self.store.commit(Batch::new(std::mem::take(&mut self.buffered))).unwrap();
+        }
+    }
+}
+
+fn size(change: &Change) -> usize {
+    match change {
+        Change::Put { record, .. } => record.len(),
+        Change::Remove { .. } => 0,
     }
 }
 
@@ -226,6 +250,8 @@ fn the_check_fails_for_each_broken_store_at_the_step_for_its_bug() {
         (Bug::RemovesOnePage, "truncating the log"),
         (Bug::LosesLastCommit, "reopening"),
         (Bug::ForgetsEverything, "reopening"),
+        (Bug::FlushesOnDrop, "reopening without a drop"),
+        (Bug::RefusesLargestRecord, "the largest record and commit"),
     ] {
         assert_eq!(failed_step(bug), Some(step), "{bug:?}");
     }

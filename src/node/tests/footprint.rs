@@ -1,0 +1,166 @@
+//! Tests of the log that a member keeps, in memory and on disk (docs/design/snapshots.md).
+
+use super::*;
+use crate::config::{ConfigBuilder, Retention};
+
+const MIB: usize = 1 << 20;
+
+fn cluster(limits: Limits) -> (Cluster, NodeId) {
+    let mut cluster = Cluster::with_limits(3, limits);
+    let leader = cluster.elect();
+    cluster.write(leader, create("/value")).expect("written");
+    (cluster, leader)
+}
+
+/// Overwrites one znode `count` times with 128 KiB.
+fn overwrite(cluster: &mut Cluster, at: NodeId, count: usize) {
+    let data = Bytes::from(vec![7; MIB / 8]);
+    for _ in 0..count {
+        let path = "/value".parse().expect("valid");
+        let set = Op::Set { path, data: data.clone(), version: None };
+        cluster.write(at, set.into()).expect("written");
+    }
+}
+
+fn tails(cluster: &Cluster) -> Vec<usize> {
+    cluster.nodes.values().map(|node| node.log.tail.bytes).collect()
+}
+
+fn short_history() -> Limits {
+    Limits { history_count_max: 1, ..Limits::default() }
+}
+
+#[test]
+fn the_log_in_memory_is_short_while_no_member_lags() {
+    let (mut cluster, leader) = cluster(short_history());
+    overwrite(&mut cluster, leader, 40);
+    assert!(tails(&cluster).iter().all(|bytes| (MIB..=2 * MIB).contains(bytes)));
+}
+
+#[test]
+fn a_lagging_member_catches_up_from_the_log_even_after_a_change_of_leader() {
+    let (mut cluster, leader) = cluster(short_history());
+    let lagging = follower(&cluster);
+    cluster.kill(lagging);
+    overwrite(&mut cluster, leader, 40);
+    let heir = *cluster.nodes.keys().find(|member| **member != leader).expect("a follower");
+    cluster.node(leader).transfer_leader(heir).expect("a voter");
+    cluster.run(5);
+    assert_eq!(cluster.leader(), Some(heir));
+    overwrite(&mut cluster, heir, 8);
+    let begun = cluster.disks[&lagging].begun;
+    cluster.start(lagging);
+    cluster.run(10);
+    cluster.assert_agreement();
+    assert_eq!(cluster.disks[&lagging].begun, begun, "it needed no snapshot");
+    assert!(tails(&cluster).iter().all(|bytes| *bytes <= 2 * MIB), "{:?}", tails(&cluster));
+}
+
+#[test]
+fn no_log_is_kept_for_a_member_that_needs_a_snapshot_anyway() {
+    let (mut cluster, leader) = cluster(Limits { log_tail_bytes_max: 4 * MIB, ..short_history() });
+    let lagging = follower(&cluster);
+    cluster.kill(lagging);
+    overwrite(&mut cluster, leader, 40);
+    cluster.run(3);
+    assert!(tails(&cluster).iter().all(|bytes| *bytes <= 2 * MIB), "{:?}", tails(&cluster));
+    cluster.start(lagging);
+    cluster.run(30);
+    cluster.assert_agreement();
+}
+
+#[test]
+fn a_member_that_is_catching_up_may_exceed_the_limit() {
+    let (mut cluster, leader) = cluster(Limits { log_tail_bytes_max: MIB, ..short_history() });
+    let slow = follower(&cluster);
+    cluster.lose = Box::new(move |frame| {
+        let has_entries = matches!(&frame.body, Body::Raft(message) if !message.entries.is_empty());
+        frame.to == slow && has_entries
+    });
+    overwrite(&mut cluster, leader, 12);
+    cluster.lose = Box::new(|_| false);
+    cluster.run(10);
+    cluster.assert_agreement();
+    assert_eq!(cluster.disks[&slow].begun, 1, "only the bootstrap snapshot");
+}
+
+#[test]
+fn voters_take_turns_with_snapshots_that_are_ten_seconds_apart() {
+    let (mut cluster, leader) = cluster(short_history());
+    let mut starts: BTreeMap<NodeId, Vec<u32>> = BTreeMap::new();
+    for tick in 0..560 {
+        // 8 MiB in 6.4 s.
+        overwrite(&mut cluster, leader, tick as usize % 2);
+        cluster.run(1);
+        for (member, disk) in &cluster.disks {
+            starts.entry(*member).or_default().resize(disk.begun - 1, tick);
+        }
+    }
+    for ticks in starts.values() {
+        assert!(matches!(ticks[..], [first, second] if second - first >= 200), "{starts:?}");
+    }
+    let mut all: Vec<u32> = starts.values().flatten().copied().collect();
+    all.sort_unstable();
+    assert!(all.windows(2).all(|pair| pair[1] - pair[0] >= 12), "{starts:?}");
+}
+
+#[test]
+fn a_configured_log_size_decides_when_a_snapshot_is_due() {
+    let (mut cluster, leader) = cluster(Limits { snapshot_log_bytes: 16 * MIB, ..short_history() });
+    overwrite(&mut cluster, leader, 100);
+    cluster.run(300);
+    assert!(cluster.disks.values().all(|disk| disk.begun == 1), "only the bootstrap snapshot");
+    let mut begun = BTreeSet::new();
+    for _ in 0..28 {
+        overwrite(&mut cluster, leader, 1);
+        cluster.run(1);
+        begun.insert(cluster.disks.values().map(|disk| disk.begun).sum::<usize>());
+    }
+    assert_eq!(begun, (3..=6).collect(), "one member after the other, and none above the limit");
+}
+
+#[test]
+fn the_log_of_an_idle_session_is_compacted_although_its_entries_are_tiny() {
+    let mut cluster = Cluster::new(0);
+    cluster.founders = vec![id(1)];
+    // It compacts after 128 entries instead of 16,384.
+    cluster.disks.insert(id(1), Disk::new(1));
+    let retention = Retention { snapshot_bytes: 64 << 10, ..cluster.config(id(1)).retention };
+    let builder = Config::founding(ClusterId::named("test"), id(1), [id(1)]).found_at_once(true);
+    let config = builder.retention(retention).build().expect("valid");
+    let restored = cluster.disks.get_mut(&id(1)).expect("a disk").open();
+    cluster.nodes.insert(id(1), Node::open(config, restored).expect("opens"));
+    cluster.outputs.insert(id(1), Vec::new());
+    cluster.elect();
+    cluster.open_session(id(1), 1, Duration::from_secs(3_600));
+    for _ in 0..50 {
+        cluster.run(100);
+        assert!(cluster.disks[&id(1)].entries.len() <= 130);
+    }
+    assert!(cluster.disks[&id(1)].begun >= 4);
+}
+
+#[test]
+fn only_a_new_cluster_of_current_members_without_configured_limits_shortens_its_history() {
+    let history = |configure: fn(ConfigBuilder) -> ConfigBuilder, oldest: Release| {
+        let mut cluster = Cluster::new(0);
+        cluster.founders = (1..=3).map(id).collect();
+        for member in cluster.founders.clone() {
+            let founders = cluster.founders.clone();
+            let builder = configure(Config::founding(ClusterId::named("test"), member, founders));
+            let release = if member == id(3) { oldest } else { Release::OWN };
+            let config = Config { release, ..builder.build().expect("valid") };
+            let disk = cluster.disks.entry(member).or_insert(Disk::new(member.as_u64() as u8));
+            cluster.nodes.insert(member, Node::open(config, disk.open()).expect("opens"));
+            cluster.outputs.insert(member, Vec::new());
+        }
+        let leader = cluster.elect();
+        cluster.run(3);
+        cluster.assert_agreement();
+        assert_eq!(cluster.nodes[&leader].namespace.release(), Release::NEWEST_RULES);
+        cluster.nodes[&leader].status().limits.history_bytes_max
+    };
+    assert_eq!(history(|builder| builder, Release::OWN), 4 * MIB);
+    assert_eq!(history(|builder| builder, Release::V0_3), 16 * MIB);
+    assert_eq!(history(|builder| builder.limits(Limits::default()), Release::OWN), 16 * MIB);
+}

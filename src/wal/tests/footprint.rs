@@ -1,0 +1,65 @@
+//! Tests of the space that a log takes on disk, and in memory while it is opened.
+
+use super::*;
+
+fn open_streaming(fs: &MemoryFs) -> (Wal, Restored) {
+    let options = WalOptions { stream_entries: true, ..options(8192) };
+    Wal::open_with(Arc::new(fs.clone()), dir(), cluster(), node(1), options).unwrap()
+}
+
+#[test]
+fn a_streamed_log_has_the_same_entries_and_loads_only_its_end() {
+    let fs = MemoryFs::new();
+    let (mut wal, _) = open_small(&fs).unwrap();
+    for term in 1..=100 {
+        // Each write replaces the uncommitted half of the previous one.
+        let commit = 5 * term;
+        let hard_state = Some(HardState::new(term, 0, commit));
+        wal.persist(&Write { hard_state, ..entries(commit - 4..=commit + 5, term) }).unwrap();
+    }
+    wal.persist(&installed(52, 11, b"state", false)).unwrap();
+    wal.persist(&entries(506..=560, 100)).unwrap();
+    drop(wal);
+    let (wal, streamed) = open_streaming(&fs);
+    assert_eq!(streamed.entries[0].index, 501, "uncommitted entries are always loaded");
+    let mut all = Vec::new();
+    let mut take = |piece: Vec<LogEntry>| {
+        assert!((1..=8).contains(&piece.len()));
+        all.extend(piece);
+    };
+    streamed.backlog.as_ref().unwrap().read(&mut take).unwrap();
+    all.extend(streamed.entries);
+    drop(wal);
+    let (_, mut loaded) = open_small(&fs).unwrap();
+    assert!(loaded.backlog.is_none());
+    loaded.entries.retain(|entry| entry.index > 52);
+    assert_eq!(all, loaded.entries);
+}
+
+#[test]
+fn a_segment_that_disappears_before_the_replay_is_an_error() {
+    let fs = MemoryFs::new();
+    let (mut wal, _) = open_small(&fs).unwrap();
+    wal.persist(&entries(1..=100, 1)).unwrap();
+    wal.persist(&hard(1, 0, 100)).unwrap();
+    drop(wal);
+    let (_wal, restored) = open_streaming(&fs);
+    fs.remove(&dir().join("wal-0000000000000001.log")).unwrap();
+    assert!(restored.backlog.unwrap().read(&mut drop).is_err());
+}
+
+#[test]
+fn a_small_state_keeps_few_small_segments_after_a_long_log() {
+    let fs = MemoryFs::new();
+    let (mut wal, _) = Wal::open(Arc::new(fs.clone()), dir(), cluster(), node(1)).unwrap();
+    for index in 1..=320 {
+        let entries = vec![entry(index, 1, &vec![7; 128 << 10])];
+        wal.persist(&Write { entries, ..Write::default() }).unwrap();
+        run_chores(&mut wal);
+    }
+    wal.persist(&Write { compact_to: Some(320), ..installed(320, 1, b"state", false) }).unwrap();
+    run_chores(&mut wal);
+    let length = |name: String| fs.open_read(&dir().join(name)).unwrap().len().unwrap();
+    let bytes: u64 = fs.list(dir()).unwrap().into_iter().map(length).sum();
+    assert!(bytes < 13 << 20, "{bytes} bytes");
+}
