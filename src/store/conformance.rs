@@ -33,8 +33,9 @@ use crate::{
 /// interrupted commits, and the largest record and commit: those that the store
 /// [declares](Store::record_bytes_max), or else those of the default limits.
 ///
-/// It drops the store before it reopens it, except once, to find commits that stay in a buffer until
-/// the drop. That opening may fail, panic or wait because of a lock; the store is dropped after 3 s.
+/// It drops the store before it reopens it, except once, to find commits that stay in a buffer
+/// until the drop. That opening may fail, panic or wait because of a lock; the store is dropped
+/// after 3 s.
 ///
 /// A commit is interrupted by unwinding out of [`Batch::next`](super::Batch), so the test must not
 /// abort on panics, and the store must tolerate a poisoned lock.

@@ -266,7 +266,8 @@ impl StoreLog {
         Ok(())
     }
 
-    /// Returns the keys of the chunks that belong neither to the current nor to the staged snapshot.
+    /// Returns the keys of the chunks that belong neither to the current nor to the staged
+    /// snapshot.
     fn obsolete_chunks(&self) -> Range<u64> {
         let slot = self.header.staging_slot().keys();
         slot.start + self.staged.as_ref().map_or(0, |staged| staged.chunks)..slot.end

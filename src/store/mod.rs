@@ -77,8 +77,8 @@ pub trait Store: Send + 'static {
 
     /// Returns the most bytes of keys and records that one commit may put. Default: no limit.
     ///
-    /// Larger writes are split, and so are those above 8 MiB. A record is never split, so this value
-    /// less 256 bytes also limits [records](Self::record_bytes_max).
+    /// Larger writes are split, and so are those above 8 MiB. A record is never split, so this
+    /// value less 256 bytes also limits [records](Self::record_bytes_max).
     fn commit_bytes_max(&self) -> usize {
         usize::MAX
     }

@@ -86,8 +86,8 @@ impl Tail {
 }
 
 impl Node {
-    /// Drops the in-memory entries that no member needs, and those beyond the size limit. `added` is
-    /// the number of entries that were just applied.
+    /// Drops the in-memory entries that no member needs, and those beyond the size limit. `added`
+    /// is the number of entries that were just applied.
     pub(in crate::node) fn compact_tail(&mut self, added: usize) {
         self.update_needed();
         // A long tail is released in steps, because freeing it would delay requests.
@@ -104,7 +104,8 @@ impl Node {
     }
 
     /// Drops the entries beyond the size limit, and returns the index of the last one. A member
-    /// that is catching up gets twice the limit, or it could lose the race with new entries forever.
+    /// that is catching up gets twice the limit, or it could lose the race with new entries
+    /// forever.
     fn compact_excess(&mut self) -> Option<u64> {
         let bytes_max = self.config.limits.log_tail_bytes_max;
         if self.log.tail.bytes <= bytes_max {
@@ -123,8 +124,8 @@ impl Node {
         self.log.tail.compact(bytes_max, pinned.unwrap_or(u64::MAX))
     }
 
-    /// On the leader, finds the oldest entry with which a member could catch up. The followers learn
-    /// of it, so that the next leader has it too.
+    /// On the leader, finds the oldest entry with which a member could catch up. The followers
+    /// learn of it, so that the next leader has it too.
     fn update_needed(&mut self) {
         let Some(leadership) = &mut self.leadership else {
             return;
@@ -137,8 +138,8 @@ impl Node {
         self.consensus.set_needed_after(needed);
     }
 
-    /// On the leader, returns the index after which each other member lacks entries, unless it needs
-    /// a snapshot anyway.
+    /// On the leader, returns the index after which each other member lacks entries, unless it
+    /// needs a snapshot anyway.
     fn positions(&self) -> impl Iterator<Item = (NodeId, u64)> {
         let inherited = self.leadership.as_ref().and_then(|leadership| leadership.inherited);
         let base = self.consensus.first_index() - 1;

@@ -108,11 +108,11 @@ pub enum OpenError {
         why: String,
     },
     /// The [limits of the store](crate::store::Store::record_bytes_max) are too small for those of
-    /// the member.
+    /// the member. Raise the former, or lower the latter on all members.
     #[error(
         "the store accepts records of {max} bytes, but the limits allow records of {needed}: raise \
-         its limits, or lower `pending_bytes_max`, `entry_bytes_max` and `message_bytes_max` on all \
-         members to 1,024 bytes less than the store accepts"
+         its limits, or lower `pending_bytes_max`, `entry_bytes_max` and `message_bytes_max` on \
+         all members to 1,024 bytes less than the store accepts"
     )]
     #[non_exhaustive]
     StoreLimit {
@@ -121,7 +121,8 @@ pub enum OpenError {
         /// The size of the largest record that the member may write.
         needed: usize,
     },
-    /// The log has passed verification, but reading it again for the replay has failed.
+    /// The log has passed verification, but reading it again for the replay has failed. Check the
+    /// disk and the limit on open files, and open the store again.
     #[error("failed to replay the log: {why}; open the store again")]
     Read {
         /// A description of the problem.

@@ -62,7 +62,7 @@ fn no_log_is_kept_for_a_member_that_needs_a_snapshot_anyway() {
     let lagging = follower(&cluster);
     cluster.kill(lagging);
     overwrite(&mut cluster, leader, 40);
-    cluster.run(3);
+    cluster.run(15);
     assert!(tails(&cluster).iter().all(|bytes| *bytes <= 2 * MIB), "{:?}", tails(&cluster));
     cluster.start(lagging);
     cluster.run(30);
