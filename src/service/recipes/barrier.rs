@@ -22,7 +22,7 @@ use crate::{
     },
     path::Path,
     request::{Consistency, Watch},
-    service::{Operation, Service, inner::Latch, meter::Meter, parse_path, writes::Origin},
+    service::{Operation, Service, meter::Meter, parse_path, writes::Origin},
     task::unless,
 };
 
@@ -146,7 +146,7 @@ impl Participant {
         {
             return Err(foreign(&self.waiting.join(&child.name)?, &self.definition.data()));
         }
-        let attempt = Attempt::new(&self.service, Bytes::new(), &Latch::new()).await?;
+        let attempt = Attempt::new(&self.service, Bytes::new()).await?;
         // The name stays, so that a znode of an earlier session is not counted beside the new one.
         let znode = match &self.arrival {
             Some(arrival) => arrival.znode.clone(),

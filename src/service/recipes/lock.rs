@@ -26,9 +26,13 @@ use crate::{
 impl Service {
     /// Acquires the fair lock at `path`, runs `work` once, and releases the lock.
     ///
-    /// Waits for the lock without a timeout; drop the future to cancel. The lease is checked before
-    /// each poll of the work and after the last. The release waits for the service's earlier
-    /// writes, so the next holder sees them, and then for at most the request timeout.
+    /// Waits for the lock without a timeout; drop the future to cancel. For a deadline, use
+    /// [`Lock::timeout`]: if all waiters of an overloaded lock are dropped after the same time,
+    /// each leaves before it learns that the lock is its own.
+    ///
+    /// The lease is checked before each poll of the work and after the last. The release waits for
+    /// the service's earlier writes, so the next holder sees them, and then for at most the request
+    /// timeout.
     ///
     /// The lock is not reentrant, and must not share its path with an election.
     ///
@@ -151,8 +155,8 @@ pub struct Lock(pub(super) Request);
 impl Lock {
     /// Limits the wait for other holders. It does not limit the job.
     ///
-    /// Waiters give up in batches, which keeps an overloaded lock in use. That extends the wait by
-    /// the time of a few writes, and by at most half of `timeout`.
+    /// Waiters give up in batches, which keeps an overloaded lock in use. That extends a wait of
+    /// more than zero by the time of up to eight writes.
     ///
     /// A free lock is acquired however short the timeout is. If the cluster has not reported
     /// whether it is free, the call goes on for up to the request timeout longer, and then fails
@@ -237,10 +241,9 @@ impl Recipe for Queue {
 
     fn acquire<'a>(&'a self, attempt: &'a Attempt) -> BoxFuture<'a, Result<Claim, Error>> {
         Box::pin(async move {
-            // Callers that give up at once must not queue, or their znodes would refuse each other.
-            // Those of readers do not, and a listing for each would make a burst of them slow.
-            if attempt.is_brief() && self.role != Role::Reader && self.is_taken(attempt).await? {
-                attempt.report_blocked().await;
+            // Readers do not refuse each other, and a listing for each would make a burst slow.
+            if self.role != Role::Reader {
+                attempt.give_up_early(&self.path, self.is_taken(attempt)).await?;
             }
             let mut place = attempt.join(self.role, &self.path);
             // A stale read can only miss a recipe that has just been created, and does it no harm.
@@ -255,20 +258,8 @@ impl Recipe for Queue {
             if let Some(held) = held {
                 return Ok(held.into());
             }
-            attempt.report_blocked().await;
+            attempt.set_blocked(true);
             Ok(place.await?.into())
         })
     }
 }
-
-impl Attempt {
-    /// Returns whether the caller's timeout may be over before it has joined a queue.
-    pub(super) fn is_brief(&self) -> bool {
-        let brief = BRIEF.max(self.inner().client.shared().write_latency.allowance(1));
-        self.timeout.is_some_and(|timeout| timeout < brief)
-    }
-}
-
-/// A timeout below this may be over before a contender has joined the queue, even where writes
-/// are fast.
-const BRIEF: Duration = Duration::from_millis(100);

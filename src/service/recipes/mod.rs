@@ -12,19 +12,14 @@ mod lock;
 mod partitions;
 mod schedule;
 mod semaphore;
+mod timeout;
 
-use std::{
-    convert::identity,
-    future::poll_fn,
-    mem,
-    sync::Arc,
-    task::Poll,
-    time::{Duration, SystemTime},
-};
+use std::{convert::identity, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
+use self::timeout::Timeout;
 pub use self::{
     counter::Counter,
     ids::Ids,
@@ -35,7 +30,7 @@ pub use self::{
 pub(super) use self::{partitions::Groups, semaphore::Monitor};
 use super::{
     Service,
-    inner::{Inner, Latch},
+    inner::Inner,
     job::JobGuard,
     meter::{Counted, Meter, Metric},
     writes::Origin,
@@ -48,7 +43,6 @@ use crate::{
     op::{CreateMode, Op, Outcome, Txn},
     path::Path,
     recipes::{contender::OwnZnode, layout::Role},
-    request::RequestError,
     task::unless,
 };
 
@@ -92,15 +86,15 @@ impl Request {
     pub(super) async fn acquire(self) -> Result<JobGuard, Error> {
         let recipe = self.recipe.clone()?;
         let service = &self.service.inner;
-        let blocked = Latch::new();
+        let timeout = self.timeout.map(|duration| Timeout::start(&service.client, duration));
         let meter = recipe.label().map(|label| Meter::new(label, recipe.path()));
         let _waiter = meter.as_ref().map(|meter| meter.count(&WAITERS));
         let start = service.client.now();
         let acquire = async {
             loop {
                 let attempt = async {
-                    let attempt = Attempt::new(&self.service, self.data.clone(), &blocked).await?;
-                    recipe.acquire(&Attempt { timeout: self.timeout, ..attempt }).await
+                    let attempt = Attempt::new(&self.service, self.data.clone()).await?;
+                    recipe.acquire(&Attempt { timeout: timeout.clone(), ..attempt }).await
                 };
                 match unless(service.closing.wait(), attempt).await? {
                     Ok(mut claim) => {
@@ -112,6 +106,7 @@ impl Request {
                             return Ok(guard);
                         }
                     }
+                    Err(error @ Error::NotAcquired { .. }) => return Err(error),
                     Err(error) => {
                         service.check_open()?;
                         service.back_off(error).await?;
@@ -119,29 +114,8 @@ impl Request {
                 }
             }
         };
-        let Some(timeout) = self.timeout else { return acquire.await };
-        let expired = async {
-            let client = &service.client;
-            client.sleep(timeout).await;
-            let delay = delay_to_batch(&self.service, timeout);
-            if !delay.is_zero() {
-                client.sleep(delay).await;
-            }
-            // A free lock is acquired even if its requests take longer than the timeout.
-            let requests_time_out = async {
-                client.sleep(client.call_timeout()).await;
-                let latency = &client.shared().write_latency;
-                if latency.is_recent(client.now()) {
-                    client.sleep(latency.allowance(FURTHER_WRITES_MAX)).await;
-                }
-            };
-            match unless(requests_time_out, blocked.wait()).await {
-                _ if client.is_stopped() => Error::stopped(false),
-                Ok(()) => Error::NotAcquired { path: recipe.path().clone(), timeout },
-                Err(()) => RequestError::TimedOut.into(),
-            }
-        };
-        unless(expired, acquire).await?
+        let Some(timeout) = &timeout else { return acquire.await };
+        unless(timeout.expired(&self.service, recipe.path()), acquire).await?
     }
 }
 
@@ -178,38 +152,41 @@ pub(super) struct Attempt {
     session: Session,
     /// The data for the claim's znodes.
     data: Bytes,
-    blocked: Latch<()>,
-    timeout: Option<Duration>,
+    timeout: Option<Timeout>,
 }
 
 impl Attempt {
-    async fn new(service: &Service, data: Bytes, blocked: &Latch<()>) -> Result<Self, Error> {
+    async fn new(service: &Service, data: Bytes) -> Result<Self, Error> {
         let session = service.inner.session().await?;
-        Ok(Self {
-            service: service.clone(),
-            session,
-            data,
-            blocked: blocked.clone(),
-            timeout: None,
-        })
+        Ok(Self { service: service.clone(), session, data, timeout: None })
     }
 
     fn inner(&self) -> &Arc<Inner> {
         &self.service.inner
     }
 
-    /// Reports that the recipe has to wait for other holders, and lets its timeout take effect.
-    async fn report_blocked(&self) {
-        self.blocked.set(());
-        let mut has_yielded = false;
-        poll_fn(|cx| {
-            if mem::replace(&mut has_yielded, true) {
-                return Poll::Ready(());
+    /// Reports whether the recipe waits for other holders. Only then does its timeout take effect.
+    fn set_blocked(&self, is_blocked: bool) {
+        if let Some(timeout) = &self.timeout {
+            timeout.set_blocked(is_blocked);
+        }
+    }
+
+    /// Fails if the timeout is over once `is_taken` has shown that the caller would have to wait.
+    ///
+    /// Callers that give up at once must not queue, or their znodes would refuse each other.
+    async fn give_up_early(
+        &self,
+        path: &Path,
+        is_taken: impl Future<Output = Result<bool, Error>>,
+    ) -> Result<(), Error> {
+        let client = self.service.client();
+        match &self.timeout {
+            Some(timeout) if timeout.is_brief(client) && is_taken.await? => {
+                timeout.check(client, path)
             }
-            cx.waker().wake_by_ref();
-            Poll::Pending
-        })
-        .await;
+            _ => Ok(()),
+        }
     }
 
     /// Joins the queue at `path`.
@@ -254,26 +231,6 @@ impl Attempt {
     }
 }
 
-/// Returns the time until the waiters whose `timeout` has passed leave their queues together.
-///
-/// In an overloaded queue, the first waiter is always about to time out. If each left on time, the
-/// next would have left too before it saw that, and nobody would get the free lock. Waiters
-/// therefore leave at multiples of a period that spans several writes. Periods are powers of two in
-/// wall-clock time, so that those of different instances coincide.
-fn delay_to_batch(service: &Service, timeout: Duration) -> Duration {
-    let wanted = service.client().shared().write_latency.allowance(2);
-    let mut period = BATCH_PERIOD_MIN;
-    while period < wanted && 4 * period <= timeout {
-        period *= 2;
-    }
-    if 2 * period > timeout {
-        return Duration::ZERO;
-    }
-    let now = service.system_time().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let delay = now.as_nanos().next_multiple_of(period.as_nanos()) - now.as_nanos();
-    u64::try_from(delay).map_or(period, Duration::from_nanos)
-}
-
 /// Returns `value` if it is from 1 to `max`.
 fn check_range(name: &'static str, value: u32, max: u32) -> Result<u32, Error> {
     match (1..=max).contains(&value) {
@@ -286,10 +243,5 @@ const HOLDERS: Metric = Metric::new("quorate_recipe_holders", "calls that hold a
 const WAITERS: Metric = Metric::new("quorate_recipe_waiters", "calls that are waiting");
 const WAIT: Metric = Metric::new("quorate_recipe_wait_seconds", "duration of a successful wait");
 
-/// The writes for which a claim gets time after the request timeout, if they keep succeeding. Each
-/// missing parent takes two.
-const FURTHER_WRITES_MAX: u32 = 8;
-/// 1/256 s, so that whole seconds are among the periods.
-const BATCH_PERIOD_MIN: Duration = Duration::from_nanos(3_906_250);
 /// The interval at which a waiter looks again, because an ACL can hide a deletion from a watch.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);

@@ -143,10 +143,7 @@ impl Semaphore {
     }
 
     async fn take(&self, attempt: &Attempt) -> Result<Claim, Error> {
-        // Callers that give up at once must not queue, or their znodes would refuse each other.
-        if attempt.is_brief() && self.is_taken(attempt).await? {
-            attempt.report_blocked().await;
-        }
+        attempt.give_up_early(self.path(), self.is_taken(attempt)).await?;
         let claim = self.arrive(attempt).await?;
         if claim.ownership().path().parent_str() == Some(self.znodes.permits.as_str()) {
             return Ok(claim);
@@ -253,9 +250,10 @@ impl Semaphore {
                 self.sufficient_limit(stored)?;
             }
             if let Standing::Covered(stored) = standing {
+                attempt.set_blocked(false);
                 return Ok(stored);
             }
-            attempt.report_blocked().await;
+            attempt.set_blocked(true);
             seen = Some(standing);
         }
     }

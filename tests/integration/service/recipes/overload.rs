@@ -91,6 +91,28 @@ fn an_overloaded_lock_stays_in_use_while_its_waiters_time_out() {
 }
 
 #[test]
+fn callers_that_retry_after_any_timeout_all_get_their_turn() {
+    let cases = [0, 200, 500, 900, 1_900].into_iter().flat_map(|ms| [(ms, None), (ms, Some(3))]);
+    concurrently(cases, |(timeout_ms, permits)| {
+        let jobs = Log::new();
+        let log = jobs.clone();
+        let application = move |_| {
+            let log = log.clone();
+            Program::new(move |client| async move {
+                let service = Service::new(client);
+                let lock = permits.map_or(service.lock("/a"), |n| service.semaphore("/a", n));
+                let lock = lock.timeout(Duration::from_millis(timeout_ms));
+                let work = async |_| while lock.run(|_| async { log.push(()) }).await.is_err() {};
+                join_all((0..6).map(work)).await;
+            })
+        };
+        let builder = Cluster::builder().round_trips(|_, _| SECOND / 4);
+        builder.application(application).build().unwrap().run_for(40 * SECOND).unwrap();
+        assert_eq!(jobs.entries().len(), 18, "timeout of {timeout_ms} ms, {permits:?} permits");
+    });
+}
+
+#[test]
 fn a_slow_update_completes_beside_a_fast_one() {
     on_member_and_remote(|mut sim| {
         let slow = sim.service(sim.local);
