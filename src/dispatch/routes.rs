@@ -22,6 +22,7 @@ use crate::{
         sessions::{SessionWrite, Sessions},
     },
     id::{LeaseId, Secret, SessionId, Zxid},
+    namespace::outcome_bytes,
     op::Identities,
     request::{
         Detach, Endpoint, Output, RequestError, SubmitError, Ticket, Watch, WatchEnd, WatchId,
@@ -132,10 +133,18 @@ impl Routes {
 
     /// Takes the recipient of a response, and the time that it has waited. The session acknowledges
     /// the response from now on.
-    pub(super) fn answered(&mut self, ticket: Ticket) -> Option<(Waiter, Duration)> {
+    pub(super) fn answered(
+        &mut self,
+        ticket: Ticket,
+        output: &Output,
+    ) -> Option<(Waiter, Duration)> {
         let Expected { waiter, write, requested_at } = self.requests.remove(&ticket)?;
         if let Some(write) = write {
-            self.sessions.replied(write);
+            let bytes = match output {
+                Output::Reply { result: Ok(Some(outcome)), .. } => outcome_bytes(outcome),
+                _ => 0,
+            };
+            self.sessions.replied(write, bytes, self.now);
         }
         Some((waiter, self.now.saturating_sub(requested_at)))
     }

@@ -36,6 +36,8 @@ struct AttachedSession {
     last_seq: u64,
     /// Every reply up to this number has reached its client.
     acked: u64,
+    /// The size of the replies that the writes in flight were too early to acknowledge.
+    unacknowledged_bytes: u64,
     /// The due time of its entry in `Sessions::keep_alives`, if it has one.
     keep_alive_at: Option<Duration>,
     owner: Owner,
@@ -106,6 +108,7 @@ impl Sessions {
             ttl,
             last_seq,
             acked: last_seq,
+            unacknowledged_bytes: 0,
             keep_alive_at: None,
             owner,
         };
@@ -223,10 +226,21 @@ impl Sessions {
         Some(Adopt { handle: Arc::clone(&handle.cell.generation), generation })
     }
 
-    /// Records that the reply to a write has reached its client.
-    pub(super) fn replied(&mut self, write: SessionWrite) {
-        if let Some(session) = self.attached.get_mut(&write.session) {
-            session.acked = session.acked.max(write.seq.min(session.last_seq));
+    /// Records that the reply to a write has reached its client. It has `bytes` of results.
+    ///
+    /// The cluster keeps a reply until a later command acknowledges it, and pauses a session that
+    /// has too many. The writes in flight cannot do that, so a keep-alive does.
+    pub(super) fn replied(&mut self, write: SessionWrite, bytes: u64, now: Duration) {
+        let Some(session) = self.attached.get_mut(&write.session) else { return };
+        session.acked = session.acked.max(write.seq.min(session.last_seq));
+        if session.acked == session.last_seq || session.handle().is_none() {
+            session.unacknowledged_bytes = 0;
+            return;
+        }
+        session.unacknowledged_bytes += bytes;
+        if session.unacknowledged_bytes >= UNACKNOWLEDGED_BYTES_MAX {
+            session.unacknowledged_bytes = 0;
+            self.schedule_keep_alive(write.session, Some(now));
         }
     }
 
@@ -403,3 +417,6 @@ fn next_keep_alive(now: Duration, ttl: Duration) -> Duration {
 pub(super) fn first_keep_alive(until: Duration, ttl: Duration) -> Duration {
     next_keep_alive(until.saturating_sub(ttl), ttl)
 }
+
+/// Well below the part of `Limits::window_bytes_max` that a session can fill without a pause.
+const UNACKNOWLEDGED_BYTES_MAX: u64 = 128 << 10;

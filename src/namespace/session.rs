@@ -295,7 +295,7 @@ pub(super) fn in_txn_bytes(outcome: &Outcome) -> u64 {
 }
 
 /// Returns the size of an outcome, excluding the fixed size of a reply.
-pub(super) fn outcome_bytes(outcome: &Outcome) -> u64 {
+pub(crate) fn outcome_bytes(outcome: &Outcome) -> u64 {
     match outcome {
         Outcome::Created { path, .. } => path.as_str().len() as u64,
         Outcome::Node { data, .. } => data.len() as u64,

@@ -356,7 +356,7 @@ impl Dispatcher {
     }
 
     fn answer(&mut self, ticket: Ticket, output: Output, endpoint: &mut dyn Endpoint) {
-        let Some((waiter, waited)) = self.routes.answered(ticket) else {
+        let Some((waiter, waited)) = self.routes.answered(ticket, &output) else {
             return;
         };
         if matches!(

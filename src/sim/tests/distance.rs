@@ -372,12 +372,13 @@ fn a_session_that_fills_its_window_of_replies_goes_on_and_delays_no_other() {
     for node in [leader, follower] {
         let client = cluster.client(node).expect("it runs");
         finish(&mut cluster, client.txn(put("/large", 400_000).into()));
-        let session = finish(&mut cluster, client.open_session(3 * SECOND));
+        let session = finish(&mut cluster, client.open_session(60 * SECOND));
         let txn = || Txn::all([Op::Get { path: path("/large") }, put("/other", 20_000)]);
         let burst: Vec<_> = (0..20).map(|_| session.txn(txn())).collect();
         cluster.run_for(100 * MILLISECOND).expect("nothing breaks");
         assert!(write(&mut cluster, node, 1) <= TICK);
-        burst.into_iter().for_each(|call| drop(finish(&mut cluster, call)));
+        let waited: Duration = burst.into_iter().map(|call| time(&mut cluster, call)).sum();
+        assert!(waited <= 2 * SECOND, "it has waited {waited:?} for regular keep-alives");
     }
 }
 
