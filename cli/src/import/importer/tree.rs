@@ -223,6 +223,12 @@ impl Tree {
         self.digest
     }
 
+    /// Returns the zxid of the latest change to any znode.
+    pub(super) fn latest_change(&self) -> i64 {
+        let zxids = self.znodes.values().map(|znode| znode.stat.mzxid.max(znode.stat.pzxid));
+        zxids.max().unwrap_or(0)
+    }
+
     pub(super) fn root(&self) -> Stat {
         self.znodes.first_key_value().expect("the root exists").1.stat
     }

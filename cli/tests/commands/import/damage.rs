@@ -140,6 +140,13 @@ fn a_write_to_a_znode_that_does_not_exist_shows_a_loss() {
 }
 
 #[test]
+fn a_snapshot_that_is_newer_than_the_logs_causes_a_warning() {
+    let znodes = &[Znode { zxid: 0x500, ..znode("/a") }];
+    let migration = Migration::of(&Snapshot { znodes, ..Snapshot::default() });
+    assert_contains(&migration.import(&[]).unwrap(), "0x500, so it may lack others since 0x1");
+}
+
+#[test]
 fn the_name_of_an_empty_log_shows_a_gap() {
     let migration = Migration::of(&Snapshot::default());
     write_log(migration.dir(), 0x1_0000_0001, &[]);

@@ -186,7 +186,15 @@ impl<'a> History<'a> {
         say(format_args!("read {} znodes, up to transaction {last:#x}", self.tree.len()));
         match self.comparison {
             Comparison::None => {
-                say(format_args!("the files have no digest to check the tree with"))
+                say(format_args!("the files have no digest to check the tree with"));
+                // ZooKeeper loads such files too, and nothing shows whether a change is missing.
+                let latest = self.tree.latest_change();
+                if latest > last {
+                    say(format_args!(
+                        "warning: the snapshot has a change of transaction {latest:#x}, so it may \
+                         lack others since {last:#x}: look for a later log"
+                    ));
+                }
             }
             Comparison::EqualAt(zxid) => {
                 say(format_args!("the tree matches ZooKeeper's digest at transaction {zxid:#x}"));
