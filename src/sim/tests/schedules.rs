@@ -170,6 +170,56 @@ fn a_schedule_that_is_set_back_repeats_no_run_that_was_early() {
 }
 
 #[test]
+fn the_times_between_two_periods_of_early_runs_are_run() {
+    let schedule = Schedule::every(SECOND).at_most_once().max_delay(2 * SECOND);
+    for skews in [[DAY, 0, 75, 0], [100, 0, DAY, 0]] {
+        let mut fleet = Fleet::new(1, &schedule);
+        fleet.call(0);
+        fleet.run(2);
+        for skew in skews {
+            fleet.set_skew(0, skew);
+            fleet.run(7);
+        }
+        fleet.run(90);
+        let runs = fleet.run(3);
+        fleet.assert_on_time(&runs);
+    }
+}
+
+#[test]
+fn an_outage_after_a_corrected_clock_loses_no_run() {
+    let mut fleet = Fleet::new(1, &Schedule::every(SECOND));
+    fleet.set_skew(0, 90);
+    fleet.call(0);
+    fleet.run(2);
+    fleet.set_skew(0, 0);
+    fleet.run(7);
+    let mut runs = fleet.run(2);
+    fleet.calls.clear();
+    fleet.run(90);
+    fleet.call(0);
+    runs.extend(fleet.run(15));
+    runs.dedup();
+    fleet.assert_on_time(&runs);
+}
+
+#[test]
+fn an_outvoted_clock_after_an_outage_loses_no_run() {
+    let mut fleet = Fleet::new(3, &Schedule::every(SECOND));
+    fleet.call(0);
+    let mut runs = fleet.run(5);
+    fleet.calls.clear();
+    fleet.run(75);
+    fleet.set_skew(0, -75);
+    fleet.call(0);
+    runs.extend(fleet.run(1));
+    (1..3).for_each(|index| fleet.call(index));
+    runs.extend(fleet.run(15));
+    runs.dedup();
+    fleet.assert_on_time(&runs);
+}
+
+#[test]
 fn a_suspension_loses_no_run_that_is_due_at_least_once() {
     for nodes in [1, 3] {
         let mut fleet = Fleet::new(nodes, &Schedule::every(SECOND));

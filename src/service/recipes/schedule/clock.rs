@@ -12,6 +12,8 @@ pub(super) struct Clock {
     verdict: Verdict,
     /// The offset of this machine's clock when it was last compared or read.
     own: i128,
+    /// Whether this call was the first to lead the schedule.
+    pub(super) has_begun_record: bool,
 }
 
 /// The offsets of the clocks that a leader has asked.
@@ -37,13 +39,15 @@ pub(super) struct Step {
     pub(super) ms: u64,
     /// Whether other machines have outvoted a time that none had confirmed.
     pub(super) is_refutation: bool,
+    /// Whether the schedule began on the clock that has moved.
+    pub(super) has_begun_record: bool,
 }
 
 impl Clock {
     pub(super) fn new(service: &Service) -> Self {
         let own = own_offset(service);
         let verdict = Verdict { offset: own, is_confirmed: false };
-        Self { service: service.clone(), verdict, own }
+        Self { service: service.clone(), verdict, own, has_begun_record: false }
     }
 
     /// Follows the verdict on `readings`.
@@ -53,7 +57,7 @@ impl Clock {
         let is_refutation = is_outvoted && !self.verdict.is_confirmed;
         self.verdict = verdict;
         self.own = readings.own;
-        Step { ms, is_refutation }
+        Step { ms, is_refutation, has_begun_record: self.has_begun_record }
     }
 
     /// Returns the time in milliseconds since the Unix epoch. It ignores a step of this machine's

@@ -60,6 +60,7 @@ impl<'a> Leader<'a> {
         let bytes = data[..].try_into();
         let bytes = bytes.map_err(|_| conflict(&scheduler.last, &data, "a time of 8 bytes"))?;
         let stored_last = u64::from_be_bytes(bytes);
+        clock.has_begun_record |= stat.version == 0;
         let stored_notes = notes.map(|(notes, _)| notes);
         Ok(Self {
             scheduler,

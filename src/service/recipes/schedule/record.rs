@@ -18,9 +18,10 @@ pub(super) struct Record {
     /// The times after `last`, by the schedule of the leader that wrote the record.
     upcoming: VecDeque<u64>,
     /// The latest period that the schedule has leapt over, and may return to. If it runs at most
-    /// once, `rewind` covers every time in this period that has been run.
+    /// once, `rewinds` cover every time in this period that has been run.
     gap: Range<u64>,
-    rewind: Option<Rewind>,
+    /// Invariant: at most `REWINDS_MAX`.
+    rewinds: Vec<Rewind>,
     /// The time from which a changed schedule applies, while `upcoming` has the overdue times of
     /// the old one.
     changed_at: Option<u64>,
@@ -44,19 +45,16 @@ impl Record {
             last,
             upcoming: VecDeque::new(),
             gap: 0..if is_new { last } else { 0 },
-            rewind: None,
+            rewinds: Vec::new(),
             changed_at: None,
             created: is_new.then_some(stat.ctime_ms),
         };
-        let notes = parse(notes);
-        if let Some([noted, start, end, limit, high, changed, upcoming @ ..]) = notes.as_deref() {
-            if *noted == last {
-                record.upcoming = upcoming.iter().copied().take(UPCOMING_MAX).collect();
-                record.gap = *start..*end;
-                record.rewind = (*high > 0).then_some(Rewind { limit: *limit, high: *high });
-                record.changed_at = (*changed > 0).then_some(*changed);
-                record.created = Some(stat.ctime_ms);
-            }
+        if let Some(notes) = Notes::parse(notes).filter(|notes| notes.last == last) {
+            record.upcoming = notes.upcoming;
+            record.gap = notes.gap;
+            record.rewinds = notes.rewinds;
+            record.changed_at = notes.changed_at;
+            record.created = Some(stat.ctime_ms);
         }
         record
     }
@@ -111,13 +109,17 @@ impl Record {
     /// rewind are done, and those before its true start were never due.
     fn floor(&self, schedule: &Schedule, now: u64, step: Step) -> Option<u64> {
         let leaps = self.last.saturating_add(LEAP_MS)..=now;
-        if let Some(rewind) = self.rewind.filter(|rewind| rewind.high > self.last) {
-            return Some(rewind.limit).filter(|limit| leaps.contains(limit));
+        let pending = self.rewinds.iter().filter(|rewind| rewind.high > self.last);
+        if let Some(limit) = pending.map(|rewind| rewind.limit).min() {
+            // The times of a gap may never have been run, so an outage does not skip them.
+            let is_return = now.saturating_sub(step.ms) < limit || self.gap.is_empty();
+            return Some(limit).filter(|limit| is_return && leaps.contains(limit));
         }
         // A step alone does not show that the earlier time was wrong, because a machine that
         // resumes from suspension sees the same. It then owes every at-least-once run.
         let was_wrong = step.is_refutation || step.ms > SUSPENSION_MAX_MS;
-        let has_followed_clock = !self.is_ahead(now.saturating_sub(step.ms));
+        let has_followed_clock =
+            step.has_begun_record && !self.is_ahead(now.saturating_sub(step.ms));
         let is_shifted = (was_wrong || schedule.is_at_most_once) && has_followed_clock;
         let created = self.created?;
         let shifted = is_shifted.then(|| created.saturating_add(step.ms));
@@ -146,10 +148,12 @@ impl Record {
     }
 
     pub(super) fn notes(&self) -> Bytes {
-        let rewind = self.rewind.unwrap_or(Rewind { limit: 0, high: 0 });
         let changed = self.changed_at.unwrap_or(0);
-        let fields = [self.last, self.gap.start, self.gap.end, rewind.limit, rewind.high, changed];
-        let words: Vec<_> = fields.iter().chain(&self.upcoming).map(u64::to_string).collect();
+        let count = self.rewinds.len() as u64;
+        let fields = [self.last, self.gap.start, self.gap.end, changed, count].into_iter();
+        let rewinds = self.rewinds.iter().flat_map(|rewind| [rewind.limit, rewind.high]);
+        let numbers = fields.chain(rewinds).chain(self.upcoming.iter().copied());
+        let words: Vec<_> = numbers.map(|number| number.to_string()).collect();
         format!("{MARKER}{}", words.join(" ")).into()
     }
 
@@ -163,14 +167,16 @@ impl Record {
             return;
         }
         // No later return can reach the times before the gap.
-        self.rewind.take_if(|earlier| earlier.high <= self.gap.start);
-        let high = self.rewind.map_or(self.last, |earlier| earlier.high.max(self.last));
-        let limit = if is_at_most_once {
-            self.rewind.map_or(self.gap.end, |earlier| earlier.limit.min(self.gap.end))
+        self.rewinds.retain(|earlier| earlier.high > self.gap.start);
+        if !is_at_most_once {
+            let high = self.rewinds.drain(..).map(|earlier| earlier.high).fold(self.last, u64::max);
+            self.rewinds.push(Rewind { limit: high, high });
+        } else if self.rewinds.len() < REWINDS_MAX {
+            // Merging it with an earlier one would also omit all times between the two.
+            self.rewinds.push(Rewind { limit: self.gap.end, high: self.last });
         } else {
-            high
-        };
-        self.rewind = Some(Rewind { limit, high });
+            return;
+        }
         self.gap = if is_in_gap { self.gap.start..now } else { 0..0 };
         self.last = now;
         self.upcoming.clear();
@@ -217,11 +223,11 @@ impl Record {
     }
 
     fn following(&self, schedule: &Schedule, after: u64) -> Result<u64, Error> {
-        let due = schedule.next(after)?;
-        match self.rewind {
-            Some(Rewind { limit, high }) if limit < due && due <= high => schedule.next(high),
-            _ => Ok(due),
+        let mut due = schedule.next(after)?;
+        while let Some(rewind) = self.rewinds.iter().find(|rewind| rewind.omits(due)) {
+            due = schedule.next(rewind.high)?;
         }
+        Ok(due)
     }
 
     fn is_ahead(&self, now: u64) -> bool {
@@ -234,17 +240,46 @@ impl Record {
     }
 }
 
-/// Parses notes whose upcoming times ascend from the last one.
-fn parse(notes: &[u8]) -> Option<Vec<u64>> {
-    let words = str::from_utf8(notes).ok()?.strip_prefix(MARKER)?.split(' ');
-    let numbers: Vec<u64> = words.map(|word| word.parse().ok()).collect::<Option<_>>()?;
-    let times = numbers.first().into_iter().chain(numbers.get(6..)?);
-    times.is_sorted_by(|earlier, later| earlier < later).then_some(numbers)
+impl Rewind {
+    fn omits(self, due: u64) -> bool {
+        self.limit < due && due <= self.high
+    }
+}
+
+/// The stored form of the fields of a [`Record`].
+struct Notes {
+    last: u64,
+    gap: Range<u64>,
+    changed_at: Option<u64>,
+    rewinds: Vec<Rewind>,
+    upcoming: VecDeque<u64>,
+}
+
+impl Notes {
+    /// Parses notes whose upcoming times ascend from the last one.
+    fn parse(notes: &[u8]) -> Option<Self> {
+        let words = str::from_utf8(notes).ok()?.strip_prefix(MARKER)?.split(' ');
+        let numbers: Vec<u64> = words.map(|word| word.parse().ok()).collect::<Option<_>>()?;
+        let (&[last, start, end, changed, count], rest) = numbers.split_first_chunk()?;
+        let count = usize::try_from(count).ok().filter(|count| *count <= REWINDS_MAX)?;
+        let (rewinds, upcoming) = rest.split_at_checked(2 * count)?;
+        let is_ascending = [&last].into_iter().chain(upcoming).is_sorted_by(|one, next| one < next);
+        let rewind = |pair: &[u64]| Rewind { limit: pair[0], high: pair[1] };
+        is_ascending.then(|| Self {
+            last,
+            gap: start..end,
+            changed_at: (changed > 0).then_some(changed),
+            rewinds: rewinds.chunks(2).map(rewind).collect(),
+            upcoming: upcoming.iter().copied().take(UPCOMING_MAX).collect(),
+        })
+    }
 }
 
 const MARKER: &str = "quorate:times ";
 /// The most overdue times of an old schedule that are still run after a change.
 const UPCOMING_MAX: usize = 16;
+/// An at-most-once schedule with this many periods of early runs is not set back again.
+const REWINDS_MAX: usize = 16;
 /// A schedule is not asked for times after one that lies this far ahead.
 const HORIZON_MS: u64 = 366 * DAY_MS;
 /// The distance between the clock and the record from which one of them is suspect.
